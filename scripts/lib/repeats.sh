@@ -45,12 +45,12 @@ repeat_soak() {
     local -x EPOCH_CRASHES=500000       # of logs on disks in memory
     local -x EPOCH_NODE_CRASHES=2000    # of nodes on such disks
     local -x EPOCH_STEPS=500000         # of the state machine, each promise checked
-    local -x EPOCH_HISTORIES=300000     # of a peer that may have lost its log
+    local -x EPOCH_PEER_TRACES=300000   # of a peer that may have lost its log
     local -x EPOCH_CLUSTERS=10000       # simulated whole, under random faults
     local -x EPOCH_CALLS=100000         # through simulated gateways
     repeat "soak, EPOCH_SEED=$EPOCH_SEED" 'epochd::simulation::!(*::drawn_seeds_find::*)' 'system::@(failover|alive|damage)::*' \
         'system::storage::*churned*' 'system::watch::every_watch*' 'epoch_store::*::@(damage|crashes)::*' 'epoch_gateway::simulation::each_*' \
-        'epoch_machine::*::promises::*' 'epoch_consensus::*::history::*' 'system::drills::!(rolled_back_node|large_session|*::*)'
+        'epoch_machine::*::promises::*' 'epoch_consensus::*::traces::*' 'system::drills::!(rolled_back_node|large_session|*::*)'
     # Its calls wait while two nodes start, one after the other, and each round adds to what they
     # load. After eight rounds, unoptimised nodes take longer than a call's deadline.
     local also_alone=system::drills::rolled_back_node

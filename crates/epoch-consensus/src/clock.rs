@@ -1,11 +1,14 @@
-//! The two clocks, and the only place that reads them.
+//! The node's boot clock and wall clock.
+//!
+//! Invariant: consensus reads both clocks only through this module. The simulation replaces them
+//! here, and a drill shifts the wall clock here. Code that called `epoch_clock` directly would
+//! escape both.
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
+pub use epoch_clock::ms;
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 
-use crate::platform::BOOT_CLOCK;
 use crate::{drills, os};
 
 /// Both clocks, read together.
@@ -27,12 +30,12 @@ pub(crate) fn read_both() -> Reading {
 /// Time since boot, including suspend. Leases use it: `Instant` stops during suspend, so a lease
 /// measured by it would last longer than its holder believes.
 pub fn boot() -> Duration {
-    os::simulated().map_or_else(|| read(BOOT_CLOCK), |machine| machine.boot)
+    os::simulated().map_or_else(epoch_clock::boot, |machine| machine.boot)
 }
 
 /// Time since 1970; zero for a clock set before it.
 pub fn wall() -> Duration {
-    let real = || drills::bend(read(ClockId::Realtime));
+    let real = || drills::shift_wall_clock(epoch_clock::wall());
     os::simulated().map_or_else(real, |machine| machine.wall)
 }
 
@@ -41,18 +44,16 @@ pub fn wall_ms() -> u64 {
     ms(wall())
 }
 
-/// In milliseconds.
-pub fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// In microseconds.
 pub fn us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Ticks at once, and then at each multiple of `period` on the boot clock. So a node's timers fire
-/// together, and waking costs an idle node more than their work. Missed ticks are skipped.
+/// Ticks at once, and then at each multiple of `period` on the boot clock. Missed ticks are
+/// skipped.
+///
+/// All periodic timers of a node thus fire together: a wake-up costs an idle node more than the
+/// timers' work.
 pub fn ticks(period: Duration) -> Interval {
     let now = Instant::now();
     let last = now.checked_sub(since_tick(period)).unwrap_or(now);
@@ -68,11 +69,4 @@ pub fn next_tick(period: Duration) -> Sleep {
 
 fn since_tick(period: Duration) -> Duration {
     Duration::from_micros(us(boot()).checked_rem(us(period)).unwrap_or(0))
-}
-
-fn read(clock: ClockId) -> Duration {
-    let time = clock_gettime(clock);
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
-    Duration::new(seconds, nanos)
 }

@@ -1,4 +1,9 @@
-//! The handle to one node's consensus, and its writes and leadership checks.
+//! [`Consensus`], the node's handle to Raft, with its writes and leadership checks. Other files add
+//! their own methods to it.
+//!
+//! Invariant: a write reports "no effect" only if that is certain. Once openraft has the proposal,
+//! every failure is [`CommitError::Unknown`], because the next leader may still commit the entry.
+//! Otherwise a client could hold a grant that it believes was refused.
 
 use std::sync::Arc;
 
@@ -15,11 +20,12 @@ use tonic::{Request, Status};
 
 use crate::peers::identity::NodeIdentity;
 use crate::peers::network::{Peers, Traffic};
-use crate::peers::snapshot_receive::SnapshotInbox;
+use crate::peers::snapshot_inbox::SnapshotInbox;
 use crate::shared_protocol::ProtocolNow;
 use crate::storage::snapshots::SnapshotStore;
 use crate::timing::{APPLIED_POLL, OUTCOME_WITHIN, Timing};
-use crate::types::{self, Proposal, Raft};
+use crate::type_config::{Proposal, Raft};
+use crate::types::{self};
 use crate::{Bootstrap, Host, SharedState};
 
 /// The only Raft group.
@@ -49,14 +55,14 @@ pub struct Consensus {
     pub(crate) log: LogReader,
     pub(crate) snapshots: SnapshotStore,
     /// See [`Figures::checkpoint`](crate::Figures::checkpoint).
-    pub(crate) checkpointed: watch::Sender<Option<u64>>,
+    pub(crate) cached_index: watch::Sender<Option<u64>>,
     pub(crate) identity: NodeIdentity,
     /// Each running write holds this shared. A leader transfer holds it exclusively.
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) inbox: SnapshotInbox,
     /// A permit for each heartbeat that waits for openraft's core.
     pub(crate) waiting_heartbeats: Arc<Semaphore>,
-    /// Ends the peers' streams of appends.
+    /// Cancelled at shutdown. That ends the streams that peers have open to this node.
     pub(crate) stopped: CancellationToken,
 }
 
@@ -117,8 +123,8 @@ impl Consensus {
         // Its first poll hands the proposal to openraft's own task.
         let writing = self.raft.client_write(proposal);
         let Ok(Ok(response)) = timeout(self.stretch(OUTCOME_WITHIN), writing).await else {
-            // Even an error from openraft leaves it open. That may come after the entry was
-            // truncated here, while it is still in another node's log.
+            // The outcome is unknown even after an error from openraft: the entry may have been
+            // truncated here, and survive in another node's log.
             return Err(CommitError::Unknown);
         };
         if types::leadership(&response.log_id.leader_id) != batch.leadership {
@@ -128,13 +134,15 @@ impl Consensus {
         response.data.outcomes.ok_or(CommitError::Unknown)
     }
 
-    /// Whether a quorum confirms the leadership, in a round that begins after this call. If so, and
-    /// the leadership has committed an entry, everything committed before is applied on return. This
-    /// waits for no disk.
+    /// Raft's read index: whether a quorum confirms the leadership, in a round of heartbeats that
+    /// begins after this call. It waits for no flush.
+    ///
+    /// If it returns true, and the leadership has committed an entry, the state includes everything
+    /// that was committed before the call.
     pub async fn check_leadership(&self, leadership: Leadership) -> bool {
         let committed = self.peers.log.committed();
         let checking = async {
-            let is_acknowledged = self.is_acknowledged(leadership).await;
+            let is_acknowledged = self.confirm_with_quorum(leadership).await;
             while is_acknowledged && self.state.last_applied() < committed {
                 sleep(APPLIED_POLL).await;
             }
@@ -160,8 +168,8 @@ mod tests {
 
     use openraft::{EntryPayload, Membership};
 
-    use crate::peers::link::heartbeat;
     use crate::test_node::{TestNode, blank, log_id};
+    use crate::type_config::heartbeat;
     use crate::types::Vote;
 
     /// The leader task may be past its shutdown check when openraft stops. It must not exit the

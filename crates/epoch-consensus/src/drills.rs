@@ -16,7 +16,7 @@ pub(crate) fn delay_flush() {
 }
 
 /// Applies [`CLOCK_OFFSET_MS`] to a reading of the wall clock.
-pub(crate) fn bend(wall: Duration) -> Duration {
+pub(crate) fn shift_wall_clock(wall: Duration) -> Duration {
     let ms = CLOCK_OFFSET_MS.load(Ordering::Relaxed);
     let offset = Duration::from_millis(ms.unsigned_abs());
     match ms < 0 {

@@ -10,7 +10,8 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::Attempts;
 
-/// Learns what consensus does. Only `saving` may block.
+/// The node's callbacks. Only `saving` may block: the others run inside the apply loop or the log's
+/// thread.
 pub trait Host: Debug + Send + Sync {
     /// The entry at `index` was applied. `is_replay` if the log had it when this process started.
     /// The state is locked meanwhile.
@@ -19,14 +20,14 @@ pub trait Host: Debug + Send + Sync {
     /// The state now continues from a snapshot at `index`: the events up to there are not known.
     fn skipped_to(&self, index: u64, state: &State);
 
-    /// A state is about to be stored, on a background thread. After that, a restart no longer brings
-    /// the events up to it.
+    /// A background thread is about to store a state. The host must now flush what it has derived
+    /// from events, because a restart replays only the entries after that state.
     fn saving(&self);
 
     /// Entries were flushed to the log.
     fn flushed(&self, took: Duration);
 
-    /// Ends the process, because continuing would break a promise.
+    /// Ends the process, because continuing would violate a guarantee.
     fn stop(&self, why: &str) -> !;
 }
 

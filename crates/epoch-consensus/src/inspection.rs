@@ -6,7 +6,8 @@ use bytes::Bytes;
 use epoch_machine::Leadership;
 use openraft::EntryPayload;
 
-use crate::types::{LogEntry, LogId, leadership};
+use crate::type_config::LogEntry;
+use crate::types::{LogId, leadership};
 use crate::{Consensus, os, wire};
 
 thread_local! {
@@ -16,7 +17,7 @@ thread_local! {
 /// The id of a log entry. Ids are ordered as in an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
-    /// Who wrote it.
+    /// The leadership that appended it.
     pub leadership: Leadership,
     /// The log index.
     pub index: u64,
@@ -76,7 +77,8 @@ pub struct Inspection {
 impl Consensus {
     /// This node as of now.
     pub fn inspect(&self) -> Inspection {
-        let (log, leading) = (&self.peers.log, self.leading());
+        let log = &self.peers.log;
+        let leading = self.leading();
         let is_flushing = log.flushes().is_running();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

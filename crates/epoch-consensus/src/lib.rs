@@ -1,23 +1,73 @@
 //! One node's part in Raft, and the only user of openraft.
 //!
 //! [`Consensus::start`] recovers a data folder. A batch then goes down through [`Consensus::write`]
-//! into the log and to the peers. Once it is committed, it is applied to the [`SharedState`], and its
-//! outcomes return from that same call. The node around it is a [`Host`] and a [`Dialer`].
+//! into the log and to the peers. Once it is committed, it is applied to the [`SharedState`], and
+//! its outcomes return from that same call. The node around it is a [`Host`] and a [`Dialer`].
 //!
-//! - `protocol`: who may lead, vote and campaign, the clocks, and rollback detection. It does no I/O.
-//! - [`timing`]: every time-out, and the inequalities between them.
-//! - `peers`: messages to and from the other nodes.
-//! - `wire`: the bytes of Raft's values.
-//! - `storage`: the log, snapshots, and the small files of a data folder.
-//! - `state`: applying committed entries.
-//! - `openraft_09`: what openraft 0.9 lacks.
+//! openraft replicates the log, but its timers are off. Elections, heartbeats and leader leases are
+//! this crate's, because epochd must survive two things that openraft does not expect: a disk that
+//! is silently rolled back, and a flush that takes seconds.
 //!
-//! Architecture invariant: a node leads only by winning an election in this process. It sends no
-//! Raft message in its quiet second. Once no quorum has acknowledged a leadership for
-//! [`timing::SILENCE_AFTER`], it sends nothing more in it, and counts no answer.
+//! # Terms
+//!
+//! | Term | Meaning |
+//! | --- | --- |
+//! | leadership | A term and a node id, ordered by term first. openraft can have several leaders in one term, so a term alone names no leader, and is never an epoch. |
+//! | vote | openraft's record of the highest leadership that a node supports. It is *committed* once that candidate has won. |
+//! | quiet second | The first second after a process starts or its wall clock jumps. It does not grant, campaign, vote or acknowledge. |
+//! | silent | Of a leadership: ended for good. The node sends nothing under it, and counts no answer. |
+//! | lost | Of a node: its disk lacks a vote or an entry that it had acknowledged. It must be replaced. |
+//! | verified | Of a peer's process: it started with all that the peer is known to have acknowledged. |
+//! | stuck | Of a leader: its heartbeats reach a quorum, but its entries or lease renewals do not. |
+//! | stalled | Of a follower: it is behind or unreachable, and makes no progress. |
+//! | stretched | Of a time-out: extended by the measured round trip and flush time. |
+//! | older node | A peer that runs an earlier release, during a rolling upgrade. |
+//!
+//! # Files
+//!
+//! | Subject | Files | Contents |
+//! | --- | --- | --- |
+//! | Start | `config.rs`, `host.rs`, `start.rs` | What the node passes in; its callbacks; recovery and wiring. |
+//! | The node's calls | `consensus.rs`, `members.rs`, `view.rs`, `status.rs` | Writes and leadership checks; membership changes; term, leader and members; what is known of the peers. |
+//! | Decisions, without I/O | `protocol.rs`, `protocol/voters.rs`, `shared_protocol.rs` | The peers' statuses; what a quorum is; the lock that gives the protocol its time. |
+//! | Elections | `protocol/election.rs`, `protocol/votes.rs`, `protocol/following.rs` | When a node campaigns; when it has won; the leader's lease at a follower. |
+//! | Leading | `protocol/leading.rs`, `protocol/stuck.rs` | When a leadership ends; a leader that cannot replicate. |
+//! | Time | `timing.rs`, `clock.rs`, `protocol/time.rs`, `protocol/clocks.rs` | Every time-out, with the inequalities between them; the two clocks; the quiet second; agreement of the voters' clocks. |
+//! | Slow disks and links | `protocol/pace.rs`, `protocol/flushes.rs`, `protocol/samples.rs` | Stretched time-outs; this disk's flush time; a window of measurements. |
+//! | Rolled-back disks | `protocol/rollback.rs`, `storage/peers_file.rs` | Detecting lost peers; storing what they have acknowledged. |
+//! | Raft's messages | `peers/client.rs`, `peers/link.rs`, `peers/service.rs`, `peers/identity.rs`, `peers/grpc_status.rs` | openraft's network interface; sending; receiving; checking the sender; errors for the peer. |
+//! | Connections | `peers/network.rs`, `peers/streams.rs`, `peers/attempts.rs`, `peers/reconnect.rs` | One for each kind of traffic; reusing streams; detecting a failure to connect; retrying. |
+//! | Pings | `peers/ping.rs`, `peers/gossip.rs`, `peers/reports.rs`, `peers/outages.rs` | Sending and answering; handshakes and state hashes; status reports; logging failures. |
+//! | Followers | `peers/progress.rs`, `peers/stalled.rs` | Their last progress; reporting those that make none. |
+//! | Snapshot transfer | `peers/snapshot_send.rs`, `peers/snapshot_receive.rs`, `peers/snapshot_inbox.rs`, `peers/snapshot_fetch.rs` | Sending; receiving; the partial one; fetching one before Raft starts. |
+//! | What openraft 0.9 lacks | `openraft_09/` | One file each: pre-vote, heartbeats that wait for no disk, stepping down, leader transfer, delayed commit notices, a bounded log probe, and initializing after a vote. |
+//! | The log | `storage/log.rs`, `storage/log_status.rs`, `storage/idle_probe.rs` | openraft's log storage; what is flushed and committed; probing an idle disk. |
+//! | Snapshots | `storage/snapshots.rs`, `storage/stored_snapshot.rs`, `storage/retention.rs`, `storage/background.rs`, `storage/backup.rs` | The folder; one file; when to snapshot and purge; the thread that writes them and the state cache; online backups. |
+//! | The data folder | `storage/folder_owner.rs`, `storage/json_file.rs`, `storage/replay.rs`, `storage/restored_folder.rs` | Which node owns it; its small files; applying its log offline; writing one from a backup. [`offline`] exports these. |
+//! | The state | `state/machine.rs`, `state/apply.rs`, `state/shared.rs`, `state/hashes.rs` | openraft's apply loop; applying one entry; the lock; detecting divergence. |
+//! | Types | `types.rs`, `type_config.rs`, `wire.rs`, `wire/forms.rs` | Votes, log ids and members; openraft's type parameters; encoding; the layout of the bytes. |
+//! | The machine | `os.rs`, `platform.rs` | Threads and randomness, which the simulation replaces; Linux and macOS. |
+//! | Testing | `drills.rs`, `planted.rs`, `inspection.rs`, `test_node.rs` | Injected faults; `plant!`, which plants a bug in one line; what the simulation sees; fixtures. |
+//!
+//! # Architecture invariants
+//!
+//! Each named file begins with the reason.
+//!
+//! - The protocol is pure: messages and the time go in, and decisions come out (`protocol.rs`).
+//! - A node leads only by winning an election in this process (`types.rs`).
+//! - A node takes no part in Raft during its quiet second (`protocol/time.rs`).
+//! - A leader without a quorum for [`timing::SILENCE_AFTER`] falls silent (`protocol/leading.rs`).
+//! - A peer's messages count only after its process is verified (`protocol/rollback.rs`).
+//! - A message's sender is the node in the connection's TLS certificate (`peers/identity.rs`).
+//! - Heartbeats, pings and reads wait for no disk (`openraft_09/heartbeat_worker.rs`).
+//! - Persist, then answer. A failure to persist ends the process (`storage/log.rs`).
+//! - A commit index is a flushed entry of the present leader (`storage/log_status.rs`).
+//! - The log is purged only below the older of two complete snapshots (`storage/retention.rs`).
+//! - [`Host::saving`] can flush the history before a state is stored (`storage/background.rs`).
 #![expect(clippy::result_large_err, reason = "openraft's own error types")]
 
 pub mod clock;
+mod config;
 mod consensus;
 pub mod drills;
 mod host;
@@ -38,15 +88,17 @@ mod storage;
 #[cfg(test)]
 mod test_node;
 pub mod timing;
+mod type_config;
 mod types;
 mod view;
 mod wire;
 
+pub use config::{Bootstrap, Config, Storage};
 pub use consensus::{CommitError, Consensus, GROUP};
 pub use host::{Dialer, Host};
 #[cfg(feature = "test-util")]
 pub use inspection::{AppliedEntry, EntryId, Inspection};
-pub use members::{Addresses, ChangeError, ReplicationProgress};
+pub use members::{ChangeError, ReplicationProgress};
 pub use openraft_09::leader_transfer::{HandOverError, NoSuccessor};
 #[cfg(feature = "test-util")]
 pub use os::Simulated;
@@ -60,12 +112,13 @@ pub use peers::streams::PeerStreams;
 pub use protocol::CannotLead;
 pub use protocol::clocks::{ClockAgreement, TimeEstimate};
 pub use protocol::voters::Voters;
-pub use start::{Bootstrap, Config, StartError, Storage, Tasks};
+pub use start::{StartError, Tasks};
 pub use state::shared::{SharedState, StateRead};
 pub use status::Figures;
 pub use storage::backup::BackupError;
-pub use storage::snapshots::StoredSnapshot;
-pub use view::{ClusterView, Member, ViewChanges};
+pub use storage::stored_snapshot::StoredSnapshot;
+pub use types::{Addresses, Member};
+pub use view::{ClusterView, ViewChanges};
 pub use wire::{WireError, fuzz_peer_message};
 
 /// Data folders on which no node runs.

@@ -1,5 +1,9 @@
 //! Membership changes, one at a time. Voters change by joint consensus, so any two majorities
 //! overlap at every moment.
+//!
+//! Invariant: new voters or a new learner are proposed only under the leadership and the membership
+//! for which they were planned. Preparing a change takes seconds. Meanwhile another node may lead,
+//! change the members, and transfer the leadership back. The old plan would undo that change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,23 +12,10 @@ use openraft::ChangeMembers;
 use openraft::error::ChangeMembershipError::InProgress;
 use openraft::error::ClientWriteError::{ChangeMembershipError, ForwardToLeader};
 use openraft::error::RaftError;
-use serde::{Deserialize, Serialize};
 
 use crate::timing::OUTCOME_WITHIN;
+use crate::types::Addresses;
 use crate::{ClusterView, Consensus};
-
-/// Where a node can be reached, each as `host:port`. The node also listens on these, unless its
-/// settings give other addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Addresses {
-    /// gRPC, JSON, JWKS and health for clients.
-    pub client: String,
-    /// For the other nodes.
-    pub peer: String,
-    /// Metrics and the page.
-    pub admin: String,
-}
 
 /// Why a membership change failed, as far as this node knows.
 #[derive(Debug, thiserror::Error)]
@@ -86,8 +77,8 @@ impl Consensus {
         self.change(ChangeMembers::AddNodes(nodes)).await
     }
 
-    /// Makes exactly these nodes the voters, unless `planned_on` is outdated. Other voters are removed
-    /// from the cluster.
+    /// Makes exactly these nodes the voters, unless `planned_on` is outdated. Other voters are
+    /// removed from the cluster.
     pub async fn set_voters(
         &self,
         planned_on: &ClusterView,
@@ -97,8 +88,7 @@ impl Consensus {
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
-    /// A change is prepared for seconds. Meanwhile another node may lead, change the members, and hand
-    /// the lead back. The old plan would undo that change.
+    /// Fails if the leadership or the membership has changed since `planned_on`.
     fn check_current(&self, planned_on: &ClusterView) -> Result<(), ChangeError> {
         let now = self.view_now();
         if now.leading != planned_on.leading {
@@ -135,15 +125,22 @@ impl Consensus {
 
     /// Runs to completion even if the returned future is dropped.
     async fn change(&self, change: ChangeMembers<NodeId, Addresses>) -> Result<(), ChangeError> {
-        if !self.leading().is_some_and(|it| self.may_lead(it)) {
+        if !self
+            .leading()
+            .is_some_and(|leadership| self.may_lead(leadership))
+        {
             return Err(ChangeError::NotLeader);
         }
         let raft = self.raft.clone();
         let changing = tokio::spawn(async move { raft.change_membership(change, false).await });
-        let refusal = match tokio::time::timeout(self.stretch(OUTCOME_WITHIN), changing).await {
-            Ok(Ok(Ok(_changed))) => return Ok(()),
-            Ok(Ok(Err(RaftError::APIError(refusal)))) => refusal,
-            Ok(Ok(Err(RaftError::Fatal(_))) | Err(_)) | Err(_) => return Err(ChangeError::Unknown),
+        let ended = tokio::time::timeout(self.stretch(OUTCOME_WITHIN), changing).await;
+        let Ok(Ok(result)) = ended else {
+            return Err(ChangeError::Unknown);
+        };
+        let refusal = match result {
+            Ok(_changed) => return Ok(()),
+            Err(RaftError::APIError(refusal)) => refusal,
+            Err(RaftError::Fatal(_)) => return Err(ChangeError::Unknown),
         };
         Err(match refusal {
             ForwardToLeader(_) => ChangeError::NotLeader,

@@ -1,5 +1,8 @@
 //! Threads and randomness, which a simulation replaces together with the clocks.
 //!
+//! Invariant: a simulated node starts no thread and draws no random number of its own. Otherwise a
+//! seed would not reproduce its run.
+//!
 //! A simulated process has one thread. Work that would block runs in a task there, and sleeps for
 //! as long as the disk would take.
 
@@ -25,7 +28,7 @@ pub struct Simulated {
     pub flush: Duration,
     /// Whether no flush ends.
     pub disk_hangs: bool,
-    /// How long a thread that is about to propose loses its core.
+    /// How long a thread is preempted just before it proposes.
     pub stall: Duration,
     /// What the process draws as its id.
     pub random: u64,
@@ -86,21 +89,22 @@ async fn wait_for_flush() {
     }
 }
 
-/// A real thread can lose its core anywhere. A simulated one does so here.
+/// A real thread can be preempted anywhere. A simulated one is preempted here.
 pub(crate) async fn preempt() {
-    if let Some(machine) = simulated().filter(|it| !it.stall.is_zero()) {
+    if let Some(machine) = simulated().filter(|machine| !machine.stall.is_zero()) {
         tokio::time::sleep(machine.stall).await;
     }
 }
 
-/// Starts a thread that only makes things faster. A simulation goes without.
+/// Starts a thread for an optimization that correctness does not need. A simulation skips it.
 pub(crate) fn spawn_helper(work: impl FnOnce() + Send + 'static) {
     if simulated().is_none() {
         thread::spawn(work);
     }
 }
 
-/// Drops a value whose drop blocks. Without a thread for that, and in a simulation, it is dropped here.
+/// Drops a value whose drop blocks. Without a thread for that, and in a simulation, it is dropped
+/// here.
 pub(crate) fn drop_in_background(value: impl Send + 'static) {
     if simulated().is_none() {
         let _detached = thread::Builder::new().spawn(move || drop(value));

@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub(crate) mod client;
 pub(crate) mod gossip;
+mod grpc_status;
 pub(crate) mod identity;
 pub(crate) mod link;
 pub(crate) mod network;
@@ -13,6 +14,7 @@ mod reconnect;
 pub(crate) mod reports;
 pub(crate) mod service;
 pub(crate) mod snapshot_fetch;
+pub(crate) mod snapshot_inbox;
 pub(crate) mod snapshot_receive;
 mod snapshot_send;
 mod stalled;

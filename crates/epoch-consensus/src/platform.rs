@@ -1,13 +1,5 @@
 //! What differs between Linux and macOS.
 
-use rustix::time::ClockId;
-
-/// The monotonic clock that keeps running while the machine sleeps.
-#[cfg(target_os = "linux")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
-#[cfg(target_os = "macos")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
-
 /// Lets the scheduler prefer every other thread to the calling one. Unlike resting, that costs
 /// nothing on an idle machine.
 pub(crate) fn lower_priority() {

@@ -1,18 +1,23 @@
-//! Who may lead, vote and campaign. Messages and the time go in, and decisions come out: nothing
-//! here reads a clock, does I/O or takes a lock.
+//! Decides who may lead, vote and campaign.
 //!
-//! This file has what is known of the peers. `election` decides when this node campaigns, and
-//! `votes` when it has won. `leading` and `stuck` decide for how long it leads, and `following` for how long it
-//! keeps a leader. `pace` stretches the time-outs. `time` has the quiet second, `clocks` the estimate
-//! of real time, and `rollback` finds peers that have lost data.
+//! Invariant: the protocol is pure. Messages and the time go in, and decisions come out. Nothing
+//! here reads a clock, takes a lock, or uses the disk or the network. So no decision waits for a
+//! disk that hangs, and a test can drive each rule to the millisecond.
+//!
+//! [`Protocol`] is one struct whose methods are grouped by subject in the files below. This file
+//! has its fields, and the status of each peer from its latest answer to a ping. Methods named
+//! `on_…` report an event. Some queries take `&mut self`, because they act on a deadline that has
+//! passed.
 
 pub(crate) mod clocks;
 pub(crate) mod election;
+pub(crate) mod flushes;
 mod following;
 mod leading;
-pub(crate) mod pace;
+mod pace;
 pub(crate) mod rollback;
-mod stuck;
+mod samples;
+pub(crate) mod stuck;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -27,11 +32,12 @@ use epoch_machine::Leadership;
 use epoch_proto::raft::PingResponse;
 
 use self::clocks::{ClockAgreement, Clocks};
-use self::election::{Round, Vacancy};
+use self::election::{ElectionTimer, Round};
+use self::flushes::OwnDisk;
 use self::leading::OwnLeadership;
-use self::pace::{OwnDisk, Samples};
 use self::rollback::{RollbackDetector, UntrustedPeer};
-use self::stuck::Work;
+use self::samples::Samples;
+use self::stuck::StuckDetector;
 use self::voters::Voters;
 use self::votes::OwnCampaign;
 use crate::clock::Reading;
@@ -56,12 +62,13 @@ pub(crate) struct Protocol {
     pub(crate) rollback: RollbackDetector,
     /// Each peer's latest answer to a ping.
     peers: BTreeMap<NodeId, PeerStatus>,
-    /// When the last ping was sent that found a peer down.
+    /// For each peer, the send time of the last ping that found it down. See [`Self::on_down`].
     found_down: BTreeMap<NodeId, Duration>,
+    /// This node's latest leadership, which may have ended.
     leading: Option<OwnLeadership>,
-    work: Work,
+    stuck: StuckDetector,
     campaign: Option<OwnCampaign>,
-    vacancy: Vacancy,
+    election_timer: ElectionTimer,
     round: Round,
     /// The last leadership whose message this process has accepted.
     followed: Option<Leadership>,
@@ -77,22 +84,24 @@ pub(crate) struct Protocol {
     defers_since: Duration,
     /// How long this node leads without knowing the time before it yields. Doubles with each yield,
     /// so that peers that cannot win do not keep the cluster without a leader.
-    leads_for: Duration,
+    yields_after: Duration,
 }
 
+/// A peer's latest answer to a ping.
 #[derive(Debug, Clone, Copy)]
 struct PeerStatus {
+    /// When this node sent the ping.
     sent: Duration,
     arrived: Duration,
     /// Its log has more than the first entry. An older node reports a mere vote the same way.
-    has_history: bool,
+    has_later_entries: bool,
     has_leader: bool,
     knows_time: bool,
     quiet: bool,
     round_trips: Samples,
-    /// `None` for an older node.
+    /// The peer's flush time. `None` for an older node, which reports none.
     flush: Option<Duration>,
-    /// See [`Protocol::flush_without`].
+    /// The flush time of the fastest quorum that the peer could lead without this node.
     flush_without_me: Option<Duration>,
     slow_disk: bool,
     stuck: bool,
@@ -148,9 +157,9 @@ impl Protocol {
             peers: BTreeMap::new(),
             found_down: BTreeMap::new(),
             leading: None,
-            work: Work::default(),
+            stuck: StuckDetector::default(),
             campaign: None,
-            vacancy: Vacancy::Start,
+            election_timer: ElectionTimer::Initial,
             round: Round::default(),
             followed: None,
             resigned: None,
@@ -158,7 +167,7 @@ impl Protocol {
             campaigns: 0,
             timer_checked: None,
             defers_since: begun + QUIET,
-            leads_for: DEFER_FOR,
+            yields_after: DEFER_FOR,
         }
     }
 
@@ -176,8 +185,9 @@ impl Protocol {
     }
 
     /// Handles the answer to a ping that was sent at `sent`.
-    pub(crate) fn on_answer(&mut self, answer: &PingResponse, sent: Duration) {
-        let (peer, arrived) = (answer.node, self.now.boot);
+    pub(crate) fn on_ping_answer(&mut self, answer: &PingResponse, sent: Duration) {
+        let peer = answer.node;
+        let arrived = self.now.boot;
         if answer.quiet {
             self.on_down(peer, sent);
         }
@@ -189,7 +199,7 @@ impl Protocol {
         let status = PeerStatus {
             sent,
             arrived,
-            has_history: last_log_id > Some(LogId::default())
+            has_later_entries: last_log_id > Some(LogId::default())
                 || answer.initialized && answer.flush_us.is_none(),
             has_leader: answer.has_leader,
             knows_time: answer.knows_time,
@@ -207,21 +217,21 @@ impl Protocol {
         self.peers.insert(peer, status);
     }
 
-    /// False if a ping would tell neither node anything new: both have a leader and the same idle
-    /// log, and the last ping is answered.
+    /// Whether to ping `peer` at this tick. An idle cluster skips every second ping: both nodes
+    /// have a leader and the same idle log, and the last ping was answered.
     pub(crate) fn is_ping_due(&mut self, peer: NodeId) -> bool {
         let is_idle = self.has_leader() && self.disk.flushes.is_idle(self.now.boot);
-        let is_settled = |it: &PeerStatus| {
-            self.since(it.sent) < IDLE_PING_AFTER
-                && it.has_leader
-                && !it.quiet
-                && it.last_log_id == self.disk.last_log_id
+        let is_settled = |status: &PeerStatus| {
+            self.since(status.sent) < IDLE_PING_AFTER
+                && status.has_leader
+                && !status.quiet
+                && status.last_log_id == self.disk.last_log_id
         };
         !(is_idle && self.peers.get(&peer).is_some_and(is_settled))
     }
 
-    /// A ping that was sent at `sent` found the peer down: its port is closed, or it is in its quiet
-    /// second. Either way it does not lead, and will not campaign soon.
+    /// A ping that was sent at `sent` found the peer down: its port is closed, or it is in its
+    /// quiet second. Either way it does not lead, and will not campaign soon.
     pub(crate) fn on_down(&mut self, peer: NodeId, sent: Duration) {
         self.found_down.insert(peer, sent);
     }
@@ -241,7 +251,7 @@ impl Protocol {
 
     /// Whether a peer has answered a ping recently, and is not lost.
     pub(crate) fn is_reachable(&self, peer: NodeId) -> bool {
-        self.answered_since(peer, self.recently())
+        self.answered_since(peer, self.valid_since())
     }
 
     /// Whether a peer has answered a ping since `since`, and is not lost.
@@ -259,18 +269,21 @@ impl Protocol {
         self.peers.get(&peer)?.last_log_id
     }
 
-    /// Whether `peer` accepts entries that are not on its leader's disk yet.
+    /// Whether `peer` accepts entries that its leader has not flushed yet. An older node expects
+    /// them on the leader's disk, and would declare the leader lost after a crash.
     pub(crate) fn accepts_unflushed(&self, peer: NodeId) -> bool {
-        let answer = self.answer_since(peer, self.recently());
-        answer.is_some_and(|it| it.flush.is_some())
+        let answer = self.answer_since(peer, self.valid_since());
+        answer.is_some_and(|status| status.flush.is_some())
     }
 
     fn answer_since(&self, peer: NodeId, since: Duration) -> Option<&PeerStatus> {
-        self.peers.get(&peer).filter(|it| it.arrived >= since)
+        self.peers
+            .get(&peer)
+            .filter(|status| status.arrived >= since)
     }
 
     /// The other voters that are reachable and not lost.
-    fn able_voters(&self) -> impl Iterator<Item = (NodeId, &PeerStatus)> {
+    fn reachable_voters(&self) -> impl Iterator<Item = (NodeId, &PeerStatus)> {
         let peers = self.peers.iter().map(|(peer, status)| (*peer, status));
         peers.filter(|(peer, _)| self.voters.contains(*peer) && self.is_reachable(*peer))
     }
@@ -286,7 +299,7 @@ impl Protocol {
     }
 
     /// The time since which a peer's answer is still valid.
-    fn recently(&self) -> Duration {
+    fn valid_since(&self) -> Duration {
         self.now.boot.saturating_sub(ANSWER_VALID_FOR)
     }
 }

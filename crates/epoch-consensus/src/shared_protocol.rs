@@ -1,33 +1,48 @@
-//! Gives the pure [`Protocol`] its time, and shares it between tasks.
+//! Shares the pure [`Protocol`] between tasks, and gives it the time.
+//!
+//! Invariant: every access reads the clocks after it has taken the lock. So the protocol's boot
+//! time never goes back, and a process that was paused notices its expired leadership before it
+//! decides anything else.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::clock;
 use crate::protocol::Protocol;
 
 #[derive(Debug, Clone)]
-pub(crate) struct SharedProtocol(Arc<(Mutex<Protocol>, Notify)>);
+pub(crate) struct SharedProtocol(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    protocol: Mutex<Protocol>,
+    /// Wakes the task that writes `peers.json`.
+    verdicts: Notify,
+}
 
 impl SharedProtocol {
     pub(crate) fn new(protocol: Protocol) -> Self {
-        Self(Arc::new((Mutex::new(protocol), Notify::new())))
+        Self(Arc::new(Shared {
+            protocol: Mutex::new(protocol),
+            verdicts: Notify::new(),
+        }))
     }
 
     /// Locks the protocol, and advances it to the present. Take no other lock while this one is
     /// held.
     pub(crate) fn now(&self) -> ProtocolNow<'_> {
-        let (protocol, verdicts) = &*self.0;
-        let mut protocol = protocol.lock().unwrap_or_else(PoisonError::into_inner);
+        let Shared { protocol, verdicts } = &*self.0;
+        let mut protocol = protocol.lock();
         protocol.advance(clock::read_both());
         ProtocolNow { protocol, verdicts }
     }
 
     /// Waits until rollback detection has a new verdict.
     pub(crate) async fn verdict(&self) {
-        self.0.1.notified().await;
+        self.0.verdicts.notified().await;
     }
 }
 

@@ -1,12 +1,14 @@
 //! Starts consensus: recovers the data folder, wires up the parts, and starts openraft.
+//!
+//! Invariant: openraft starts only on a folder that belongs to this node, whose state reaches its
+//! log, and whose formats this version can read. The position on disk is recorded before openraft
+//! can change it. Peers compare that position with what this node has acknowledged, and a later one
+//! could hide a rollback.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use epoch_core::{ClusterId, Incarnation, NodeId};
 use epoch_machine::{State, Unreadable};
-use epoch_store::recovery::{self, RecoverError, Recovered, Recovery, StorePaths};
+use epoch_store::recovery::{self, RecoverError, Recovered, Recovery};
 use epoch_store::{LogOptions, MarkSyncer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -22,7 +24,7 @@ use crate::peers::outages::Outages;
 use crate::peers::progress::Progress;
 use crate::peers::reports::Reports;
 use crate::peers::snapshot_fetch::fetch_snapshot;
-use crate::peers::snapshot_receive::SnapshotInbox;
+use crate::peers::snapshot_inbox::SnapshotInbox;
 use crate::protocol::Protocol;
 use crate::protocol::rollback::RollbackDetector;
 use crate::shared_protocol::SharedProtocol;
@@ -32,66 +34,18 @@ use crate::storage::background::BackgroundWriter;
 use crate::storage::folder_owner::{OwnerCheck, OwnerError};
 use crate::storage::log::LogStore;
 use crate::storage::peers_file::{PeersFile, PeersFileError};
-use crate::storage::replay;
+use crate::storage::replay::{self, FormatCheckError};
 use crate::storage::retention::Retention;
 use crate::storage::snapshots::{self, SnapshotStore};
-use crate::timing::{CALL_WITHIN, Timing};
-use crate::types::{self, ProcessId, Raft};
+use crate::timing::CALL_WITHIN;
+use crate::type_config::Raft;
+use crate::types::{self, ProcessId};
 use crate::wire::WireError;
-use crate::{Addresses, Consensus, Dialer, GROUP, Host, SharedState, clock};
+use crate::{Bootstrap, Config, Consensus, GROUP, SharedState, clock};
 
-/// Entries in one append at most. Each append costs a flush, so a follower with a slow disk needs many
-/// to catch up. The log limits their bytes.
+/// Entries in one append at most. Each append costs a flush, so a follower with a slow disk needs
+/// many to catch up. The log limits their bytes.
 const APPEND_ENTRIES_MAX: u64 = 8_192;
-
-/// What a node knows of its cluster before it has a log.
-#[derive(Debug, Clone)]
-pub struct Bootstrap {
-    /// The cluster.
-    pub cluster_id: ClusterId,
-    /// The cluster's incarnation.
-    pub incarnation: Incarnation,
-    /// This node.
-    pub node: NodeId,
-    /// The first voters, or the members when this node joined; it is among them.
-    pub nodes: BTreeMap<NodeId, Addresses>,
-    /// Whether this node may begin the cluster's log. One that joined may not.
-    pub may_begin: bool,
-}
-
-/// Sizes of the log and snapshots, in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Storage {
-    /// Log growth after which a snapshot is taken. The default is the size of the state, but at
-    /// least [`Storage::SNAPSHOT_LOG_BYTES_MIN`].
-    pub snapshot_log_bytes: Option<u64>,
-    /// Size of a log file.
-    pub log_segment_bytes: u64,
-}
-
-impl Storage {
-    /// Log growth after which a snapshot of a small state is made.
-    pub const SNAPSHOT_LOG_BYTES_MIN: u64 = 64 << 20;
-}
-
-/// What [`Consensus::start`] needs.
-#[derive(Debug)]
-pub struct Config {
-    /// Who this node is.
-    pub bootstrap: Bootstrap,
-    /// Its data folder, which the caller has locked.
-    pub paths: StorePaths,
-    /// When the caller got that lock, by the boot clock. The quiet second counts from there.
-    pub begun: Duration,
-    /// Heartbeats and elections.
-    pub timing: Timing,
-    /// Sizes of the log and snapshots.
-    pub storage: Storage,
-    /// The node around it.
-    pub host: Arc<dyn Host>,
-    /// The way to its peers.
-    pub dialer: Arc<dyn Dialer>,
-}
 
 /// Named tasks that never return. The node runs them until it stops.
 pub type Tasks = Vec<(&'static str, BoxFuture<'static, ()>)>;
@@ -121,6 +75,15 @@ pub enum StartError {
     Core(String),
 }
 
+impl From<FormatCheckError> for StartError {
+    fn from(error: FormatCheckError) -> Self {
+        match error {
+            FormatCheckError::Log(error) => Self::Log(error),
+            FormatCheckError::Format(unreadable) => Self::Format(unreadable),
+        }
+    }
+}
+
 impl Consensus {
     /// Recovers the data folder and starts Raft. It takes part once the returned tasks run.
     ///
@@ -130,18 +93,17 @@ impl Consensus {
     /// # Errors
     /// The folder is damaged, belongs to another node, or has a newer format.
     pub async fn start(config: Config) -> Result<(Self, Tasks), StartError> {
-        let (bootstrap, host, paths) = (&config.bootstrap, &config.host, &config.paths);
+        let bootstrap = &config.bootstrap;
+        let host = &config.host;
+        let paths = &config.paths;
         let me = bootstrap.node;
-        let identity = NodeIdentity {
-            cluster_id: bootstrap.cluster_id,
-            incarnation: bootstrap.incarnation,
-            group: GROUP,
-            me,
-            process: ProcessId::draw(),
-        };
+        let identity = new_identity(bootstrap);
+
+        // Recover the folder.
         let owner = OwnerCheck::begin(Arc::clone(&paths.fs), &paths.folder, bootstrap)?;
-        let found = recovered(&config, identity).await?;
-        let (meta, reader) = (found.meta.as_ref(), found.log.reader());
+        let found = recover_or_fetch(&config, identity).await?;
+        let meta = found.meta.as_ref();
+        let reader = found.log.reader();
         replay::check_formats(&reader, meta.map(|meta| meta.index))?;
         let applied = meta.map(snapshots::applied_of).transpose()?;
         let unusable = |error: types::StorageError| StartError::Core(error.to_string());
@@ -152,6 +114,8 @@ impl Consensus {
         if let Some(state) = applied.last_log_id {
             log.continue_after(state).await.map_err(unusable)?;
         }
+
+        // Build the protocol, and what pings carry.
         let start = log.status.on_disk();
         let peers_file = PeersFile::new(Arc::clone(&paths.fs), &paths.folder);
         let detector = RollbackDetector::new(me, identity.process, start, peers_file.read()?);
@@ -162,10 +126,12 @@ impl Consensus {
             hashes: StateHashes::new(me),
             position: log.status.position.subscribe(),
         };
+
+        // Build the state machine and the network, and start openraft on them.
         let snapshots = SnapshotStore::new(found.snapshots);
         let background =
             BackgroundWriter::start(found.state_cache, gossip.reports.clone(), Arc::clone(host));
-        let checkpointed = watch::Sender::new(applied.index());
+        let cached_index = watch::Sender::new(applied.index());
         host.skipped_to(applied.index().unwrap_or(0), &found.state);
         let state = SharedState::new(found.state, applied);
         let machine = StateMachine {
@@ -201,7 +167,7 @@ impl Consensus {
             state,
             log: reader,
             snapshots,
-            checkpointed,
+            cached_index,
             identity,
             writes: Arc::default(),
             inbox: SnapshotInbox::default(),
@@ -239,8 +205,22 @@ impl Consensus {
     }
 }
 
+/// The identity of a new process of this node.
+fn new_identity(bootstrap: &Bootstrap) -> NodeIdentity {
+    NodeIdentity {
+        cluster_id: bootstrap.cluster_id,
+        incarnation: bootstrap.incarnation,
+        group: GROUP,
+        me: bootstrap.node,
+        process: ProcessId::draw(),
+    }
+}
+
 /// Recovers log and state. Fetches a peer's snapshot if no stored state reaches the log.
-async fn recovered(config: &Config, identity: NodeIdentity) -> Result<Recovered, StartError> {
+async fn recover_or_fetch(
+    config: &Config,
+    identity: NodeIdentity,
+) -> Result<Recovered, StartError> {
     let nodes = &config.bootstrap.nodes;
     let options = LogOptions {
         segment_bytes_max: config.storage.log_segment_bytes,
@@ -253,28 +233,29 @@ async fn recovered(config: &Config, identity: NodeIdentity) -> Result<Recovered,
         let found = recovering
             .await
             .map_err(|error| StartError::Core(error.to_string()))??;
-        let short = match found {
+        let gap = match found {
             Recovery::Complete(recovered) => return Ok(*recovered),
-            Recovery::Gap(short) => short,
+            Recovery::Gap(gap) => gap,
         };
         if nodes.len() == 1 {
-            return Err(StartError::Alone(short.purged));
+            return Err(StartError::Alone(gap.purged));
         }
         tracing::error!(
             node = identity.me,
-            newest = short.index,
-            purged = short.purged,
+            newest = gap.index,
+            purged = gap.purged,
             "no state on this disk reaches the log: fetching a peer's snapshot"
         );
-        let snapshots = SnapshotStore::new(short.snapshots);
-        fetch_snapshot(identity, &*config.dialer, nodes, &snapshots, short.purged).await?;
+        let snapshots = SnapshotStore::new(gap.snapshots);
+        fetch_snapshot(identity, &*config.dialer, nodes, &snapshots, gap.purged).await?;
     }
 }
 
 fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, StartError> {
     let config = openraft::Config {
         cluster_name: config.bootstrap.cluster_id.to_string(),
-        // Without its ticks, these are only the time-outs of openraft's calls. They must rise.
+        // With ticks off, these only limit openraft's calls. It demands that each exceeds the one
+        // before.
         enable_tick: false,
         heartbeat_interval: clock::ms(CALL_WITHIN),
         election_timeout_min: clock::ms(CALL_WITHIN) + 1,

@@ -1,4 +1,7 @@
-//! What the rest of the node may ask about this node and its peers. None of it contacts a peer.
+//! Queries about this node and its peers, and setters for what this node reports in pings.
+//!
+//! Invariant: nothing here contacts a peer, reads the disk, or waits for openraft's core. All
+//! answers come from memory, so the status is available during the outage that it must explain.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +21,8 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub struct Figures {
     /// The log index of the newest snapshot.
     pub snapshot: Option<u64>,
-    /// The index of the checkpoint's state. Until this process saves one, the index it started at.
+    /// The log index of the state cache. Until this process saves it, the index it started at.
+    /// Metrics, log lines and the data folder call the state cache the checkpoint.
     pub checkpoint: Option<u64>,
     /// The index up to which the log is purged.
     pub purged: Option<u64>,
@@ -33,9 +37,9 @@ impl Consensus {
         self.protocol().may_lead(leadership)
     }
 
-    /// Tells whether a majority has noted the renewals that were sent at the boot time `sent`.
-    pub fn on_renewals(&self, leadership: Leadership, sent: Duration, is_noted: bool) {
-        self.protocol().on_renewals(leadership, sent, is_noted);
+    /// Records whether a majority has acknowledged the lease renewals sent at the boot time `sent`.
+    pub fn on_renewals(&self, leadership: Leadership, sent: Duration, has_majority: bool) {
+        self.protocol().on_renewals(leadership, sent, has_majority);
     }
 
     /// Whether this node leads and cannot replicate, or has just given up such a leadership.
@@ -138,7 +142,7 @@ impl Consensus {
         self.protocol().could_lead(peer, since)
     }
 
-    /// Tells the peers about this node's signing keys.
+    /// Sets what this node reports about its signing keys.
     pub fn set_key_report(&self, keys: KeyReport) {
         self.peers.reports.lock().keys = keys;
     }
@@ -155,8 +159,9 @@ impl Consensus {
         })
     }
 
-    /// Whether a member with a key that signs has answered a ping since the boot time `since`. A node
-    /// signs only the grants that it has applied, so one that is lost or left behind does not count.
+    /// Whether a member with a key that signs has answered a ping since the boot time `since`. A
+    /// node signs only the grants that it has applied, so one that is lost or left behind does not
+    /// count.
     pub fn a_peer_signs(&self, since: Duration) -> bool {
         self.other_members().into_keys().any(|peer| {
             self.answered_since(peer, since)
@@ -165,21 +170,22 @@ impl Consensus {
         })
     }
 
-    /// Whether a follower applies no new entries: it is stalled, or its disk hangs. Each new leader takes
-    /// a while to find it stalled, but pings go on reporting the disk. A leader's disk leaves nobody
-    /// behind, because nothing commits without it.
+    /// Whether a follower applies no new entries: it is stalled, or its disk hangs.
+    ///
+    /// The disk is checked too, because each new leader needs time to detect the stall again. The
+    /// leader itself is never behind: nothing commits without its flush.
     pub fn is_left_behind(&self, node: NodeId) -> bool {
         let hangs = self.last_known_flush_of(node) >= Some(FLUSH_HANGS_AFTER);
         let leads = || self.leader().is_some_and(|(leader, _)| leader == node);
         self.is_stalled(node) || hangs && !leads()
     }
 
-    /// Tells the peers what this node's listeners present.
+    /// Sets the validity of the listeners' TLS certificates that this node reports.
     pub fn set_tls_certificates(&self, in_use: Vec<TlsValidity>) {
         self.peers.reports.lock().tls_certificates = in_use;
     }
 
-    /// What this node's listeners present, or a peer's by its last answer.
+    /// The TLS certificates of this node's listeners, or of a peer's by its last answer.
     pub fn tls_certificates(&self, node: NodeId) -> Vec<TlsValidity> {
         let reports = self.peers.reports.lock();
         match reports.last_answer(node) {
@@ -189,7 +195,7 @@ impl Consensus {
         }
     }
 
-    /// Tells the peers what is wrong with this node's history.
+    /// Sets the faults of its history that this node reports.
     pub fn set_history_findings(&self, findings: Vec<HistoryFinding>) {
         self.peers.reports.lock().history_findings = findings;
     }
@@ -244,7 +250,7 @@ impl Consensus {
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> BTreeMap<NodeId, Option<Readable>> {
         let all = nodes.into_iter().map(|node| (node, self.readable_by(node)));
-        all.filter(|(_, known)| known.is_none_or(|it| it.check(format).is_err()))
+        all.filter(|(_, known)| known.is_none_or(|readable| readable.check(format).is_err()))
             .collect()
     }
 
@@ -257,7 +263,9 @@ impl Consensus {
     pub fn last_progress(&self) -> Option<Duration> {
         let voters = self.view_now().voters;
         let voters = voters.sets().iter().flatten();
-        voters.filter_map(|it| self.peers.progress.last(*it)).max()
+        voters
+            .filter_map(|voter| self.peers.progress.last(*voter))
+            .max()
     }
 
     /// The state of this node's own disk, as pings report it.
@@ -273,11 +281,14 @@ impl Consensus {
 
     /// A node's state as `epochctl status` and `member list` show it.
     pub fn state_of(&self, node: NodeId) -> &'static str {
-        let reported = || Some(self.peers.reports.lock().last_answer(node)?.disk());
-        let (disk, is_reachable) = match node == self.identity.me {
-            true => (Some(self.own_disk()), true),
-            false => (reported(), self.is_reachable(node)),
+        let is_me = node == self.identity.me;
+        let disk = if is_me {
+            Some(self.own_disk())
+        } else {
+            let reports = self.peers.reports.lock();
+            reports.last_answer(node).map(|answer| answer.disk())
         };
+        let is_reachable = is_me || self.is_reachable(node);
         if disk == Some(Disk::Lost) || self.is_lost(node) {
             "lost"
         } else if !is_reachable {
@@ -303,7 +314,7 @@ impl Consensus {
     pub fn figures(&self) -> Figures {
         Figures {
             snapshot: self.snapshots.last_log_id().map(|id| id.index),
-            checkpoint: *self.checkpointed.borrow(),
+            checkpoint: *self.cached_index.borrow(),
             purged: self.log.purged().map(|purged| purged.index),
             stalled: self.peers.reports.lock().stalled.len(),
         }

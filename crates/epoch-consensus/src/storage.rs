@@ -12,3 +12,4 @@ pub(crate) mod replay;
 pub(crate) mod restored_folder;
 pub(crate) mod retention;
 pub(crate) mod snapshots;
+pub(crate) mod stored_snapshot;

@@ -22,8 +22,9 @@ use crate::protocol::Protocol;
 use crate::protocol::rollback::{Remembered, RollbackDetector};
 use crate::shared_protocol::{ProtocolNow, SharedProtocol};
 use crate::timing::{QUIET, Timing};
-use crate::types::{AppliedMeta, DiskPosition, LeaderId, LogEntry, LogId, ProcessId};
-use crate::{Addresses, Bootstrap, Config, Consensus, Dialer, Host, Sender, Storage, clock};
+use crate::type_config::LogEntry;
+use crate::types::{Addresses, AppliedMeta, DiskPosition, LeaderId, LogId, ProcessId};
+use crate::{Bootstrap, Config, Consensus, Dialer, Host, Sender, Storage, clock};
 
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
 const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
@@ -186,7 +187,8 @@ impl TestNode {
 
     /// Nodes 1 and 2, which have verified each other.
     pub(crate) async fn pair() -> (Self, Self) {
-        let (one, two) = (Self::start(1).await, Self::start(2).await);
+        let one = Self::start(1).await;
+        let two = Self::start(2).await;
         one.ping(&two).await;
         one.ping(&two).await;
         (one, two)
@@ -207,8 +209,10 @@ impl TestNode {
 
     /// Writes a snapshot of an empty state at `index` of term 2.
     pub(crate) fn make_snapshot(&self, index: u64) {
-        let (snapshots, state) = (&self.consensus.snapshots, empty_state());
-        let (last_log_id, membership) = (Some(log_id(2, index)), Default::default());
+        let snapshots = &self.consensus.snapshots;
+        let state = empty_state();
+        let last_log_id = Some(log_id(2, index));
+        let membership = Default::default();
         let applied = AppliedMeta {
             last_log_id,
             membership,

@@ -1,7 +1,11 @@
 //! Every time-out of consensus, and the inequalities between them.
 //!
-//! No time-out here waits for a disk, unless it is *stretched*: then it grows with the measured round
-//! trip and flush. See `COMMITS_ALLOWED`.
+//! Invariant: whatever relied on a rolled-back node's forgotten vote or acknowledgement has expired
+//! before that node's quiet second ends. Otherwise two leaders could issue the same epoch. The
+//! assertions below check this at compile time.
+//!
+//! No time-out here waits for a disk, unless it is *stretched*: then it grows with the measured
+//! round trip and flush. See `COMMITS_ALLOWED`.
 
 use std::time::Duration;
 
@@ -16,12 +20,12 @@ const fn ms(ms: u64) -> Duration {
 /// For this long after its start or a wall-clock jump, a process does not grant, campaign, vote or
 /// acknowledge appends.
 pub const QUIET: Duration = ms(1_000);
-/// A leadership ends once no quorum has acknowledged a message that it sent within this time. A vote
-/// counts as the first acknowledgement. Answers that arrive after the end do not count.
+/// A leadership ends once no quorum has acknowledged a message that it sent within this time. A
+/// vote counts as the first acknowledgement. Answers that arrive after the end do not count.
 pub const SILENCE_AFTER: Duration = ms(900);
 /// Each vote of an election must have been requested, or requested again, at most this long before
-/// the last one arrived. The voter may have been rolled back since, and the old leader lasts until the
-/// last voter has left it.
+/// the last one arrived. An early voter may have been rolled back since, while the old leader still
+/// had a quorum through the voters that had not voted yet.
 pub(crate) const VOTES_APART_MAX: Duration = ms(80);
 /// A vote counts for this long after it was requested. One that took longer is requested again.
 pub(crate) const VOTE_COUNTS_FOR: Duration = ms(500);
@@ -42,7 +46,7 @@ pub(crate) const ROUND_TRIP_MAX: Duration = ms(ROUND_TRIP_MS_MAX);
 /// A stretched time-out grows by the time of this many commits, each a round trip and a flush. That
 /// covers the longest sequence that one waits for: a leader transfer.
 pub(crate) const COMMITS_ALLOWED: u32 = 6;
-/// A commit counts as at most this long there, so that a disk that hangs does not stop all timers.
+/// Caps the commit time in that sum, so that a disk that hangs does not stop all timers.
 pub(crate) const COMMIT_TIME_MAX: Duration = ms(4_000);
 /// Once the log has been idle this long, only probes count: the disk may have recovered.
 pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
@@ -50,19 +54,22 @@ pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
 pub(crate) const PROBE_DISK_AFTER: Duration = ms(4_000);
 /// A flush that has run for this long is shown to operators at once.
 pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);
-/// Nobody counts on a voter whose flush has run for this long.
+/// A disk *hangs* if a flush has run for this long. Candidates then expect no vote from its node.
 pub(crate) const FLUSH_HANGS_AFTER: Duration = ms(epoch_proto::health::FLUSH_HANGS_MS);
-/// The flush time that is assumed for an older node, which reports none. It gets the lead only from a
-/// disk that hangs.
+/// The flush time that is assumed for an older node, which reports none. It is high, so that only a
+/// leader whose flush takes several seconds resigns in favour of such a node.
 pub(crate) const FLUSH_ASSUMED: Duration = ms(1_000);
 /// A voter's disk is slow if its flush takes this many times as long as that of a majority without
-/// it, plus this time and a round trip. Such a voter leaves the lead to them.
-pub(crate) const SLOW_DISK: (u32, Duration) = (4, ms(500));
+/// it, plus [`SLOW_DISK_MARGIN`] and a round trip. Such a voter does not campaign, and resigns as
+/// leader.
+pub(crate) const SLOW_DISK_FACTOR: u32 = 4;
+/// Keeps differences between fast disks from moving the leadership.
+pub(crate) const SLOW_DISK_MARGIN: Duration = ms(500);
 
 // Clocks.
 
 /// Clocks agree if they differ by no more than this.
-pub(crate) const APART_MAX: Duration = ms(CLOCKS_APART_MS_MAX);
+pub(crate) const CLOCKS_APART_MAX: Duration = ms(CLOCKS_APART_MS_MAX);
 /// How long a reading of a peer's clock stays valid.
 pub(crate) const READING_VALID_FOR: Duration = ms(5_000);
 /// The wall clock has jumped if it moves by more than this against the boot clock.
@@ -72,7 +79,7 @@ pub(crate) const JUMP_MIN: Duration = ms(500);
 pub(crate) const DEFER_FOR: Duration = ms(3_000);
 
 const _: () = assert!(
-    APART_MAX.as_millis() + ROUND_TRIP_MAX.as_millis() / 2 < QUIET.as_millis(),
+    CLOCKS_APART_MAX.as_millis() + ROUND_TRIP_MAX.as_millis() / 2 < QUIET.as_millis(),
     "after the quiet second, every agreeing clock must be past the time of a lost batch"
 );
 
@@ -83,9 +90,10 @@ pub(crate) const PING_INTERVAL: Duration = ms(100);
 pub(crate) const LOG_IDLE_AFTER: Duration = ms(1_000);
 /// An idle cluster skips a ping if the last one was sent less than this long ago: every second one.
 pub(crate) const IDLE_PING_AFTER: Duration = ms(150);
-/// A slower ping counts as failed. Above [`ROUND_TRIP_MAX`], so that the status can name a far peer.
+/// A slower ping counts as failed. Above [`ROUND_TRIP_MAX`], so that the status can name a far
+/// peer.
 pub(crate) const PING_WITHIN: Duration = ms(900);
-/// A longer gap between two looks at the election timer means that this process was paused.
+/// A longer gap between two checks of the election timer means that this process was paused.
 pub(crate) const PAUSE_MIN: Duration = ms(250);
 /// How long a peer's answer to a ping stays valid.
 pub(crate) const ANSWER_VALID_FOR: Duration = ms(500);
@@ -94,21 +102,22 @@ pub(crate) const ANSWER_VALID_FOR: Duration = ms(500);
 pub(crate) const ENDED_AFTER_HANDSHAKES: u32 = 8;
 /// A follower reports a live leader for this long after accepting a message from it. A leader that
 /// is found down is replaced after this time.
-pub(crate) const LEADER_LIVE: Duration = ms(300);
+pub(crate) const LEADER_LIVE_FOR: Duration = ms(300);
 /// Callers are directed to a leader for this long after its last accepted message.
-pub(crate) const LEADER_NAMED: Duration = ms(1_000);
-/// Another voter may have received the leader's last message up to a heartbeat later. A candidate
-/// waits at most this long for that, because it asks such a voter again.
+pub(crate) const LEADER_NAMED_FOR: Duration = ms(1_000);
+/// Another voter may have received the leader's last message up to a heartbeat later, so its lease
+/// ends later. A candidate waits at most this long for that, because it retries a refused vote
+/// request anyway.
 pub(crate) const LEASES_APART: Duration = ms(60);
 /// The time between one voter's campaign and the next one's, on top of two commits: the candidate's
 /// flush, and the voters'.
 pub(crate) const TURN: Duration = ms(100);
 /// The election time-out doubles with each failed campaign, up to this many times.
 pub(crate) const DOUBLINGS_MAX: u32 = 3;
-/// The pause between rounds of asking the peers whether they have a leader.
-pub(crate) const ASK_INTERVAL: Duration = ms(10);
+/// The pause between rounds of polling the peers' statuses before a campaign.
+pub(crate) const STATUS_POLL_INTERVAL: Duration = ms(10);
 /// The pause before a request for a vote is repeated.
-pub(crate) const ASK_AGAIN_AFTER: Duration = ms(20);
+pub(crate) const VOTE_RETRY_AFTER: Duration = ms(20);
 
 const _: () = assert!(
     PING_INTERVAL.as_millis() + ROUND_TRIP_MAX.as_millis() <= ANSWER_VALID_FOR.as_millis(),
@@ -181,14 +190,14 @@ impl Default for Timing {
 
 // Leader transfer.
 
-/// How long the voters have to say whether they could lead, on top of a round trip.
-pub(crate) const ASK_WITHIN: Duration = ms(300);
+/// How long the leader waits for the statuses of possible successors, on top of a round trip.
+pub(crate) const STATUS_WITHIN: Duration = ms(300);
 /// How long the successor has to catch up while writes continue. Stretched.
 pub(crate) const CATCH_UP_WITHIN: Duration = ms(2_000);
 /// How long writes are held back at most. Stretched.
 pub(crate) const HOLD_BACK_MAX: Duration = ms(1_000);
-/// The successor campaigns within this time, or leaves it to an ordinary election. Stretched, and well
-/// below the election time-out.
+/// The successor campaigns within this time, or leaves it to an ordinary election. Stretched, and
+/// well below the election time-out.
 pub(crate) const CAMPAIGN_WITHIN: Duration = ms(200);
 
 // Replication.
@@ -198,44 +207,59 @@ pub(crate) const CAMPAIGN_WITHIN: Duration = ms(200);
 pub const OUTCOME_WITHIN: Duration = ms(5_000);
 /// openraft gives up an append or a request for a vote after this time. It has no other timer here.
 pub(crate) const CALL_WITHIN: Duration = ms(30_000);
-/// A leader is stuck if a commit, or the noting of renewals, makes no progress for this long, although its
-/// heartbeats are answered. It then leaves the lead to others for as long. Stretched, and doubled each time
-/// in a row, because a slow link looks the same.
+/// A leader is stuck if its entries or lease renewals reach no majority for this long, although its
+/// heartbeats do. After it resigns, it does not campaign for as long. Stretched. The time until it
+/// resigns doubles with each failed leadership in a row, because a slow link looks the same.
 pub(crate) const STUCK_AFTER: Duration = ms(3_000);
-/// Apply lets other tasks and readers in after this time.
+/// The apply loop yields to other tasks after this time.
 pub(crate) const APPLY_SLICE: Duration = ms(2);
-/// How often a read looks whether the state has caught up with the commit index. It rarely has to.
+/// How often a read checks whether the state has reached the commit index. It rarely has to wait.
 pub(crate) const APPLIED_POLL: Duration = ms(1);
 /// How long a new commit index waits for the next entries, which carry it anyway.
-pub(crate) const NOTICE_AFTER: Duration = ms(3);
+pub(crate) const COMMIT_NOTICE_AFTER: Duration = ms(3);
 /// The pause before a failed append or snapshot chunk is sent again.
 pub(crate) const RESEND_AFTER: Duration = ms(60);
 /// How long an interrupted snapshot transfer is retried. After that openraft restarts it with the
 /// newest snapshot.
 pub(crate) const RESUME_WITHIN: Duration = ms(10_000);
 /// While a follower installs a snapshot, progress is recorded for it at this interval.
-pub(crate) const INSTALLING_FOR: Duration = ms(1_000);
-/// A follower that is behind or out of reach, and accepts nothing for this long, is reported as stalled.
+pub(crate) const INSTALL_PROGRESS_INTERVAL: Duration = ms(1_000);
+/// A follower that is behind or out of reach, and accepts nothing for this long, is reported as
+/// stalled.
 pub(crate) const STALLED_AFTER: Duration = ms(10_000);
-/// The first and the longest pause between rounds of asking the peers for a snapshot.
-pub(crate) const FETCH_PAUSES: (Duration, Duration) = (ms(250), ms(5_000));
+/// The first pause between rounds of requesting a snapshot from the peers. It doubles each round.
+pub(crate) const FETCH_PAUSE_MIN: Duration = ms(250);
+pub(crate) const FETCH_PAUSE_MAX: Duration = ms(5_000);
 
 // Connections.
 
+/// The settings of a connection's HTTP/2 pings.
+pub(crate) struct Keepalive {
+    pub(crate) interval: Duration,
+    pub(crate) timeout: Duration,
+}
+
 /// For a TCP connection to one address, after the DNS lookup.
 pub const CONNECT_WITHIN: Duration = ms(500);
-/// An attempt to connect counts as failed after this time, although it goes on: a name server may be silent.
+/// An attempt to connect counts as failed after this time, although it goes on: a name server may
+/// be silent.
 pub(crate) const CONNECT_HANGS_AFTER: Duration = ms(1_000);
-/// The result of an attempt to connect counts for this long. After that, the peer may have closed the connection.
-/// A channel that fails is tried again within this time.
+/// The result of an attempt to connect counts for this long. After that, the peer may have closed
+/// the connection. A channel that fails is tried again within this time.
 pub(crate) const ATTEMPT_COUNTS_FOR: Duration = UPKEEP_INTERVAL;
 /// For the TLS handshake: one round trip, and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
-/// The interval and time-out of HTTP/2 keepalives. A partition breaks a connection silently, and
-/// these detect it. An idle node's own messages are more frequent, so it needs none.
-pub(crate) const KEEPALIVE: (Duration, Duration) = (ms(250), ms(1_000));
+/// HTTP/2 keepalives. A partition breaks a connection silently, and these detect it. An idle node's
+/// own messages are more frequent, so it sends none.
+pub(crate) const KEEPALIVE: Keepalive = Keepalive {
+    interval: ms(250),
+    timeout: ms(1_000),
+};
 /// The same behind bulk data or thousands of simultaneous waits, where an answer takes longer.
-pub(crate) const BULK_KEEPALIVE: (Duration, Duration) = (ms(500), ms(2_000));
+pub(crate) const BULK_KEEPALIVE: Keepalive = Keepalive {
+    interval: ms(500),
+    timeout: ms(2_000),
+};
 /// Shorter outages of a peer are not logged: nodes start one after another, and a busy one misses a
 /// ping.
 pub(crate) const OUTAGE_LOGGED_AFTER: Duration = ms(1_000);
@@ -244,18 +268,19 @@ pub(crate) const OUTAGE_LOGGED_EVERY: Duration = ms(60_000);
 
 const _: () = assert!(
     ROUND_TRIP_MAX.as_millis() < CONNECT_WITHIN.as_millis()
-        && SILENCE_AFTER.as_millis() < KEEPALIVE.1.as_millis(),
+        && SILENCE_AFTER.as_millis() < KEEPALIVE.timeout.as_millis(),
     "a distance or a pause that a leader survives must not break its connections"
 );
 
 // Upkeep.
 
-/// How often the log's growth and the followers' progress are checked, and the log's mark is synced.
+/// How often the log's growth and the followers' progress are checked, and the log's mark is
+/// synced.
 pub(crate) const UPKEEP_INTERVAL: Duration = ms(1_000);
-/// How often changes to `peers.json` are written. What a crash forgets matters only if a peer's disk
-/// is rolled back within the same second.
+/// How often changes to `peers.json` are written. What a crash forgets matters only if a peer's
+/// disk is rolled back within the same second.
 pub(crate) const PEERS_WRITE_INTERVAL: Duration = ms(1_000);
-/// The pause before a full disk is filled ahead again.
+/// The pause before the log tries again to preallocate space on a full disk.
 pub(crate) const DISK_FULL_PAUSE: Duration = ms(100);
 /// The longest rest of the background thread between two stretches of work.
 pub(crate) const REST_MAX: Duration = ms(100);

@@ -1,30 +1,16 @@
-//! The types openraft is instantiated with.
+//! Raft's plain values: votes, log ids, members, and a node's position on disk.
+//!
+//! Invariant: a node leads only by winning an election in this process. openraft resumes a
+//! leadership whenever it sees a committed vote for its own node, so every vote from the disk or
+//! from a peer passes through [`without_own_leadership`]. On a rolled-back disk, a resumed leader
+//! would write a second entry under a log id that is already in use.
 
 use std::fmt;
 
-use bytes::Bytes;
 use epoch_core::NodeId;
-use epoch_machine::{ForeignLeadership, Leadership, Outcome};
+use epoch_machine::Leadership;
 use serde::{Deserialize, Serialize};
 
-use crate::Addresses;
-use crate::storage::snapshots::StoredSnapshot;
-use crate::wire::DiskPositionForm;
-
-openraft::declare_raft_types!(
-    /// One Raft group.
-    pub(crate) TypeConfig:
-        D = Proposal,
-        R = ApplyResult,
-        NodeId = NodeId,
-        Node = Addresses,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = StoredSnapshot,
-        AsyncRuntime = openraft::TokioRuntime,
-);
-
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type LogEntry = openraft::Entry<TypeConfig>;
 pub(crate) type Vote = openraft::Vote<NodeId>;
 pub(crate) type LeaderId = openraft::LeaderId<NodeId>;
 pub(crate) type LogId = openraft::LogId<NodeId>;
@@ -33,15 +19,29 @@ pub(crate) type StoredMembership = openraft::StoredMembership<NodeId, Addresses>
 pub(crate) type RaftSnapshotMeta = openraft::SnapshotMeta<NodeId, Addresses>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<NodeId, Addresses>;
 
-/// An encoded batch. The leader encodes it once; it is stored and sent as is, and decoded to be
-/// applied.
-#[derive(Debug, Clone)]
-pub(crate) struct Proposal(pub(crate) Bytes);
+/// A node that does not exist, and ranks below every real leader of a term.
+pub(crate) const NOBODY: NodeId = 0;
 
-/// The outcomes of an applied entry; `None` for openraft's own entries.
-#[derive(Debug, Default)]
-pub(crate) struct ApplyResult {
-    pub(crate) outcomes: Option<Result<Vec<Outcome>, ForeignLeadership>>,
+/// Where a node can be reached, each as `host:port`. The node also listens on these, unless its
+/// settings give other addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Addresses {
+    /// gRPC, JSON, JWKS and health for clients.
+    pub client: String,
+    /// For the other nodes.
+    pub peer: String,
+    /// Metrics and the page.
+    pub admin: String,
+}
+
+/// A node of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// Where it can be reached.
+    pub addresses: Addresses,
+    /// False for a learner.
+    pub voter: bool,
 }
 
 /// openraft's part of a snapshot's metadata.
@@ -73,8 +73,9 @@ impl ProcessId {
 /// one that it has acknowledged.
 ///
 /// Whether the vote is committed is ignored: a restarted leader reads its own as uncommitted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(from = "DiskPositionForm", into = "DiskPositionForm")]
+///
+/// `wire/forms.rs` serializes it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DiskPosition {
     pub(crate) vote: Option<LeaderId>,
     pub(crate) last: Option<LogId>,
@@ -84,7 +85,7 @@ impl DiskPosition {
     /// The part of this position that an honest node can never fall below. The log counts only if
     /// its last entry is from the leader in the vote. That leader never truncates its own entries,
     /// but may truncate those of earlier leaders.
-    pub(crate) fn lasting(self) -> Self {
+    pub(crate) fn irrevocable(self) -> Self {
         let last = self.last;
         Self {
             last: last.filter(|last| Some(last.leader_id) == self.vote),
@@ -114,10 +115,7 @@ pub(crate) fn leadership(id: &LeaderId) -> Leadership {
     }
 }
 
-/// Clears `committed` on a vote for the node that receives it.
-///
-/// A node must not resume an old leadership that it learns of from its disk or its peers. On a
-/// rolled-back disk it would write a second entry under a log id that is already in use.
+/// Clears `committed` on a vote for `me`, so that openraft does not resume that leadership.
 pub(crate) fn without_own_leadership(vote: Vote, me: NodeId) -> Vote {
     crate::plant!(LeaderWithoutElection => return vote);
     let id = vote.leader_id();

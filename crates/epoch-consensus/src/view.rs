@@ -1,4 +1,7 @@
 //! The cluster as this node sees it: term, leader and members, read from openraft's metrics.
+//!
+//! A view proves no leadership: a deposed leader still sees itself as leading, and the members may
+//! be uncommitted. A read needs [`Consensus::check_leadership`].
 
 use std::collections::BTreeMap;
 
@@ -9,10 +12,9 @@ use openraft::error::Fatal;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 
-use crate::Addresses;
 use crate::Consensus;
 use crate::protocol::voters::Voters;
-use crate::types::{self, RaftMetrics};
+use crate::types::{self, Addresses, Member, RaftMetrics};
 
 /// The cluster as this node sees it at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +29,7 @@ pub struct ClusterView {
     pub leader: Option<NodeId>,
     /// The last applied log index.
     pub applied: u64,
-    /// Voters and learners. Before the first log entry, the nodes of the seed.
+    /// Voters and learners. Before the first log entry, the nodes of the bootstrap file.
     pub members: BTreeMap<NodeId, Member>,
     /// The members that vote.
     pub voters: Voters,
@@ -35,15 +37,6 @@ pub struct ClusterView {
     pub membership: u64,
     /// Why openraft has failed, if it has. A requested stop is no failure.
     pub fatal: Option<String>,
-}
-
-/// A node of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    /// Where it can be reached.
-    pub addresses: Addresses,
-    /// False for a learner.
-    pub voter: bool,
 }
 
 impl Consensus {
@@ -59,7 +52,8 @@ impl Consensus {
             nodes.extend(&self.bootstrap.nodes);
         }
         let members = nodes.into_iter().map(|(id, addresses)| {
-            let (addresses, voter) = (addresses.clone(), voters.contains(*id));
+            let addresses = addresses.clone();
+            let voter = voters.contains(*id);
             (*id, Member { addresses, voter })
         });
         let failure = metrics.running_state.as_ref().err();
@@ -104,14 +98,15 @@ impl Consensus {
     }
 
     fn named_leader(&self, metrics: &RaftMetrics) -> Option<NodeId> {
-        // The metrics stand still while this node's disk does.
+        // openraft does not update its metrics during a flush, so the protocol's knowledge comes
+        // first.
         let followed = self.protocol().named_leader();
         followed.or(own_leadership(metrics).map(|own| own.node))
     }
 }
 
-/// Signals that the vote, the leader or the members in the [`ClusterView`] may have changed. Entries
-/// do not cause a signal. One may come just before the view shows the change, so also poll.
+/// Signals that the vote, the leader or the members in the [`ClusterView`] may have changed.
+/// Entries do not cause a signal. One may come just before the view shows the change, so also poll.
 #[derive(Debug)]
 pub struct ViewChanges(watch::Receiver<RaftServerMetrics<NodeId, Addresses>>);
 

@@ -1,7 +1,9 @@
 //! The bytes of Raft's values, between peers and on disk.
 //!
-//! They are the postcard encoding of the structs in `forms`. openraft's own types have no serde
-//! implementation in this build, so no upgrade of it can change a byte.
+//! Invariant: these bytes never change. Otherwise a node could not read its own log after an
+//! upgrade, nor talk to an older peer. They are the postcard encoding of the structs in `forms`,
+//! and tests pin them. openraft's own types have no serde implementation in this build, so no
+//! upgrade of it can change a byte.
 
 mod forms;
 #[cfg(test)]
@@ -10,8 +12,6 @@ mod tests;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-pub(crate) use self::forms::DiskPositionForm;
 
 /// A value that is sent or stored.
 pub(crate) trait Wire {
@@ -53,7 +53,7 @@ pub fn fuzz_peer_message(input: &[u8]) -> bool {
     use epoch_core::NodeId;
     use openraft::raft::{VoteRequest, VoteResponse};
 
-    use crate::peers::link::{AppendRequest, AppendResponse};
+    use crate::type_config::{AppendRequest, AppendResponse};
     use crate::types::{DiskPosition, RaftSnapshotMeta, Vote};
 
     fn accepts<T: Wire>(input: &[u8]) -> bool {

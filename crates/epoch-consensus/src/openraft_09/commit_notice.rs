@@ -2,27 +2,30 @@
 //!
 //! openraft follows each append with an empty one, to announce the commit, and sends that follower
 //! nothing else meanwhile. Under load that would double the calls, and make the next entries wait a
-//! round trip. So an empty append is held back, and answered with what the peer has already said.
+//! round trip. So an empty append is delayed, and openraft gets a made-up success at once.
 //!
-//! That answer confirms no leadership: [`PeerLink`] records only real acknowledgements.
+//! Invariant: the made-up answer repeats what the follower has already acknowledged under the same
+//! vote, so it commits nothing. It confirms no leadership either, because [`PeerLink`] records only
+//! real acknowledgements. Otherwise a partitioned leader could keep its quorum.
 
 use openraft::raft::AppendEntriesResponse;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::peers::link::{AppendRequest, AppendResponse, PeerCallError, PeerLink, last_log_id};
-use crate::timing::NOTICE_AFTER;
+use crate::peers::link::{PeerCallError, PeerLink};
+use crate::timing::COMMIT_NOTICE_AFTER;
+use crate::type_config::{AppendRequest, AppendResponse, last_log_id};
 use crate::types::{LogId, Vote};
 
-/// The appends of one of openraft's clients.
+/// Sends the appends to one follower, and delays those that only announce a commit.
 #[derive(Debug, Default)]
-pub(crate) struct Appends {
+pub(crate) struct AppendSender {
     /// The vote and the last log id of the last append that the peer has accepted.
     accepted: Option<(Vote, Option<LogId>)>,
     /// An empty append that is held back. The next append replaces it.
     notice: Option<AbortOnDropHandle<()>>,
 }
 
-impl Appends {
+impl AppendSender {
     pub(crate) async fn send(
         &mut self,
         link: &PeerLink,
@@ -37,8 +40,11 @@ impl Appends {
         }
         let link = link.clone();
         self.notice = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::time::sleep(NOTICE_AFTER).await;
-            link.peers.log.flushed(request.leader_commit).await;
+            tokio::time::sleep(COMMIT_NOTICE_AFTER).await;
+            link.peers
+                .log
+                .wait_until_flushed(request.leader_commit)
+                .await;
             // If it fails, the next heartbeat has the same commit index.
             drop(link.append(request).await);
         })));

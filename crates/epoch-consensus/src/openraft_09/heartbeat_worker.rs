@@ -1,8 +1,14 @@
 //! Heartbeats and leadership checks that wait for no disk.
 //!
-//! openraft's core stands still during each flush, on the leader and on its followers. It also sends
-//! a follower nothing else during an append or a snapshot. So its heartbeats are off. The leader
-//! sends its own, without waiting for the previous answer, and a follower answers them past its core.
+//! openraft's core task blocks during each flush, on the leader and on its followers. It also sends
+//! a follower nothing else during an append or a snapshot. With its heartbeats, a slow disk would
+//! look like a dead node, and cause elections. So the leader sends its own, without waiting for the
+//! previous answer, and a follower answers them without its core.
+//!
+//! Invariant: a follower bypasses its core only where the core would accept too. Its latest vote
+//! and the vote on its disk both name that leader, and its disk has the entry that the heartbeat
+//! refers to. Otherwise it could confirm a leader after voting for the next one, and that leader
+//! would serve stale reads.
 
 use std::sync::Arc;
 
@@ -14,17 +20,20 @@ use openraft::raft::AppendEntriesResponse;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::openraft_09::step_down::{NOBODY, show_vote};
-use crate::peers::link::{AppendRequest, PeerLink, heartbeat};
+use crate::openraft_09::step_down::inject_vote;
+use crate::peers::link::PeerLink;
 use crate::timing::SILENCE_AFTER;
-use crate::types::{self, LeaderId, Vote};
+use crate::type_config::{AppendRequest, heartbeat};
+use crate::types::{self, LeaderId, NOBODY, Vote};
 use crate::{ClusterView, Consensus, clock};
 
-/// Heartbeats that wait for a follower's core at most. Each one repeats all that the earlier ones said.
+/// At most this many heartbeats wait for a follower's core. More add nothing: each supersedes the
+/// earlier ones.
 pub(crate) const WAITING_HEARTBEATS_MAX: usize = 8;
 
 impl Consensus {
-    /// Never returns.
+    /// While this node leads, sends heartbeats at each tick and when its vote changes. Never
+    /// returns.
     pub(crate) async fn send_heartbeats(&self) {
         let mut tick = clock::ticks(self.timing.heartbeat());
         let mut votes = self.peers.log.vote.subscribe();
@@ -38,10 +47,12 @@ impl Consensus {
         }
     }
 
-    /// Tells the followers at once what is committed. Otherwise that waits a moment for more entries.
+    /// Sends the commit index to the followers now, in a round of heartbeats. Does nothing on a
+    /// follower.
     pub fn announce_commit(&self) {
         let vote = *self.peers.log.vote.borrow();
-        let own = vote.filter(|it| it.is_committed() && it.leader_id().node_id == self.identity.me);
+        let own =
+            vote.filter(|vote| vote.is_committed() && vote.leader_id().node_id == self.identity.me);
         if let Some(vote) = own {
             let leadership = types::leadership(vote.leader_id());
             drop(self.send_round(leadership, &self.view_now(), |_| true));
@@ -49,8 +60,9 @@ impl Consensus {
     }
 
     /// Whether a quorum acknowledges heartbeats that are sent after this call.
-    pub(crate) async fn is_acknowledged(&self, leadership: Leadership) -> bool {
-        let (view, asked) = (self.view_now(), clock::boot());
+    pub(crate) async fn confirm_with_quorum(&self, leadership: Leadership) -> bool {
+        let view = self.view_now();
+        let asked = clock::boot();
         let mut round = self.send_round(leadership, &view, |node| view.voters.contains(node));
         let has_quorum = || {
             let protocol = self.protocol();
@@ -78,8 +90,8 @@ impl Consensus {
         let members = view.members.iter();
         let members = members.filter(|(node, _)| **node != self.identity.me && is_chosen(**node));
         let sending = members.map(|(node, member)| {
-            // A restarted follower needs this to apply anything. An earlier leader's entry would
-            // make it ask its core.
+            // A restarted follower applies nothing until an append names an entry that it has. For
+            // an earlier leader's entry it could not bypass its core, so none is named.
             let last = matched.as_ref().and_then(|all| *all.get(node)?);
             let last = last.filter(|last| last.leader_id == *vote.leader_id());
             let link = PeerLink::new(self.peers.clone(), *node, member.addresses.peer.clone());
@@ -88,31 +100,41 @@ impl Consensus {
                 // `append` records the acknowledgement itself.
                 let answer = timeout(SILENCE_AFTER, link.append(heartbeat(vote, last))).await;
                 if let Ok(Ok(AppendEntriesResponse::HigherVote(higher))) = answer {
-                    // Without it, this node's next campaign might still be below that vote.
-                    drop(show_vote(&raft, LeaderId::new(higher.leader_id().term, NOBODY)).await);
+                    // Adopt its term, so that this node's next campaign outranks that vote.
+                    drop(inject_vote(&raft, LeaderId::new(higher.leader_id().term, NOBODY)).await);
                 }
             })
         });
         sending.collect()
     }
 
-    /// Accepts an empty append without waiting for openraft, if the disk shows that openraft would.
-    /// It then gets the message in the background, for the commit index.
-    pub(crate) fn accept_at_once(&self, append: &AppendRequest) -> bool {
-        let (log, leader) = (&self.peers.log, *append.vote.leader_id());
-        let (vote, on_disk) = (*log.vote.borrow(), log.on_disk().lasting());
+    /// Whether a heartbeat is accepted without waiting for openraft's core. If it has a new vote or
+    /// commit index, the core gets it in the background.
+    pub(crate) fn accept_without_core(&self, append: &AppendRequest) -> bool {
+        let log = &self.peers.log;
+        let leader = *append.vote.leader_id();
+        // The guard keeps the vote from changing between the two reads.
+        let vote_guard = log.vote.borrow();
+        let vote = *vote_guard;
+        let on_disk = log.on_disk().irrevocable();
+        drop(vote_guard);
         let is_accepted = append.entries.is_empty()
             && vote.is_some_and(|vote| *vote.leader_id() == leader)
             && on_disk.vote == Some(leader)
             && on_disk.last >= append.prev_log_id
             && !self.stopped.is_cancelled();
-        if is_accepted
-            && (vote != Some(append.vote) || log.committed() < append.leader_commit)
-            && let Ok(waiting) = Arc::clone(&self.waiting_heartbeats).try_acquire_owned()
-        {
-            let (raft, append) = (self.raft.clone(), append.clone());
-            tokio::spawn(async move { drop((raft.append_entries(append).await, waiting)) });
+        if !is_accepted {
+            return false;
         }
-        is_accepted
+        let is_news = vote != Some(append.vote) || log.committed() < append.leader_commit;
+        if is_news && let Ok(permit) = Arc::clone(&self.waiting_heartbeats).try_acquire_owned() {
+            let raft = self.raft.clone();
+            let append = append.clone();
+            tokio::spawn(async move {
+                drop(raft.append_entries(append).await);
+                drop(permit);
+            });
+        }
+        true
     }
 }

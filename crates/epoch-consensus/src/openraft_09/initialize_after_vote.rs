@@ -1,4 +1,7 @@
-//! Writes the log's first entry, which names the voters and is the same on every node.
+//! Writes the log's first entry, which names the voters.
+//!
+//! Invariant: that entry has the same log id and contents on every node. So several nodes may write
+//! it at once, and their logs still match.
 //!
 //! openraft refuses that once this node has voted. If the first candidate then fails before it has
 //! sent the entry, its voters could never campaign. So they get the entry as if from a leader.
@@ -6,13 +9,14 @@
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 
-use super::step_down::NOBODY;
 use crate::Consensus;
-use crate::types::{LogEntry, LogId, Vote};
+use crate::type_config::LogEntry;
+use crate::types::{LogId, NOBODY, Vote};
 
 impl Consensus {
     pub(super) async fn initialize(&self) {
-        let (voters, term) = (self.bootstrap.nodes.clone(), self.view_now().term);
+        let voters = self.bootstrap.nodes.clone();
+        let term = self.view_now().term;
         let written = if term == 0 {
             self.raft.initialize(voters).await.is_ok()
         } else {
@@ -27,7 +31,7 @@ impl Consensus {
                 leader_commit: None,
             };
             let answer = self.raft.append_entries(request).await;
-            answer.is_ok_and(|it| it.is_success())
+            answer.is_ok_and(|response| response.is_success())
         };
         // Otherwise another node was first, and its entries arrive by replication.
         if written {

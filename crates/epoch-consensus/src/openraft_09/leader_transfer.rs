@@ -4,7 +4,12 @@
 //! log, it steps down and announces that. The successor campaigns at once, by the usual rules. If
 //! it does not win, an ordinary election follows.
 //!
-//! A leader that has a slow disk, or cannot replicate, transfers the leadership by itself, and waits for no write.
+//! Invariant: the old leadership is silent before its end is announced. The announcement ends the
+//! leader's lease at the followers, and the successor counts only voters that report no leader. It
+//! still needs a quorum of votes, so a failed transfer costs time, but never a committed entry.
+//!
+//! A leader that has a slow disk, or cannot replicate, transfers the leadership by itself, and
+//! waits for no write.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,15 +22,19 @@ use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use futures::Stream;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use crate::Consensus;
-use crate::clock;
 use crate::peers::network::Traffic;
 use crate::protocol::CannotLead;
-use crate::timing::{ASK_INTERVAL, ASK_WITHIN, CAMPAIGN_WITHIN, CATCH_UP_WITHIN, HOLD_BACK_MAX};
-use crate::view::{Member, own_leadership};
+use crate::protocol::stuck::Unreplicated;
+use crate::timing::{
+    CAMPAIGN_WITHIN, CATCH_UP_WITHIN, HOLD_BACK_MAX, STATUS_POLL_INTERVAL, STATUS_WITHIN,
+};
+use crate::types::Member;
+use crate::view::own_leadership;
+use crate::{Consensus, clock};
 
 /// Why there is no node to transfer the leadership to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +64,28 @@ pub enum HandOverError {
     NotTaken(NodeId, String),
 }
 
+/// Why the successor does not lead, after this node has stepped down.
+#[derive(Debug, thiserror::Error)]
+enum TakeOverError {
+    #[error(transparent)]
+    RaftStopped(#[from] watch::error::RecvError),
+    #[error("{}", .0.message())]
+    Announcement(#[from] Status),
+    #[error("nobody leads")]
+    NoLeader,
+    #[error("it did not win in time")]
+    TimedOut,
+}
+
+/// Why a leader transfers its leadership by itself.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+enum ResignReason {
+    #[error(transparent)]
+    Stuck(Unreplicated),
+    #[error("its disk is slow, and others are faster")]
+    SlowDisk,
+}
+
 impl Consensus {
     /// Chooses the next leader: `wanted`, which may be this node, or else the best other voter.
     pub async fn successor(&self, wanted: Option<NodeId>) -> Result<NodeId, NoSuccessor> {
@@ -72,8 +103,8 @@ impl Consensus {
         // The last answers may be half a second old, and a peer may have died since.
         let asked = clock::boot();
         members.remove(&me);
-        let within = ASK_WITHIN + self.protocol().round_trip();
-        let _all_have_answered = timeout(within, self.ask_all(&members).count()).await;
+        let within = STATUS_WITHIN + self.protocol().round_trip();
+        let _all_have_answered = timeout(within, self.request_statuses(&members).count()).await;
         if let Some(node) = wanted {
             let fit = self.could_lead(node, asked);
             return fit
@@ -91,7 +122,7 @@ impl Consensus {
                 node: *node,
                 matched: progress.matched.get(node).copied(),
                 lags: reports.is_stalled(*node) || !progress.is_caught_up(*node),
-                failures: answer.map_or(0, |it| it.failed_leaderships),
+                failures: answer.map_or(0, |answer| answer.failed_leaderships),
                 is_saving: reports.is_saving(*node),
             }
         });
@@ -116,7 +147,8 @@ impl Consensus {
 
     async fn hand_over_now(&self, to: NodeId) -> Result<NodeId, HandOverError> {
         let leadership = self.leading().ok_or(HandOverError::NotLeader)?;
-        // Those errors say that this node remains the leader, which another transfer may have changed.
+        // `Behind` and `Busy` claim that this node remains the leader. A concurrent transfer may
+        // have deposed it.
         let unless_deposed = |error| match self.leading() == Some(leadership) {
             true => error,
             false => HandOverError::NotLeader,
@@ -133,33 +165,36 @@ impl Consensus {
         if self.leading() != Some(leadership) {
             return Err(HandOverError::NotLeader);
         }
-        let not_taken = |why: String| HandOverError::NotTaken(to, why);
-        let taken = async {
-            self.step_down(leadership).await;
-            let mut metrics = self.raft.metrics();
-            let ended = metrics.wait_for(|now| own_leadership(now) != Some(leadership));
-            ended.await.map_err(|error| not_taken(error.to_string()))?;
-            self.announce_successor(leadership, to)
-                .await
-                .map_err(|status| not_taken(status.message().to_owned()))?;
-            let elected = metrics
-                .wait_for(|now| now.current_term > leadership.term && now.current_leader.is_some());
-            let elected = elected.await;
-            let leader = elected.map(|now| now.current_leader);
-            let leader = leader.map_err(|error| not_taken(error.to_string()))?;
-            leader.ok_or_else(|| not_taken("nobody leads".to_owned()))
-        };
-        let taken = timeout(left(), taken).await;
-        taken.unwrap_or_else(|_elapsed| Err(not_taken("it did not win in time".to_owned())))
+        let electing = timeout(left(), self.step_down_for(leadership, to)).await;
+        let elected = electing.unwrap_or(Err(TakeOverError::TimedOut));
+        elected.map_err(|why| HandOverError::NotTaken(to, why.to_string()))
     }
 
-    /// Ends a leadership that another voter should have: this node's disk is slow, it cannot replicate, or it
-    /// has removed itself. Never returns.
+    /// Ends `leadership`, has `successor` campaign, and returns the next leader.
+    async fn step_down_for(
+        &self,
+        leadership: Leadership,
+        successor: NodeId,
+    ) -> Result<NodeId, TakeOverError> {
+        self.step_down(leadership).await;
+        let mut metrics = self.raft.metrics();
+        let ended = metrics.wait_for(|now| own_leadership(now) != Some(leadership));
+        ended.await?;
+        self.announce_successor(leadership, successor).await?;
+        let elected = metrics
+            .wait_for(|now| now.current_term > leadership.term && now.current_leader.is_some());
+        let leader = elected.await?.current_leader;
+        leader.ok_or(TakeOverError::NoLeader)
+    }
+
+    /// Ends a leadership that another voter should have: this node's disk is slow, it cannot
+    /// replicate, or it has removed itself. Never returns.
     pub(crate) async fn resign_when_due(&self) {
-        let (node, mut tick) = (self.identity.me, clock::ticks(self.timing.heartbeat()));
+        let node = self.identity.me;
+        let mut tick = clock::ticks(self.timing.heartbeat());
         loop {
             tick.tick().await;
-            let Some(leadership) = self.leading().filter(|it| self.may_lead(*it)) else {
+            let Some(leadership) = self.leading().filter(|own| self.may_lead(*own)) else {
                 continue;
             };
             let view = self.view_now();
@@ -182,13 +217,14 @@ impl Consensus {
         }
     }
 
-    fn why_resign(&self, leadership: Leadership) -> Option<&'static str> {
-        let (counted, progress) = (*self.peers.log.counted.borrow(), self.peers.progress.all());
+    fn why_resign(&self, leadership: Leadership) -> Option<ResignReason> {
+        let raft_committed = *self.peers.log.raft_committed.borrow();
+        let progress = self.peers.progress.all();
         let mut protocol = self.protocol();
-        let stuck = protocol.judge_work(leadership, counted, &progress);
-        stuck.or(protocol
-            .has_slow_disk()
-            .then_some("its disk is slow, and others are faster"))
+        if let Some(unreplicated) = protocol.check_stuck(leadership, raft_committed, &progress) {
+            return Some(ResignReason::Stuck(unreplicated));
+        }
+        protocol.has_slow_disk().then_some(ResignReason::SlowDisk)
     }
 
     /// Waits until `node` has every entry that is in this leader's log now.
@@ -242,7 +278,7 @@ impl Consensus {
         let ends = Instant::now() + self.stretch(CAMPAIGN_WITHIN);
         let others = self.other_members();
         loop {
-            let mut answers = self.ask_all(&others);
+            let mut answers = self.request_statuses(&others);
             while let Some(()) = answers.next().await {
                 self.refresh_protocol();
                 if self.protocol().may_campaign() {
@@ -254,15 +290,19 @@ impl Consensus {
             if Instant::now() >= ends {
                 return Err(Status::unavailable("it may not campaign now"));
             }
-            tokio::time::sleep(ASK_INTERVAL).await;
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
-    /// Asks the members for their status concurrently. Yields once for each answer or failure.
-    fn ask_all(&self, members: &BTreeMap<NodeId, Member>) -> impl Stream<Item = ()> + Unpin {
-        let asking = members.iter();
-        let asking = asking.map(|(node, member)| self.ask_status(*node, &member.addresses.peer));
-        asking.collect::<FuturesUnordered<_>>()
+    /// Requests the members' statuses concurrently. Yields once for each answer or failure.
+    fn request_statuses(
+        &self,
+        members: &BTreeMap<NodeId, Member>,
+    ) -> impl Stream<Item = ()> + Unpin {
+        let requests = members.iter();
+        let requests =
+            requests.map(|(node, member)| self.request_status(*node, &member.addresses.peer));
+        requests.collect::<FuturesUnordered<_>>()
     }
 }
 
@@ -274,19 +314,19 @@ struct SuccessorCandidate {
     matched: Option<u64>,
     /// Whether it is stalled, or far behind.
     lags: bool,
-    /// Its failed leaderships in a row. A node that cannot replicate may be a good follower, and would be
-    /// chosen again and again.
+    /// Its failed leaderships in a row. A node that cannot replicate may be a good follower, and
+    /// would be chosen again and again.
     failures: u32,
-    /// Whether it is writing a snapshot or checkpoint, which keeps its disk busy.
+    /// Whether it is writing a snapshot or the state cache, which keeps its disk busy.
     is_saving: bool,
 }
 
 fn best_successor(candidates: impl Iterator<Item = SuccessorCandidate>) -> Option<NodeId> {
-    let best = candidates.min_by_key(|one| {
-        let doubts = (one.lags, one.failures, one.is_saving);
-        (doubts, Reverse(one.matched), one.node)
+    let best = candidates.min_by_key(|candidate| {
+        let drawbacks = (candidate.lags, candidate.failures, candidate.is_saving);
+        (drawbacks, Reverse(candidate.matched), candidate.node)
     });
-    best.map(|one| one.node)
+    best.map(|candidate| candidate.node)
 }
 
 #[cfg(test)]
@@ -305,13 +345,16 @@ mod tests {
         let best_of =
             |candidates: &[SuccessorCandidate]| best_successor(candidates.iter().copied());
         assert_eq!(best_of(&[]), None);
-        let (behind, ahead) = (one(1, Some(6), false), one(2, Some(7), false));
+        let behind = one(1, Some(6), false);
+        let ahead = one(2, Some(7), false);
         assert_eq!(best_of(&[one(3, None, false), behind, ahead]), Some(2));
         assert_eq!(best_of(&[behind, one(2, Some(7), true)]), Some(1));
         assert_eq!(best_of(&[one(3, Some(7), false), ahead]), Some(2));
         assert_eq!(best_of(&[one(3, Some(7), true)]), Some(3), "or nobody");
-        let (mut failed, mut lagging) = (ahead, behind);
-        (failed.failures, lagging.lags) = (1, true);
+        let mut failed = ahead;
+        let mut lagging = behind;
+        failed.failures = 1;
+        lagging.lags = true;
         assert_eq!(best_of(&[one(3, Some(6), true), failed]), Some(3));
         assert_eq!(best_of(&[lagging, failed]), Some(2));
     }

@@ -1,14 +1,15 @@
 //! Bounds what a new leader sends to find out how far a follower's log matches.
 //!
-//! openraft bisects the log, and each step sends a fixed number of entries, however large they are. With
-//! large ones, a new leader would resend 100s of MiB that the follower has, and commit nothing for seconds.
-//! A step's first append already has the answer. So its second one fails without being sent, and openraft
-//! goes on to the next step.
+//! openraft bisects the log, and each step sends a fixed number of entries, however large they are.
+//! With large ones, a new leader would resend 100s of MiB that the follower has, and commit nothing
+//! for seconds. A step's first append already has the answer. So its second one fails without being
+//! sent, and openraft goes on to the next step.
 //!
-//! Any append may fail, so this claims nothing about the follower's log. No two fail in a row, so even a
-//! wrong report from the follower cannot stop replication.
+//! Invariant: an append is only ever failed, never acknowledged, on the strength of a ping, and no
+//! two are failed in a row. So a wrong report from the follower can neither commit an entry nor
+//! stop replication.
 
-use crate::peers::link::{AppendRequest, last_log_id};
+use crate::type_config::{AppendRequest, last_log_id};
 use crate::types::LogId;
 
 /// openraft stops bisecting once fewer entries than this are in question.
@@ -18,7 +19,7 @@ const BISECTED_MIN: u64 = 16;
 #[error("not sent: the follower reports that it has these entries")]
 pub(crate) struct ProbeCutShort;
 
-/// Follows the appends to one follower.
+/// Tracks the appends to one follower.
 #[derive(Debug, Default)]
 pub(crate) struct LogProbe {
     /// Where the last append ended, unless it was cut.
@@ -32,10 +33,8 @@ impl LogProbe {
         request: &AppendRequest,
         reported: Option<LogId>,
     ) -> Result<(), ProbeCutShort> {
-        let continues = self
-            .sent_up_to
-            .take()
-            .is_some_and(|end| Some(end) == request.prev_log_id);
+        let previous_end = self.sent_up_to.take();
+        let continues = previous_end.is_some() && previous_end == request.prev_log_id;
         let ends = request.entries.last().zip(reported);
         let has_many_more = ends.is_some_and(|(last, reported)| {
             reported.index.saturating_sub(last.log_id.index) >= BISECTED_MIN
@@ -51,8 +50,8 @@ impl LogProbe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::link::heartbeat;
     use crate::test_node::{blank, log_id};
+    use crate::type_config::heartbeat;
     use crate::types::Vote;
 
     #[test]

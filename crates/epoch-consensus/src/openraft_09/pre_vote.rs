@@ -1,12 +1,15 @@
-//! Starts a campaign when the protocol says so. openraft's election timer is off, and pings stand in
-//! for a pre-vote.
+//! The task that starts elections. Pings replace Raft's pre-vote.
+//!
+//! Invariant: a node raises its term to campaign only when `protocol/election.rs` allows it. With
+//! openraft's own election timer, a partitioned node would keep raising its term, and depose a
+//! healthy leader when it returns.
 
 use crate::protocol::election::Campaign;
 use crate::timing::PING_INTERVAL;
 use crate::{Consensus, clock};
 
 impl Consensus {
-    /// Never returns.
+    /// Checks the election timer, and campaigns when it is this node's turn. Never returns.
     pub(crate) async fn campaign(&self) {
         loop {
             self.refresh_protocol();
@@ -20,7 +23,7 @@ impl Consensus {
                         self.initialize().await;
                     }
                 }
-                Campaign::AskPeers => self.refresh_statuses(),
+                Campaign::PollPeers => self.refresh_statuses(),
                 Campaign::Wait => {}
             }
             match pause {

@@ -1,14 +1,20 @@
 //! Ends a leadership, at the leader or at a follower.
+//!
+//! openraft has no call for this, but ends a leadership when it sees a higher vote. So it is given
+//! a vote for [`NOBODY`] in the next term.
+//!
+//! Invariant: that vote ranks below every real candidate of its term, and changes no log entry. A
+//! higher one would make this node refuse or depose the next leader. It elects nobody, so it needs
+//! no flush.
 
 use epoch_core::NodeId;
 use epoch_machine::Leadership;
+use openraft::error::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
 use crate::Consensus;
-use crate::types::{LeaderId, LogId, Raft, Vote, leadership};
-
-/// A node that does not exist, and ranks below every real leader of a term.
-pub(crate) const NOBODY: NodeId = 0;
+use crate::type_config::Raft;
+use crate::types::{LeaderId, LogId, NOBODY, Vote, leadership};
 
 impl Consensus {
     /// Ends this node's leadership, without deposing another leader.
@@ -22,40 +28,36 @@ impl Consensus {
         }
     }
 
-    /// Lets openraft vote for `candidate`. The protocol decides when a leader's lease is over, so
-    /// openraft's own never runs out.
-    pub(crate) async fn end_lease(&self, candidate: Leadership) -> Result<(), String> {
+    /// Ends openraft's own leader lease, so that it can vote for `candidate`. That lease is far
+    /// longer than the protocol's, which the caller has checked.
+    pub(crate) async fn end_lease(&self, candidate: Leadership) -> Result<(), RaftError<NodeId>> {
         let vote = (*self.peers.log.vote.borrow()).filter(Vote::is_committed);
         let followed = vote.map(|vote| leadership(vote.leader_id()));
-        if let Some(followed) = followed.filter(|it| it.term < candidate.term) {
+        if let Some(followed) = followed.filter(|followed| followed.term < candidate.term) {
             end_leadership(&self.raft, followed).await?;
         }
         Ok(())
     }
 }
 
-/// Makes openraft treat a leadership as ended, whether this node leads or follows it. It has no call
-/// for this, so it is shown the lowest vote of the next term. Returns false if it knows a later one.
-async fn end_leadership(raft: &Raft, leadership: Leadership) -> Result<bool, String> {
-    show_vote(
-        raft,
-        LeaderId::new(leadership.term.saturating_add(1), NOBODY),
-    )
-    .await
+/// Ends a leadership in openraft, whether this node leads or follows it. Returns false if openraft
+/// already has a higher vote.
+async fn end_leadership(raft: &Raft, leadership: Leadership) -> Result<bool, RaftError<NodeId>> {
+    let next_term = leadership.term.saturating_add(1);
+    inject_vote(raft, LeaderId::new(next_term, NOBODY)).await
 }
 
 /// Makes openraft adopt a vote for `id`, unless it has a higher one. The vote comes in an append,
 /// because vote requests are refused during the leader's lease. The append follows an entry that is
 /// in no log, so nothing is appended or truncated.
-pub(super) async fn show_vote(raft: &Raft, id: LeaderId) -> Result<bool, String> {
+pub(super) async fn inject_vote(raft: &Raft, id: LeaderId) -> Result<bool, RaftError<NodeId>> {
     let request = AppendEntriesRequest {
         vote: Vote::new(id.term, id.node_id),
         prev_log_id: Some(LogId::new(LeaderId::new(0, NOBODY), u64::MAX)),
         entries: Vec::new(),
         leader_commit: None,
     };
-    let response = raft.append_entries(request).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = raft.append_entries(request).await?;
     Ok(matches!(response, AppendEntriesResponse::Conflict))
 }
 
@@ -64,8 +66,8 @@ mod tests {
     use openraft::raft::VoteRequest;
 
     use super::*;
-    use crate::peers::link::heartbeat;
     use crate::test_node::TestNode;
+    use crate::type_config::heartbeat;
 
     #[tokio::test]
     async fn ending_a_leadership_ends_its_lease() {

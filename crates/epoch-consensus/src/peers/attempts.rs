@@ -1,9 +1,16 @@
-//! Whether one kind of connection to a peer can be opened.
+//! Records whether one channel to a peer can connect.
+//!
+//! A firewall, a dead name server or a lack of file descriptors can block new connections while old
+//! ones work. `network.rs` uses these records to move traffic to a connection that is still open.
+//!
+//! Invariant: a channel gets only a recent result. An old error would fail a call to a peer that is
+//! back, and the peer may have closed an old connection.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::clock;
@@ -35,14 +42,15 @@ impl Outcomes {
 
 impl Attempts {
     fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Connects for a channel, and records how it goes.
     ///
-    /// A channel stops polling this once its calls are cancelled, and goes on at the next call, which may
-    /// be hours later. So an attempt runs in a task of its own, and an old result is not used. Until its
-    /// result is taken, it counts as running: the traffic then takes a detour, and `reconnect` finishes it.
+    /// A channel stops polling this once its calls are cancelled, and goes on at the next call,
+    /// which may be hours later. So an attempt runs in a task of its own, and an old result is not
+    /// used. Until its result is taken, it counts as running: the traffic then takes a detour, and
+    /// `reconnect` finishes it.
     ///
     /// # Errors
     /// That of `connect`.
@@ -54,7 +62,11 @@ impl Attempts {
         loop {
             self.on_begun();
             let attempt = connect();
-            let (result, ended) = tokio::spawn(async { (attempt.await, Instant::now()) }).await?;
+            let attempt = tokio::spawn(async {
+                let result = attempt.await;
+                (result, Instant::now())
+            });
+            let (result, ended) = attempt.await?;
             if ended.elapsed() <= ATTEMPT_COUNTS_FOR {
                 self.on_ended(result.is_ok());
                 return result;
@@ -63,24 +75,31 @@ impl Attempts {
     }
 
     fn on_begun(&self) {
-        let (mut outcomes, now) = (self.outcomes(), clock::boot());
+        let mut outcomes = self.outcomes();
+        let now = clock::boot();
         outcomes.has_failed = outcomes.is_failing(now);
-        (outcomes.begun, outcomes.is_running) = (Some(now), true);
+        outcomes.begun = Some(now);
+        outcomes.is_running = true;
     }
 
     fn on_ended(&self, is_open: bool) {
         let mut outcomes = self.outcomes();
-        (outcomes.is_running, outcomes.has_failed) = (false, !is_open);
-        outcomes.opened = is_open.then(clock::boot).or(outcomes.opened);
+        outcomes.is_running = false;
+        outcomes.has_failed = !is_open;
+        if is_open {
+            outcomes.opened = Some(clock::boot());
+        }
     }
 
-    /// Whether this channel cannot connect, while `other` has a connection from before that.
-    pub(crate) fn fails_beside(&self, other: &Self) -> bool {
+    /// Whether this channel cannot connect, while `other` has a connection from before its last
+    /// attempt. If `other` has connected since, this channel probably can too.
+    pub(crate) fn fails_while_connected(&self, other: &Self) -> bool {
         let own = *self.outcomes();
         if !own.has_failed && !own.is_running {
             return false;
         }
-        let (other, now) = (*other.outcomes(), clock::boot());
+        let other = *other.outcomes();
+        let now = clock::boot();
         let is_older = other.opened.is_some() && other.opened < own.begun;
         own.is_failing(now) && is_older && !other.has_failed && !other.is_running
     }
@@ -101,7 +120,7 @@ mod tests {
             let results = Mutex::new(vec![Ok(2), first]);
             let attempts = Attempts::default();
             let mut connecting = pin!(attempts.clone().run(|| {
-                let result = results.lock().unwrap().pop().unwrap();
+                let result = results.lock().pop().unwrap();
                 async move {
                     sleep(ms(100)).await;
                     Ok(result?)

@@ -1,4 +1,8 @@
 //! openraft's network interface, on top of [`PeerLink`].
+//!
+//! Invariant: openraft sees a granted vote only once `protocol/votes.rs` has counted a quorum of
+//! fresh ones, or a higher vote has ended the campaign. openraft would count a vote of any age,
+//! even if its voter has been rolled back since and has voted for another.
 
 use epoch_core::{NodeId, error_chain};
 use openraft::error::{
@@ -9,13 +13,13 @@ use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
 use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory};
 
-use crate::Addresses;
-use crate::openraft_09::commit_notice::Appends;
+use crate::openraft_09::commit_notice::AppendSender;
 use crate::openraft_09::log_probe::LogProbe;
-use crate::peers::link::{AppendRequest, AppendResponse, PeerCallError, PeerLink};
+use crate::peers::link::{PeerCallError, PeerLink};
 use crate::peers::network::Peers;
-use crate::timing::{ASK_AGAIN_AFTER, RESEND_AFTER};
-use crate::types::{TypeConfig, Vote, leadership};
+use crate::timing::{RESEND_AFTER, VOTE_RETRY_AFTER};
+use crate::type_config::{AppendRequest, AppendResponse, TypeConfig};
+use crate::types::{Addresses, Vote, leadership};
 
 impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = PeerClient;
@@ -23,7 +27,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     async fn new_client(&mut self, target: NodeId, node: &Addresses) -> PeerClient {
         PeerClient {
             link: PeerLink::new(self.clone(), target, node.peer.clone()),
-            appends: Appends::default(),
+            appends: AppendSender::default(),
             probe: LogProbe::default(),
             failing: None,
         }
@@ -34,7 +38,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 #[derive(Debug)]
 pub(crate) struct PeerClient {
     link: PeerLink,
-    appends: Appends,
+    appends: AppendSender,
     probe: LogProbe,
     /// Why the last snapshot was not sent, so that it is logged once.
     failing: Option<String>,
@@ -43,15 +47,20 @@ pub(crate) struct PeerClient {
 impl PeerClient {
     /// Handles a failure to send a snapshot. openraft retries forever, so each cause is logged
     /// once.
-    fn not_sent(&mut self, error: PeerCallError) -> StreamingError<TypeConfig, Fatal<NodeId>> {
-        let (peers, peer, why) = (&self.link.peers, self.link.target, error_chain(&error));
+    fn on_snapshot_failure(
+        &mut self,
+        error: PeerCallError,
+    ) -> StreamingError<TypeConfig, Fatal<NodeId>> {
+        let peers = &self.link.peers;
+        let peer = self.link.target;
+        let why = error_chain(&error);
         peers.progress.record_error(peer, why.clone());
         let code = match &error {
             PeerCallError::Status(status) => Some(status.code()),
             _ => None,
         };
         if matches!(error, PeerCallError::Snapshot(_)) || code == Some(tonic::Code::DataLoss) {
-            peers.snapshots.want_another();
+            peers.snapshots.request_new();
         }
         // Failed pings already report an unreachable peer.
         if code != Some(tonic::Code::Unavailable) && self.failing.as_ref() != Some(&why) {
@@ -70,7 +79,8 @@ fn rpc_error(error: PeerCallError) -> RPCError<NodeId, Addresses, RaftError<Node
         PeerCallError::Codec(_) | PeerCallError::Snapshot(_) | PeerCallError::Cancelled => {
             RPCError::Network(NetworkError::new(&error))
         }
-        // openraft retries a network error at once: thousands of times a second if the peer is down.
+        // openraft retries a network error at once: thousands of times a second if the peer is
+        // down.
         _ => RPCError::Unreachable(Unreachable::new(&error)),
     }
 }
@@ -98,20 +108,22 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         request: VoteRequest<NodeId>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<NodeId>> {
-        // openraft sees a granted vote only once the protocol has counted a majority. A voter that
-        // cannot answer yet is asked again too: it has not verified this process, or keeps its leader.
-        let (link, id) = (&self.link, *request.vote.leader_id());
+        // The request is repeated to keep a granted vote fresh. It is also repeated while the voter
+        // has not verified this process, or its leader's lease lasts.
+        let link = &self.link;
+        let id = *request.vote.leader_id();
         let has_won = || link.protocol().has_won(leadership(&id));
         let is_over = || has_won() || link.peers.log.on_disk().vote > Some(id);
         loop {
             let answer = link.request_vote(&request).await;
-            let is_open = answer
-                .as_ref()
-                .map_or_else(PeerCallError::is_passing, |it| it.vote_granted);
-            if is_open && !is_over() {
-                tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            let should_repeat = match &answer {
+                Ok(response) => response.vote_granted,
+                Err(error) => error.is_transient(),
+            };
+            if should_repeat && !is_over() {
+                tokio::time::sleep(VOTE_RETRY_AFTER).await;
             }
-            if !is_open || is_over() {
+            if !should_repeat || is_over() {
                 return answer.map_err(rpc_error);
             }
         }
@@ -131,7 +143,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
                     self.failing = None;
                     Ok(response)
                 }
-                Err(error) => Err(self.not_sent(error)),
+                Err(error) => Err(self.on_snapshot_failure(error)),
             },
         }
     }

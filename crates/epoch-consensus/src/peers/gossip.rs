@@ -1,5 +1,12 @@
 //! The `Introduction` that every ping and its answer carry: the handshake of rollback detection,
 //! disk positions, state hashes and readable formats.
+//!
+//! Invariant: an introduction is parsed whole before any of it is recorded, and only the handshake
+//! counts until the sender's process is verified. Otherwise a node on a rolled-back or copied disk
+//! could spread positions and hashes that make healthy nodes look lost or diverged.
+//!
+//! On the wire, `heard_process` and `heard_mark` are the handshake's echo, `reached` has the disk
+//! positions, and `tending` means that the node is saving a state.
 
 use std::sync::Arc;
 
@@ -13,12 +20,12 @@ use crate::Host;
 use crate::peers::reports::Reports;
 use crate::protocol::rollback::Handshake;
 use crate::shared_protocol::SharedProtocol;
-use crate::state::hashes::{SENT_MAX, StateHashes};
+use crate::state::hashes::{HASHES_PER_PING_MAX, StateHashes};
 use crate::types::{DiskPosition, ProcessId};
 use crate::wire::{WireError, decode, encode};
 
 /// Positions read from one message at most: as many as a cluster can have members.
-const REACHED_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
+const POSITIONS_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
 
 /// Builds this node's introductions, and records those of its peers.
 #[derive(Debug, Clone)]
@@ -46,16 +53,16 @@ impl Gossip {
     /// This process's introduction to `peer`.
     pub(crate) fn introduction_for(&self, peer: NodeId) -> Result<Introduction, IntroductionError> {
         let message = self.protocol.now().rollback.next_handshake(peer);
-        let (heard_process, heard_mark) = message.echoed.unwrap_or((ProcessId(0), 0));
+        let (echoed_process, echoed_mark) = message.echoed.unwrap_or((ProcessId(0), 0));
         let hashes = self.hashes.latest().into_iter();
         let readable = epoch_store::readable();
-        let tending = self.reports.lock().saving;
+        let saving = self.reports.lock().saving;
         Ok(Introduction {
             start: encode(&message.start)?,
             mark: message.mark,
-            heard_process: heard_process.0,
-            heard_mark,
-            tending,
+            heard_process: echoed_process.0,
+            heard_mark: echoed_mark,
+            tending: saving,
             hashes: hashes
                 .map(|(index, hash)| IndexHash {
                     index,
@@ -66,13 +73,13 @@ impl Gossip {
                 lowest: readable.lowest.0.into(),
                 highest: readable.highest.0.into(),
             }),
-            reached: self.reached()?,
+            reached: self.positions()?,
         })
     }
 
     /// The disk positions of this node and the other voters.
-    fn reached(&self) -> Result<Vec<Reached>, IntroductionError> {
-        let position = self.position.borrow().lasting();
+    fn positions(&self) -> Result<Vec<Reached>, IntroductionError> {
+        let position = self.position.borrow().irrevocable();
         let protocol = self.protocol.now();
         let detector = &protocol.rollback;
         let others = detector.positions_of(&protocol.voters);
@@ -100,14 +107,18 @@ impl Gossip {
             mark: message.mark,
             echoed: Some((ProcessId(message.heard_process), message.heard_mark)),
         };
-        let hashes = message.hashes.iter().take(SENT_MAX).map(|entry| {
-            let bytes = <[u8; 16]>::try_from(entry.hash.as_ref());
-            let bytes = bytes.map_err(|_length| IntroductionError::Hash)?;
-            Ok((entry.index, StateHash::from_bytes(bytes)))
-        });
+        let hashes = message
+            .hashes
+            .iter()
+            .take(HASHES_PER_PING_MAX)
+            .map(|reported| {
+                let bytes = <[u8; 16]>::try_from(reported.hash.as_ref());
+                let bytes = bytes.map_err(|_length| IntroductionError::Hash)?;
+                Ok((reported.index, StateHash::from_bytes(bytes)))
+            });
         let hashes = hashes.collect::<Result<Vec<_>, IntroductionError>>()?;
         let readable = readable(message.formats.as_ref()).ok_or(IntroductionError::Formats)?;
-        let reached = message.reached.iter().take(REACHED_MAX).map(|reached| {
+        let reached = message.reached.iter().take(POSITIONS_MAX).map(|reached| {
             let position = decode(&reached.position)?;
             Ok((reached.node, ProcessId(reached.process), position))
         });
@@ -175,7 +186,8 @@ mod tests {
 
     #[test]
     fn only_the_reports_of_a_verified_peer_are_recorded() {
-        let (one, other) = (of(1), of(2));
+        let one = of(1);
+        let other = of(2);
         other.reports.lock().saving = true;
         other.hashes.applied(0, || StateHash::from_bytes([7; 16]));
         send(&other, &one);
@@ -198,8 +210,10 @@ mod tests {
 
     #[test]
     fn a_disk_position_spreads_directly_and_through_other_peers() {
-        let (one, two, three) = (of(1), of(2), of(3));
-        let start = two.position.borrow().lasting();
+        let one = of(1);
+        let two = of(2);
+        let three = of(3);
+        let start = two.position.borrow().irrevocable();
         for (one, other) in [(&one, &two), (&one, &three), (&two, &three)] {
             for _ping in 0..2 {
                 send(one, other);
@@ -208,7 +222,7 @@ mod tests {
         }
         let known = |by: &Gossip, of| {
             let reached = by.protocol.now().rollback.positions_of(&[1, 2, 3].into());
-            reached.iter().find(|it| it.0 == of).unwrap().2
+            reached.iter().find(|known| known.0 == of).unwrap().2
         };
         assert_eq!(known(&three, 2), start);
         let later = DiskPosition {
@@ -227,15 +241,16 @@ mod tests {
 
     #[test]
     fn a_malformed_introduction_is_rejected_whole() {
-        let (one, other) = (of(1), of(2));
+        let one = of(1);
+        let other = of(2);
         let whole = other.introduction_for(1).unwrap();
         let process = sender(&other).1;
         let damages: [fn(&mut Introduction); 5] = [
-            |it| it.start = [it.start.as_ref(), &[0]].concat().into(),
-            |it| it.start = it.start.slice(1..),
-            |it| it.hashes.push(IndexHash::default()),
-            |it| it.formats = None,
-            |it| it.reached[0].position = it.start.slice(1..),
+            |message| message.start = [message.start.as_ref(), &[0]].concat().into(),
+            |message| message.start = message.start.slice(1..),
+            |message| message.hashes.push(IndexHash::default()),
+            |message| message.formats = None,
+            |message| message.reached[0].position = message.start.slice(1..),
         ];
         for damage in damages {
             let mut bad = whole.clone();

@@ -1,4 +1,8 @@
 //! The envelope of every peer message: who sends it, and whom it is for.
+//!
+//! Invariant: a message is accepted only if it names this cluster, incarnation, group and node, and
+//! its sender is the node in the connection's TLS certificate. Otherwise one node could vote in the
+//! name of others, or a node from before a restore could write into the restored cluster's log.
 
 use bytes::Bytes;
 use epoch_core::{ClusterId, Incarnation, NodeId};

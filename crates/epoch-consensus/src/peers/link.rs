@@ -1,11 +1,16 @@
-//! Calls to one peer: whether this node may send them, and whether their answers count.
+//! Sends appends and vote requests to one peer, and filters the answers.
+//!
+//! Invariant: openraft sees an answer only after rollback detection has recorded it, and an
+//! acknowledgement only while the leadership lasts. So the leadership is checked twice, before the
+//! send and after the answer. A delayed append may reach a follower that was rolled back and has
+//! forgotten the next leader. Counting that answer would let two leaders commit.
 
 use bytes::Bytes;
 use epoch_core::NodeId;
 use epoch_machine::Leadership;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epoch_proto::raft::{Envelope, Reply};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -13,15 +18,13 @@ use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Peers, Route, Traffic};
 use crate::protocol::Forbidden;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::shared_protocol::ProtocolNow;
-use crate::types::{LogId, ProcessId, TypeConfig, Vote, leadership, without_own_leadership};
+use crate::type_config::{AppendRequest, AppendResponse, last_log_id};
+use crate::types::{ProcessId, Vote, leadership, without_own_leadership};
 use crate::wire::{self, Wire, WireError};
 use crate::{clock, plant};
 
 /// Larger messages use the bulk connection, so that heartbeats never wait behind them.
-const QUICK_BYTES_MAX: usize = 64 << 10;
-
-pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendResponse = AppendEntriesResponse<NodeId>;
+const SMALL_MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Why a call to a peer has no usable answer.
 #[derive(Debug, thiserror::Error)]
@@ -48,28 +51,12 @@ impl From<UntrustedPeer> for PeerCallError {
 
 impl PeerCallError {
     /// Whether the same call may succeed in a moment.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Status(status) => status.code() == tonic::Code::Unavailable,
             Self::Forbidden(Forbidden::Untrusted(UntrustedPeer::Unverified(_))) => true,
             _ => false,
         }
-    }
-}
-
-/// The log id that a follower's log reaches once it has accepted the append.
-pub(crate) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
-    let last = request.entries.last().map(|entry| entry.log_id);
-    last.or(request.prev_log_id)
-}
-
-/// An append without entries: a heartbeat, which also asks whether the peer's log has `last`.
-pub(crate) fn heartbeat(vote: Vote, last: Option<LogId>) -> AppendRequest {
-    AppendEntriesRequest {
-        vote,
-        prev_log_id: last,
-        entries: Vec::new(),
-        leader_commit: None,
     }
 }
 
@@ -79,7 +66,7 @@ fn client_on(channel: Channel) -> PeerServiceClient<Channel> {
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }
 
-/// Used by openraft's replication and by the heartbeats.
+/// The sending side of Raft for one peer. openraft's replication and the heartbeats both use it.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerLink {
     pub(crate) peers: Peers,
@@ -123,7 +110,7 @@ impl PeerLink {
     ) -> Result<(A, ProcessId), PeerCallError> {
         self.protocol().check_may_send(self.target)?;
         let body = wire::encode(request)?;
-        let traffic = if body.len() > QUICK_BYTES_MAX {
+        let traffic = if body.len() > SMALL_MESSAGE_BYTES_MAX {
             Traffic::Bulk
         } else {
             Traffic::Peer
@@ -134,13 +121,14 @@ impl PeerLink {
     }
 
     /// The leadership that `vote` names, if this node may still send under it.
-    pub(crate) fn leadership_of(&self, vote: &Vote) -> Result<Leadership, Forbidden> {
+    pub(crate) fn check_may_lead(&self, vote: &Vote) -> Result<Leadership, Forbidden> {
         let leadership = leadership(vote.leader_id());
         let may_lead = self.protocol().may_lead(leadership);
         may_lead.then_some(leadership).ok_or(Forbidden::Silent)
     }
 
-    pub(crate) fn received(&self, vote: Vote) -> Vote {
+    /// A vote from the peer, as openraft may see it.
+    pub(crate) fn sanitize_vote(&self, vote: Vote) -> Vote {
         without_own_leadership(vote, self.peers.identity.me)
     }
 
@@ -151,11 +139,14 @@ impl PeerLink {
         mut request: AppendRequest,
     ) -> Result<AppendResponse, PeerCallError> {
         if !self.protocol().accepts_unflushed(self.target) {
-            self.peers.log.flushed(last_log_id(&request)).await;
+            self.peers
+                .log
+                .wait_until_flushed(last_log_id(&request))
+                .await;
         }
         request.leader_commit = self.peers.log.committed();
-        let (request, sent) = (&request, clock::boot());
-        let leadership = self.leadership_of(&request.vote)?;
+        let sent = clock::boot();
+        let leadership = self.check_may_lead(&request.vote)?;
         let acknowledged = self
             .protocol()
             .rollback
@@ -163,7 +154,7 @@ impl PeerLink {
         let append = |route: Route, envelope: Envelope| async move {
             let mut client = client_on(route.channel);
             // The streams belong on the heartbeats' own connection.
-            if envelope.body.len() > QUICK_BYTES_MAX || route.is_detour {
+            if envelope.body.len() > SMALL_MESSAGE_BYTES_MAX || route.is_detour {
                 return Ok(Box::pin(client.append(envelope)).await?.into_inner());
             }
             let sending = self.peers.appends.send(
@@ -175,16 +166,15 @@ impl PeerLink {
             );
             sending.await
         };
-        let (response, process) = self.call(request, append).await?;
-        // Before openraft counts it.
-        self.remember(request, acknowledged, &response, process)?;
+        let (response, process) = self.call(&request, append).await?;
+        self.record_answer(&request, acknowledged, &response, process)?;
         if let AppendEntriesResponse::HigherVote(vote) = response {
             self.protocol().give_up(leadership);
-            return Ok(AppendEntriesResponse::HigherVote(self.received(vote)));
+            return Ok(AppendEntriesResponse::HigherVote(self.sanitize_vote(vote)));
         }
         // The peer may have been rolled back, and have finished its quiet second, since this
         // leadership ended.
-        plant!(SilentLeaderCounts, drop(self.leadership_of(&request.vote)?) => ());
+        plant!(SilentLeaderCounts, drop(self.check_may_lead(&request.vote)?) => ());
         self.protocol()
             .on_acknowledged(leadership, self.target, sent);
         if response.is_success() && !request.entries.is_empty() {
@@ -199,24 +189,25 @@ impl PeerLink {
         request: &VoteRequest<NodeId>,
     ) -> Result<VoteResponse<NodeId>, PeerCallError> {
         let sent = clock::boot();
-        let vote = |route: Route, it| async move {
-            Ok(client_on(route.channel).vote(it).await?.into_inner())
+        let vote = |route: Route, envelope| async move {
+            Ok(client_on(route.channel).vote(envelope).await?.into_inner())
         };
         let (mut response, process): (VoteResponse<NodeId>, _) = self.call(request, vote).await?;
-        let (protocol, id) = (&mut self.protocol(), *request.vote.leader_id());
+        let protocol = &mut self.protocol();
+        let id = *request.vote.leader_id();
         if response.vote_granted {
             protocol.rollback.record(self.target, process, id, None)?;
             protocol.on_vote(leadership(&id), self.target, sent);
         } else {
             protocol.rollback.admit(self.target, process)?;
         }
-        response.vote = self.received(response.vote);
+        response.vote = self.sanitize_vote(response.vote);
         Ok(response)
     }
 
-    /// Passes what the answer says about the peer's log to rollback detection. `acknowledged` is how far
-    /// the peer had acknowledged the log when the request was sent.
-    fn remember(
+    /// Passes what the answer says about the peer's log to rollback detection. `acknowledged` is
+    /// how far the peer had acknowledged the log when the request was sent.
+    fn record_answer(
         &self,
         request: &AppendRequest,
         acknowledged: Option<u64>,
@@ -224,7 +215,8 @@ impl PeerLink {
         process: ProcessId,
     ) -> Result<(), UntrustedPeer> {
         let detector = &mut self.protocol().rollback;
-        let (peer, vote) = (self.target, *request.vote.leader_id());
+        let peer = self.target;
+        let vote = *request.vote.leader_id();
         match response {
             AppendEntriesResponse::Success => {
                 detector.record(peer, process, vote, last_log_id(request))

@@ -1,11 +1,16 @@
-//! Connections to peers.
+//! Connections to peers, one for each kind of [`Traffic`].
+//!
+//! Invariant: heartbeats never queue behind bulk data or forwarded calls, as long as each kind can
+//! connect. Otherwise a snapshot on a slow link would cost the leader its quorum.
+//!
+//! A kind that cannot connect takes a *detour*: it shares another kind's open connection.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use epoch_core::NodeId;
 use epoch_proto::raft::{Envelope, PingRequest, PingResponse, Reply};
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::peers::gossip::Gossip;
@@ -17,7 +22,7 @@ use crate::peers::streams::PeerStreams;
 use crate::shared_protocol::SharedProtocol;
 use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::SnapshotStore;
-use crate::timing::{BULK_KEEPALIVE, KEEPALIVE};
+use crate::timing::{BULK_KEEPALIVE, KEEPALIVE, Keepalive};
 use crate::{Attempts, Dialer, plant};
 
 /// The largest message between nodes: what the log reads for one append, plus one entry.
@@ -35,7 +40,7 @@ pub(crate) fn connect(
     traffic: Traffic,
     attempts: Attempts,
 ) -> Result<Channel, tonic::transport::Error> {
-    let (interval, timeout) = traffic.keepalive();
+    let Keepalive { interval, timeout } = traffic.keepalive();
     // The dialer adds TLS.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(PEER_WINDOW_BYTES)
@@ -48,22 +53,23 @@ pub(crate) fn connect(
     Ok(dialer.dial(node, endpoint, attempts))
 }
 
-/// What a connection carries. Each kind has its own, so that urgent messages never wait behind others.
-/// A kind whose connection cannot be opened shares that of [`Traffic::Peer`], or else of [`Traffic::Calls`].
+/// What a connection carries. Each kind has its own, so that urgent messages never wait behind
+/// others. A kind whose connection cannot be opened shares that of [`Traffic::Peer`], or else of
+/// [`Traffic::Calls`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
     /// Consensus and pings.
     Peer,
     /// Snapshots and large appends.
     Bulk,
-    /// Forwarded client calls, lease notes and cosigning.
+    /// Forwarded client calls, lease renewals and cosigning.
     Calls,
     /// Forwarded acquires that wait in a queue.
     Waits,
 }
 
 impl Traffic {
-    fn keepalive(self) -> (Duration, Duration) {
+    fn keepalive(self) -> Keepalive {
         match self {
             Self::Peer | Self::Calls => KEEPALIVE,
             Self::Bulk | Self::Waits => BULK_KEEPALIVE,
@@ -84,11 +90,12 @@ type Channels = BTreeMap<(NodeId, Traffic), PeerChannel>;
 /// The channel to use in place of `own`, if that cannot connect.
 fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a Channel> {
     plant!(StuckLeaderStays => return None);
-    // These two notice soonest that they are broken.
+    // These two have the shortest keepalives, so they detect a broken connection first.
     let kinds = [Traffic::Peer, Traffic::Calls].into_iter();
     let mut others = kinds.filter_map(|traffic| all.get(&(node, traffic)));
-    let shared =
-        others.find(|it| own.attempts.fails_beside(&it.attempts) && it.address == own.address)?;
+    let shared = others.find(|other| {
+        own.attempts.fails_while_connected(&other.attempts) && other.address == own.address
+    })?;
     Some(&shared.channel)
 }
 
@@ -118,14 +125,15 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// The cached channel to a peer, or its detour. Connects on first use. Fails if the address does not parse.
+    /// The cached channel to a peer, or its detour. Connects on first use. Fails if the address
+    /// does not parse.
     pub(crate) fn route(
         &self,
         node: NodeId,
         address: &str,
         traffic: Traffic,
     ) -> Result<Route, tonic::transport::Error> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if let Some(own) = channels.get(&(node, traffic))
             && own.address == address
         {
@@ -151,7 +159,7 @@ impl Peers {
 
     /// The channels that cannot connect, and whose traffic takes a detour.
     pub(crate) fn failing_channels(&self) -> Vec<(NodeId, Channel)> {
-        let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let channels = self.channels.lock();
         let all = channels.iter().map(|((node, _), own)| (*node, own));
         let failing = all.filter(|(node, own)| detour(&channels, *node, own).is_some());
         failing

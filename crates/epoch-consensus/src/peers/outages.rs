@@ -1,13 +1,19 @@
 //! Logs the peers that do not answer pings, with address and cause.
+//!
+//! A peer is pinged ten times a second, so an outage is logged only once it has lasted a while, and
+//! then at long intervals. A refusal is logged at once: it needs an operator.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::NodeId;
+use epoch_core::{NodeId, error_chain};
+use parking_lot::Mutex;
+use tonic::Status;
 
 use crate::clock;
-use crate::timing::{OUTAGE_LOGGED_AFTER, OUTAGE_LOGGED_EVERY};
+use crate::timing::{OUTAGE_LOGGED_AFTER, OUTAGE_LOGGED_EVERY, PING_WITHIN};
 
 const UNREACHABLE: &str =
     "a peer does not answer: check that it runs, and that this node can reach its address";
@@ -19,19 +25,42 @@ pub(crate) const WAS_REMOVED: &str = "was removed from the cluster";
 const REMOVED: &str = "this node was removed from the cluster: stop it, and delete its folder";
 
 /// Why a ping failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum PingFailure {
-    /// No connection, or no answer in time.
-    Unreachable(String),
-    /// One side refuses the other's certificate, cluster or node id.
+    #[error("{}", error_chain(.0))]
+    Address(tonic::transport::Error),
+    #[error("no answer within {PING_WITHIN:?}")]
+    TimedOut,
+    #[error("{}", root_cause(.0))]
+    Unreachable(Status),
+    #[error("it answers as node {0}")]
+    WrongNode(NodeId),
+    /// One side refuses the other's certificate, cluster or node id. The text is the peer's or the
+    /// dialer's.
+    #[error("{0}")]
     Refused(String),
+}
+
+pub(crate) fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |error| (*error).source())
+}
+
+/// The errors above the root cause only say "transport error".
+fn root_cause(status: &Status) -> String {
+    let root = sources(status).last();
+    root.map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 #[derive(Debug)]
 struct Outage {
     since: Duration,
-    /// When it was last logged, and whether as a refusal.
-    reported: Option<(Duration, bool)>,
+    last_logged: Option<Logged>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Logged {
+    at: Duration,
+    is_refusal: bool,
 }
 
 /// The peers whose last ping failed.
@@ -48,32 +77,40 @@ impl Outages {
     }
 
     /// Records the result of one ping.
-    pub(crate) fn pinged(&self, peer: NodeId, address: &str, result: Result<(), PingFailure>) {
-        let (node, now) = (self.me, clock::boot());
-        let mut outages = self.of_peers.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn record_ping(&self, peer: NodeId, address: &str, result: Result<(), PingFailure>) {
+        let node = self.me;
+        let now = clock::boot();
+        let mut outages = self.of_peers.lock();
         let Err(failure) = result else {
-            if outages.remove(&peer).and_then(|it| it.reported).is_some() {
+            let ended = outages.remove(&peer);
+            if ended.is_some_and(|outage| outage.last_logged.is_some()) {
                 tracing::info!(node, peer, address, "a peer answers again");
             }
             return;
         };
         let outage = outages.entry(peer).or_insert(Outage {
             since: now,
-            reported: None,
+            last_logged: None,
         });
-        let is_refusal = matches!(failure, PingFailure::Refused(_));
-        let is_due = match outage.reported {
+        let is_refusal = matches!(failure, PingFailure::Refused(_) | PingFailure::WrongNode(_));
+        let is_due = match outage.last_logged {
             None => is_refusal || now >= outage.since + OUTAGE_LOGGED_AFTER,
-            Some((at, as_refusal)) => is_refusal && !as_refusal || now >= at + OUTAGE_LOGGED_EVERY,
+            Some(last) => is_refusal && !last.is_refusal || now >= last.at + OUTAGE_LOGGED_EVERY,
         };
         if !is_due {
             return;
         }
-        outage.reported = Some((now, is_refusal));
-        let (why, advice) = match failure {
-            PingFailure::Unreachable(why) => (why, UNREACHABLE),
-            PingFailure::Refused(why) if why.contains(WAS_REMOVED) => (why, REMOVED),
-            PingFailure::Refused(why) => (why, REFUSED),
+        outage.last_logged = Some(Logged {
+            at: now,
+            is_refusal,
+        });
+        let why = failure.to_string();
+        let advice = if !is_refusal {
+            UNREACHABLE
+        } else if why.contains(WAS_REMOVED) {
+            REMOVED
+        } else {
+            REFUSED
         };
         tracing::warn!(node, peer, address, why, "{advice}");
     }

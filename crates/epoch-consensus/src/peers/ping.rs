@@ -1,17 +1,21 @@
 //! Pings, sent and answered. Every node pings every other one all the time. Pings show who is
 //! reachable and has a leader, compare the clocks, and carry the `gossip`.
+//!
+//! Invariant: a ping is answered from memory, even in the quiet second, on a lost node, or while
+//! the disk hangs. Peers learn of these states from the answer, and could not tell them from a
+//! crash without it.
 
-use std::error::Error;
 use std::io;
+use std::time::Duration;
 
-use epoch_core::{NodeId, error_chain};
+use epoch_core::NodeId;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epoch_proto::raft::{Envelope, Introduction, PingRequest, PingResponse};
 use tonic::Status;
 
+use crate::peers::grpc_status::internal;
 use crate::peers::network::Traffic;
-use crate::peers::outages::PingFailure;
-use crate::peers::service::internal;
+use crate::peers::outages::{PingFailure, sources};
 use crate::timing::{PING_INTERVAL, PING_WITHIN};
 use crate::types::{DiskPosition, ProcessId};
 use crate::wire::{decode, encode};
@@ -34,18 +38,20 @@ impl Consensus {
         }
     }
 
-    /// Tells the protocol who votes, and what the disk does.
+    /// Copies the current voters and the state of the disk into the protocol.
     pub(crate) fn refresh_protocol(&self) {
-        let (voters, disk) = (self.view_now().voters, self.peers.log.disk());
+        let voters = self.view_now().voters;
+        let disk = self.peers.log.disk();
         let mut protocol = self.protocol();
-        (protocol.voters, protocol.disk) = (voters, disk);
+        protocol.voters = voters;
+        protocol.disk = disk;
     }
 
-    /// Asks all members for their status, without waiting for the answers.
+    /// Requests all members' statuses, without waiting for the answers.
     pub(crate) fn refresh_statuses(&self) {
         for (peer, member) in self.other_members() {
             let this = self.clone();
-            tokio::spawn(async move { this.ask_status(peer, &member.addresses.peer).await });
+            tokio::spawn(async move { this.request_status(peer, &member.addresses.peer).await });
         }
     }
 
@@ -53,15 +59,15 @@ impl Consensus {
     pub(crate) async fn ping(&self, node: NodeId, address: &str) {
         if let Ok(introduction) = self.peers.gossip.introduction_for(node) {
             let result = self.call_ping(node, address, Some(introduction)).await;
-            self.peers.outages.pinged(node, address, result);
+            self.peers.outages.record_ping(node, address, result);
         }
     }
 
-    /// Asks a peer for its status between the regular pings. Carries no handshake, because
+    /// Requests a peer's status between the regular pings. Carries no handshake, because
     /// unanswered handshakes are counted to decide that a process has ended.
-    pub(crate) async fn ask_status(&self, node: NodeId, address: &str) {
+    pub(crate) async fn request_status(&self, node: NodeId, address: &str) {
         let result = self.call_ping(node, address, None).await;
-        self.peers.outages.pinged(node, address, result);
+        self.peers.outages.record_ping(node, address, result);
     }
 
     async fn call_ping(
@@ -71,7 +77,7 @@ impl Consensus {
         introduction: Option<Introduction>,
     ) -> Result<(), PingFailure> {
         let route = self.peers.route(node, address, Traffic::Peer);
-        let route = route.map_err(|error| PingFailure::Unreachable(error_chain(&error)))?;
+        let route = route.map_err(PingFailure::Address)?;
         let mut client = PeerServiceClient::new(route.channel);
         let request = PingRequest {
             envelope: Some(self.envelope(node)),
@@ -92,31 +98,32 @@ impl Consensus {
             sending.await
         };
         let answer = tokio::time::timeout(PING_WITHIN, pinging).await;
-        let late = |_elapsed| PingFailure::Unreachable(format!("no answer within {PING_WITHIN:?}"));
-        let answer = answer.map_err(late)?.inspect_err(|status| {
-            if is_port_closed(status) {
-                self.protocol().on_down(node, sent);
-            }
-        });
-        let answer = answer.map_err(|status| failure(&status, &*self.peers.dialer))?;
-        if answer.node != node {
-            let why = format!("it answers as node {}", answer.node);
-            return Err(PingFailure::Refused(why));
+        let answer = answer.map_err(|_elapsed| PingFailure::TimedOut)?;
+        if answer.as_ref().is_err_and(is_port_closed) {
+            self.protocol().on_down(node, sent);
         }
+        let answer = answer.map_err(|status| classify(status, &*self.peers.dialer))?;
+        if answer.node != node {
+            return Err(PingFailure::WrongNode(answer.node));
+        }
+        self.record_ping_answer(answer, sent);
+        Ok(())
+    }
+
+    fn record_ping_answer(&self, answer: PingResponse, sent: Duration) {
+        let node = answer.node;
+        let process = ProcessId(answer.process);
         if let Some(introduction) = &answer.introduction
-            && let Err(error) =
-                self.peers
-                    .gossip
-                    .record(node, ProcessId(answer.process), introduction)
+            && let Err(error) = self.peers.gossip.record(node, process, introduction)
         {
             tracing::debug!(peer = node, %error, "an introduction does not parse");
         }
+        // A peer sends `remembered` only to a node that it has found lost.
         if let Some(Ok(remembered)) = answer.remembered.as_deref().map(decode) {
             self.protocol().rollback.mark_self_lost(node, &remembered);
         }
-        self.protocol().on_answer(&answer, sent);
+        self.protocol().on_ping_answer(&answer, sent);
         self.peers.reports.lock().record_answer(answer);
-        Ok(())
     }
 
     /// Answers a ping, also in the quiet second and when this node is lost.
@@ -125,14 +132,16 @@ impl Consensus {
         envelope: &Envelope,
         introduction: Option<&Introduction>,
     ) -> Result<PingResponse, Status> {
-        let (gossip, from) = (&self.peers.gossip, envelope.from);
+        let gossip = &self.peers.gossip;
+        let from = envelope.from;
         if let Some(introduction) = introduction {
             let recorded = gossip.record(from, ProcessId(envelope.process), introduction);
             recorded.map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
         let position = self.peers.log.on_disk();
         let last_log_id = position.last.as_ref().map(encode).transpose();
-        let (flushes, now) = (*self.peers.log.flushes(), clock::boot());
+        let flushes = *self.peers.log.flushes();
+        let now = clock::boot();
         let hung = self.snapshots.hangs_for(now);
         let remembered = self.protocol().rollback.remembered_of_lost(from);
         let remembered = remembered.as_ref().map(encode).transpose();
@@ -173,24 +182,18 @@ impl Consensus {
     }
 }
 
-fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    std::iter::successors(status.source(), |error| (*error).source())
-}
-
 /// Whether the peer's machine has answered that nothing listens at the address.
 fn is_port_closed(status: &Status) -> bool {
     let mut errors = sources(status).filter_map(|error| error.downcast_ref::<io::Error>());
     errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-fn failure(status: &Status, dialer: &dyn Dialer) -> PingFailure {
+fn classify(status: Status, dialer: &dyn Dialer) -> PingFailure {
     if status.code() == tonic::Code::PermissionDenied {
         return PingFailure::Refused(status.message().to_owned());
     }
-    if let Some(why) = dialer.refusal(status) {
+    if let Some(why) = dialer.refusal(&status) {
         return PingFailure::Refused(why);
     }
-    // The errors above the root cause only say "transport error".
-    let root = sources(status).last();
-    PingFailure::Unreachable(root.map_or_else(|| status.message().to_owned(), ToString::to_string))
+    PingFailure::Unreachable(status)
 }

@@ -1,10 +1,14 @@
-//! Whether each follower makes progress.
+//! When each follower last accepted entries or a snapshot chunk, and its last error since.
+//!
+//! openraft's matched index does not move during a snapshot transfer. Judged by that alone, a
+//! follower that is catching up would look stalled, and its leader stuck.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::NodeId;
+use parking_lot::Mutex;
 
 use crate::clock;
 
@@ -20,36 +24,41 @@ struct FollowerProgress {
 }
 
 impl Progress {
-    fn of<T>(&self, follower: NodeId, visit: impl FnOnce(&mut FollowerProgress) -> T) -> T {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    fn with_follower<T>(
+        &self,
+        follower: NodeId,
+        visit: impl FnOnce(&mut FollowerProgress) -> T,
+    ) -> T {
+        let mut all = self.0.lock();
         visit(all.entry(follower).or_default())
     }
 
     /// Records that a follower has accepted entries or a snapshot chunk.
     pub(crate) fn record(&self, follower: NodeId) {
-        self.of(follower, |it| {
-            (it.at, it.error) = (Some(clock::boot()), None)
+        self.with_follower(follower, |progress| {
+            progress.at = Some(clock::boot());
+            progress.error = None;
         });
     }
 
     pub(crate) fn last(&self, follower: NodeId) -> Option<Duration> {
-        self.of(follower, |it| it.at)
+        self.with_follower(follower, |progress| progress.at)
     }
 
     /// When each follower has last made progress.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Duration> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.iter()
-            .filter_map(|(follower, it)| Some((*follower, it.at?)))
+            .filter_map(|(follower, progress)| Some((*follower, progress.at?)))
             .collect()
     }
 
     pub(crate) fn record_error(&self, follower: NodeId, why: String) {
-        self.of(follower, |it| it.error = Some(why));
+        self.with_follower(follower, |progress| progress.error = Some(why));
     }
 
     /// Why the last send to a follower failed, unless it has made progress since.
     pub(crate) fn error(&self, follower: NodeId) -> Option<String> {
-        self.of(follower, |it| it.error.clone())
+        self.with_follower(follower, |progress| progress.error.clone())
     }
 }

@@ -1,12 +1,17 @@
-//! What nodes tell each other in pings that no decision of the protocol depends on.
+//! The status reports that pings carry: this node's own, and each peer's latest.
+//!
+//! Whether a node may lead or vote depends on none of them; that part of a ping goes to the
+//! protocol. A peer's reports of stalls, saving and formats expire, because it may have crashed or
+//! been downgraded since.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::Readable;
 use epoch_proto::raft::{HistoryFinding, LostPeriod, PingResponse, TlsValidity};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock;
 use crate::timing::ANSWER_VALID_FOR;
@@ -17,13 +22,13 @@ pub(crate) struct Reports(Arc<Mutex<KnownReports>>);
 #[derive(Debug, Default)]
 pub(crate) struct KnownReports {
     pub(crate) keys: KeyReport,
-    /// What this node's listeners present.
+    /// The validity of the TLS certificates of this node's listeners.
     pub(crate) tls_certificates: Vec<TlsValidity>,
     /// What is wrong with this node's history.
     pub(crate) history_findings: Vec<HistoryFinding>,
     /// The rollbacks of the cluster that this node knows of.
     pub(crate) lost_periods: Vec<LostPeriod>,
-    /// Whether this node is writing a snapshot or checkpoint. Its peers postpone theirs.
+    /// Whether this node is writing a snapshot or the state cache. Its peers postpone theirs.
     pub(crate) saving: bool,
     /// The followers that this node, as leader, finds stalled.
     pub(crate) stalled: Vec<NodeId>,
@@ -53,7 +58,7 @@ struct Introduced {
 
 impl Reports {
     pub(crate) fn lock(&self) -> MutexGuard<'_, KnownReports> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -84,17 +89,18 @@ impl KnownReports {
 
     /// Whether this node or a reachable leader reports the follower as stalled.
     pub(crate) fn is_stalled(&self, follower: NodeId) -> bool {
-        let mut answers = self.answers_since(recently());
-        self.stalled.contains(&follower) || answers.any(|it| it.stalled.contains(&follower))
+        let mut answers = self.answers_since(valid_since());
+        self.stalled.contains(&follower) || answers.any(|answer| answer.stalled.contains(&follower))
     }
 
-    /// Whether any peer has recently reported that it is writing a snapshot or checkpoint.
+    /// Whether any peer has recently reported that it is writing a snapshot or the state cache.
     pub(crate) fn a_peer_is_saving(&self) -> bool {
         self.introductions.keys().any(|peer| self.is_saving(*peer))
     }
 
     pub(crate) fn is_saving(&self, peer: NodeId) -> bool {
-        self.recent(peer).is_some_and(|it| it.saving)
+        self.recent(peer)
+            .is_some_and(|introduced| introduced.saving)
     }
 
     /// The formats that a peer can read, if it has reported them recently.
@@ -104,12 +110,12 @@ impl KnownReports {
 
     fn recent(&self, peer: NodeId) -> Option<&Introduced> {
         let introduced = self.introductions.get(&peer);
-        introduced.filter(|it| it.at >= recently())
+        introduced.filter(|introduced| introduced.at >= valid_since())
     }
 }
 
 /// The boot time since which a peer's report is still valid.
-fn recently() -> Duration {
+fn valid_since() -> Duration {
     clock::boot().saturating_sub(ANSWER_VALID_FOR)
 }
 

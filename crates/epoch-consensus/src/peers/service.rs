@@ -1,12 +1,18 @@
-//! The Raft calls that peers make on this node: checks each sender, and passes the call on.
+//! Serves the calls that peers make on this node.
+//!
+//! Invariant: a Raft message reaches openraft only after two checks. `check_may_receive`
+//! authenticates the sender, and refuses while this node is lost or in its quiet second. `admit`
+//! requires a verified process, and records its position. Without the first, a rolled-back node
+//! could acknowledge a leader that it has helped to depose. Without the second, a rolled-back peer
+//! could lead.
+//!
+//! Pings need only an authenticated sender, because they carry the handshake that verifies it. A
+//! snapshot fetch needs no verified process either: its sender has not started Raft yet.
 
 use std::cmp::Ordering;
-use std::fmt::Display;
 use std::future::ready;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use epoch_core::NodeId;
 use epoch_machine::Leadership;
 use epoch_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
@@ -17,19 +23,18 @@ use epoch_proto::raft::{
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
-use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::peers::link::{AppendRequest, last_log_id};
+use crate::peers::grpc_status::{decode, encode, internal, raft_status};
 use crate::peers::outages::WAS_REMOVED;
 use crate::peers::snapshot_receive::receive;
-use crate::peers::snapshot_send;
+use crate::peers::snapshot_send::{self, SnapshotParts};
 use crate::protocol::rollback::UntrustedPeer;
+use crate::type_config::{AppendRequest, AppendResponse, last_log_id};
 use crate::types::{self, LogId, ProcessId, RaftSnapshotMeta, Vote, without_own_leadership};
-use crate::wire::{self, Wire};
+use crate::wire::Wire;
 use crate::{Consensus, PEER_MESSAGE_BYTES_MAX, Sender, plant};
 
-pub(crate) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
 type RpcResponse<T> = Result<Response<T>, Status>;
 
 /// Serves `PeerService`.
@@ -57,18 +62,16 @@ impl Consensus {
     {
         let (call, requests) = split(request);
         let sender = call.extensions().get::<Sender>().map(|sender| sender.0);
-        let (this, call) = (self.clone(), Arc::new(call));
+        let this = self.clone();
+        let call = Arc::new(call);
         let requests = requests.take_until(self.stopped.clone().cancelled_owned());
         let admitted = requests.map(move |request| {
             // The listener checks this only when the stream begins.
             sender.map_or(Ok(()), |sender| this.check_not_removed(sender))?;
             request
         });
-        Response::new(
-            admitted
-                .and_then(move |it| answer(Arc::clone(&call), it))
-                .boxed(),
-        )
+        let answers = admitted.and_then(move |request| answer(Arc::clone(&call), request));
+        Response::new(answers.boxed())
     }
 
     /// The service for the peer listener.
@@ -81,7 +84,7 @@ impl Consensus {
 
 impl PeerServer {
     /// Checks the sender, and that this node may take part in Raft: it is neither lost nor quiet.
-    fn open<'a, T>(
+    fn check_may_receive<'a, T>(
         &self,
         request: &Request<T>,
         envelope: impl Into<Option<&'a Envelope>>,
@@ -144,10 +147,14 @@ impl PeerServer {
         }
     }
 
-    /// Runs one append of the connection that `call` came on.
-    async fn take_append(&self, call: &Request<()>, envelope: &Envelope) -> Result<Reply, Status> {
-        let opened = self.open(call, envelope);
-        let envelope = plant!(NoQuietAcknowledgements, opened? => envelope);
+    /// Handles one append. `call` has the sender of its connection.
+    async fn handle_append(
+        &self,
+        call: &Request<()>,
+        envelope: &Envelope,
+    ) -> Result<Reply, Status> {
+        let checked = self.check_may_receive(call, envelope);
+        let envelope = plant!(NoQuietAcknowledgements, checked? => envelope);
         let mut append: AppendRequest = decode(&envelope.body)?;
         // A leader may send entries before its own flush. What it has committed is on its disk.
         let flushed = last_log_id(&append).min(append.leader_commit);
@@ -158,22 +165,26 @@ impl PeerServer {
             let leadership = types::leadership(append.vote.leader_id());
             self.0.protocol().on_leader_message(leadership);
         }
-        let response = match self.0.accept_at_once(&append) {
-            true => AppendEntriesResponse::Success,
-            false => {
-                // Otherwise heartbeats would pile up behind a disk that hangs.
-                let is_heartbeat = append.entries.is_empty();
-                let waiting = is_heartbeat.then(|| self.0.waiting_heartbeats.try_acquire());
-                let busy = |_none| Status::unavailable("this node waits for its disk");
-                let _waiting = waiting.transpose().map_err(busy)?;
-                let response = self.0.raft.append_entries(append).await;
-                response.map_err(raft_status)?
-            }
+        let response = if self.0.accept_without_core(&append) {
+            AppendEntriesResponse::Success
+        } else {
+            self.append_in_core(append).await?
         };
         self.reply(&response).map(Response::into_inner)
     }
 
-    fn take_ping(&self, call: &Request<()>, ping: &PingRequest) -> Result<PingResponse, Status> {
+    /// Passes an append to openraft's core, which may be waiting for the disk.
+    async fn append_in_core(&self, append: AppendRequest) -> Result<AppendResponse, Status> {
+        // Without a limit, heartbeats would pile up behind a disk that hangs.
+        let is_heartbeat = append.entries.is_empty();
+        let waiting = is_heartbeat.then(|| self.0.waiting_heartbeats.try_acquire());
+        let busy = |_none| Status::unavailable("this node waits for its disk");
+        let _waiting = waiting.transpose().map_err(busy)?;
+        let response = self.0.raft.append_entries(append).await;
+        response.map_err(raft_status)
+    }
+
+    fn handle_ping(&self, call: &Request<()>, ping: &PingRequest) -> Result<PingResponse, Status> {
         let envelope = self.0.identity.check_from(call, &ping.envelope)?;
         self.0.answer_ping(envelope, ping.introduction.as_ref())
     }
@@ -189,8 +200,10 @@ impl PeerServer {
 #[tonic::async_trait]
 impl PeerService for PeerServer {
     async fn append(&self, request: Request<Envelope>) -> RpcResponse<Reply> {
-        let (this, (call, envelope)) = (self.clone(), split(request));
-        let appending = run(async move { this.take_append(&call, &envelope).await });
+        let this = self.clone();
+        let (call, envelope) = split(request);
+        let appending =
+            run_to_completion(async move { this.handle_append(&call, &envelope).await });
         appending.await.map(Response::new)
     }
 
@@ -203,19 +216,20 @@ impl PeerService for PeerServer {
         let this = Arc::new(self.clone());
         Ok(self.0.answer_each(request, move |call, envelope| {
             let this = Arc::clone(&this);
-            async move { this.take_append(&call, &envelope).await }
+            async move { this.handle_append(&call, &envelope).await }
         }))
     }
 
     async fn vote(&self, request: Request<Envelope>) -> RpcResponse<Reply> {
-        let envelope = self.open(&request, request.get_ref())?;
+        let envelope = self.check_may_receive(&request, request.get_ref())?;
         let mut vote: VoteRequest<_> = decode(&envelope.body)?;
         vote.vote = self.admit(envelope, vote.vote, None)?;
-        let (this, candidate) = (self.0.clone(), types::leadership(vote.vote.leader_id()));
-        if this.protocol().keeps_leader_against(candidate.node) {
+        let this = self.0.clone();
+        let candidate = types::leadership(vote.vote.leader_id());
+        if this.protocol().lease_blocks(candidate.node) {
             return Err(Status::unavailable("this node has a leader"));
         }
-        let voting = run(async move {
+        let voting = run_to_completion(async move {
             this.end_lease(candidate).await.map_err(raft_status)?;
             let response = this.raft.vote(vote).await.map_err(raft_status)?;
             if response.vote_granted {
@@ -230,24 +244,30 @@ impl PeerService for PeerServer {
         &self,
         request: Request<SnapshotChunk>,
     ) -> RpcResponse<SnapshotProgress> {
-        let envelope = self.open(&request, &request.get_ref().envelope)?;
-        let (from, head) = (envelope.from, self.admit_snapshot(envelope)?);
+        let envelope = self.check_may_receive(&request, &request.get_ref().envelope)?;
+        let from = envelope.from;
+        let head = self.admit_snapshot(envelope)?;
         let this = self.0.clone();
-        let storing = async move { this.take_chunk(from, head, request.into_inner()).await };
-        run(storing).await.map(Response::new)
+        let storing = async move { this.handle_chunk(from, head, request.into_inner()).await };
+        run_to_completion(storing).await.map(Response::new)
     }
 
     async fn install_snapshot(
         &self,
         mut request: Request<Streaming<SnapshotPart>>,
     ) -> RpcResponse<Reply> {
-        let first = request.get_mut().message().await?.and_then(|it| it.part);
+        let first = request
+            .get_mut()
+            .message()
+            .await?
+            .and_then(|message| message.part);
         let Some(snapshot_part::Part::Envelope(envelope)) = first else {
             return Err(Status::invalid_argument("the envelope must come first"));
         };
-        let (vote, meta) = self.admit_snapshot(self.open(&request, &envelope)?)?;
+        let envelope = self.check_may_receive(&request, &envelope)?;
+        let (vote, meta) = self.admit_snapshot(envelope)?;
         let this = self.0.clone();
-        let installing = run(async move {
+        let installing = run_to_completion(async move {
             let received = receive(&this.snapshots, meta, request.into_inner()).await;
             this.install(vote, this.stored_or_stop(received)?).await
         });
@@ -257,15 +277,17 @@ impl PeerService for PeerServer {
     type FetchSnapshotStream = SnapshotParts;
 
     async fn fetch_snapshot(&self, request: Request<Envelope>) -> RpcResponse<SnapshotParts> {
-        let (identity, snapshots) = (&self.0.identity, &self.0.snapshots);
+        let identity = &self.0.identity;
+        let snapshots = &self.0.snapshots;
         let envelope = identity.check_from(&request, request.get_ref())?;
         self.check_not_lost()?;
         let at_least: u64 = decode(&envelope.body)?;
         let reaches = |last: LogId| last.index >= at_least;
         let newest = snapshots.newest();
-        let Some(stored) = newest.filter(|it| it.meta().last_log_id.is_some_and(reaches)) else {
+        let Some(stored) = newest.filter(|stored| stored.meta().last_log_id.is_some_and(reaches))
+        else {
             // A new snapshot may reach that far.
-            snapshots.want_another();
+            snapshots.request_new();
             let why = format!("this node has no snapshot that reaches index {at_least}");
             return Err(Status::not_found(why));
         };
@@ -275,16 +297,20 @@ impl PeerService for PeerServer {
 
     async fn hand_over(&self, request: Request<HandOverRequest>) -> RpcResponse<HandOverResponse> {
         let HandOverRequest { envelope, term, to } = request.get_ref();
-        let envelope = self.open(&request, envelope)?;
-        let (this, term, node, to) = (self.0.clone(), *term, envelope.from, *to);
+        let envelope = self.check_may_receive(&request, envelope)?;
+        let this = self.0.clone();
+        let term = *term;
+        let node = envelope.from;
+        let to = *to;
         self.admit(envelope, Vote::new(term, node), None)?;
-        run(async move { this.take_over(Leadership { term, node }, to).await }).await?;
+        run_to_completion(async move { this.take_over(Leadership { term, node }, to).await })
+            .await?;
         Ok(Response::new(HandOverResponse {}))
     }
 
     async fn ping(&self, request: Request<PingRequest>) -> RpcResponse<PingResponse> {
         let (call, ping) = split(request);
-        self.take_ping(&call, &ping).map(Response::new)
+        self.handle_ping(&call, &ping).map(Response::new)
     }
 
     type PingStreamStream = BoxStream<'static, Result<PingResponse, Status>>;
@@ -295,7 +321,7 @@ impl PeerService for PeerServer {
     ) -> RpcResponse<Self::PingStreamStream> {
         let this = self.clone();
         Ok(self.0.answer_each(request, move |call, ping| {
-            ready(this.take_ping(&call, &ping))
+            ready(this.handle_ping(&call, &ping))
         }))
     }
 }
@@ -319,26 +345,10 @@ fn split<T>(request: Request<T>) -> (Request<()>, T) {
 }
 
 /// Runs `work` to completion even if the caller disconnects: a cancelled append would be half done.
-async fn run<T: Send + 'static>(
+async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     tokio::spawn(work).await.map_err(internal)?
-}
-
-fn decode<T: Wire>(body: &[u8]) -> Result<T, Status> {
-    wire::decode(body).map_err(|error| Status::invalid_argument(format!("not a message: {error}")))
-}
-
-pub(crate) fn encode(value: &impl Wire) -> Result<Bytes, Status> {
-    wire::encode(value).map_err(|error| internal(format!("the answer does not encode: {error}")))
-}
-
-pub(crate) fn raft_status(error: impl Display) -> Status {
-    Status::unavailable(format!("raft: {error}"))
-}
-
-pub(crate) fn internal(error: impl Display) -> Status {
-    Status::internal(error.to_string())
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
-//! Fetches a peer's snapshot before Raft starts, for a node whose snapshots and checkpoint all end
+//! Fetches a peer's snapshot before Raft starts, for a node whose snapshots and state cache all end
 //! before its log begins.
+//!
+//! Invariant: the fetched snapshot reaches the log's purge point, and the node keeps its own log
+//! and vote. So it still has all that it acknowledged. Starting empty instead would make it lost.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +11,14 @@ use epoch_machine::Unreadable;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epoch_proto::raft::snapshot_part;
 
-use crate::Addresses;
 use crate::Dialer;
 use crate::peers::identity::NodeIdentity;
 use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Traffic, connect};
 use crate::peers::snapshot_receive::{ReceiveError, receive};
-use crate::storage::snapshots::{SnapshotStore, StoredSnapshot};
-use crate::timing::FETCH_PAUSES;
-use crate::types::RaftSnapshotMeta;
+use crate::storage::snapshots::SnapshotStore;
+use crate::storage::stored_snapshot::StoredSnapshot;
+use crate::timing::{FETCH_PAUSE_MAX, FETCH_PAUSE_MIN};
+use crate::types::{Addresses, RaftSnapshotMeta};
 use crate::wire::{self, WireError, decode};
 
 /// Unchanged failures are logged again after this many rounds: about every half minute.
@@ -48,7 +51,7 @@ pub(crate) async fn fetch_snapshot(
     at_least: u64,
 ) -> Result<StoredSnapshot, Unreadable> {
     let mut reported: BTreeMap<NodeId, String> = BTreeMap::new();
-    let (mut pause, pause_max) = FETCH_PAUSES;
+    let mut pause = FETCH_PAUSE_MIN;
     let mut round = 0_u32;
     loop {
         round = round.wrapping_add(1);
@@ -79,7 +82,7 @@ pub(crate) async fn fetch_snapshot(
             }
         }
         tokio::time::sleep(pause).await;
-        pause = pause_max.min(pause * 2);
+        pause = FETCH_PAUSE_MAX.min(pause * 2);
     }
 }
 
@@ -105,7 +108,7 @@ async fn fetch_from(
     let parts = client.fetch_snapshot(envelope).await.map_err(Box::new)?;
     let mut parts = parts.into_inner();
     let first = parts.message().await.map_err(Box::new)?;
-    let Some(snapshot_part::Part::Envelope(head)) = first.and_then(|it| it.part) else {
+    let Some(snapshot_part::Part::Envelope(head)) = first.and_then(|message| message.part) else {
         return Err(SnapshotFetchError::Head);
     };
     identity.check(&head).map_err(Box::new)?;
@@ -142,10 +145,12 @@ mod tests {
 
     #[tokio::test]
     async fn peers_are_tried_in_turn_until_one_has_a_snapshot() {
-        let (none, later) = (TestNode::start(1).await, TestNode::start(2).await);
+        let none = TestNode::start(1).await;
+        let later = TestNode::start(2).await;
         let mut members = BTreeMap::from([(0, Addresses::default()), (ME, Addresses::default())]);
         members.extend([&none, &later].map(|peer| (peer.id, peer.addresses.clone())));
-        let (folder, dialer) = (tempfile::tempdir().unwrap(), TestDialer(ME));
+        let folder = tempfile::tempdir().unwrap();
+        let dialer = TestDialer(ME);
         let snapshots = open(&folder);
         let mut fetching = Box::pin(fetch_snapshot(
             identity(ME),
@@ -154,7 +159,7 @@ mod tests {
             &snapshots,
             7,
         ));
-        let early = tokio::time::timeout(FETCH_PAUSES.0, &mut fetching).await;
+        let early = tokio::time::timeout(FETCH_PAUSE_MIN, &mut fetching).await;
         assert!(early.is_err(), "there was none");
         later.make_snapshot(7);
         for stored in [fetching.await.unwrap(), open(&folder).newest().unwrap()] {
@@ -167,8 +172,10 @@ mod tests {
         let peer = TestNode::start(1).await;
         peer.make_snapshot(7);
         let refused = async |me, at_least, expected| {
-            let (folder, address) = (tempfile::tempdir().unwrap(), &peer.addresses.peer);
-            let (snapshots, dialer) = (open(&folder), TestDialer(ME));
+            let folder = tempfile::tempdir().unwrap();
+            let address = &peer.addresses.peer;
+            let snapshots = open(&folder);
+            let dialer = TestDialer(ME);
             let fetched = fetch_from(me, &dialer, peer.id, address, &snapshots, at_least).await;
             let Err(SnapshotFetchError::Status(status)) = fetched else {
                 panic!("{fetched:?}")
@@ -178,7 +185,7 @@ mod tests {
             assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
         };
         refused(identity(ME), 8, tonic::Code::NotFound).await;
-        assert!(peer.consensus.snapshots.take_wanted());
+        assert!(peer.consensus.snapshots.take_request());
         let mut stranger = identity(ME);
         stranger.cluster_id.0 = uuid::Uuid::from_u128(99);
         refused(stranger, 7, tonic::Code::PermissionDenied).await;

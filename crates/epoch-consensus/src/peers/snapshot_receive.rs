@@ -1,7 +1,8 @@
-//! Receives a snapshot, in chunks or as a stream. It is verified and on disk before openraft learns
-//! of it.
-
-use std::sync::Arc;
+//! Receives a snapshot, in chunks or as a stream.
+//!
+//! Invariant: a snapshot is verified and on disk before openraft learns of it. openraft then purges
+//! the log and acknowledges the snapshot, so a damaged or unflushed file would lose committed
+//! entries.
 
 use bytes::Bytes;
 use epoch_core::{NodeId, error_chain};
@@ -13,36 +14,16 @@ use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
-use crate::peers::service::{encode, raft_status};
-use crate::storage::snapshots::{IncomingSnapshot, SnapshotError, SnapshotStore, StoredSnapshot};
+use crate::peers::grpc_status::{encode, raft_status};
+use crate::peers::snapshot_inbox::PartialSnapshot;
+use crate::storage::snapshots::{IncomingSnapshot, SnapshotError, SnapshotStore};
+use crate::storage::stored_snapshot::StoredSnapshot;
 use crate::types::{LogId, RaftSnapshotMeta, Vote};
 use crate::{Consensus, os};
 
-/// The one snapshot that this node is receiving. A partial one is kept so that its transfer can
-/// resume. It is discarded when another one begins, or the node catches up from the log.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct SnapshotInbox(Arc<tokio::sync::Mutex<Option<PartialSnapshot>>>);
-
-#[cfg(feature = "test-util")]
-impl SnapshotInbox {
-    pub(crate) fn is_busy(&self) -> bool {
-        !self.0.try_lock().is_ok_and(|partial| partial.is_none())
-    }
-}
-
-#[derive(Debug)]
-struct PartialSnapshot {
-    from: NodeId,
-    meta: RaftSnapshotMeta,
-    file_bytes: u64,
-    received: u64,
-    incoming: IncomingSnapshot,
-    _discarding: AbortOnDropHandle<()>,
-}
-
 impl Consensus {
     /// Stores a chunk, and installs the snapshot after the last one.
-    pub(crate) async fn take_chunk(
+    pub(crate) async fn handle_chunk(
         &self,
         from: NodeId,
         (vote, meta): (Vote, RaftSnapshotMeta),
@@ -50,14 +31,15 @@ impl Consensus {
     ) -> Result<SnapshotProgress, Status> {
         // Held until the snapshot is installed, so that a resent last chunk gets that answer.
         let mut inbox = self.inbox.0.lock().await;
-        let (known, applied) = {
+        let (own_vote, applied) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
             (metrics.vote, metrics.last_applied)
         };
-        if known > vote || applied >= meta.last_log_id {
+        // The sender is deposed, or this node no longer needs the snapshot: end the transfer.
+        if own_vote > vote || applied >= meta.last_log_id {
             *inbox = None;
-            let vote = if known > vote { known } else { vote };
+            let vote = if own_vote > vote { own_vote } else { vote };
             return self.chunk_answer(chunk.file_bytes, Some(&SnapshotResponse::new(vote)));
         }
         let is_same = |partial: &PartialSnapshot| {
@@ -66,7 +48,8 @@ impl Consensus {
         let mut partial = match inbox.take().filter(is_same) {
             Some(partial) => partial,
             None => {
-                let (node, bytes) = (self.identity.me, chunk.file_bytes);
+                let node = self.identity.me;
+                let bytes = chunk.file_bytes;
                 tracing::info!(node, from, bytes, "receiving a snapshot");
                 PartialSnapshot {
                     _discarding: self.discard_when_overtaken(meta.last_log_id),
@@ -105,11 +88,11 @@ impl Consensus {
         installed.map_err(raft_status)
     }
 
-    /// Stops the process if this node cannot store or read a leader's snapshot: the leader would resend
-    /// it forever.
+    /// Stops the process if this node cannot store or read a leader's snapshot: the leader would
+    /// resend it forever.
     pub(crate) fn stored_or_stop<T>(&self, received: Result<T, ReceiveError>) -> Result<T, Status> {
         match received {
-            Err(ReceiveError::Disk(why)) => self
+            Err(why @ ReceiveError::Disk(_)) => self
                 .host
                 .stop(&format!("a peer's snapshot cannot be stored: {why}")),
             Err(ReceiveError::Format(unreadable)) => self.host.stop(&unreadable.to_string()),
@@ -120,7 +103,8 @@ impl Consensus {
     /// Frees the file and the memory of a partial snapshot that ends at `last`, once this node has
     /// applied as much: the next leader may send its log instead.
     fn discard_when_overtaken(&self, last: Option<LogId>) -> AbortOnDropHandle<()> {
-        let (mut metrics, inbox) = (self.raft.metrics(), self.inbox.clone());
+        let mut metrics = self.raft.metrics();
+        let inbox = self.inbox.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
             // An error means that the node shuts down.
             drop(metrics.wait_for(|now| now.last_applied >= last).await);
@@ -191,14 +175,14 @@ fn cancelled(error: JoinError) -> Status {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
     /// This node's own disk failed.
-    #[error("{0}")]
-    Disk(String),
+    #[error("{}", error_chain(.0))]
+    Disk(SnapshotError),
     /// This version cannot read its format.
     #[error(transparent)]
     Format(Unreadable),
     /// It did not arrive, or arrived damaged.
     #[error("{}", .0.message())]
-    Sent(#[from] Status),
+    Transfer(#[from] Status),
 }
 
 impl From<SnapshotError> for ReceiveError {
@@ -206,13 +190,12 @@ impl From<SnapshotError> for ReceiveError {
         if let Some(unreadable) = Unreadable::behind(&error) {
             return Self::Format(unreadable);
         }
-        let text = error_chain(&error);
         match error {
             SnapshotError::Write(WriteSnapshotError::Io { .. } | WriteSnapshotError::Folder(_)) => {
-                Self::Disk(text)
+                Self::Disk(error)
             }
             SnapshotError::Write(_) | SnapshotError::Read(_) | SnapshotError::Meta(_) => {
-                Self::Sent(Status::data_loss(text))
+                Self::Transfer(Status::data_loss(error_chain(&error)))
             }
         }
     }
@@ -221,9 +204,9 @@ impl From<SnapshotError> for ReceiveError {
 impl From<ReceiveError> for Status {
     fn from(error: ReceiveError) -> Self {
         match error {
-            ReceiveError::Disk(why) => Self::internal(why),
+            ReceiveError::Disk(_) => Self::internal(error.to_string()),
             ReceiveError::Format(unreadable) => Self::failed_precondition(unreadable.to_string()),
-            ReceiveError::Sent(status) => status,
+            ReceiveError::Transfer(status) => status,
         }
     }
 }
@@ -233,14 +216,15 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::peers::link::heartbeat;
     use crate::peers::network::Traffic;
     use crate::test_node::{TestNode, blank, log_id};
+    use crate::type_config::heartbeat;
 
     #[tokio::test]
     async fn a_partial_snapshot_is_discarded_once_the_log_has_overtaken_it() {
         let (leader, follower) = TestNode::pair().await;
-        let (link, vote) = (leader.link_to(&follower), Vote::new_committed(2, 1));
+        let link = leader.link_to(&follower);
+        let vote = Vote::new_committed(2, 1);
         let meta = RaftSnapshotMeta {
             last_log_id: Some(log_id(2, 5)),
             ..RaftSnapshotMeta::default()

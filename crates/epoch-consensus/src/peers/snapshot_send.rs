@@ -2,21 +2,26 @@
 //!
 //! The leader sends chunks. Each is one call, whose answer says how much of the file the follower
 //! has. So an interrupted transfer resumes where it stopped, even if openraft restarts it.
+//!
+//! Invariant: the leadership is checked before each chunk, and again before the final answer
+//! counts. That answer acknowledges entries like an append's, so the rule of `link.rs` applies.
 
 use epoch_core::NodeId;
 use epoch_proto::raft::{Envelope, SnapshotChunk, SnapshotPart, SnapshotProgress, snapshot_part};
+use futures::stream::BoxStream;
 use openraft::raft::SnapshotResponse;
 use openraft::storage::Snapshot;
 use tonic::{Code, Status};
 
-use crate::clock;
 use crate::peers::link::{PeerCallError, PeerLink};
 use crate::peers::network::Traffic;
-use crate::peers::service::SnapshotParts;
-use crate::storage::snapshots::StoredSnapshot;
-use crate::timing::{INSTALLING_FOR, RESEND_AFTER, RESUME_WITHIN};
-use crate::types::{ProcessId, RaftSnapshotMeta, TypeConfig, Vote};
-use crate::wire;
+use crate::storage::stored_snapshot::StoredSnapshot;
+use crate::timing::{INSTALL_PROGRESS_INTERVAL, RESEND_AFTER, RESUME_WITHIN};
+use crate::type_config::TypeConfig;
+use crate::types::{ProcessId, RaftSnapshotMeta, Vote};
+use crate::{clock, wire};
+
+pub(crate) type SnapshotParts = BoxStream<'static, Result<SnapshotPart, Status>>;
 
 impl PeerLink {
     /// Sends a snapshot, and returns once the peer has installed it.
@@ -29,10 +34,11 @@ impl PeerLink {
         let stored = (*snapshot.snapshot).clone();
         let mut chunks = blocking(move || stored.chunks()).await??;
         let file_bytes = chunks.total_bytes();
-        let (mut received, mut answered) = (0, clock::boot());
+        let mut received = 0;
+        let mut last_answered = clock::boot();
         loop {
             self.protocol().check_may_send(self.target)?;
-            self.leadership_of(&vote)?;
+            self.check_may_lead(&vote)?;
             let (read, data) = blocking(move || {
                 chunks.seek(received);
                 let data = chunks.next().transpose();
@@ -48,11 +54,12 @@ impl PeerLink {
             };
             match self.send_chunk(chunk).await {
                 Ok(progress) if !progress.answer.is_empty() => {
-                    let (answer, process) = (progress.answer, ProcessId(progress.process));
-                    return self.installed(vote, &snapshot.meta, &answer, process);
+                    let answer = progress.answer;
+                    let process = ProcessId(progress.process);
+                    return self.record_install(vote, &snapshot.meta, &answer, process);
                 }
                 Ok(progress) => {
-                    answered = clock::boot();
+                    last_answered = clock::boot();
                     if progress.received > received {
                         self.peers.progress.record(self.target);
                     }
@@ -62,7 +69,7 @@ impl PeerLink {
                     return self.stream_snapshot(vote, snapshot).await;
                 }
                 Err(PeerCallError::Status(status))
-                    if may_resume(&status) && clock::boot() < answered + RESUME_WITHIN =>
+                    if may_resume(&status) && clock::boot() < last_answered + RESUME_WITHIN =>
                 {
                     tokio::time::sleep(RESEND_AFTER).await;
                 }
@@ -76,7 +83,7 @@ impl PeerLink {
         let is_last = chunk.offset + chunk.data.len() as u64 == chunk.file_bytes;
         let mut sending = std::pin::pin!(client.send_snapshot(chunk));
         loop {
-            match tokio::time::timeout(INSTALLING_FOR, &mut sending).await {
+            match tokio::time::timeout(INSTALL_PROGRESS_INTERVAL, &mut sending).await {
                 Ok(answer) => return Ok(answer.map_err(Box::new)?.into_inner()),
                 // The answer to the last chunk waits for the install, which may take long.
                 Err(_elapsed) if is_last && self.protocol().is_working(self.target) => {
@@ -88,7 +95,7 @@ impl PeerLink {
     }
 
     /// Records the answer to a snapshot, if this node still leads.
-    fn installed(
+    fn record_install(
         &self,
         vote: Vote,
         meta: &RaftSnapshotMeta,
@@ -103,12 +110,12 @@ impl PeerLink {
                 *vote.leader_id(),
                 meta.last_log_id,
             )?;
-            self.leadership_of(&vote)?;
+            self.check_may_lead(&vote)?;
         } else {
             self.protocol().rollback.admit(self.target, process)?;
         }
         Ok(SnapshotResponse {
-            vote: self.received(response.vote),
+            vote: self.sanitize_vote(response.vote),
         })
     }
 
@@ -130,7 +137,7 @@ impl PeerLink {
             };
             send(first)?;
             for data in snapshot.snapshot.chunks()? {
-                link.leadership_of(&vote)?;
+                link.check_may_lead(&vote)?;
                 send(snapshot_part::Part::Data(data?))?;
                 link.peers.progress.record(link.target);
             }
@@ -145,7 +152,7 @@ impl PeerLink {
             return Err(error);
         }
         let reply = answer.map_err(Box::new)?.into_inner();
-        self.installed(vote, &snapshot.meta, &reply.body, ProcessId(reply.process))
+        self.record_install(vote, &snapshot.meta, &reply.body, ProcessId(reply.process))
     }
 }
 

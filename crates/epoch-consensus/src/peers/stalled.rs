@@ -1,26 +1,34 @@
-//! Detects followers that are behind or out of reach, and make no progress.
+//! Detects *stalled* followers: those that are behind or unreachable, and make no progress.
+//!
+//! The cluster keeps serving with such a follower, but tolerates one failure fewer. Only the leader
+//! sees replication, so it reports them to the other nodes in its pings. A follower that receives a
+//! snapshot makes progress, although its matched index does not move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::NodeId;
 
-use crate::Consensus;
-use crate::clock;
 use crate::timing::{STALLED_AFTER, UPKEEP_INTERVAL};
+use crate::{Consensus, clock};
 
-/// A follower's matched index, and since when it has been behind or out of reach at that index.
-type Lag = (Option<u64>, Duration);
+struct Lag {
+    /// The follower's matched index.
+    matched: Option<u64>,
+    /// Since when it has been behind or unreachable at that index.
+    since: Duration,
+}
 
 impl Consensus {
     /// Reports stalled followers in the log and in ping answers. Never returns.
     pub(crate) async fn watch_followers(&self) {
-        let (node, mut lags) = (self.identity.me, BTreeMap::new());
+        let node = self.identity.me;
+        let mut lags = BTreeMap::new();
         loop {
             clock::next_tick(UPKEEP_INTERVAL).await;
             let stalled = self.stalled(&mut lags);
             let known = std::mem::replace(&mut self.peers.reports.lock().stalled, stalled.clone());
-            for follower in stalled.iter().filter(|it| !known.contains(it)) {
+            for follower in stalled.iter().filter(|follower| !known.contains(follower)) {
                 tracing::warn!(
                     node,
                     follower,
@@ -28,7 +36,7 @@ impl Consensus {
                     "a follower is behind or out of reach, and has made no progress for {STALLED_AFTER:?}"
                 );
             }
-            for follower in known.iter().filter(|it| !stalled.contains(it)) {
+            for follower in known.iter().filter(|follower| !stalled.contains(follower)) {
                 tracing::info!(node, follower, "a follower is no longer stalled");
             }
         }
@@ -36,25 +44,32 @@ impl Consensus {
 
     fn stalled(&self, lags: &mut BTreeMap<NodeId, Lag>) -> Vec<NodeId> {
         let now = clock::boot();
-        // A former leader's progress stays as it was, if its disk hangs.
-        let leads = self.leading().is_some_and(|it| self.may_lead(it));
+        // If a former leader's disk hangs, openraft's metrics still show its old progress.
+        let leads = self.leading().is_some_and(|own| self.may_lead(own));
         let Some(progress) = self.progress().filter(|_| leads) else {
             lags.clear();
             return Vec::new();
         };
         let followers = self.other_members();
         lags.retain(|follower, _| followers.contains_key(follower));
-        let stalled = followers.into_keys().filter(|follower| {
-            let matched = progress.matched.get(follower).copied();
-            let (last_matched, since) = lags.entry(*follower).or_insert((matched, now));
-            // The other followers must learn of one that is gone, also while nothing is written.
-            let keeps_up = matched >= Some(progress.last) && self.is_reachable(*follower);
-            if *last_matched != matched || keeps_up {
-                (*last_matched, *since) = (matched, now);
+        let mut stalled = Vec::new();
+        for follower in followers.into_keys() {
+            let matched = progress.matched.get(&follower).copied();
+            let lag = lags.entry(follower).or_insert(Lag {
+                matched,
+                since: now,
+            });
+            // An unreachable follower must be reported even while nothing is written.
+            let keeps_up = matched >= Some(progress.last) && self.is_reachable(follower);
+            if lag.matched != matched || keeps_up {
+                lag.matched = matched;
+                lag.since = now;
             }
-            let advanced = self.peers.progress.last(*follower).unwrap_or_default();
-            now.saturating_sub(advanced.max(*since)) >= STALLED_AFTER
-        });
-        stalled.collect()
+            let advanced = self.peers.progress.last(follower).unwrap_or_default();
+            if now.saturating_sub(advanced.max(lag.since)) >= STALLED_AFTER {
+                stalled.push(follower);
+            }
+        }
+        stalled
     }
 }

@@ -1,10 +1,14 @@
 //! Frequent calls to peers, on streams that stay open. A new HTTP/2 stream for each append,
 //! heartbeat or ping would cost both nodes more than the message itself.
+//!
+//! Invariant: a call owns its stream until it is answered, and a cancelled call drops it. Replies
+//! carry no request id, so on a shared stream a call could take the reply to an earlier one. A
+//! heartbeat would also wait behind an append's flush.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use epoch_core::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
@@ -14,17 +18,16 @@ const IDLE_MAX: usize = 6;
 
 /// The open streams of one method, to all peers.
 #[derive(Debug, Default)]
-pub struct PeerStreams<Req, Res>(Mutex<BTreeMap<NodeId, OfPeer<Req, Res>>>);
+pub struct PeerStreams<Req, Res>(Mutex<BTreeMap<NodeId, StreamPool<Req, Res>>>);
 
 #[derive(Debug)]
-struct OfPeer<Req, Res> {
+struct StreamPool<Req, Res> {
     address: String,
-    /// A call owns its stream until it is answered. So it holds up no other, and if it is
-    /// cancelled, no later call can take its answer.
+    /// The streams on which no reply is outstanding.
     #[expect(clippy::vec_box, reason = "each call moves one out and back")]
     idle: Vec<Box<OpenStream<Req, Res>>>,
     /// The peer lacks the streaming method.
-    is_older: bool,
+    lacks_streaming: bool,
 }
 
 #[derive(Debug)]
@@ -48,7 +51,8 @@ impl<Req: Clone, Res> PeerStreams<Req, Res> {
         Opening: Future<Output = Result<Response<Streaming<Res>>, Status>>,
         Sending: Future<Output = Result<Response<Res>, Status>>,
     {
-        let (idle, is_older) = self.of_peer(peer, |it| (it.idle.pop(), it.is_older));
+        let (idle, lacks_streaming) =
+            self.with_pool(peer, |pool| (pool.idle.pop(), pool.lacks_streaming));
         // The stream may have broken long ago, so its failure says nothing about the peer.
         if let Some(stream) = idle
             && stream.requests.send(request.clone()).is_ok()
@@ -56,7 +60,7 @@ impl<Req: Clone, Res> PeerStreams<Req, Res> {
         {
             return Ok(reply);
         }
-        if !is_older {
+        if !lacks_streaming {
             let (requests, unsent) = mpsc::unbounded_channel();
             // It goes out with the headers, so a new stream costs no round trip.
             drop(requests.send(request.clone()));
@@ -74,36 +78,38 @@ impl<Req: Clone, Res> PeerStreams<Req, Res> {
         // A peer that is down may come back upgraded.
         let is_down = reply
             .as_ref()
-            .is_err_and(|it| it.code() == Code::Unavailable);
-        self.of_peer(peer, |it| it.is_older = !is_down);
+            .is_err_and(|status| status.code() == Code::Unavailable);
+        self.with_pool(peer, |pool| pool.lacks_streaming = !is_down);
         reply.map(Response::into_inner)
     }
 
     async fn reply(
         &self,
         peer: (NodeId, &str),
-        mut on: Box<OpenStream<Req, Res>>,
+        mut stream: Box<OpenStream<Req, Res>>,
     ) -> Result<Res, Status> {
-        let reply = on.replies.message().await?;
+        let reply = stream.replies.message().await?;
         let reply = reply.ok_or_else(|| Status::unavailable("the peer is stopping"))?;
-        self.of_peer(peer, |it| {
-            it.idle.extend((it.idle.len() < IDLE_MAX).then_some(on));
+        self.with_pool(peer, |pool| {
+            if pool.idle.len() < IDLE_MAX {
+                pool.idle.push(stream);
+            }
         });
         Ok(reply)
     }
 
-    fn of_peer<T>(
+    fn with_pool<T>(
         &self,
         (node, address): (NodeId, &str),
-        work: impl FnOnce(&mut OfPeer<Req, Res>) -> T,
+        work: impl FnOnce(&mut StreamPool<Req, Res>) -> T,
     ) -> T {
-        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.0.lock();
         // The old process of a node that has moved may still answer.
-        peers.retain(|id, it| *id != node || it.address == address);
-        work(peers.entry(node).or_insert_with(|| OfPeer {
+        peers.retain(|id, pool| *id != node || pool.address == address);
+        work(peers.entry(node).or_insert_with(|| StreamPool {
             address: address.to_owned(),
             idle: Vec::new(),
-            is_older: false,
+            lacks_streaming: false,
         }))
     }
 }

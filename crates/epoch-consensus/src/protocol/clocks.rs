@@ -1,5 +1,12 @@
-//! Estimates real time from this node's clock and the other voters'. Reads no clock itself:
-//! readings are arguments.
+//! Estimates real time from this node's clock and the other voters'.
+//!
+//! Invariant: the time is *known* only after this clock has agreed with a majority of the voters.
+//! It is then the lower of this clock and the median, and continues by the boot clock while no
+//! majority agrees.
+//!
+//! Epochs are computed from this time, and replicated time never goes back. If a leader trusted its
+//! own clock, one that is ahead would move all epochs into the future, and one that is behind could
+//! repeat an epoch after a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +15,7 @@ use epoch_core::NodeId;
 
 use crate::clock::{self, Reading};
 use crate::protocol::voters::Voters;
-use crate::timing::{APART_MAX, JUMP_MIN, READING_VALID_FOR, ROUND_TRIP_MAX};
+use crate::timing::{CLOCKS_APART_MAX, JUMP_MIN, READING_VALID_FOR, ROUND_TRIP_MAX};
 
 /// Upper bound on gradual clock correction (slewing), in parts per million.
 const SLEW_PPM: i128 = 1_000;
@@ -131,7 +138,10 @@ impl Clocks {
     fn walls(&self, now: Reading) -> impl Iterator<Item = (NodeId, Duration)> {
         let is_valid =
             move |reading: &Reading| now.boot.saturating_sub(reading.boot) <= READING_VALID_FOR;
-        let valid = self.peers.iter().filter(move |(_, it)| is_valid(it));
+        let valid = self
+            .peers
+            .iter()
+            .filter(move |(_, reading)| is_valid(reading));
         valid.map(move |(peer, reading)| (*peer, extrapolated(*reading, now.boot)))
     }
 
@@ -139,8 +149,10 @@ impl Clocks {
     pub(crate) fn time(&mut self, now: Reading, voters: &Voters) -> TimeEstimate {
         // During a membership change both voter sets count: take the worse agreement and the lower
         // median.
-        let among = voters.sets().iter().map(|set| self.among(now, set));
-        let worst = among.reduce(|one, other| (one.0.max(other.0), one.1.min(other.1)));
+        let per_set = voters.sets().iter().map(|set| self.compare_with(now, set));
+        let worst = per_set.reduce(|(agreement, median), (other_agreement, other_median)| {
+            (agreement.max(other_agreement), median.min(other_median))
+        });
         let (agreement, median) = worst.unwrap_or((ClockAgreement::Disagrees, now.wall));
         if agreement == ClockAgreement::Agrees {
             let wall = median.min(now.wall);
@@ -160,7 +172,7 @@ impl Clocks {
     }
 
     /// This clock's agreement with one set of voters, and the median of their clocks.
-    fn among(&self, now: Reading, voters: &BTreeSet<NodeId>) -> (ClockAgreement, Duration) {
+    fn compare_with(&self, now: Reading, voters: &BTreeSet<NodeId>) -> (ClockAgreement, Duration) {
         let peers = self.walls(now).filter(|(peer, _)| voters.contains(peer));
         let mut walls: Vec<_> = peers.map(|(_, wall)| wall).chain([now.wall]).collect();
         walls.sort_unstable();
@@ -178,7 +190,7 @@ fn agreement(walls: &[Duration], majority: usize, own: Duration) -> ClockAgreeme
     let mut agreement = ClockAgreement::Disagrees;
     for agreeing in walls.windows(majority) {
         if let [first, .., last] | [first @ last] = agreeing
-            && last.saturating_sub(*first) <= APART_MAX
+            && last.saturating_sub(*first) <= CLOCKS_APART_MAX
         {
             agreement = ClockAgreement::Off;
             if (*first..=*last).contains(&own) {
@@ -289,7 +301,8 @@ mod tests {
             let slewed_ms = step * 10 * 450 / 1_000_000;
             assert!(!clocks.has_jumped(at(step * 10, NOW_MS + step * 10 + slewed_ms)));
         }
-        let (boot, wall) = (2_400_000, NOW_MS + 2_400_000 + 1_080);
+        let boot = 2_400_000;
+        let wall = NOW_MS + 2_400_000 + 1_080;
         let voters = VOTERS.into();
         assert!(clocks.time(at(boot, wall), &voters).known.is_some());
         assert!(clocks.has_jumped(at(boot, wall - 501)));

@@ -1,42 +1,49 @@
 //! When this node campaigns.
 //!
-//! Voters take turns instead of waiting a random time: the longest log first, and then by id. If a
-//! round of turns elects nobody, the next one follows after a time-out that grows.
+//! Invariant: a node campaigns only if the latest pings show a quorum that would vote for it. This
+//! replaces Raft's pre-vote. Any other campaign would fail, and its higher term would depose a
+//! healthy leader, or spoil the campaign of a node that could win.
+//!
+//! Voters take turns instead of waiting a random time: the longest log first, and then the lowest
+//! id. The first turn begins when the [`ElectionTimer`] expires. If a round of turns elects nobody,
+//! the next one follows after a time-out that doubles.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use epoch_core::NodeId;
 use epoch_machine::Leadership;
 
 use super::Protocol;
 use super::clocks::ClockAgreement;
 use crate::timing::{
-    ASK_INTERVAL, DEFER_FOR, DOUBLINGS_MAX, FLUSH_HANGS_AFTER, LEASES_APART, PAUSE_MIN,
-    PING_INTERVAL, TURN,
+    DEFER_FOR, DOUBLINGS_MAX, FLUSH_HANGS_AFTER, LEASES_APART, PAUSE_MIN, PING_INTERVAL,
+    STATUS_POLL_INTERVAL, TURN,
 };
 
 /// For so many of its own turns, a node leaves the log's first entry to the voters before it.
-pub(super) const FIRST_ENTRY_LEFT_FOR: u32 = 3;
+pub(super) const FIRST_ENTRY_DEFERRED_TURNS: u32 = 3;
 
 /// From when this node's election timer counts, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Vacancy {
+pub(super) enum ElectionTimer {
     /// This process has had no leader yet. Counts from the end of its quiet second.
-    Start,
+    Initial,
     /// Counts from the leader's last message.
-    Silence(Duration),
+    SinceLeaderMessage(Duration),
     /// This node has campaigned or voted, or a leader has stepped down.
-    Election(Duration),
+    SinceElection(Duration),
 }
 
 /// The time-out of the latest election.
 ///
-/// It shrinks when slow flushes are forgotten, on all voters at about the same moment. If their turns
-/// shrank with it, they would campaign together and spoil each other's elections, round after round.
+/// It shrinks when slow flushes are forgotten, on all voters at about the same moment. If their
+/// turns shrank with it, they would campaign together and spoil each other's elections, round after
+/// round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
     begun: Duration,
-    /// When the time-out was last seen to run. The turns count from then at the earliest.
+    /// The last check at which the time-out had not expired. The turns begin no earlier.
     last_running: Duration,
     /// The longest commit time while it ran.
     commit_time: Duration,
@@ -48,38 +55,39 @@ pub(crate) enum Campaign {
     /// Nothing: its turn has not come, or it could not win.
     Wait,
     /// It is this node's turn, but the last pings may be too old to show that the others are ready.
-    AskPeers,
+    PollPeers,
     /// It campaigns.
     Begin,
 }
 
 impl Protocol {
-    /// Decides about a campaign, and says when to call again.
+    /// Decides whether to campaign now. Also returns the pause until the next call.
     pub(crate) fn campaign(&mut self) -> (Campaign, Duration) {
-        self.skip_pause();
-        self.watch_round();
+        self.deduct_pause();
+        self.update_round();
         if self.leads() {
             return (Campaign::Wait, PING_INTERVAL);
         }
-        let (now, turn) = (self.now.boot, self.turn());
+        let now = self.now.boot;
+        let turn = self.own_turn_begins();
         if now < turn {
             (Campaign::Wait, PING_INTERVAL.min(turn - now))
         } else if self.disk.flushes.is_running() {
-            // That may be a vote for another. And a campaign would begin only after it, when there
-            // may be a leader.
-            (Campaign::Wait, ASK_INTERVAL)
+            // The running write may be a vote for another candidate. A campaign would also queue
+            // behind it, and might depose a leader that is elected meanwhile.
+            (Campaign::Wait, STATUS_POLL_INTERVAL)
         } else if self.may_campaign() {
             self.on_campaign();
             (Campaign::Begin, PING_INTERVAL)
         } else if self.since(turn) < self.timing.lease() {
-            (Campaign::AskPeers, ASK_INTERVAL)
+            (Campaign::PollPeers, STATUS_POLL_INTERVAL)
         } else {
             (Campaign::Wait, PING_INTERVAL)
         }
     }
 
     pub(crate) fn on_campaign(&mut self) {
-        self.vacancy = Vacancy::Election(self.now.boot);
+        self.election_timer = ElectionTimer::SinceElection(self.now.boot);
         self.campaigns = self.campaigns.saturating_add(1);
     }
 
@@ -88,12 +96,12 @@ impl Protocol {
     pub(crate) fn on_vote_granted(&mut self, candidate: Leadership) {
         if self.voted.max(self.followed) < Some(candidate) {
             self.voted = Some(candidate);
-            self.vacancy = Vacancy::Election(self.now.boot);
+            self.election_timer = ElectionTimer::SinceElection(self.now.boot);
         }
     }
 
-    fn watch_round(&mut self) {
-        let Vacancy::Election(begun) = self.vacancy else {
+    fn update_round(&mut self) {
+        let ElectionTimer::SinceElection(begun) = self.election_timer else {
             self.round = Round::default();
             return;
         };
@@ -115,78 +123,85 @@ impl Protocol {
         begun.saturating_add(self.stretch(time_out))
     }
 
-    /// While this process was paused, it could not have heard the leader.
-    fn skip_pause(&mut self) {
+    /// Deducts a pause of this process from the leader's silence: no message could arrive during
+    /// it.
+    fn deduct_pause(&mut self) {
         let last = self.timer_checked.replace(self.now.boot);
-        if let (Some(last), Vacancy::Silence(since)) = (last, self.vacancy)
+        if let Some(last) = last
+            && let ElectionTimer::SinceLeaderMessage(since) = self.election_timer
             && self.since(last) > PAUSE_MIN
         {
-            self.vacancy = Vacancy::Silence(self.now.boot - last.saturating_sub(since));
+            self.election_timer =
+                ElectionTimer::SinceLeaderMessage(self.now.boot - last.saturating_sub(since));
         }
     }
 
-    /// Whether this node may campaign. A quorum, this node included, must be reachable, past its
-    /// quiet second, without a leader, a longer log or a disk that hangs. Any other campaign would fail,
-    /// and its higher term would depose the leader, or spoil the campaign of a node that could win.
+    /// Whether this node is fit to lead, and a quorum would vote for it.
     ///
-    /// A node does not campaign in its quiet second, with a clock that is off, on a slow disk, just
-    /// after it was stuck, or when it is lost.
-    /// If it does not know the time, it could issue no epoch, so it first defers to voters that do.
+    /// A node that does not know the time could issue no epoch, so it first defers to voters that
+    /// do.
     pub(crate) fn may_campaign(&mut self) -> bool {
         let time = self.time();
         let defers = time.known.is_none()
             && self.now.boot < self.defers_since + DEFER_FOR
             && self.another_knows_time();
-        let would_vote = |node| {
-            let mut voters = self.able_voters().filter(|(voter, _)| *voter == node);
-            voters.any(|(_, it)| {
-                let is_free = !it.has_leader && !it.quiet;
-                let can_store_a_vote = it.flush < Some(FLUSH_HANGS_AFTER);
-                is_free && can_store_a_vote && it.last_log_id <= self.disk.last_log_id
-            })
-        };
         !self.is_quiet()
             && !self.has_slow_disk()
             && !self.is_stuck()
             && time.agreement != ClockAgreement::Off
             && !defers
             && self.rollback.own_loss().is_none()
-            && self.is_quorum(would_vote)
+            && self.is_quorum(|voter| self.would_vote(voter))
+    }
+
+    /// Whether `voter` would grant this node its vote, judged by its latest status.
+    fn would_vote(&self, voter: NodeId) -> bool {
+        let Some((_, status)) = self.reachable_voters().find(|(node, _)| *node == voter) else {
+            return false;
+        };
+        let is_free = !status.has_leader && !status.quiet;
+        let can_store_a_vote = status.flush < Some(FLUSH_HANGS_AFTER);
+        is_free && can_store_a_vote && status.last_log_id <= self.disk.last_log_id
     }
 
     /// Whether this node should write the log's first entry. No peer may have a later entry. Each
     /// reachable voter must have an empty log and a higher id. That second rule lapses after a few
-    /// turns, because a voter with a lower id may be unable to campaign. If two nodes write the entry at
-    /// once, that is safe but costs an election.
+    /// turns, because a voter with a lower id may be unable to campaign. If two nodes write the
+    /// entry at once, that is safe but costs an election.
     pub(crate) fn may_initialize(&self) -> bool {
-        let mut voters = self.able_voters();
-        let is_first = !voters.any(|(voter, it)| it.last_log_id.is_some() || voter < self.me);
+        let mut voters = self.reachable_voters();
+        let is_first =
+            !voters.any(|(voter, status)| status.last_log_id.is_some() || voter < self.me);
         self.disk.last_log_id.is_none()
-            && !self.peers.values().any(|it| it.has_history)
-            && (is_first || self.campaigns > FIRST_ENTRY_LEFT_FOR)
+            && !self.peers.values().any(|status| status.has_later_entries)
+            && (is_first || self.campaigns > FIRST_ENTRY_DEFERRED_TURNS)
     }
 
     /// When this node's turn begins.
-    fn turn(&self) -> Duration {
-        let first = match self.vacancy {
-            Vacancy::Start => self.quiet_until,
-            Vacancy::Silence(since) if self.is_leader_down() => since + self.lease(),
-            Vacancy::Silence(since) => {
+    fn own_turn_begins(&self) -> Duration {
+        let first_turn = match self.election_timer {
+            ElectionTimer::Initial => self.quiet_until,
+            ElectionTimer::SinceLeaderMessage(since) if self.is_leader_down() => {
+                since + self.lease()
+            }
+            ElectionTimer::SinceLeaderMessage(since) => {
                 since + self.lease() + LEASES_APART.min(self.timing.heartbeat())
             }
-            Vacancy::Election(begun) => self.election_ends(begun).max(self.round.last_running),
+            ElectionTimer::SinceElection(begun) => {
+                self.election_ends(begun).max(self.round.last_running)
+            }
         };
-        let own = (self.disk.last_log_id, Reverse(self.me));
+        let own_rank = (self.disk.last_log_id, Reverse(self.me));
         // A voter that is down does not count, although its last answer is still recent.
-        let before = self.able_voters().filter(|(voter, it)| {
-            (it.last_log_id, Reverse(*voter)) > own
+        let voters_before = self.reachable_voters().filter(|(voter, status)| {
+            (status.last_log_id, Reverse(*voter)) > own_rank
                 && !self.is_down(*voter)
-                && !it.slow_disk
-                && !it.stuck
+                && !status.slow_disk
+                && !status.stuck
         });
-        let before = u32::try_from(before.count()).unwrap_or(u32::MAX);
+        let voters_before = u32::try_from(voters_before.count()).unwrap_or(u32::MAX);
         let commit_time = self.commit_time().max(self.round.commit_time);
-        let turn = TURN.saturating_add(commit_time.saturating_mul(2));
-        first.saturating_add(turn.saturating_mul(before))
+        let turn_length = TURN.saturating_add(commit_time.saturating_mul(2));
+        first_turn.saturating_add(turn_length.saturating_mul(voters_before))
     }
 }

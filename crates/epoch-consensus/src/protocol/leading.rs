@@ -1,4 +1,17 @@
-//! For how long this node may lead.
+//! When this node's leadership ends.
+//!
+//! Invariant: once no quorum has acknowledged a message sent within [`SILENCE_AFTER`], the
+//! leadership is *silent* for good. The node sends nothing more under it, and counts no late
+//! answer.
+//!
+//! In plain Raft a deposed leader may keep sending, because a quorum remembers the higher term. A
+//! voter whose disk was rolled back has forgotten it. It would acknowledge the old leader, and two
+//! leaders could issue the same epoch. That voter's quiet second is longer than [`SILENCE_AFTER`],
+//! so the old leader is silent first. The time counts from the send, because an answer can be
+//! delayed across a rollback.
+//!
+//! A leader also gives up if its clock is off, or if it does not know the time and another voter
+//! does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +21,7 @@ use epoch_machine::Leadership;
 
 use super::Protocol;
 use super::clocks::ClockAgreement;
-use super::election::Vacancy;
+use super::election::ElectionTimer;
 use crate::plant;
 use crate::timing::SILENCE_AFTER;
 
@@ -16,6 +29,7 @@ use crate::timing::SILENCE_AFTER;
 #[derive(Debug)]
 pub(super) struct OwnLeadership {
     leadership: Leadership,
+    /// When the oldest of its votes was requested. The votes count as its first acknowledgements.
     begun: Duration,
     /// For each voter, the send time of the latest message that it has acknowledged.
     acknowledged: BTreeMap<NodeId, Duration>,
@@ -31,8 +45,8 @@ impl Protocol {
             acknowledged: BTreeMap::new(),
             silent: false,
         });
-        self.work.begin_leadership();
-        self.vacancy = Vacancy::Election(self.now.boot);
+        self.stuck.begin_leadership();
+        self.election_timer = ElectionTimer::SinceElection(self.now.boot);
         self.campaigns = 0;
     }
 
@@ -46,33 +60,35 @@ impl Protocol {
         own.is_some_and(|own| self.may_lead(own))
     }
 
-    /// Whether this node may send anything under its own `leadership`, and count the answers. Once it
-    /// is silenced, a leadership stays silent.
+    /// Whether this node may send anything under its own `leadership`, and count the answers. If a
+    /// reason to give up has arisen, this call silences the leadership.
     pub(crate) fn may_lead(&mut self, leadership: Leadership) -> bool {
         if self.is_quiet() || self.rollback.own_loss().is_some() {
             return false;
         }
         if !self.has_won(leadership) {
-            // The only voter asks nobody for a vote.
+            // A single voter wins without a vote request, so `on_vote` has not begun its
+            // leadership.
             self.begin_leading(leadership, self.now.boot);
         }
         let begun = match &self.leading {
             Some(own) if own.leadership == leadership && !own.silent => own.begun,
             Some(_) | None => return false,
         };
-        let (now, time) = (self.now.boot, self.time());
+        let now = self.now.boot;
+        let time = self.time();
         let since = now.saturating_sub(SILENCE_AFTER);
         let acknowledged = |voter| self.has_acknowledged(leadership, voter, since);
         let has_lost_quorum = begun < since && !self.is_quorum(acknowledged);
         let has_lost_quorum = plant!(NoSilence, has_lost_quorum => false);
         let should_yield =
-            time.known.is_none() && begun + self.leads_for <= now && self.another_knows_time();
+            time.known.is_none() && begun + self.yields_after <= now && self.another_knows_time();
         let why = if has_lost_quorum {
             "no quorum has acknowledged it recently"
         } else if time.agreement == ClockAgreement::Off {
             "its clock is off"
         } else if should_yield {
-            self.leads_for *= 2;
+            self.yields_after *= 2;
             "it does not know the time, and another node does"
         } else {
             return true;
@@ -92,14 +108,14 @@ impl Protocol {
             && !own.silent
         {
             own.silent = true;
-            self.vacancy = Vacancy::Election(self.now.boot);
+            self.election_timer = ElectionTimer::SinceElection(self.now.boot);
             self.defers_since = self.now.boot;
-            self.end_work();
+            self.record_leadership_end();
         }
     }
 
     /// Silences this node's own leadership if `later` supersedes it.
-    pub(super) fn end_own_before(&mut self, later: Leadership) {
+    pub(super) fn give_up_if_superseded(&mut self, later: Leadership) {
         let own = self.leading.as_ref().map(|own| own.leadership);
         if let Some(own) = own.filter(|own| *own < later) {
             self.give_up(own);

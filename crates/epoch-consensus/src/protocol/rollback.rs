@@ -2,8 +2,19 @@
 //! `peers.json`. Such a node is *lost*: it could vote twice in a term, or contradict an earlier
 //! acknowledgement.
 //!
-//! Architecture invariant: no message of a peer's process reaches openraft before that process is
-//! verified, and an acknowledgement is recorded here before it is counted.
+//! Invariant: no message of a peer's process reaches openraft before that process is verified, and
+//! an acknowledgement is recorded here before it is counted. Otherwise a lost node could help to
+//! elect a leader that lacks committed entries.
+//!
+//! 1. This node records the highest [`DiskPosition`] that each peer has acknowledged or sent. Pings
+//!    spread these positions to the other nodes.
+//! 2. Each process draws a random id, and its pings carry a [`Handshake`] with the position that
+//!    its disk had at its start.
+//! 3. A new process is *verified* if that position is at least the recorded one. Otherwise the node
+//!    is lost, for good. `peer.rs` has this verdict.
+//!
+//! A loss goes undetected if no running node has recorded the missing entries. With correct clocks,
+//! the quiet second and the time in each epoch then still keep epochs from repeating.
 
 mod peer;
 #[cfg(test)]
@@ -18,6 +29,7 @@ use self::peer::{HandshakeResult, PeerRecord};
 use super::voters::Voters;
 use crate::types::{DiskPosition, LeaderId, LogId, ProcessId};
 
+/// The version of `peers.json`.
 pub(crate) const FORMAT: u32 = 1;
 /// Bounds the node ids remembered, so that invented ones cannot fill the memory and the file.
 const PEERS_MAX: usize = 1_024;
@@ -34,7 +46,10 @@ pub(crate) enum UntrustedPeer {
 /// The part of a ping that verifies a process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Handshake {
+    /// The position on the sender's disk when its process started.
     pub(crate) start: DiskPosition,
+    /// A sequence number. By echoing it, the receiver proves that it was alive after this handshake
+    /// was made.
     pub(crate) mark: u64,
     /// The latest mark that the sender has received from the receiver, and from which process.
     pub(crate) echoed: Option<(ProcessId, u64)>,
@@ -47,14 +62,15 @@ pub(crate) struct RollbackDetector {
     process: ProcessId,
     /// What was on the disk when this process started.
     start: DiskPosition,
-    marks: u64,
+    /// The mark of this process's latest handshake to any peer.
+    last_mark: u64,
     remembered: Remembered,
-    /// Since [`Self::take_changed`].
+    /// Whether `remembered` has changed since [`Self::take_changed`].
     changed: bool,
-    /// Since [`Self::take_verdict`].
+    /// Whether a process was found verified or lost since [`Self::take_verdict`].
     has_verdict: bool,
     /// Peers that have been logged as running twice.
-    twice: BTreeSet<NodeId>,
+    duplicates: BTreeSet<NodeId>,
 }
 
 /// The contents of `peers.json`.
@@ -91,11 +107,11 @@ impl RollbackDetector {
             me,
             process,
             start,
-            marks: 0,
+            last_mark: 0,
             remembered,
             changed: false,
             has_verdict: false,
-            twice: BTreeSet::new(),
+            duplicates: BTreeSet::new(),
         }
     }
 
@@ -117,35 +133,40 @@ impl RollbackDetector {
 
     /// This process's next handshake to `peer`, with a new mark.
     pub(crate) fn next_handshake(&mut self, peer: NodeId) -> Handshake {
-        self.marks += 1;
-        let mark = self.marks;
-        let mut known = self.remembered.peers.get_mut(&peer);
-        if let Some(known) = &mut known {
-            known.unanswered = known.unanswered.saturating_add(1);
+        self.last_mark += 1;
+        let mark = self.last_mark;
+        let mut record = self.remembered.peers.get_mut(&peer);
+        if let Some(record) = &mut record {
+            record.unanswered = record.unanswered.saturating_add(1);
         }
         Handshake {
             start: self.start,
             mark,
-            echoed: known.and_then(|known| known.echoed),
+            echoed: record.and_then(|record| record.echoed),
         }
     }
 
     /// Handles a handshake from a process of `peer`.
     pub(crate) fn on_handshake(&mut self, peer: NodeId, process: ProcessId, message: Handshake) {
-        let marks = self.marks;
+        let last_mark = self.last_mark;
         let peers = &mut self.remembered.peers;
         if !peers.contains_key(&peer) && peers.len() >= PEERS_MAX {
             return;
         }
-        let known = peers.entry(peer).or_default();
-        known.echoed = Some((process, message.mark));
+        let record = peers.entry(peer).or_default();
+        record.echoed = Some((process, message.mark));
         let echo = message.echoed.filter(|(of, _)| *of == self.process);
-        let verdict = known.on_handshake(process, message.start, echo.map(|(_, mark)| mark), marks);
-        let remembered = known.position;
+        let verdict = record.on_handshake(
+            process,
+            message.start,
+            echo.map(|(_, mark)| mark),
+            last_mark,
+        );
+        let remembered = record.position;
         match verdict {
             HandshakeResult::Unchanged => return,
-            HandshakeResult::Twice => {
-                if self.twice.insert(peer) {
+            HandshakeResult::Duplicate => {
+                if self.duplicates.insert(peer) {
                     tracing::error!(
                         node = self.me,
                         peer,
@@ -162,7 +183,7 @@ impl RollbackDetector {
                 report_loss(self.me, peer, &remembered, &message.start.to_string());
             }
         }
-        (self.changed, self.has_verdict) = (true, true);
+        self.on_verdict();
     }
 
     /// Checks that a peer's process is verified, and that the peer is not lost.
@@ -182,11 +203,11 @@ impl RollbackDetector {
         vote: LeaderId,
         last: Option<LogId>,
     ) -> Result<(), UntrustedPeer> {
-        let known = self.verified(peer, process)?;
+        let record = self.verified(peer, process)?;
         let vote = Some(vote);
         let position = DiskPosition { vote, last };
-        if position > known.position {
-            known.position = position;
+        if position > record.position {
+            record.position = position;
             self.changed = true;
         }
         Ok(())
@@ -213,7 +234,7 @@ impl RollbackDetector {
         position: DiskPosition,
     ) {
         if let Some(vote) = position.vote.filter(|vote| vote.node_id != self.me) {
-            let _counts = self.record(node, process, vote, position.last);
+            let _ignored_if_untrusted = self.record(node, process, vote, position.last);
         }
     }
 
@@ -223,9 +244,9 @@ impl RollbackDetector {
         Some(position.last.filter(|_| position.vote == Some(vote))?.index)
     }
 
-    /// Records that a peer's process lacks the entry at `index`. If it had [`acknowledged`] that entry
-    /// before it was asked, it is lost. openraft must not see that answer: it would stop this leader for the
-    /// follower's reverted log. Fails like [`Self::admit`].
+    /// Records that a peer's process lacks the entry at `index`. If it had [`acknowledged`] that
+    /// entry before the request was sent, it is lost. openraft must not see that answer: it would
+    /// stop this leader for the follower's reverted log. Fails like [`Self::admit`].
     ///
     /// A later acknowledgement proves nothing: it may have overtaken this answer on another stream.
     ///
@@ -237,15 +258,15 @@ impl RollbackDetector {
         acknowledged: Option<u64>,
         index: u64,
     ) -> Result<(), UntrustedPeer> {
-        let known = self.verified(peer, process)?;
+        let record = self.verified(peer, process)?;
         if acknowledged < Some(index) {
             return Ok(());
         }
-        known.lost = true;
+        record.lost = true;
         let lacked = format!("no entry at index {index}");
-        let remembered = known.position;
+        let remembered = record.position;
         report_loss(self.me, peer, &remembered, &lacked);
-        (self.changed, self.has_verdict) = (true, true);
+        self.on_verdict();
         Err(UntrustedPeer::Lost(peer))
     }
 
@@ -255,8 +276,12 @@ impl RollbackDetector {
 
     /// What a lost peer had acknowledged; `None` if it is not lost.
     pub(crate) fn remembered_of_lost(&self, peer: NodeId) -> Option<DiskPosition> {
-        let known = self.remembered.peers.get(&peer).filter(|known| known.lost);
-        known.map(|known| known.position)
+        let record = self
+            .remembered
+            .peers
+            .get(&peer)
+            .filter(|record| record.lost);
+        record.map(|record| record.position)
     }
 
     /// `peer` reports that this node has lost what it had acknowledged.
@@ -272,7 +297,7 @@ impl RollbackDetector {
         );
         tracing::error!(node = self.me, why, "this node neither votes nor leads");
         self.remembered.own_loss = Some(why);
-        (self.changed, self.has_verdict) = (true, true);
+        self.on_verdict();
     }
 
     /// Why this node itself is lost, if it is. It then does not vote, lead or acknowledge.
@@ -290,16 +315,21 @@ impl RollbackDetector {
         std::mem::take(&mut self.has_verdict)
     }
 
-    /// The peer's record, if messages of `process` count. Delayed ones of an earlier process do not:
-    /// the verdict on the current one did not take them into account.
+    fn on_verdict(&mut self) {
+        self.changed = true;
+        self.has_verdict = true;
+    }
+
+    /// The peer's record, if messages of `process` count. Delayed ones of an earlier process do
+    /// not: the verdict on the current one did not take them into account.
     fn verified(
         &mut self,
         peer: NodeId,
         process: ProcessId,
     ) -> Result<&mut PeerRecord, UntrustedPeer> {
         match self.remembered.peers.get_mut(&peer) {
-            Some(known) if known.lost => Err(UntrustedPeer::Lost(peer)),
-            Some(known) if known.process == Some(process) => Ok(known),
+            Some(record) if record.lost => Err(UntrustedPeer::Lost(peer)),
+            Some(record) if record.process == Some(process) => Ok(record),
             Some(_) | None => Err(UntrustedPeer::Unverified(peer)),
         }
     }

@@ -1,4 +1,12 @@
 //! The quiet second, and this node's estimate of the time.
+//!
+//! Invariant: for [`QUIET`] after its start or a jump of its wall clock, a process does not lead,
+//! campaign, vote or acknowledge. Either event may be a rollback, which the node cannot detect by
+//! itself.
+//!
+//! Within that second, a leader that this node had helped to depose falls silent (`leading.rs`),
+//! and every agreeing clock passes the time of any batch that the node has lost. Without the wait,
+//! an epoch could be issued twice.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +15,7 @@ use epoch_core::NodeId;
 use super::Protocol;
 use super::clocks::{ClockAgreement, TimeEstimate};
 use crate::clock::Reading;
-use crate::timing::{APART_MAX, DEFER_FOR, QUIET, ROUND_TRIP_MAX};
+use crate::timing::{CLOCKS_APART_MAX, DEFER_FOR, QUIET, ROUND_TRIP_MAX};
 
 impl Protocol {
     /// Sets the time of all later calls. A jump of the wall clock restarts the quiet second.
@@ -42,7 +50,7 @@ impl Protocol {
     }
 
     pub(super) fn another_knows_time(&self) -> bool {
-        self.able_voters().any(|(_, status)| status.knows_time)
+        self.reachable_voters().any(|(_, status)| status.knows_time)
     }
 
     /// How many milliseconds each peer's clock is ahead of this node's.
@@ -54,11 +62,12 @@ impl Protocol {
     pub(crate) fn time(&mut self) -> TimeEstimate {
         let time = self.clocks.time(self.now, &self.voters);
         if time.known.is_some() {
-            self.leads_for = DEFER_FOR;
+            self.yields_after = DEFER_FOR;
         }
         if time.agreement != self.agreement && !self.is_quiet() {
             self.agreement = time.agreement;
-            let (node, known) = (self.me, time.known.is_some());
+            let node = self.me;
+            let known = time.known.is_some();
             match time.agreement {
                 ClockAgreement::Agrees => {
                     tracing::info!(node, "the clock agrees with those of a majority of voters");
@@ -67,13 +76,13 @@ impl Protocol {
                     node,
                     known,
                     "the clocks of a majority cannot be confirmed: too few voters are reachable \
-                     within {ROUND_TRIP_MAX:?}, or their clocks differ by more than {APART_MAX:?}"
+                     within {ROUND_TRIP_MAX:?}, or their clocks differ by more than {CLOCKS_APART_MAX:?}"
                 ),
                 ClockAgreement::Off => tracing::error!(
                     node,
                     peers_ahead_ms = ?self.peers_ahead_ms(),
                     "this node's clock is off from those of a majority of voters by more than \
-                     {APART_MAX:?}: it does not lead; correct its clock"
+                     {CLOCKS_APART_MAX:?}: it does not lead; correct its clock"
                 ),
             }
         }

@@ -1,11 +1,15 @@
 //! The voters, and what counts as their majority.
+//!
+//! Invariant: during a membership change, a quorum needs a majority of the old voters and one of
+//! the new, as in openraft's elections and commits. With a majority of their union, two quorums
+//! might not overlap.
 
 use std::collections::BTreeSet;
 
 use epoch_core::NodeId;
 
-/// The voters. During a change there are two sets, old and new, and a majority needs a majority of
-/// each, as in openraft's elections and commits.
+/// The voters. During a change there are two sets, old and new, and a quorum needs a majority of
+/// each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Voters(Vec<BTreeSet<NodeId>>);
 

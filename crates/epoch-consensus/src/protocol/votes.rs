@@ -1,8 +1,14 @@
 //! When this node has won an election.
 //!
-//! A voter answers only after its flush, so on a slow disk its vote is old when it arrives. It may
-//! have been rolled back since. So the candidate asks again, which needs no flush, until a majority
-//! of the votes is fresh at the same time.
+//! Invariant: a candidate wins only with a quorum of votes that are all *fresh* at the same moment.
+//! A vote is fresh if it was requested within [`VOTE_COUNTS_FOR`], and at most [`VOTES_APART_MAX`]
+//! before the last of the other votes first arrived. The voter behind an older one may have been
+//! rolled back, finished its quiet second and voted again. Two leaders could then issue the same
+//! epoch.
+//!
+//! A voter answers only after its flush, so on a slow disk its vote is stale when it arrives. The
+//! candidate therefore repeats the request (`peers/client.rs`), and the second answer needs no
+//! flush.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,26 +29,26 @@ pub(super) struct OwnCampaign {
 
 #[derive(Debug, Clone, Copy)]
 struct GrantedVote {
+    /// By then, the voter had stopped acknowledging the old leader.
     first_arrived: Duration,
+    /// The send time of the latest granted request. The voter still had the vote after that.
     last_requested: Duration,
 }
 
 impl Protocol {
     /// A voter has granted the request for its vote that was sent at `sent`.
     pub(crate) fn on_vote(&mut self, leadership: Leadership, voter: NodeId, sent: Duration) {
-        let known = self.campaign.as_ref().map(|it| it.leadership);
-        if known > Some(leadership) || self.has_won(leadership) {
+        let latest = self.campaign.as_ref().map(|campaign| campaign.leadership);
+        if latest > Some(leadership) || self.has_won(leadership) {
             return;
         }
-        let known = self
-            .campaign
-            .take()
-            .filter(|it| it.leadership == leadership);
-        let mut votes = known.map(|it| it.votes).unwrap_or_default();
+        let mut votes = match self.campaign.take() {
+            Some(campaign) if campaign.leadership == leadership => campaign.votes,
+            Some(_) | None => BTreeMap::new(),
+        };
+        let earlier = votes.get(&voter);
         let vote = GrantedVote {
-            first_arrived: votes
-                .get(&voter)
-                .map_or(self.now.boot, |it| it.first_arrived),
+            first_arrived: earlier.map_or(self.now.boot, |vote| vote.first_arrived),
             last_requested: plant!(LateVoteCounts, sent => self.now.boot),
         };
         votes.insert(voter, vote);
@@ -56,14 +62,14 @@ impl Protocol {
 
     /// The votes that count now, with the times of their requests.
     fn fresh(&self, votes: &BTreeMap<NodeId, GrantedVote>) -> BTreeMap<NodeId, Duration> {
-        let counts = |(voter, vote): &(&NodeId, &GrantedVote)| {
+        let is_fresh = |(voter, vote): &(&NodeId, &GrantedVote)| {
             let mut others = votes.iter().filter(|(other, _)| other != voter);
-            let asked = vote.last_requested;
-            self.since(asked) < VOTE_COUNTS_FOR
-                && others.all(|(_, other)| other.first_arrived <= asked + VOTES_APART_MAX)
+            let requested = vote.last_requested;
+            self.since(requested) < VOTE_COUNTS_FOR
+                && others.all(|(_, other)| other.first_arrived <= requested + VOTES_APART_MAX)
         };
-        let counting = votes.iter().filter(counts);
-        let counting = counting.map(|(voter, vote)| (*voter, vote.last_requested));
-        counting.collect()
+        let fresh = votes.iter().filter(is_fresh);
+        let fresh = fresh.map(|(voter, vote)| (*voter, vote.last_requested));
+        fresh.collect()
     }
 }

@@ -1,11 +1,16 @@
 //! Detects diverged states: every node hashes its state at the same log indexes, and pings carry
 //! the hashes.
+//!
+//! Invariant: a node stops only if a majority of the voters agrees on another hash for the same
+//! index. A diverged node must stop, because as leader it could grant a scope that is held. But if
+//! any difference stopped a node, one faulty peer could stop the healthy ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use epoch_core::NodeId;
 use epoch_machine::StateHash;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::protocol::voters::Voters;
 
@@ -15,7 +20,7 @@ const INTERVAL: u64 = 1_024;
 /// Hashes kept for each node. A node that lags further is not compared until it has caught up.
 const KEPT: usize = 64;
 /// Hashes in one ping: more than the busiest cluster produces between two pings.
-pub(crate) const SENT_MAX: usize = 8;
+pub(crate) const HASHES_PER_PING_MAX: usize = 8;
 
 /// This node's state differs from that of a majority of the voters.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +61,7 @@ impl StateHashes {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashTables> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Called after each applied entry.
@@ -68,16 +73,16 @@ impl StateHashes {
 
     /// A snapshot has replaced the state: findings about the old state no longer apply.
     pub(crate) fn clear(&self) {
-        let mut inner = self.lock();
-        inner.own.clear();
-        inner.differing.clear();
-        inner.undecided = false;
+        let mut tables = self.lock();
+        tables.own.clear();
+        tables.differing.clear();
+        tables.undecided = false;
     }
 
     /// This node's latest hashes, for a ping.
     pub(crate) fn latest(&self) -> Vec<(u64, StateHash)> {
-        let inner = self.lock();
-        let latest = inner.own.iter().rev().take(SENT_MAX);
+        let tables = self.lock();
+        let latest = tables.own.iter().rev().take(HASHES_PER_PING_MAX);
         latest.map(|(index, hash)| (*index, *hash)).collect()
     }
 
@@ -88,12 +93,12 @@ impl StateHashes {
         reported: &[(u64, StateHash)],
         voters: &Voters,
     ) -> Option<Divergence> {
-        let mut inner = self.lock();
-        let known = inner.reported.entry(peer).or_default();
-        for (index, hash) in reported.iter().take(SENT_MAX) {
+        let mut tables = self.lock();
+        let known = tables.reported.entry(peer).or_default();
+        for (index, hash) in reported.iter().take(HASHES_PER_PING_MAX) {
             keep(known, *index, *hash);
         }
-        inner.compare(peer, voters)
+        tables.compare(peer, voters)
     }
 }
 
@@ -152,7 +157,7 @@ impl HashTables {
         let nodes: BTreeSet<_> = same.map(|(node, _)| *node).collect();
         nodes
             .into_iter()
-            .filter(|it| voters.contains(*it))
+            .filter(|node| voters.contains(*node))
             .collect()
     }
 }
@@ -183,7 +188,7 @@ mod tests {
         }
         assert_eq!(hashes.lock().own.len(), KEPT);
         let latest = hashes.latest();
-        assert_eq!(latest.len(), SENT_MAX);
+        assert_eq!(latest.len(), HASHES_PER_PING_MAX);
         assert_eq!(latest[0], (100 * INTERVAL, hash(100)));
         assert_eq!(latest[7], (93 * INTERVAL, hash(93)));
     }

@@ -1,4 +1,8 @@
 //! openraft's state machine, on top of `epoch_machine`: the apply loop, and snapshots of it.
+//!
+//! Invariant: an entry is applied only once it is on this node's disk. openraft counts a leader's
+//! own entries as flushed before they are (`storage/log.rs`). Without the wait, a client could get
+//! a grant that only a minority has stored, and that a crash of the leader erases.
 
 use std::sync::Arc;
 
@@ -14,11 +18,11 @@ use crate::state::hashes::StateHashes;
 use crate::state::shared::SharedState;
 use crate::storage::background::BackgroundWriter;
 use crate::storage::log_status::LogStatus;
-use crate::storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use crate::storage::snapshots::{SnapshotError, SnapshotStore};
+use crate::storage::stored_snapshot::StoredSnapshot;
 use crate::timing::APPLY_SLICE;
-use crate::types::{
-    ApplyResult, LogEntry, LogId, RaftSnapshotMeta, StorageError, StoredMembership, TypeConfig,
-};
+use crate::type_config::{ApplyResult, LogEntry, TypeConfig};
+use crate::types::{LogId, RaftSnapshotMeta, StorageError, StoredMembership};
 use crate::{Host, clock, plant};
 
 /// Owned by openraft's apply task.
@@ -87,11 +91,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // openraft takes a leader's own entries for flushed at once.
+        // On a leader, these entries may not be on disk yet.
         let entries = Vec::from_iter(entries);
         let last = entries.last().map(|entry| entry.log_id);
-        plant!(AppliedBeforeFlush, self.log.flushed(last).await => ());
-        let (mut results, mut begun) = (Vec::with_capacity(entries.len()), clock::boot());
+        plant!(AppliedBeforeFlush, self.log.wait_until_flushed(last).await => ());
+        let mut results = Vec::with_capacity(entries.len());
+        let mut begun = clock::boot();
         for entry in &entries {
             // A node that catches up gets thousands at once.
             if !results.is_empty() && clock::boot() >= begun + APPLY_SLICE {
@@ -109,10 +114,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let snapshots = self.snapshots.clone();
         let writing = self
             .background
-            .run(&self.state, move |frozen, checkpoint, pace| {
-                // Save the checkpoint first. Changes from before the snapshot must not enter the
+            .run(&self.state, move |frozen, state_cache, pace| {
+                // Save the state cache first. Changes from before the snapshot must not enter the
                 // chain that begins at it, nor be missing from the old chain if the snapshot fails.
-                background.save(&frozen, &snapshots, checkpoint, pace);
+                background.save(&frozen, &snapshots, state_cache, pace);
                 snapshots.write(&frozen.state, &frozen.applied, pace)
             });
         SnapshotBuilder(Some(writing))
@@ -130,7 +135,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Box<StoredSnapshot>,
     ) -> Result<(), StorageError> {
         let subject = || ErrorSubject::Snapshot(Some(meta.signature()));
-        let loaded = crate::os::blocking(move || snapshot.load()).await;
+        let loaded =
+            crate::os::blocking(move || snapshot.load().map_err(SnapshotError::Read)).await;
         let (state, applied) = loaded
             .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?
             .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?;

@@ -1,21 +1,25 @@
 //! The lock around the replicated state.
+//!
+//! Invariant: the state and its log position change together, under one lock. So a reader or a
+//! snapshot never sees half an entry, or a state under the wrong index. A panic ends the process,
+//! so it leaves no half-applied entry to read.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use epoch_core::NodeId;
 use epoch_machine::{Changes, Leadership, State};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::Member;
 use crate::state::apply::Replicated;
-use crate::types::{AppliedMeta, LogId};
+use crate::types::{AppliedMeta, LogId, Member};
 
 /// The state, written only by the apply loop. Readers take a short lock and never copy it.
 #[derive(Debug, Clone)]
 pub struct SharedState(Arc<RwLock<Replicated>>);
 
-/// A copy of the state at one index, for the checkpoint or a snapshot.
+/// A copy of the state at one index, for the state cache or a snapshot.
 #[derive(Debug)]
 pub(crate) struct FrozenState {
     pub(crate) state: State,
@@ -36,8 +40,7 @@ impl SharedState {
     pub fn read(&self) -> StateRead<'_> {
         #[cfg(debug_assertions)]
         let _once = ReadGuardCheck::begin();
-        // A panic ends the process, so nobody sees a poisoned lock.
-        let replicated = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let replicated = self.0.read();
         StateRead {
             replicated,
             #[cfg(debug_assertions)]
@@ -46,7 +49,7 @@ impl SharedState {
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Replicated> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 
     /// How far the log is applied.
@@ -58,8 +61,8 @@ impl SharedState {
         self.read().replicated.applied.last_log_id
     }
 
-    /// Replaces the state with a snapshot's, and returns the old one. No reader sees the new one before
-    /// `announce` has.
+    /// Replaces the state with a snapshot's, and returns the old one. No reader sees the new one
+    /// before `announce` has.
     pub(crate) fn install(
         &self,
         mut state: State,
@@ -79,7 +82,7 @@ impl SharedState {
         let now = replicated.applied.index();
         FrozenState {
             changes: replicated.state.take_changes(),
-            since: std::mem::replace(&mut replicated.recorded_since, now),
+            since: std::mem::replace(&mut replicated.changes_since, now),
             state: replicated.state.clone(),
             applied: replicated.applied.clone(),
         }
@@ -125,7 +128,8 @@ impl StateRead<'_> {
         self.replicated.applied.index().unwrap_or(0)
     }
 
-    /// The members as of that index. Unlike those of the [view](crate::ClusterView), they are committed.
+    /// The members as of that index. Unlike those of the [view](crate::ClusterView), they are
+    /// committed.
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let membership = &self.replicated.applied.membership;
         let members = membership.nodes().map(|(id, addresses)| {
@@ -139,8 +143,8 @@ impl StateRead<'_> {
     /// The known leaderships before `leadership` that have a batch in the log, latest first. Every
     /// leadership that serves begins with a batch.
     pub fn led_before(&self, leadership: Leadership) -> Vec<Leadership> {
-        let led = self.replicated.led.iter().flatten().copied();
-        led.filter(|led| *led != leadership).collect()
+        let recent = self.replicated.recent_leaderships.iter().flatten().copied();
+        recent.filter(|earlier| *earlier != leadership).collect()
     }
 }
 

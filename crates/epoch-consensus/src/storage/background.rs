@@ -1,43 +1,49 @@
-//! The low-priority thread that writes snapshots and checkpoints.
+//! The low-priority thread that writes snapshots and the state cache.
+//!
+//! Invariant: jobs run in the order in which their states were frozen. Each saves only the rows
+//! that changed since the one before, so another order would leave a gap in the state cache.
+//!
+//! Each job first calls [`Host::saving`], so that the node can flush its history. A restart does
+//! not replay the entries before a stored state, and could not rebuild their leaves.
 
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use epoch_core::error_chain;
 use epoch_store::state_cache::{Saved, StateCache, StateCacheError};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::Host;
-use crate::clock;
 use crate::os::Worker;
 use crate::peers::reports::Reports;
 use crate::platform::lower_priority;
 use crate::state::shared::{FrozenState, SharedState};
 use crate::storage::snapshots::{SnapshotStore, meta_of};
 use crate::timing::REST_MAX;
+use crate::{Host, clock};
 
 /// The thread rests this many times as long as it works. With two cores and a log that is flushed
 /// constantly, more background work raises every caller's latency.
 const REST_RATIO: u32 = 3;
 
-/// A handle to the thread, which owns the checkpoint.
+/// A handle to the thread, which owns the state cache.
 #[derive(Debug, Clone)]
 pub(crate) struct BackgroundWriter {
     jobs: Arc<Mutex<Worker<StateCache>>>,
     reports: Reports,
-    /// Set once the checkpoint's table has failed.
+    /// Set once the state cache's table has failed.
     off: Arc<AtomicBool>,
     host: Arc<dyn Host>,
 }
 
 impl BackgroundWriter {
-    pub(crate) fn start(checkpoint: StateCache, reports: Reports, host: Arc<dyn Host>) -> Self {
+    pub(crate) fn start(state_cache: StateCache, reports: Reports, host: Arc<dyn Host>) -> Self {
         Self {
-            jobs: Arc::new(Mutex::new(Worker::start(checkpoint, lower_priority))),
+            jobs: Arc::new(Mutex::new(Worker::start(state_cache, lower_priority))),
             reports,
             off: Arc::default(),
             host,
@@ -48,31 +54,29 @@ impl BackgroundWriter {
         self.reports.lock().saving
     }
 
-    /// False once the checkpoint's table has failed.
-    pub(crate) fn makes_checkpoints(&self) -> bool {
+    /// False once the state cache's table has failed.
+    pub(crate) fn has_state_cache(&self) -> bool {
         !self.off.load(Ordering::Acquire)
     }
 
     /// Freezes the state and queues `work` on it. `work` must call its last argument between
     /// stretches of work. If the node stops, no result is sent.
-    ///
-    /// Jobs run in the order in which their states were frozen: each one's changes build on those
-    /// of the one before.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         state: &SharedState,
         work: impl FnOnce(FrozenState, &mut StateCache, &mut dyn FnMut()) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (done, result) = oneshot::channel();
-        // Held while freezing, to keep that order.
-        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        // Held while freezing, so that jobs are queued in the order of their states.
+        let jobs = self.jobs.lock();
         let frozen = state.freeze();
-        let (reports, host) = (self.reports.clone(), Arc::clone(&self.host));
-        jobs.send(move |checkpoint| {
+        let reports = self.reports.clone();
+        let host = Arc::clone(&self.host);
+        jobs.send(move |state_cache| {
             reports.lock().saving = true;
             host.saving();
             let mut begun = clock::boot();
-            let outcome = work(frozen, checkpoint, &mut || {
+            let outcome = work(frozen, state_cache, &mut || {
                 let worked = clock::boot().saturating_sub(begun);
                 thread::sleep((worked * REST_RATIO).min(REST_MAX));
                 begun = clock::boot();
@@ -84,27 +88,29 @@ impl BackgroundWriter {
         result
     }
 
-    /// Saves the changed rows in the checkpoint. Returns `None` if checkpoints are disabled or no
-    /// entry was ever applied. Blocks.
+    /// Saves the changed rows in the state cache. Returns `None` if the state cache is disabled or
+    /// no entry was ever applied. Blocks.
     ///
     /// A disk error stops the process. If only sled has failed, the node continues
-    /// without checkpoints.
+    /// without the state cache.
     pub(crate) fn save(
         &self,
         frozen: &FrozenState,
         snapshots: &SnapshotStore,
-        checkpoint: &mut StateCache,
+        state_cache: &mut StateCache,
         pace: &mut dyn FnMut(),
     ) -> Option<Saved> {
-        let (applied, changes) = (&frozen.applied, &frozen.changes);
-        if applied.last_log_id.is_none() || !self.makes_checkpoints() {
+        let applied = &frozen.applied;
+        let changes = &frozen.changes;
+        if applied.last_log_id.is_none() || !self.has_state_cache() {
             return None;
         }
         let meta = meta_of(applied).unwrap_or_else(|error| self.stop(&error.into()));
         let base = snapshots.base();
-        match checkpoint.save(&frozen.state, &meta, frozen.since, changes, base, pace) {
+        match state_cache.save(&frozen.state, &meta, frozen.since, changes, base, pace) {
             Ok(saved) => {
-                let (index, rows) = (applied.index(), changes.count());
+                let index = applied.index();
+                let rows = changes.count();
                 tracing::debug!(index, rows, ?saved, "checkpoint saved");
                 Some(saved)
             }

@@ -1,7 +1,10 @@
 //! Online backups: a snapshot of a running node.
+//!
+//! Invariant: a backup has every entry that the node had applied at the call. A lost node gives
+//! none, because its state may lack acknowledged grants.
 
 use crate::Consensus;
-use crate::storage::snapshots::StoredSnapshot;
+use crate::storage::stored_snapshot::StoredSnapshot;
 
 /// Why there is no backup.
 #[derive(Debug, thiserror::Error)]
@@ -16,9 +19,9 @@ pub enum BackupError {
 }
 
 impl Consensus {
-    /// Has the newest snapshot checked, and replaced if it has gone bad.
+    /// Requests a check of the newest snapshot, and a new one if it is damaged or outdated.
     pub fn doubt_snapshot(&self) {
-        self.snapshots.want_another();
+        self.snapshots.request_new();
     }
 
     /// A snapshot with everything that this node had applied at the call. Writes one if necessary.
@@ -39,8 +42,8 @@ impl Consensus {
             // A snapshot that is already being written may be too old. The next round then triggers
             // another.
             let made = metrics.borrow_and_update().snapshot;
-            let asked = self.raft.trigger().snapshot().await;
-            asked.map_err(|_fatal| BackupError::Stopped)?;
+            let triggered = self.raft.trigger().snapshot().await;
+            triggered.map_err(|_fatal| BackupError::Stopped)?;
             let another =
                 metrics.wait_for(|now| now.snapshot != made || now.running_state.is_err());
             let is_running = another.await.is_ok_and(|now| now.running_state.is_ok());

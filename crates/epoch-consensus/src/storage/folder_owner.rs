@@ -1,9 +1,11 @@
-//! `owner.json`: which node a data folder belongs to. Detects an edited or swapped seed, and a
-//! missing log, before the node answers anything.
+//! `owner.json`: which node a data folder belongs to.
 //!
-//! A node that starts empty under a used id could contradict its earlier votes and
-//! acknowledgements. If the whole folder was wiped or rolled back, only the peers can detect that
-//! (`rollback_detection`).
+//! Invariant: a folder that has served starts only as the same node, and only with its log. A node
+//! that starts empty under a used id could contradict its earlier votes and acknowledgements.
+//!
+//! This detects an edited or swapped bootstrap file, which messages call the seed, and a missing
+//! log. If the whole folder was wiped or rolled back, only the peers can detect that
+//! (`protocol/rollback.rs`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +22,7 @@ use crate::storage::peers_file::PEERS_FILE;
 const OWNER_FILE: &str = "owner.json";
 const OWNER_BYTES_MAX: usize = 4 << 10;
 
-/// Why a data folder cannot be used with its seed.
+/// Why a data folder cannot be used with its bootstrap file.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum OwnerError {
@@ -58,12 +60,17 @@ pub fn has_been_served(folder: &Path) -> bool {
     folder.join(OWNER_FILE).exists() || folder.join("log").exists() || has_remains(folder)
 }
 
-/// Checks that the folder belongs to the seed's node. Changes nothing.
-pub fn check_owner(folder: &Path, seed: &Bootstrap, log_is_new: bool) -> Result<(), OwnerError> {
-    let is_owned = OwnerCheck::begin(RealFs::shared(), folder, seed)?.known || log_is_new;
-    is_owned
-        .then_some(())
-        .ok_or_else(|| OwnerError::Missing(folder.into()))
+/// Checks that the folder belongs to the node of `bootstrap`. Changes nothing.
+pub fn check_owner(
+    folder: &Path,
+    bootstrap: &Bootstrap,
+    log_is_new: bool,
+) -> Result<(), OwnerError> {
+    let check = OwnerCheck::begin(RealFs::shared(), folder, bootstrap)?;
+    if !check.has_owner && !log_is_new {
+        return Err(OwnerError::Missing(folder.into()));
+    }
+    Ok(())
 }
 
 /// Whether the folder has files that only a started node leaves. Signing keys do not count: they
@@ -79,26 +86,26 @@ fn has_remains(folder: &Path) -> bool {
 pub(crate) struct OwnerCheck {
     fs: Arc<dyn FileSystem>,
     folder: PathBuf,
-    seed: FolderOwner,
-    known: bool,
+    expected: FolderOwner,
+    has_owner: bool,
 }
 
 impl OwnerCheck {
-    /// Compares the folder's owner, if it has one, with the seed.
+    /// Compares the folder's owner, if it has one, with `bootstrap`.
     pub(crate) fn begin(
         fs: Arc<dyn FileSystem>,
         folder: &Path,
-        seed: &Bootstrap,
+        bootstrap: &Bootstrap,
     ) -> Result<Self, OwnerError> {
-        let seed = FolderOwner {
-            cluster_id: seed.cluster_id,
-            incarnation: seed.incarnation,
-            node: seed.node,
+        let expected = FolderOwner {
+            cluster_id: bootstrap.cluster_id,
+            incarnation: bootstrap.incarnation,
+            node: bootstrap.node,
         };
         let known: Option<FolderOwner> =
             json_file::read(&*fs, &folder.join(OWNER_FILE), OWNER_BYTES_MAX, "")?;
         if let Some(owner) = &known
-            && *owner != seed
+            && *owner != expected
         {
             return Err(OwnerError::Foreign {
                 folder: folder.to_path_buf(),
@@ -113,8 +120,8 @@ impl OwnerCheck {
         Ok(Self {
             fs,
             folder: folder.to_path_buf(),
-            seed,
-            known: known.is_some(),
+            expected,
+            has_owner: known.is_some(),
         })
     }
 
@@ -122,13 +129,13 @@ impl OwnerCheck {
     pub(crate) fn finish(self, log_is_new: bool, has_snapshot: bool) -> Result<(), OwnerError> {
         // The owner is written after the log's folder is created. A first start that crashed in
         // between simply starts over.
-        match (log_is_new, self.known) {
+        match (log_is_new, self.has_owner) {
             (true, _) if has_snapshot => Err(OwnerError::LogLost(self.folder)),
             (_, true) => Ok(()),
             (false, false) => Err(OwnerError::Missing(self.folder)),
             (true, false) => {
                 let path = self.folder.join(OWNER_FILE);
-                let json = serde_json::to_string_pretty(&self.seed).map_err(io::Error::from);
+                let json = serde_json::to_string_pretty(&self.expected).map_err(io::Error::from);
                 let written = json.and_then(|json| write_sealed(&*self.fs, &path, &json));
                 Ok(written.map_err(|error| JsonFileError::Io(path, error))?)
             }
@@ -143,13 +150,13 @@ mod tests {
     use super::*;
     use crate::test_node;
 
-    fn seed(node: NodeId, cluster: u128) -> Bootstrap {
+    fn bootstrap(node: NodeId, cluster: u128) -> Bootstrap {
         test_node::bootstrap(node, ClusterId(Uuid::from_u128(cluster)))
     }
 
     /// A start whose log is empty, or has a vote or entries.
-    fn start(folder: &Path, seed: &Bootstrap, log_is_new: bool) -> Result<(), OwnerError> {
-        let check = OwnerCheck::begin(RealFs::shared(), folder, seed)?;
+    fn start(folder: &Path, bootstrap: &Bootstrap, log_is_new: bool) -> Result<(), OwnerError> {
+        let check = OwnerCheck::begin(RealFs::shared(), folder, bootstrap)?;
         std::fs::create_dir_all(folder.join("log")).unwrap();
         std::fs::write(folder.join("log/log-00000000000000000001"), "").unwrap();
         check.finish(log_is_new, false)
@@ -158,9 +165,9 @@ mod tests {
     #[test]
     fn a_folder_always_belongs_to_its_first_node() {
         let folder = tempfile::tempdir().unwrap();
-        start(folder.path(), &seed(1, 5), true).unwrap();
-        start(folder.path(), &seed(1, 5), false).unwrap();
-        for other in [seed(2, 5), seed(1, 6)] {
+        start(folder.path(), &bootstrap(1, 5), true).unwrap();
+        start(folder.path(), &bootstrap(1, 5), false).unwrap();
+        for other in [bootstrap(2, 5), bootstrap(1, 6)] {
             let refused = start(folder.path(), &other, false);
             assert!(matches!(refused, Err(OwnerError::Foreign { found: 1, .. })));
         }
@@ -169,12 +176,12 @@ mod tests {
     #[test]
     fn a_missing_log_is_not_recreated() {
         let folder = tempfile::tempdir().unwrap();
-        start(folder.path(), &seed(1, 5), true).unwrap();
+        start(folder.path(), &bootstrap(1, 5), true).unwrap();
         // Emptied, with only an unfinished segment, or removed.
         let log = folder.path().join("log");
         std::fs::remove_file(log.join("log-00000000000000000001")).unwrap();
         let refused =
-            || OwnerCheck::begin(RealFs::shared(), folder.path(), &seed(1, 5)).unwrap_err();
+            || OwnerCheck::begin(RealFs::shared(), folder.path(), &bootstrap(1, 5)).unwrap_err();
         assert!(matches!(refused(), OwnerError::LogLost(_)));
         std::fs::write(log.join("log-00000000000000000001.tmp"), "").unwrap();
         assert!(matches!(refused(), OwnerError::LogLost(_)));
@@ -191,7 +198,7 @@ mod tests {
             assert!(!has_been_served(folder.path()), "{left}");
             std::fs::write(&file, "").unwrap();
             assert!(has_been_served(folder.path()), "{left}");
-            let refused = OwnerCheck::begin(RealFs::shared(), folder.path(), &seed(1, 5));
+            let refused = OwnerCheck::begin(RealFs::shared(), folder.path(), &bootstrap(1, 5));
             assert!(matches!(refused, Err(OwnerError::LogLost(_))), "{left}");
         }
     }
@@ -199,14 +206,15 @@ mod tests {
     #[test]
     fn a_folder_without_an_owner_is_claimed_only_if_it_has_no_entries_and_no_snapshot() {
         let folder = tempfile::tempdir().unwrap();
-        let (folder, seed) = (folder.path(), seed(1, 5));
-        let with_snapshot = OwnerCheck::begin(RealFs::shared(), folder, &seed)
+        let folder = folder.path();
+        let bootstrap = bootstrap(1, 5);
+        let with_snapshot = OwnerCheck::begin(RealFs::shared(), folder, &bootstrap)
             .unwrap()
             .finish(true, true);
         assert!(matches!(with_snapshot, Err(OwnerError::LogLost(_))));
-        let with_entries = start(folder, &seed, false);
+        let with_entries = start(folder, &bootstrap, false);
         assert!(matches!(with_entries, Err(OwnerError::Missing(_))));
         // A first start that crashed after it had created the log.
-        start(folder, &seed, true).unwrap();
+        start(folder, &bootstrap, true).unwrap();
     }
 }

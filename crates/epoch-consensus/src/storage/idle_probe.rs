@@ -1,7 +1,8 @@
 //! Measures the disk while the log is idle.
 //!
-//! Otherwise a disk could become slow, hang or recover unseen, and the status would be wrong until the
-//! next write. A probe has a thread of its own, so that no append, vote or campaign waits for it.
+//! Otherwise a disk could become slow, hang or recover unseen, and the status would be wrong until
+//! the next write. A probe has a thread of its own, so that no append, vote or campaign waits for
+//! it.
 
 use epoch_store::MarkSyncer;
 use tokio::sync::oneshot;
@@ -11,9 +12,10 @@ use crate::timing::UPKEEP_INTERVAL;
 use crate::{Consensus, clock, drills};
 
 impl Consensus {
-    /// Never returns.
+    /// Times a rewrite of the log's sync mark whenever a probe is due. Never returns.
     pub(crate) async fn probe_idle_disk(self, mark: MarkSyncer) {
-        let (log, prober) = (&self.peers.log, Worker::start(mark, || ()));
+        let log = &self.peers.log;
+        let prober = Worker::start(mark, || ());
         loop {
             clock::next_tick(UPKEEP_INTERVAL).await;
             if !log.flushes().begin_probe_if_due(clock::boot()) {

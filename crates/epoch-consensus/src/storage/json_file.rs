@@ -1,4 +1,7 @@
 //! Reads the small checksummed JSON files of a data folder.
+//!
+//! A damaged file is an error, and never counts as missing: the node would forget its owner, or
+//! what its peers have acknowledged.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,15 +1,22 @@
 //! openraft's log storage, on top of `epoch_store::Log`.
 //!
+//! Invariant: persist, then answer. A node acknowledges an entry or grants a vote only after the
+//! flush, and a failed write ends the process. Otherwise a crash could erase what a quorum has
+//! counted.
+//!
+//! A leader's own batches are reported to openraft as flushed at once. openraft replicates an entry
+//! only after its append has returned, so each write would otherwise wait for two flushes in a row.
+//! The invariant holds, because applying (`state/machine.rs`) and the commit index that followers
+//! get (`log_status.rs`) wait for the real flush. A membership change takes effect when it is
+//! appended, so it gets no such shortcut.
+//!
 //! Writes block on the disk, so one thread owns the log and runs them in order. Reads bypass that
-//! thread. No write returns before its flush, with one exception: a leader's own batches. openraft
-//! sends entries only after their append has returned, so it is told at once that they are on disk.
-//! They still count only once they are: until then they are not applied, and no follower learns that
-//! they are committed.
+//! thread.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use bytes::Bytes;
@@ -20,15 +27,14 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     AnyError, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError,
 };
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::openraft_09::step_down::NOBODY;
 use crate::os::{self, Worker};
 use crate::storage::log_status::LogStatus;
 use crate::timing::{DISK_FULL_PAUSE, UPKEEP_INTERVAL};
-use crate::types::{
-    DiskPosition, LogEntry, LogId, StorageError, TypeConfig, Vote, without_own_leadership,
-};
+use crate::type_config::{LogEntry, TypeConfig};
+use crate::types::{DiskPosition, LogId, NOBODY, StorageError, Vote, without_own_leadership};
 use crate::wire::{self, Wire};
 use crate::{Host, clock, drills, plant};
 
@@ -43,10 +49,10 @@ pub(crate) struct LogStore {
     jobs: Arc<Worker<Log>>,
     reader: LogReader,
     was_new: bool,
-    /// A committed mark that goes to the log with the next job. It is only written with a flush, so
+    /// A commit index that goes to the log with the next job. It is only written with a flush, so
     /// it is not worth waking the thread for.
     committed: Option<Bytes>,
-    /// The leader's own entries, until the reader has them.
+    /// The leader's own entries that are not on disk yet. Replication reads them from here.
     unflushed: Arc<Mutex<VecDeque<LogEntry>>>,
     pub(crate) status: LogStatus,
     host: Arc<dyn Host>,
@@ -67,9 +73,10 @@ impl LogStore {
         let marks = log.mark_syncer();
         let filler = log.zero_filler();
         let jobs = Arc::new(Worker::start(log, || ()));
-        let (of_marks, of_filler) = (Arc::clone(&host), Arc::clone(&host));
-        os::spawn_helper(move || sync_marks(&marks, &*of_marks));
-        os::spawn_helper(move || fill_ahead(&filler, &*of_filler));
+        let syncer_host = Arc::clone(&host);
+        let filler_host = Arc::clone(&host);
+        os::spawn_helper(move || sync_marks(&marks, &*syncer_host));
+        os::spawn_helper(move || fill_ahead(&filler, &*filler_host));
         Ok(Self {
             me,
             jobs,
@@ -104,17 +111,20 @@ impl LogStore {
     /// Refreshes the position after entries were removed.
     fn refresh_position(&self) -> Result<(), StorageError> {
         let last = log_state(&self.reader)?.last_log_id;
-        self.status.position.send_modify(|it| it.last = last);
+        self.status
+            .position
+            .send_modify(|position| position.last = last);
         Ok(())
     }
 
-    /// Queues work for the log's thread.
-    fn start<T>(
+    /// Queues `work` for the log's thread, which passes the result to `then`.
+    fn enqueue<T>(
         &mut self,
         work: impl FnOnce(&mut Log) -> Result<T, LogWriteError> + Send + 'static,
         then: impl FnOnce(Result<T, LogWriteError>) + Send + 'static,
     ) {
-        let (committed, status) = (self.committed.take(), self.status.clone());
+        let committed = self.committed.take();
+        let status = self.status.clone();
         status.flushes().on_queued(clock::boot());
         self.jobs.send(move |log| {
             let marked = committed.map_or(Ok(()), |committed| log.save_committed(committed));
@@ -124,58 +134,64 @@ impl LogStore {
         });
     }
 
+    /// Runs `work` on the log's thread, and waits for its result.
     async fn run<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Log) -> Result<T, LogWriteError> + Send + 'static,
     ) -> Result<T, AnyError> {
         let (done, result) = oneshot::channel();
         // The receiver is gone only if openraft has stopped.
-        self.start(work, |result| drop(done.send(result)));
+        self.enqueue(work, |result| drop(done.send(result)));
         let result = result.await.map_err(|_ended| ended())?;
         result.map_err(|error| AnyError::new(&error))
     }
 
-    /// The work of appending `entries`.
-    fn appending(
+    /// The job that appends and flushes `entries`.
+    fn append_job(
         &self,
         entries: &[LogEntry],
     ) -> Result<impl FnOnce(&mut Log) -> Result<(), LogWriteError> + use<>, AnyError> {
-        let encoded = entries.iter().map(|it| Ok((it.log_id.index, encode(it)?)));
+        let encoded = entries
+            .iter()
+            .map(|entry| Ok((entry.log_id.index, encode(entry)?)));
         let encoded = encoded.collect::<Result<Vec<_>, AnyError>>()?;
-        let (status, host) = (self.status.clone(), Arc::clone(&self.host));
+        let status = self.status.clone();
+        let host = Arc::clone(&self.host);
         let last = entries.last().map(|entry| entry.log_id);
         Ok(move |log: &mut Log| {
             drills::delay_flush();
             log.append(&encoded)?;
             let took = status.flushes().on_flushed(clock::boot());
             host.flushed(took);
-            status.position.send_modify(|it| it.last = last.or(it.last));
+            status
+                .position
+                .send_modify(|position| position.last = last.or(position.last));
             Ok(())
         })
     }
 
     fn leads(&self) -> bool {
         let vote = *self.status.vote.borrow();
-        vote.is_some_and(|it| it.is_committed() && it.leader_id().node_id == self.me)
+        vote.is_some_and(|vote| vote.is_committed() && vote.leader_id().node_id == self.me)
     }
 
     fn read(&self, range: Range<u64>, bytes_max: u64) -> Result<Vec<LogEntry>, StorageError> {
         // Taken first: an entry leaves this list only after the reader has it.
-        let unflushed = lock(&self.unflushed).clone();
-        let first = unflushed.front().map_or(u64::MAX, |it| it.log_id.index);
-        let stored = range.start..range.end.min(first).max(range.start);
+        let unflushed = self.unflushed.lock().clone();
+        let first_unflushed = unflushed
+            .front()
+            .map_or(u64::MAX, |entry| entry.log_id.index);
+        let stored = range.start..range.end.min(first_unflushed).max(range.start);
         let mut entries = read_entries(&self.reader, stored, bytes_max)?;
-        let next = entries.last().map_or(range.start, |it| it.log_id.index + 1);
-        if next >= first {
+        let next = entries
+            .last()
+            .map_or(range.start, |entry| entry.log_id.index + 1);
+        if next >= first_unflushed {
             let is_wanted = |entry: &LogEntry| (next..range.end).contains(&entry.log_id.index);
             entries.extend(unflushed.into_iter().filter(is_wanted));
         }
         Ok(entries)
     }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn encode(value: &impl Wire) -> Result<Bytes, AnyError> {
@@ -190,7 +206,8 @@ fn ended() -> AnyError {
     AnyError::error("the log's thread has ended")
 }
 
-/// Syncs the log's mark about once a second, so that no flush has to.
+/// Syncs the log's mark, the file that names its last flushed frame, about once a second. So no
+/// flush has to.
 fn sync_marks(marks: &epoch_store::MarkSyncer, host: &dyn Host) {
     loop {
         thread::sleep(UPKEEP_INTERVAL);
@@ -294,19 +311,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Vote, ErrorVerb::Write, error);
         self.status.vote.send_replace(Some(*vote));
-        // Two changes promise nothing, and are not worth a flush: that a candidate has won, and the
-        // vote for nobody that ends a leadership.
+        // Two changes need no flush, because no peer relies on them: that the candidate of the
+        // stored vote has won, and the vote for `NOBODY` that ends a leadership.
         let id = *vote.leader_id();
         let is_stored = self.status.on_disk().vote == Some(id);
         if plant!(LeaderWithoutElection, is_stored => false) || id.node_id == NOBODY {
             return Ok(());
         }
-        let (bytes, status) = (encode(vote).map_err(failed)?, self.status.clone());
+        let bytes = encode(vote).map_err(failed)?;
+        let status = self.status.clone();
         let saving = self.run(move |log| {
             drills::delay_flush();
             log.save_vote(bytes)?;
             status.flushes().on_flushed(clock::boot());
-            status.position.send_modify(|it| it.vote = Some(id));
+            status
+                .position
+                .send_modify(|position| position.vote = Some(id));
             Ok(())
         });
         saving.await.map_err(failed)
@@ -324,7 +344,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
-        self.status.counted.send_replace(committed);
+        self.status.raft_committed.send_replace(committed);
         if let Some(committed) = committed {
             self.committed = Some(encode(&committed).map_err(failed)?);
         }
@@ -348,19 +368,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
         let entries = Vec::from_iter(entries);
-        let appending = self.appending(&entries).map_err(failed)?;
-        // openraft accepts the next change of members as soon as it has counted the last one.
-        let changes_members = entries.iter().any(|it| it.get_membership().is_some());
+        let append_job = self.append_job(&entries).map_err(failed)?;
+        // openraft accepts the next membership change as soon as it counts this one as committed,
+        // so this one must really be on disk.
+        let changes_members = entries.iter().any(|entry| entry.get_membership().is_some());
         if self.leads() && !changes_members {
-            let (unflushed, count) = (Arc::clone(&self.unflushed), entries.len());
+            let unflushed = Arc::clone(&self.unflushed);
+            let count = entries.len();
             let host = Arc::clone(&self.host);
-            lock(&unflushed).extend(entries);
-            self.start(appending, move |result| match result {
-                Ok(()) => drop(lock(&unflushed).drain(..count)),
+            unflushed.lock().extend(entries);
+            self.enqueue(append_job, move |result| match result {
+                Ok(()) => drop(unflushed.lock().drain(..count)),
                 Err(why) => host.stop(&format!("the log cannot be written: {}", error_chain(&why))),
             });
         } else {
-            self.run(appending).await.map_err(failed)?;
+            self.run(append_job).await.map_err(failed)?;
         }
         callback.log_io_completed(Ok(()));
         Ok(())

@@ -1,15 +1,21 @@
-//! What the log has and does, for those who must not wait for openraft's core. That stands still
-//! during each flush, and its metrics with it.
+//! What the log has flushed and what is committed, for tasks that must not wait for openraft's
+//! core. The core blocks during each flush, and does not update its metrics meanwhile.
+//!
+//! Invariant: the commit index that a leader announces is an entry of its own leadership that it
+//! has flushed. openraft's commit index can be ahead of that, because it counts the leader's copy
+//! before the flush (`log.rs`). If followers applied up to there, a crash of the leader could erase
+//! an applied entry. `log_status/model.rs` checks this rule.
 
 #[cfg(test)]
 mod model;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::plant;
-use crate::protocol::pace::{Flushes, OwnDisk};
+use crate::protocol::flushes::{Flushes, OwnDisk};
 use crate::types::{DiskPosition, LogId, Vote};
 
 /// Only the log's store changes it.
@@ -19,8 +25,8 @@ pub(crate) struct LogStatus {
     pub(crate) position: watch::Sender<DiskPosition>,
     /// The vote that openraft has set last. It may not be on disk.
     pub(crate) vote: watch::Sender<Option<Vote>>,
-    /// What openraft takes for committed. On a leader, that may not be on its own disk yet.
-    pub(crate) counted: watch::Sender<Option<LogId>>,
+    /// openraft's commit index. On a leader, that entry may not be on its own disk yet.
+    pub(crate) raft_committed: watch::Sender<Option<LogId>>,
     flushes: Arc<Mutex<Flushes>>,
 }
 
@@ -29,14 +35,14 @@ impl LogStatus {
         *self.position.borrow()
     }
 
-    /// An entry that no later leader can lack.
+    /// The commit index that is safe to announce: no later leader can lack this entry.
     pub(crate) fn committed(&self) -> Option<LogId> {
-        let counted = *self.counted.borrow();
-        durable(counted, self.on_disk().last)
+        let raft_committed = *self.raft_committed.borrow();
+        safe_commit(raft_committed, self.on_disk().last)
     }
 
     /// Waits until this node's disk has `last`.
-    pub(crate) async fn flushed(&self, last: Option<LogId>) {
+    pub(crate) async fn wait_until_flushed(&self, last: Option<LogId>) {
         if self.on_disk().last < last {
             let mut position = self.position.subscribe();
             // This fails only without a sender, and `self` has one.
@@ -45,7 +51,7 @@ impl LogStatus {
     }
 
     pub(crate) fn flushes(&self) -> MutexGuard<'_, Flushes> {
-        self.flushes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.flushes.lock()
     }
 
     pub(crate) fn disk(&self) -> OwnDisk {
@@ -56,13 +62,12 @@ impl LogStatus {
     }
 }
 
-/// The part of what openraft has `counted` that is committed, on a node whose disk ends at `on_disk`.
+/// Lowers openraft's commit index to the last entry `on_disk`.
 ///
-/// While a leader's disk ends at an earlier leader's entry, it knows of none. That entry is on a quorum,
-/// but a node with an entry of a term in between could still win and replace it: Figure 8 of the Raft
-/// paper.
-fn durable(counted: Option<LogId>, on_disk: Option<LogId>) -> Option<LogId> {
-    let flushed = counted.min(on_disk)?;
+/// Returns `None` if that is an earlier leader's entry. It is on a quorum, but a node with an entry
+/// of a term in between could still win and replace it: Figure 8 of the Raft paper.
+fn safe_commit(raft_committed: Option<LogId>, on_disk: Option<LogId>) -> Option<LogId> {
+    let flushed = raft_committed.min(on_disk)?;
     plant!(EarlierTermCommitted => return Some(flushed));
-    (flushed.leader_id == counted?.leader_id).then_some(flushed)
+    (flushed.leader_id == raft_committed?.leader_id).then_some(flushed)
 }

@@ -1,4 +1,9 @@
 //! `peers.json`: what rollback detection remembers across restarts.
+//!
+//! A verdict is written at once, and a new position within [`PEERS_WRITE_INTERVAL`]. No
+//! acknowledgement waits for this file, which would cost each commit another flush. So after a
+//! crash it can be behind the peers, but never ahead: it may miss a rollback, but accuses no
+//! healthy node.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,7 +51,8 @@ impl PeersFile {
         let read = json_file::read(&*self.fs, &self.path, PEERS_BYTES_MAX, IF_DAMAGED)?;
         let remembered: Remembered = read.unwrap_or_default();
         if remembered.format != FORMAT {
-            let (path, found) = (self.path.clone(), remembered.format);
+            let path = self.path.clone();
+            let found = remembered.format;
             return Err(PeersFileError::Format { path, found });
         }
         Ok(remembered)
@@ -110,7 +116,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = PeersFile::new(RealFs::shared(), folder.path());
         let whole = r#"{"format":1,"own_loss":null,"peers":{}}"#;
-        let (newer, unknown) = (whole.replace(":1", ":2"), whole.replace("own", "x"));
+        let newer = whole.replace(":1", ":2");
+        let unknown = whole.replace("own", "x");
         for bad in ["", "{}", &whole[1..], &newer, &unknown] {
             write_sealed(&RealFs, &file.path, bad).unwrap();
             let error = file.read().unwrap_err();

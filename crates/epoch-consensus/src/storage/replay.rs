@@ -1,5 +1,8 @@
 //! Reads the stored log without openraft: for inspection, offline backups and the format check at
 //! start.
+//!
+//! Invariant: a replay reaches the same state as the running node, because both use
+//! `state/apply.rs`. It never writes to the log.
 
 use anyhow::Context as _;
 use epoch_machine::{State, Unreadable};
@@ -7,10 +10,10 @@ use epoch_store::LogReader;
 use epoch_store::snapshot::SnapshotMeta;
 use openraft::EntryPayload;
 
-use crate::StartError;
 use crate::state::apply::Replicated;
 use crate::storage::snapshots::{applied_of, meta_of};
-use crate::types::{LogEntry, LogId, Vote};
+use crate::type_config::LogEntry;
+use crate::types::{LogId, Vote};
 use crate::wire::{self, Wire, WireError};
 
 /// Bytes read from the log at once.
@@ -58,9 +61,21 @@ impl Replay {
     }
 }
 
+/// Why [`check_formats`] failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FormatCheckError {
+    #[error(transparent)]
+    Log(#[from] epoch_store::ReadError),
+    #[error(transparent)]
+    Format(#[from] Unreadable),
+}
+
 /// Checks that this version can read the format of every batch after `index`. Other decoding errors
 /// are left to the apply loop.
-pub(crate) fn check_formats(reader: &LogReader, index: Option<u64>) -> Result<(), StartError> {
+pub(crate) fn check_formats(
+    reader: &LogReader,
+    index: Option<u64>,
+) -> Result<(), FormatCheckError> {
     let mut next = index.map_or(0, |index| index.saturating_add(1));
     loop {
         let entries = reader.read(next..u64::MAX, READ_BYTES)?;

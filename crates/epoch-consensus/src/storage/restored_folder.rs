@@ -1,4 +1,7 @@
 //! Writes the data folder of a restored node, as if the node had just installed a snapshot.
+//!
+//! Invariant: all nodes of a restored cluster get the same state under the same log id. Raft
+//! assumes that equal log ids mean equal contents, so it would never repair a difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,11 +12,10 @@ use epoch_store::snapshot::{self, SnapshotMeta, WriteSnapshotError};
 use epoch_store::{Log, LogOptions, LogWriteError, OpenError, RealFs};
 use openraft::Membership;
 
-use crate::Addresses;
 use crate::Bootstrap;
 use crate::storage::folder_owner::{OwnerCheck, OwnerError};
 use crate::storage::snapshots::{applied_of, meta_of};
-use crate::types::{AppliedMeta, LeaderId, LogId, StoredMembership};
+use crate::types::{Addresses, AppliedMeta, LeaderId, LogId, StoredMembership};
 use crate::wire::{self, WireError};
 
 /// Why a restored node's folder was not written.
@@ -32,22 +34,22 @@ pub enum BeginError {
     Codec(#[from] WireError),
 }
 
-/// Writes the folder of `seed`'s node: a snapshot of `state` at `index`, and a log that continues
-/// after it. Every node of the seed must get the same state and index. Fails if the folder has been
-/// used by a node before.
+/// Writes the folder of `bootstrap`'s node: a snapshot of `state` at `index`, and a log that
+/// continues after it. Every node of the cluster must get the same state and index. Fails if the
+/// folder has been used by a node before.
 pub fn write_restored_folder(
     folder: &Path,
-    seed: &Bootstrap,
+    bootstrap: &Bootstrap,
     state: &State,
     index: u64,
 ) -> Result<(), BeginError> {
-    let owner = OwnerCheck::begin(RealFs::shared(), folder, seed)?;
+    let owner = OwnerCheck::begin(RealFs::shared(), folder, bootstrap)?;
     let mut log = Log::open(RealFs::shared(), &folder.join("log"), LogOptions::default())?;
     owner.finish(true, false)?;
     // Sorts before every real leader's entries: terms begin at 1.
     let last = LogId::new(LeaderId::new(0, 0), index);
-    let voters: BTreeSet<_> = seed.nodes.keys().copied().collect();
-    let members = Membership::new(vec![voters], seed.nodes.clone());
+    let voters: BTreeSet<_> = bootstrap.nodes.keys().copied().collect();
+    let members = Membership::new(vec![voters], bootstrap.nodes.clone());
     let applied = AppliedMeta {
         last_log_id: Some(last),
         membership: StoredMembership::new(Some(last), members),

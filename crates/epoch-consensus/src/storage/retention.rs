@@ -1,17 +1,18 @@
-//! Decides when to write a checkpoint or a snapshot, and when to purge the log.
+//! Decides when to write the state cache or a snapshot, and when to purge the log.
 //!
-//! Architecture invariant: the log is purged only below the older of two complete snapshots.
+//! Invariant: the log is purged only below the older of two complete snapshots. If the newest
+//! snapshot is damaged, the node can then still start from the older one and the log. The state
+//! cache never justifies a purge: it only makes a start faster.
 
 use epoch_core::error_chain;
 
-use crate::Consensus;
-use crate::Storage;
 use crate::storage::background::BackgroundWriter;
 use crate::timing::UPKEEP_INTERVAL;
+use crate::{Consensus, Storage};
 
-/// Checkpoints between two snapshots. With a good checkpoint, a start replays at most this fraction
-/// of the log between them.
-const CHECKPOINTS_PER_SNAPSHOT: u64 = 16;
+/// Saves of the state cache between two snapshots. With an intact cache, a start replays at most
+/// this fraction of the log between them.
+const CACHE_SAVES_PER_SNAPSHOT: u64 = 16;
 /// The approximate size of a row in a snapshot, before compression.
 const ROW_BYTES: u64 = 128;
 
@@ -23,7 +24,7 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Never returns.
+    /// Checks at every tick. Never returns.
     pub(crate) async fn run(self) {
         loop {
             crate::clock::next_tick(UPKEEP_INTERVAL).await;
@@ -33,32 +34,28 @@ impl Retention {
 
     async fn check(&self) {
         if let Some(index) = self.consensus.snapshots.purgeable()
-            && self
-                .consensus
-                .figures()
-                .purged
-                .is_none_or(|purged| purged < index)
+            && self.consensus.figures().purged < Some(index)
         {
             drop(self.consensus.raft.trigger().purge_log(index).await);
         }
-        let checkpoints = self.background.makes_checkpoints();
-        if !checkpoints {
-            // Without checkpoints nothing collects the tracked changes, so they would pile up.
+        let has_state_cache = self.background.has_state_cache();
+        if !has_state_cache {
+            // Without the state cache nothing collects the tracked changes, so they would pile up.
             drop(self.consensus.state.freeze());
         }
         if self.background.is_busy() {
             return;
         }
-        if self.consensus.snapshots.take_wanted() {
+        if self.consensus.snapshots.take_request() {
             return self.another_snapshot().await;
         }
         let growth = self.growth_bytes();
         let newest = self.consensus.snapshots.last_log_id();
-        let checkpointed = *self.consensus.checkpointed.borrow();
+        let cached_index = *self.consensus.cached_index.borrow();
         if self.is_due(newest.map(|id| id.index), growth) {
             drop(self.consensus.raft.trigger().snapshot().await);
-        } else if checkpoints && self.is_due(checkpointed, growth / CHECKPOINTS_PER_SNAPSHOT) {
-            self.checkpoint().await;
+        } else if has_state_cache && self.is_due(cached_index, growth / CACHE_SAVES_PER_SNAPSHOT) {
+            self.save_state_cache().await;
         }
     }
 
@@ -100,17 +97,19 @@ impl Retention {
         grown >= growth && (!waits || grown / 2 >= growth)
     }
 
-    async fn checkpoint(&self) {
+    async fn save_state_cache(&self) {
         let background = self.background.clone();
         let snapshots = self.consensus.snapshots.clone();
         let state = &self.consensus.state;
-        let saving = self.background.run(state, move |frozen, checkpoint, pace| {
-            background.save(&frozen, &snapshots, checkpoint, pace)?;
-            frozen.applied.last_log_id
-        });
-        // Otherwise checkpoints are disabled, or the node is stopping.
+        let saving = self
+            .background
+            .run(state, move |frozen, state_cache, pace| {
+                background.save(&frozen, &snapshots, state_cache, pace)?;
+                frozen.applied.last_log_id
+            });
+        // Otherwise the state cache is disabled, or the node is stopping.
         if let Ok(Some(id)) = saving.await {
-            self.consensus.checkpointed.send_replace(Some(id.index));
+            self.consensus.cached_index.send_replace(Some(id.index));
         }
     }
 }

@@ -1,18 +1,25 @@
-//! Snapshot files as openraft sees them.
+//! The node's folder of snapshots: writing, receiving and finding them.
+//!
+//! Invariant: an incoming file becomes a snapshot only if it is intact, and has the log id and
+//! membership that its sender announced. Rollback detection has recorded the announced log id, and
+//! the sender counts it as acknowledged.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use epoch_machine::State;
 use epoch_store::FileSystem;
-use epoch_store::snapshot::{self, Chunks, ReadSnapshotError, SnapshotFile, WriteSnapshotError};
+use epoch_store::snapshot::{self, ReadSnapshotError, SnapshotFile, WriteSnapshotError};
 use epoch_store::state_cache::Base;
 use openraft::storage::Snapshot;
+use parking_lot::Mutex;
 
 use crate::clock;
+use crate::storage::stored_snapshot::{StoredSnapshot, openraft_meta};
 use crate::timing::FLUSH_HANGS_AFTER;
-use crate::types::{AppliedMeta, LogId, RaftSnapshotMeta, TypeConfig};
+use crate::type_config::TypeConfig;
+use crate::types::{AppliedMeta, LogId, RaftSnapshotMeta};
 use crate::wire::{self, WireError};
 
 /// Why a snapshot was not read, written or received.
@@ -26,47 +33,19 @@ pub(crate) enum SnapshotError {
     Meta(#[from] WireError),
 }
 
-/// A snapshot file, with its state if that is already in memory.
-#[derive(Debug, Clone)]
-pub struct StoredSnapshot {
-    fs: Arc<dyn FileSystem>,
+/// Decodes the metadata of `file`.
+fn stored_snapshot(
+    fs: &Arc<dyn FileSystem>,
     file: SnapshotFile,
-    applied: AppliedMeta,
     state: Option<State>,
-}
-
-impl StoredSnapshot {
-    fn new(
-        fs: &Arc<dyn FileSystem>,
-        file: SnapshotFile,
-        state: Option<State>,
-    ) -> Result<Self, WireError> {
-        let applied = applied_of(&file.meta)?;
-        Ok(Self {
-            fs: Arc::clone(fs),
-            file,
-            applied,
-            state,
-        })
-    }
-
-    pub(crate) fn meta(&self) -> RaftSnapshotMeta {
-        openraft_meta(&self.applied, &self.file.meta)
-    }
-
-    /// The snapshot's state. Blocks.
-    pub(crate) fn load(self) -> Result<(State, AppliedMeta), SnapshotError> {
-        let state = match self.state {
-            Some(state) => state,
-            None => snapshot::load(&*self.fs, &self.file)?.0,
-        };
-        Ok((state, self.applied))
-    }
-
-    /// The file's bytes, for sending. Blocks.
-    pub fn chunks(&self) -> std::io::Result<Chunks> {
-        snapshot::chunks(&*self.fs, &self.file)
-    }
+) -> Result<StoredSnapshot, WireError> {
+    let applied = applied_of(&file.meta)?;
+    Ok(StoredSnapshot {
+        fs: Arc::clone(fs),
+        file,
+        applied,
+        state,
+    })
 }
 
 impl From<StoredSnapshot> for Snapshot<TypeConfig> {
@@ -78,7 +57,7 @@ impl From<StoredSnapshot> for Snapshot<TypeConfig> {
     }
 }
 
-/// Decodes openraft's part of the metadata of a snapshot or checkpoint.
+/// Decodes openraft's part of the metadata of a snapshot or the state cache.
 pub(crate) fn applied_of(meta: &snapshot::SnapshotMeta) -> Result<AppliedMeta, WireError> {
     wire::decode(&meta.opaque)
 }
@@ -93,20 +72,12 @@ pub(crate) fn meta_of(applied: &AppliedMeta) -> Result<snapshot::SnapshotMeta, W
     })
 }
 
-fn openraft_meta(applied: &AppliedMeta, meta: &snapshot::SnapshotMeta) -> RaftSnapshotMeta {
-    RaftSnapshotMeta {
-        last_log_id: applied.last_log_id,
-        last_membership: applied.membership.clone(),
-        snapshot_id: format!("{:020}-{}", meta.index, meta.term),
-    }
-}
-
 /// The node's snapshots.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotStore {
     stored: snapshot::Snapshots,
     /// Whether a peer needs a snapshot that does not exist yet.
-    wanted: Arc<AtomicBool>,
+    is_requested: Arc<AtomicBool>,
     /// The boot time at which the running write of an incoming snapshot began.
     writing_since: Arc<Mutex<Weak<Duration>>>,
 }
@@ -115,7 +86,7 @@ impl SnapshotStore {
     pub(crate) fn new(snapshots: snapshot::Snapshots) -> Self {
         Self {
             stored: snapshots,
-            wanted: Arc::default(),
+            is_requested: Arc::default(),
             writing_since: Arc::default(),
         }
     }
@@ -124,7 +95,7 @@ impl SnapshotStore {
     pub(crate) fn newest(&self) -> Option<StoredSnapshot> {
         // The file's hash matched, so the metadata should decode. If it does not, there is no
         // snapshot, and the log's purge point prevents the start.
-        StoredSnapshot::new(self.stored.fs(), self.stored.newest()?, None).ok()
+        stored_snapshot(self.stored.fs(), self.stored.newest()?, None).ok()
     }
 
     /// The last entry in the newest snapshot.
@@ -132,7 +103,7 @@ impl SnapshotStore {
         self.newest()?.applied.last_log_id
     }
 
-    /// The snapshot that a new chain of checkpoints begins at.
+    /// The snapshot that a new chain of the state cache begins at.
     pub(crate) fn base(&self) -> Option<Base> {
         self.stored.newest().map(|file| Base::from(&file.meta))
     }
@@ -152,17 +123,17 @@ impl SnapshotStore {
             elapsed_ms = clock::ms(clock::boot().saturating_sub(begun)),
             "snapshot written"
         );
-        Ok(StoredSnapshot::new(self.stored.fs(), written.file, None)?)
+        Ok(stored_snapshot(self.stored.fs(), written.file, None)?)
     }
 
     /// Requests a new snapshot: a peer needs a newer one, or the newest is damaged.
-    pub(crate) fn want_another(&self) {
-        self.wanted.store(true, Ordering::Release);
+    pub(crate) fn request_new(&self) {
+        self.is_requested.store(true, Ordering::Release);
     }
 
     /// Whether another snapshot was requested since the last call.
-    pub(crate) fn take_wanted(&self) -> bool {
-        self.wanted.swap(false, Ordering::AcqRel)
+    pub(crate) fn take_request(&self) -> bool {
+        self.is_requested.swap(false, Ordering::AcqRel)
     }
 
     /// Rereads and verifies the newest file. Blocks.
@@ -170,9 +141,10 @@ impl SnapshotStore {
         self.stored.verify_newest()
     }
 
-    /// Times `write`, a step in storing an incoming snapshot, from now until it has run or is dropped.
+    /// Times `write`, a step in storing an incoming snapshot, from now until it has run or is
+    /// dropped.
     pub(crate) fn timed<T, W: FnOnce() -> T>(&self, write: W) -> impl FnOnce() -> T + use<T, W> {
-        let mut running = self.writing_since();
+        let mut running = self.writing_since.lock();
         // A write that hangs outlives its call, and must not be hidden by the next one.
         let since = running.upgrade().unwrap_or_else(|| Arc::new(clock::boot()));
         *running = Arc::downgrade(&since);
@@ -186,22 +158,16 @@ impl SnapshotStore {
     /// How long such a write has run, if it hangs. The log is idle meanwhile, so its flushes show
     /// nothing. A shorter time says little about the disk, because a write also builds the state.
     pub(crate) fn hangs_for(&self, now: Duration) -> Option<Duration> {
-        let since = self.writing_since().upgrade()?;
+        let since = self.writing_since.lock().upgrade()?;
         Some(now.saturating_sub(*since)).filter(|time| *time >= FLUSH_HANGS_AFTER)
-    }
-
-    fn writing_since(&self) -> MutexGuard<'_, Weak<Duration>> {
-        self.writing_since
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the file for an incoming snapshot. Blocks.
     pub(crate) fn receive(&self) -> Result<IncomingSnapshot, SnapshotError> {
-        Ok(IncomingSnapshot(
-            self.stored.receive()?,
-            Arc::clone(self.stored.fs()),
-        ))
+        Ok(IncomingSnapshot {
+            file: self.stored.receive()?,
+            fs: Arc::clone(self.stored.fs()),
+        })
     }
 
     /// The index up to which the log may be purged.
@@ -212,12 +178,15 @@ impl SnapshotStore {
 
 /// A snapshot that is being received. If it is dropped unfinished, its file is removed.
 #[derive(Debug)]
-pub(crate) struct IncomingSnapshot(snapshot::Incoming, Arc<dyn FileSystem>);
+pub(crate) struct IncomingSnapshot {
+    file: snapshot::Incoming,
+    fs: Arc<dyn FileSystem>,
+}
 
 impl IncomingSnapshot {
     /// Adds bytes. Blocks.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        Ok(self.0.append(bytes)?)
+        Ok(self.file.append(bytes)?)
     }
 
     /// Verifies every byte and that this is the announced snapshot, and makes it durable. Blocks.
@@ -228,7 +197,7 @@ impl IncomingSnapshot {
         let is_announced = |meta: &snapshot::SnapshotMeta, _: &State| {
             applied_of(meta).is_ok_and(|applied| openraft_meta(&applied, meta) == *announced)
         };
-        let (file, state) = self.0.finish(is_announced)?;
-        Ok(StoredSnapshot::new(&self.1, file, Some(state))?)
+        let (file, state) = self.file.finish(is_announced)?;
+        Ok(stored_snapshot(&self.fs, file, Some(state))?)
     }
 }

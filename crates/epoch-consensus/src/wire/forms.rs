@@ -1,5 +1,8 @@
-//! The structs that are encoded. postcard writes fields and variants by their position, so none may
-//! be added, removed or moved. `peers.json` also has the names in [`DiskPositionForm`].
+//! The structs that are encoded in place of openraft's.
+//!
+//! Invariant: no field or variant is added, removed or moved. postcard writes them by position, so
+//! stored logs and older peers' messages would be misread. `peers.json` also has the field names of
+//! [`DiskPositionForm`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +10,12 @@ use bytes::Bytes;
 use epoch_core::NodeId;
 use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{EntryPayload, Membership};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Wire;
-use crate::Addresses;
-use crate::peers::link::{AppendRequest, AppendResponse};
+use crate::type_config::{AppendRequest, AppendResponse, LogEntry, Proposal};
 use crate::types::{
-    AppliedMeta, DiskPosition, LeaderId, LogEntry, LogId, Proposal, RaftSnapshotMeta,
-    StoredMembership, Vote,
+    Addresses, AppliedMeta, DiskPosition, LeaderId, LogId, RaftSnapshotMeta, StoredMembership, Vote,
 };
 
 /// Declares the form of a struct whose fields are public and have the same names.
@@ -74,7 +75,7 @@ pub(crate) enum PayloadForm {
     Membership(MembershipForm),
 }
 
-impl Wire for EntryPayload<crate::types::TypeConfig> {
+impl Wire for EntryPayload<crate::type_config::TypeConfig> {
     type Form = PayloadForm;
 
     fn to_form(&self) -> PayloadForm {
@@ -171,15 +172,15 @@ impl Wire for AppendResponse {
     }
 }
 
-impl From<DiskPosition> for DiskPositionForm {
-    fn from(position: DiskPosition) -> Self {
-        position.to_form()
+impl Serialize for DiskPosition {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_form().serialize(serializer)
     }
 }
 
-impl From<DiskPositionForm> for DiskPosition {
-    fn from(form: DiskPositionForm) -> Self {
-        Self::from_form(form)
+impl<'de> Deserialize<'de> for DiskPosition {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        DiskPositionForm::deserialize(deserializer).map(Self::from_form)
     }
 }
 

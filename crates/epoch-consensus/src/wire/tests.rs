@@ -8,11 +8,9 @@ use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{EntryPayload, Membership};
 
 use super::*;
-use crate::Addresses;
-use crate::peers::link::{AppendRequest, AppendResponse};
+use crate::type_config::{AppendRequest, AppendResponse, LogEntry, Proposal};
 use crate::types::{
-    AppliedMeta, DiskPosition, LeaderId, LogEntry, LogId, Proposal, RaftSnapshotMeta,
-    StoredMembership, Vote,
+    Addresses, AppliedMeta, DiskPosition, LeaderId, LogId, RaftSnapshotMeta, StoredMembership, Vote,
 };
 
 const VOTE: &str = "07 02 01";
@@ -42,7 +40,7 @@ fn assert_bytes<T: Wire>(value: &T, expected: &str) {
     let mut found = String::new();
     bytes
         .iter()
-        .for_each(|it| write!(found, "{it:02x}").unwrap());
+        .for_each(|byte| write!(found, "{byte:02x}").unwrap());
     assert_eq!(found, expected.replace(' ', ""));
     assert_eq!(encode(&decode::<T>(&bytes).unwrap()).unwrap(), bytes);
     assert!(decode::<T>(&[&bytes[..], &[0]].concat()).is_err());

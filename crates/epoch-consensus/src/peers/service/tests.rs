@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use openraft::error::RPCError;
 use openraft::network::RPCOption;
@@ -9,10 +10,10 @@ use openraft::{RaftNetwork as _, RaftNetworkFactory as _};
 use tonic::Code;
 
 use super::*;
-use crate::peers::link::{AppendResponse, heartbeat};
 use crate::peers::network::{Traffic, connect};
 use crate::protocol::Forbidden;
 use crate::test_node::{TestDialer, TestNode, blank, identity, log_id};
+use crate::type_config::{AppendResponse, heartbeat};
 use crate::types::{DiskPosition, LeaderId};
 
 /// Requests `node`'s vote for term 5 in the name of `asking`'s process, whatever state that is in.
@@ -96,7 +97,8 @@ async fn a_message_from_another_node_than_its_certificate_names_is_refused() {
 
 #[tokio::test]
 async fn a_third_node_detects_that_a_follower_has_lost_an_acknowledged_entry() {
-    let ((leader, follower), third) = (TestNode::pair().await, TestNode::start(3).await);
+    let (leader, follower) = TestNode::pair().await;
+    let third = TestNode::start(3).await;
     let mut append = beat(None);
     append.entries.push(blank(1, 0));
     send(&leader, &follower, append).await.unwrap();
@@ -123,7 +125,8 @@ async fn a_third_node_detects_that_a_follower_has_lost_an_acknowledged_entry() {
 
 #[tokio::test]
 async fn only_a_verified_process_gets_a_vote_and_its_request_is_remembered() {
-    let (one, two) = (TestNode::start(1).await, TestNode::start(2).await);
+    let one = TestNode::start(1).await;
+    let two = TestNode::start(2).await;
     let refused = ask_for_vote(&one, &two).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().contains("not verified"), "{refused}");
@@ -166,9 +169,10 @@ async fn a_commit_that_no_entries_follow_is_announced() {
     }
     let mut notice = beat(Some(log_id(1, 2)));
     notice.leader_commit = notice.prev_log_id;
-    let (log, last) = (&one.consensus.peers.log, notice.leader_commit);
-    log.position.send_modify(|it| it.last = last);
-    log.counted.send_replace(last);
+    let log = &one.consensus.peers.log;
+    let last = notice.leader_commit;
+    log.position.send_modify(|position| position.last = last);
+    log.raft_committed.send_replace(last);
     assert!(send(notice.clone()).await.unwrap().is_success());
     let mut metrics = two.consensus.raft.metrics();
     let applied = metrics.wait_for(|now| now.last_applied == notice.leader_commit);
@@ -206,7 +210,8 @@ async fn an_answer_of_an_unverified_process_does_not_count() {
 #[tokio::test]
 async fn a_conflict_below_an_acknowledged_entry_never_reaches_openraft() {
     let (one, two) = TestNode::pair().await;
-    let (process, last) = (two.protocol().rollback.process(), log_id(1, 10));
+    let process = two.protocol().rollback.process();
+    let last = log_id(1, 10);
     let recorded = one
         .protocol()
         .rollback

@@ -1,11 +1,20 @@
 //! What is remembered of one peer, and how each of its processes is verified.
+//!
+//! Invariant: at most one process of a peer is verified, and a new one is judged only when two
+//! conditions hold:
+//!
+//! - It has echoed a mark from after the last verdict. Otherwise a delayed handshake of an earlier
+//!   process would be compared with what later ones acknowledged, and a healthy node would be
+//!   declared lost.
+//! - The verified process has stopped answering. Otherwise two processes on copies of one folder
+//!   could take turns, and vote twice.
 
 use serde::{Deserialize, Serialize};
 
 use crate::timing::ENDED_AFTER_HANDSHAKES;
 use crate::types::{DiskPosition, ProcessId};
 
-/// One peer's entry in `peers.json`.
+/// One peer's record in `peers.json`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PeerRecord {
@@ -28,7 +37,7 @@ pub(super) struct PeerRecord {
     pub(super) unanswered: u32,
     /// A process that was not judged because the verified one is alive.
     #[serde(skip)]
-    turned_away: Option<ProcessId>,
+    contender: Option<ProcessId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,32 +47,27 @@ pub(super) enum HandshakeResult {
     Verified,
     /// A new process whose disk lacks some of that.
     Lost,
-    /// The verified process, after another one was turned away: two run under one node id.
-    Twice,
+    /// The verified process is alive, and so was another one: two run under one node id.
+    Duplicate,
 }
 
 impl PeerRecord {
     /// Judges an unknown process against what earlier ones acknowledged. `echo` is the latest of
-    /// this process's marks that it has received, and `marks` the latest one issued.
-    ///
-    /// A delayed handshake of an earlier process must not be judged against what later ones
-    /// acknowledged. So a new process has to echo a mark issued after the last verdict, which
-    /// proves that it was alive later. The verified process must also have gone silent: of two that
-    /// run on copies of one folder, only one counts.
+    /// this process's marks that it has received, and `last_mark` the latest one issued.
     pub(super) fn on_handshake(
         &mut self,
         process: ProcessId,
         start: DiskPosition,
         echo: Option<u64>,
-        marks: u64,
+        last_mark: u64,
     ) -> HandshakeResult {
         if self.lost {
             return HandshakeResult::Unchanged;
         }
         if self.process == Some(process) {
             self.unanswered = 0;
-            return match self.turned_away.take() {
-                Some(_) => HandshakeResult::Twice,
+            return match self.contender.take() {
+                Some(_) => HandshakeResult::Duplicate,
                 None => HandshakeResult::Unchanged,
             };
         }
@@ -71,11 +75,11 @@ impl PeerRecord {
             return HandshakeResult::Unchanged;
         }
         if self.process.is_some() && self.unanswered < ENDED_AFTER_HANDSHAKES {
-            self.turned_away = Some(process);
+            self.contender = Some(process);
             return HandshakeResult::Unchanged;
         }
-        self.turned_away = None;
-        self.judged_at = marks;
+        self.contender = None;
+        self.judged_at = last_mark;
         if start < self.position {
             self.lost = true;
             return HandshakeResult::Lost;

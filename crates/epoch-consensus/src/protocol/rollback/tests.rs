@@ -1,4 +1,6 @@
-mod history;
+//! Verdicts on restarted, copied and rolled-back peers.
+
+mod traces;
 
 use super::*;
 use crate::storage::peers_file::PEERS_BYTES_MAX;
@@ -23,7 +25,8 @@ fn at(term: u64, index: u64) -> DiskPosition {
 }
 
 fn under(leader: LeaderId, index: u64) -> DiskPosition {
-    let (vote, last) = (Some(leader), Some(LogId::new(leader, index)));
+    let vote = Some(leader);
+    let last = Some(LogId::new(leader, index));
     DiskPosition { vote, last }
 }
 
@@ -45,7 +48,8 @@ fn acquaint(peer: &mut RollbackDetector, detector: &mut RollbackDetector) {
 
 /// A detector that has verified the process of a new peer.
 fn acquainted() -> (RollbackDetector, RollbackDetector) {
-    let (mut detector, mut peer) = (empty(ME), empty(PEER));
+    let mut detector = empty(ME);
+    let mut peer = empty(PEER);
     acquaint(&mut peer, &mut detector);
     (detector, peer)
 }
@@ -74,16 +78,15 @@ fn restarted(detector: &mut RollbackDetector, start: DiskPosition) -> Result<(),
 /// This node's next process, with the same `peers.json`.
 fn reopened(detector: &RollbackDetector) -> RollbackDetector {
     let json = serde_json::to_string(&detector.remembered).unwrap();
-    let (remembered, start) = (
-        serde_json::from_str(&json).unwrap(),
-        DiskPosition::default(),
-    );
+    let remembered = serde_json::from_str(&json).unwrap();
+    let start = DiskPosition::default();
     RollbackDetector::new(ME, ProcessId::draw(), start, remembered)
 }
 
 #[test]
 fn a_process_counts_only_once_it_has_echoed_a_mark() {
-    let (mut detector, mut peer) = (empty(ME), empty(PEER));
+    let mut detector = empty(ME);
+    let mut peer = empty(PEER);
     for _ in 0..3 {
         greet(&mut peer, &mut detector);
     }
@@ -111,7 +114,7 @@ fn of_two_running_processes_under_one_id_only_the_first_counts() {
         admitted(&mut detector, &copy),
         Err(UntrustedPeer::Unverified(PEER))
     );
-    assert!(detector.twice.contains(&PEER), "it was not reported");
+    assert!(detector.duplicates.contains(&PEER), "it was not reported");
     // Once the first process is silent, the copy is verified like any new process.
     detector.assume_ended(PEER);
     acquaint(&mut copy, &mut detector);
@@ -172,7 +175,8 @@ fn neither_is_one_that_an_acknowledgement_has_overtaken() {
 
 #[test]
 fn a_restarted_peer_is_lost_only_if_its_disk_lacks_what_it_had_acknowledged() {
-    let (voted, cut) = (position(4, None), position(4, Some(log_id(3, 6))));
+    let voted = position(4, None);
+    let cut = position(4, Some(log_id(3, 6)));
     let shorter = position(4, Some(log_id(3, 5)));
     let led = |index| under(vote(3, PEER), index);
     for (acknowledged, start, is_lost) in [
@@ -185,7 +189,8 @@ fn a_restarted_peer_is_lost_only_if_its_disk_lacks_what_it_had_acknowledged() {
         // A newer leader may truncate the log: one that this node knows of, or not.
         (&[at(3, 10), voted], cut, false),
         (&[at(3, 10)], cut, false),
-        // Under that vote the log counts from the start, and a late acknowledgement changes nothing.
+        // Under that vote the log counts from the start, and a late acknowledgement changes
+        // nothing.
         (&[at(3, 10), cut, at(3, 11)], cut, false),
         (&[at(3, 10), cut, at(3, 11)], shorter, true),
     ] {

@@ -1,4 +1,4 @@
-//! Which changes the checkpoint gets, across snapshots, installs and restarts.
+//! Which changes the state cache gets, across snapshots, installs and restarts.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -71,11 +71,13 @@ impl StoredNode {
     }
 
     fn save(&self) -> oneshot::Receiver<(Option<Saved>, Option<Chain>)> {
-        let (writer, state) = (&self.machine.background, &self.machine.state);
-        let (background, snapshots) = (writer.clone(), self.machine.snapshots.clone());
-        writer.run(state, move |frozen, checkpoint, pace| {
-            let saved = background.save(&frozen, &snapshots, checkpoint, pace);
-            (saved, checkpoint.chain())
+        let writer = &self.machine.background;
+        let state = &self.machine.state;
+        let background = writer.clone();
+        let snapshots = self.machine.snapshots.clone();
+        writer.run(state, move |frozen, state_cache, pace| {
+            let saved = background.save(&frozen, &snapshots, state_cache, pace);
+            (saved, state_cache.chain())
         })
     }
 
@@ -210,7 +212,8 @@ async fn states_are_saved_in_the_order_in_which_they_were_frozen() {
     node.assert_begins(None, 10).await;
     // Keep the thread busy while the jobs are queued.
     let (release, wait) = mpsc::channel::<()>();
-    let (background, state) = (&node.machine.background, &node.machine.state);
+    let background = &node.machine.background;
+    let state = &node.machine.state;
     let busy = background.run(state, move |_, _, _| wait.recv().is_ok());
     node.apply_to(20);
     let first = node.save();
@@ -230,6 +233,6 @@ async fn states_are_saved_in_the_order_in_which_they_were_frozen() {
 fn flushed_log() -> LogStatus {
     let log = LogStatus::default();
     let last = Some(log_id(u64::MAX, u64::MAX));
-    log.position.send_modify(|it| it.last = last);
+    log.position.send_modify(|position| position.last = last);
     log
 }

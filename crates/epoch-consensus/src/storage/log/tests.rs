@@ -1,11 +1,14 @@
+//! What the log stores, and that no write returns before its flush.
+
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
 
 use epoch_store::{File, FileSystem, FolderHold, LogOptions, RealFs};
 use openraft::CommittedLeaderId;
 use openraft::storage::RaftLogStorageExt as _;
+use parking_lot::{Condvar, Mutex};
 
 use super::*;
 use crate::test_node::{TestHost, blank, log_id};
@@ -85,18 +88,18 @@ struct SyncGate {
 
 impl SyncGate {
     fn set(&self, closed: bool) {
-        *self.closed.lock().unwrap() = closed;
+        *self.closed.lock() = closed;
         self.moved.notify_all();
     }
 
     fn pass(&self) {
-        let mut closed = self.closed.lock().unwrap();
+        let mut closed = self.closed.lock();
         while *closed {
             self.waiting.store(true, Ordering::SeqCst);
             if self.broken {
                 return;
             }
-            closed = self.moved.wait(closed).unwrap();
+            self.moved.wait(&mut closed);
         }
         self.waiting.store(false, Ordering::SeqCst);
     }
@@ -201,7 +204,8 @@ async fn nothing_is_acknowledged_before_the_flush_it_depends_on() {
 
 #[tokio::test]
 async fn a_leader_can_send_its_entries_during_their_flush_but_not_commit_them() {
-    let (folder, gate) = (tempfile::tempdir().unwrap(), Arc::new(SyncGate::default()));
+    let folder = tempfile::tempdir().unwrap();
+    let gate = Arc::new(SyncGate::default());
     let mut store = open(Arc::new(GatedFs(Arc::clone(&gate))), folder.path(), 1);
     store.blocking_append([blank(7, 0)]).await.unwrap();
     store.save_vote(&Vote::new_committed(7, 1)).await.unwrap();
@@ -211,12 +215,12 @@ async fn a_leader_can_send_its_entries_during_their_flush_but_not_commit_them() 
     }
     for range in [0..3, 0..1, 0..2, 1..3, 2..3] {
         let read = store.try_get_log_entries(range.clone()).await.unwrap();
-        assert!(read.iter().map(|it| it.log_id.index).eq(range));
+        assert!(read.iter().map(|entry| entry.log_id.index).eq(range));
     }
     let status = store.status.clone();
     store.save_committed(Some(log_id(7, 2))).await.unwrap();
     assert_eq!(status.committed(), Some(log_id(7, 0)));
     gate.set(false);
-    status.flushed(Some(log_id(7, 2))).await;
+    status.wait_until_flushed(Some(log_id(7, 2))).await;
     assert_eq!(status.committed(), Some(log_id(7, 2)));
 }

@@ -1,12 +1,13 @@
-//! A model check of the commit rule, with a leader that counts its entries before it has flushed them.
+//! A model check of the commit rule, with a leader that counts its entries before it has flushed
+//! them.
 //!
-//! Three nodes elect, append, flush, replicate and crash in every order. Each leader writes one entry,
-//! and the first may write two. A message is handled at once or lost, and a follower flushes before it
-//! answers. The promise: what any node has shown is in the log of every later leader.
+//! Three nodes elect, append, flush, replicate and crash in every order. Each leader writes one
+//! entry, and the first may write two. A message is handled at once or lost, and a follower flushes
+//! before it answers. The property: what any node has applied is in the log of every later leader.
 
 use stateright::{Checker as _, Model, Property};
 
-use super::durable;
+use super::safe_commit;
 use crate::types::{LeaderId, LogId};
 
 const NODES: usize = 3;
@@ -21,8 +22,8 @@ struct Node {
     log: Vec<u8>,
     /// How many of them are on disk.
     flushed: usize,
-    /// How many openraft takes for committed, while this node leads.
-    counted: usize,
+    /// openraft's commit index, while this node leads.
+    raft_committed: usize,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -65,16 +66,19 @@ impl Node {
 
     /// Storing a vote waits for all earlier writes.
     fn adopt(&mut self, term: u8) {
-        (self.term, self.leads, self.counted) = (term, false, 0);
+        self.term = term;
+        self.leads = false;
+        self.raft_committed = 0;
         self.flushed = self.log.len();
     }
 }
 
 impl Cluster {
     fn elect(&mut self, candidate: usize, voter: usize) -> Option<()> {
-        let term = self.nodes.iter().map(|it| it.term).max()? + 1;
-        (term <= TERMS_MAX && self.nodes[voter].last() <= self.nodes[candidate].last())
-            .then_some(())?;
+        let term = self.nodes.iter().map(|node| node.term).max()? + 1;
+        if term > TERMS_MAX || self.nodes[voter].last() > self.nodes[candidate].last() {
+            return None;
+        }
         self.nodes[voter].adopt(term);
         let leader = &mut self.nodes[candidate];
         leader.adopt(term);
@@ -85,26 +89,32 @@ impl Cluster {
     }
 
     fn replicate(&mut self, leader: usize, follower: usize, entries: usize) -> Option<()> {
-        let (term, sent) = (self.nodes[leader].term, self.nodes[leader].log.clone());
-        let (sent, follower) = (&sent[..entries], &mut self.nodes[follower]);
-        (follower.term <= term).then_some(())?;
+        let term = self.nodes[leader].term;
+        let sent = self.nodes[leader].log.clone();
+        let sent = &sent[..entries];
+        let follower = &mut self.nodes[follower];
+        if follower.term > term {
+            return None;
+        }
         if !follower.log.starts_with(sent) {
             follower.log = sent.to_vec();
         }
         follower.adopt(term);
         // The leader counts itself at once, and only entries of its own term.
         if sent.last() == Some(&term) {
-            self.nodes[leader].counted = self.nodes[leader].counted.max(entries);
+            self.nodes[leader].raft_committed = self.nodes[leader].raft_committed.max(entries);
         }
         Some(())
     }
 
-    /// Whatever a leader takes for committed may be applied at once, there or on a follower.
-    fn show(&mut self, rule: &Rule) {
-        for node in self.nodes.iter().filter(|it| it.leads) {
-            let committed = rule.0(node.log_id(node.counted), node.log_id(node.flushed));
-            let entries = committed.map_or(0, |it| usize::try_from(it.index).unwrap());
-            let (shown, applied) = (&self.shown, &node.log[..entries]);
+    /// Applies each leader's log up to its commit index, as that leader or a follower may do at
+    /// once.
+    fn apply_committed(&mut self, rule: &Rule) {
+        for node in self.nodes.iter().filter(|node| node.leads) {
+            let committed = rule.0(node.log_id(node.raft_committed), node.log_id(node.flushed));
+            let entries = committed.map_or(0, |log_id| usize::try_from(log_id.index).unwrap());
+            let shown = &self.shown;
+            let applied = &node.log[..entries];
             self.is_broken |= !shown.starts_with(applied) && !applied.starts_with(shown);
             if applied.len() > shown.len() {
                 self.shown = applied.to_vec();
@@ -127,12 +137,14 @@ impl Model for Rule {
     fn actions(&self, cluster: &Cluster, steps: &mut Vec<Step>) {
         for (one, node) in cluster.nodes.iter().enumerate() {
             for other in (0..NODES).filter(|other| *other != one) {
-                let (candidate, voter, leader, follower) = (one, other, one, other);
-                steps.push(Step::Elect { candidate, voter });
+                steps.push(Step::Elect {
+                    candidate: one,
+                    voter: other,
+                });
                 let lengths = (1..=node.log.len()).filter(|_| node.leads);
                 steps.extend(lengths.map(|entries| Step::Replicate {
-                    leader,
-                    follower,
+                    leader: one,
+                    follower: other,
                     entries,
                 }));
             }
@@ -165,7 +177,7 @@ impl Model for Rule {
                 node.adopt(node.term);
             }
         }
-        cluster.show(self);
+        cluster.apply_committed(self);
         Some(cluster)
     }
 
@@ -178,26 +190,27 @@ impl Model for Rule {
 
 const PROMISE: &str = "nothing that was shown is lost";
 
-/// The terms of the leaders on the shortest path to a broken promise.
+/// The number of leaders on the shortest path to a violation.
 fn leaders_until_broken(rule: Rule) -> Option<usize> {
     let checked = rule.checker().spawn_bfs().join();
     println!("{} states", checked.unique_state_count());
     let steps = checked.discovery(PROMISE)?.into_actions();
-    Some(
-        1 + steps
-            .iter()
-            .filter(|it| matches!(it, Step::Elect { .. }))
-            .count(),
-    )
+    let elections = steps
+        .iter()
+        .filter(|step| matches!(step, Step::Elect { .. }));
+    Some(1 + elections.count())
 }
 
 #[test]
 fn nothing_that_a_node_has_shown_is_lost_in_any_order_of_flushes_and_crashes() {
-    assert_eq!(leaders_until_broken(Rule(durable)), None);
+    assert_eq!(leaders_until_broken(Rule(safe_commit)), None);
 }
 
 #[test]
 fn it_is_lost_if_an_earlier_leaders_entry_counts_or_the_flush_does_not() {
     assert_eq!(leaders_until_broken(Rule(Option::min)), Some(4));
-    assert_eq!(leaders_until_broken(Rule(|counted, _| counted)), Some(2));
+    assert_eq!(
+        leaders_until_broken(Rule(|raft_committed, _| raft_committed)),
+        Some(2)
+    );
 }

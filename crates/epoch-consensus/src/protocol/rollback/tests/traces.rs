@@ -1,4 +1,4 @@
-//! Random histories of one peer, as one node's detector sees them. A peer that has lost nothing is
+//! Random traces of one peer, as one node's detector sees them. A peer that has lost nothing is
 //! never declared lost, and one that has lost something always is.
 
 use std::collections::BTreeMap;
@@ -93,14 +93,14 @@ enum ToDetector {
 }
 
 #[derive(Debug, Default)]
-struct HistoryCoverage {
+struct TraceCoverage {
     declared_lost: u64,
     spared: u64,
     conflicts: u64,
     restarts: u64,
 }
 
-struct PeerHistory<'a> {
+struct PeerTrace<'a> {
     random: StdRng,
     plant: PlantedFault,
     detector: RollbackDetector,
@@ -120,11 +120,11 @@ struct PeerHistory<'a> {
     to_detector: Vec<(ProcessId, ToDetector)>,
     /// What the detector has counted.
     facts: Vec<DiskPosition>,
-    coverage: &'a mut HistoryCoverage,
+    coverage: &'a mut TraceCoverage,
 }
 
-impl<'a> PeerHistory<'a> {
-    fn new(seed: u64, plant: PlantedFault, coverage: &'a mut HistoryCoverage) -> Self {
+impl<'a> PeerTrace<'a> {
+    fn new(seed: u64, plant: PlantedFault, coverage: &'a mut TraceCoverage) -> Self {
         let detector = empty(ME);
         let file = serde_json::to_string(&detector.remembered).unwrap();
         Self {
@@ -163,7 +163,7 @@ impl<'a> PeerHistory<'a> {
                 let position = self.disk.position();
                 self.send(ToDetector::Reached(match self.plant {
                     PlantedFault::WholePosition => position,
-                    _ => position.lasting(),
+                    _ => position.irrevocable(),
                 }));
             }
             8..16 => {
@@ -356,7 +356,7 @@ impl<'a> PeerHistory<'a> {
         match message {
             ToDetector::Handshake(mut message) => {
                 if self.plant == PlantedFault::LateHandshakes {
-                    message.echoed = Some((self.detector.process(), self.detector.marks));
+                    message.echoed = Some((self.detector.process(), self.detector.last_mark));
                 }
                 self.detector.on_handshake(PEER, process, message);
             }
@@ -366,12 +366,20 @@ impl<'a> PeerHistory<'a> {
             }
             ToDetector::SentAsLeader(leader, last) => self.count(process, leader, last),
             ToDetector::Acknowledged(append) => {
-                if self.awaited.take_if(|it| *it == append.number).is_some() {
+                if self
+                    .awaited
+                    .take_if(|number| *number == append.number)
+                    .is_some()
+                {
                     self.count(process, append.vote, append.last());
                 }
             }
             ToDetector::Conflict(append) => {
-                if self.awaited.take_if(|it| *it == append.number).is_some() {
+                if self
+                    .awaited
+                    .take_if(|number| *number == append.number)
+                    .is_some()
+                {
                     let index = append.prev.map_or(0, |prev| prev.index);
                     let acknowledged = self.detector.acknowledged(PEER, append.vote);
                     let _verdict =
@@ -431,9 +439,9 @@ impl<'a> PeerHistory<'a> {
     }
 }
 
-/// Runs one history that ends in a rollback.
-fn run(seed: u64, plant: PlantedFault, coverage: &mut HistoryCoverage) -> Result<(), String> {
-    let mut world = PeerHistory::new(seed, plant, coverage);
+/// Runs one trace that ends in a rollback.
+fn run(seed: u64, plant: PlantedFault, coverage: &mut TraceCoverage) -> Result<(), String> {
+    let mut world = PeerTrace::new(seed, plant, coverage);
     for step in 0..STEPS {
         world.step();
         if world.detector.is_lost(PEER) {
@@ -449,11 +457,11 @@ fn run(seed: u64, plant: PlantedFault, coverage: &mut HistoryCoverage) -> Result
 
 #[test]
 fn every_loss_is_detected_and_no_honest_peer_is_declared_lost() {
-    let (seeds, count) = seeds("EPOCH_HISTORIES", 3_000);
-    let mut coverage = HistoryCoverage::default();
+    let (seeds, count) = seeds("EPOCH_PEER_TRACES", 3_000);
+    let mut coverage = TraceCoverage::default();
     for seed in seeds {
         if let Err(why) = run(seed, PlantedFault::None, &mut coverage) {
-            panic!("EPOCH_SEED={seed} EPOCH_HISTORIES=1: {why}");
+            panic!("EPOCH_SEED={seed} EPOCH_PEER_TRACES=1: {why}");
         }
     }
     if count >= 1_000 {
@@ -473,7 +481,7 @@ fn planted_bugs_are_found() {
         PlantedFault::Forgetful,
         PlantedFault::WholePosition,
     ] {
-        let mut coverage = HistoryCoverage::default();
+        let mut coverage = TraceCoverage::default();
         let found = (0..3_000).find(|seed| run(*seed, plant, &mut coverage).is_err());
         assert!(found.is_some(), "{plant:?}");
     }

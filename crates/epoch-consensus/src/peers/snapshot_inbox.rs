@@ -1,0 +1,35 @@
+//! The snapshot that this node is receiving in chunks.
+//!
+//! Invariant: there is at most one, because each holds a file and a whole state in memory. A
+//! partial one is kept so that its transfer can resume. It is discarded when another one begins, or
+//! the node catches up from the log.
+
+use std::sync::Arc;
+
+use epoch_core::NodeId;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::storage::snapshots::IncomingSnapshot;
+use crate::types::RaftSnapshotMeta;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SnapshotInbox(pub(super) Arc<tokio::sync::Mutex<Option<PartialSnapshot>>>);
+
+#[cfg(feature = "test-util")]
+impl SnapshotInbox {
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.0.try_lock().is_ok_and(|partial| partial.is_none())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct PartialSnapshot {
+    pub(super) from: NodeId,
+    pub(super) meta: RaftSnapshotMeta,
+    pub(super) file_bytes: u64,
+    /// The offset of the next chunk.
+    pub(super) received: u64,
+    pub(super) incoming: IncomingSnapshot,
+    /// The task that discards it once the log has overtaken it.
+    pub(super) _discarding: AbortOnDropHandle<()>,
+}
