@@ -1,6 +1,6 @@
 //! Explores every state of small models of how epochs are granted and guarded. With all safety
 //! rules in place no promise is broken; without any one of them, one is. The shortest paths to a
-//! broken promise must match `crates/epochd/docs/internals/model.md`.
+//! broken promise must match `findings.md`, beside this file.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -23,10 +23,7 @@ use restores::{CertificateCache, RestoreModel};
 use rule::SafetyRule;
 use sessions::SessionModel;
 
-const DOCUMENT: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../epochd/docs/internals/model.md"
-);
+const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/model/findings.md");
 /// The test generates the document from this line on.
 const HEADING: &str = "## What the checker finds\n";
 
