@@ -1,4 +1,9 @@
 //! An archive is JSON lines: a [`Head`], then one [`Leaf`] a line, up to the checkpoint's size.
+//!
+//! Invariant: the auditor trusts only the pin. The pin proves the bundles, and the newest bundle's
+//! nodes prove the checkpoint ([`Head::verify`]). The checkpoint's root proves the head's edge and
+//! all leaves ([`SignedHead::check_end`]). So no leaf is proved before the last one has been read: a
+//! reader that skips that final check accepts any leaves under a genuine head.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -7,7 +12,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{ArchiveError, Edge, Hash, Leaf, Note, origin};
+use crate::{ArchiveError, Edge, Hash, HeadError, Leaf, Note, origin};
 
 /// The format that this version writes and reads.
 pub const ARCHIVE_FORMAT: &str = "epochd-history-1";
@@ -48,10 +53,6 @@ pub struct SignedHead {
     pub(crate) chain: Vec<SignedBundle>,
 }
 
-fn malformed(why: impl ToString) -> ArchiveError {
-    ArchiveError::Head(why.to_string())
-}
-
 impl Head {
     /// Reads the start of an archive.
     ///
@@ -66,32 +67,50 @@ impl Head {
     /// # Errors
     /// A part is malformed, or lacks signatures.
     pub fn verify(&self, pin: &Pin) -> Result<SignedHead, ArchiveError> {
-        let chain = self.bundles.iter().map(|text| SignedBundle::parse(text));
-        let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(malformed)?;
-        let mut trust = Trust::new(pin.clone());
-        let adopted = trust.adopt(&chain);
-        let bundle = adopted.and(trust.bundle().cloned().ok_or(TrustError::EmptyChain));
-        let bundle = bundle.map_err(ArchiveError::Untrusted)?;
-        let note = Note::parse(&self.checkpoint);
-        let note = note.ok_or_else(|| malformed("the checkpoint is not a signed note"))?;
+        let chain: Result<Vec<_>, _> = self
+            .bundles
+            .iter()
+            .map(|text| SignedBundle::parse(text))
+            .collect();
+        let chain = chain.map_err(HeadError::Bundle)?;
+        let bundle = newest_bundle(pin, &chain).map_err(ArchiveError::Untrusted)?;
+
+        let note = Note::parse(&self.checkpoint).ok_or(HeadError::NotANote)?;
         // Otherwise the keys from before a restore could sign for the log after it.
-        let own = origin(pin.cluster, bundle.terms().incarnation);
-        if own != self.origin || own != note.checkpoint.origin {
-            return Err(malformed(format!("its bundles are for the origin {own}")));
+        let signers_origin = origin(pin.cluster, bundle.terms().incarnation);
+        if signers_origin != self.origin || signers_origin != note.checkpoint.origin {
+            return Err(HeadError::OtherOrigin(signers_origin).into());
         }
         note.check_majority(&bundle)?;
-        let hashes: Option<_> = self.edge.iter().map(|it| Hash::parse(it)).collect();
-        let start = hashes.and_then(|hashes| Edge::new(self.first, hashes));
-        // A witness's nonsense must not spoil an archive.
-        let witnessed = self.witnessed.iter().filter_map(|it| Note::parse(it));
+
+        let start = self.start().ok_or(HeadError::Edge)?;
+        // Skip malformed and unrelated notes: a faulty witness must not invalidate an archive.
+        let witnessed = self
+            .witnessed
+            .iter()
+            .filter_map(|text| Note::parse(text))
+            .filter(|cosigned| cosigned.checkpoint == note.checkpoint)
+            .collect();
         Ok(SignedHead {
-            start: start.ok_or_else(|| malformed("`edge` does not fit `first`"))?,
-            witnessed: Vec::from_iter(witnessed.filter(|it| it.checkpoint == note.checkpoint)),
+            start,
             note,
             bundle,
+            witnessed,
             chain,
         })
     }
+
+    fn start(&self) -> Option<Edge> {
+        let hashes: Option<_> = self.edge.iter().map(|text| Hash::parse(text)).collect();
+        Edge::new(self.first, hashes?)
+    }
+}
+
+/// The bundle to which `chain` leads from the pin.
+fn newest_bundle(pin: &Pin, chain: &[SignedBundle]) -> Result<Bundle, TrustError> {
+    let mut trust = Trust::new(pin.clone());
+    trust.adopt(chain)?;
+    trust.bundle().cloned().ok_or(TrustError::EmptyChain)
 }
 
 impl SignedHead {
@@ -104,12 +123,14 @@ impl SignedHead {
         if found != signed {
             return Err(ArchiveError::Count { found, signed });
         }
-        let is_signed = end.root() == self.note.checkpoint.root;
-        is_signed.then_some(()).ok_or(ArchiveError::Root)
+        if end.root() != self.note.checkpoint.root {
+            return Err(ArchiveError::Root);
+        }
+        Ok(())
     }
 }
 
-/// Parses a leaf's line, and appends its leaf to a tree.
+/// Parses a leaf's line, and appends the leaf to a tree.
 ///
 /// # Errors
 /// The line is not a leaf.
@@ -135,11 +156,10 @@ pub(crate) struct Lines<R> {
 
 impl<R: BufRead> Lines<R> {
     pub(crate) fn new(source: R) -> Self {
-        let (number, line) = (0, Vec::new());
         Self {
             source,
-            number,
-            line,
+            number: 0,
+            line: Vec::new(),
         }
     }
 
@@ -161,14 +181,15 @@ impl<R: BufRead> Lines<R> {
         struct AnyHead {
             format: String,
         }
-        let (_, line) = self.next()?.ok_or_else(|| malformed("it is empty"))?;
+        let (_, line) = self.next()?.ok_or(HeadError::Empty)?;
         if line.contains(&0) || str::from_utf8(line).is_err() {
-            return Err(malformed("it is compressed, or not in UTF-8"));
+            return Err(HeadError::NotText.into());
         }
-        let AnyHead { format } = serde_json::from_slice(line).map_err(malformed)?;
-        match format == ARCHIVE_FORMAT {
-            true => serde_json::from_slice(line).map_err(malformed),
-            false => Err(ArchiveError::Format(format)),
+        // The format comes first, so that a newer version's head is not reported as malformed.
+        let AnyHead { format } = serde_json::from_slice(line).map_err(HeadError::Json)?;
+        if format != ARCHIVE_FORMAT {
+            return Err(ArchiveError::Format(format));
         }
+        Ok(serde_json::from_slice(line).map_err(HeadError::Json)?)
     }
 }

@@ -1,4 +1,7 @@
 //! Runs of leaves, as the state machine makes them and nodes store and exchange them.
+//!
+//! Invariant: a block carries the edge before its first leaf. Without it, a node that has pruned
+//! the earlier blocks could compute no root or proof, and could not check a block from a peer.
 
 use crate::{Edge, Hash, Leaf};
 
@@ -42,18 +45,18 @@ impl Block {
         self.bytes.len()
     }
 
-    /// Its leaves, in order.
+    /// The bytes of each leaf, in order.
     pub fn encoded_leaves(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = self.bytes.as_slice();
         std::iter::from_fn(move || {
             let (length, after) = rest.split_first_chunk()?;
-            let encoded;
-            (encoded, rest) = after.split_at_checked(u16::from_be_bytes(*length).into())?;
+            let (encoded, later) = after.split_at_checked(u16::from_be_bytes(*length).into())?;
+            rest = later;
             Some(encoded)
         })
     }
 
-    /// Its leaves, with their numbers.
+    /// Its leaves, with their numbers. It stops at a malformed one.
     pub fn leaves(&self) -> impl Iterator<Item = (u64, Leaf<'_>)> {
         self.numbers()
             .zip(self.encoded_leaves().map_while(Leaf::decode))
@@ -136,6 +139,7 @@ impl Block {
 pub struct Appender {
     edge: Edge,
     blocks: Vec<Block>,
+    /// A buffer that all leaves reuse.
     encoded: Vec<u8>,
 }
 

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use epoch_core::{ClusterId, Incarnation, VerifyingKey};
+use epoch_core::{ClusterId, Incarnation};
 
-use crate::{Hash, NoteKey};
+use crate::Hash;
 
 /// The name of an incarnation's log, and of every node's key in its checkpoints. No JWS begins
 /// like it, so a checkpoint's signature cannot pass for a certificate's.
@@ -27,13 +27,5 @@ pub struct Checkpoint {
 impl fmt::Display for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}\n{}\n{}", self.origin, self.size, self.root)
-    }
-}
-
-impl Checkpoint {
-    /// The note's line for a node's signature, if that is valid.
-    #[must_use]
-    pub fn signature_line(&self, key: &VerifyingKey, signature: &[u8]) -> Option<String> {
-        NoteKey::of_node(&self.origin, key).line(self, signature)
     }
 }

@@ -1,6 +1,8 @@
 //! Why an archive fails its audit.
 
-use epoch_core::TrustError;
+use std::fmt;
+
+use epoch_core::{BundleError, TrustError};
 
 /// Why an archive fails its audit. In the messages, "it" is the archive.
 #[derive(Debug, thiserror::Error)]
@@ -10,7 +12,7 @@ pub enum ArchiveError {
     #[error("it cannot be read: {0}")]
     Unreadable(#[from] std::io::Error),
     #[error("it does not begin with the head of an archive: {0}")]
-    Head(String),
+    Head(HeadError),
     #[error("its format is {0:?}, which this version cannot read")]
     Format(String),
     #[error("line {line} is not an entry: {why}")]
@@ -46,21 +48,103 @@ pub enum ArchiveError {
     #[error("consistency is not provable: its log names no backup of an earlier archive's log")]
     Unrelated,
     #[error("the nodes signed a log that breaks a rule at entry {number}, line {line}: {why}")]
-    Rule { number: u64, line: u64, why: String },
+    Rule {
+        number: u64,
+        line: u64,
+        why: BrokenRule,
+    },
     #[error(
         "the old cluster ran on after a restore, and the archives show two holders at once of {scope:?}: {old}, and {new}"
     )]
     TwoHolders {
         scope: String,
-        old: String,
-        new: String,
+        old: Box<RivalGrant>,
+        new: Box<RivalGrant>,
     },
     #[error(
         "the old cluster ran on after a restore, and the archives cannot rule out two holders at once of {scope:?}: {old}, which has no end in them, and {new}"
     )]
     UnendedRival {
         scope: String,
-        old: String,
-        new: String,
+        old: Box<RivalGrant>,
+        new: Box<RivalGrant>,
     },
+}
+
+// Not `#[from]`, which would also make it the source: the message has it already.
+impl From<HeadError> for ArchiveError {
+    fn from(error: HeadError) -> Self {
+        Self::Head(error)
+    }
+}
+
+/// What is wrong with an archive's first line.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message describes its variant")]
+pub enum HeadError {
+    #[error("it is empty")]
+    Empty,
+    #[error("it is compressed, or not in UTF-8")]
+    NotText,
+    #[error(transparent)]
+    Json(serde_json::Error),
+    #[error(transparent)]
+    Bundle(BundleError),
+    #[error("the checkpoint is not a signed note")]
+    NotANote,
+    #[error("its bundles are for the origin {0}")]
+    OtherOrigin(String),
+    #[error("`edge` does not fit `first`")]
+    Edge,
+}
+
+/// Why no correct cluster can have logged a leaf.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message describes its variant")]
+pub enum BrokenRule {
+    #[error("exactly entry 0 must be `begun`")]
+    MisplacedBegun,
+    #[error("the time goes back")]
+    TimeGoesBack,
+    #[error("{fault} (scope {scope:?}, epoch {epoch})")]
+    Grant {
+        fault: GrantFault,
+        scope: String,
+        epoch: u64,
+    },
+}
+
+/// How a grant or its end contradicts the other leaves of its scope.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message describes its variant")]
+pub enum GrantFault {
+    #[error("two holders at once")]
+    AlreadyHeld,
+    #[error("the epoch does not rise")]
+    EpochDoesNotRise,
+    #[error("the end does not match the held grant")]
+    OtherGrantHeld,
+    #[error("a grant ends that is not held")]
+    NotHeld,
+}
+
+/// One of two overlapping grants of a scope, in different logs.
+#[derive(Debug)]
+pub struct RivalGrant {
+    /// Its holder.
+    pub holder: String,
+    /// Its epoch.
+    pub epoch: u64,
+    /// Its log.
+    pub origin: String,
+}
+
+impl fmt::Display for RivalGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:?} with epoch {} of {}",
+            self.holder, self.epoch, self.origin
+        )
+    }
 }

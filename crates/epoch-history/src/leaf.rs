@@ -1,11 +1,16 @@
 //! The leaves of the log.
 //!
-//! A leaf is its leaf in postcard's wire format, which is positional. So never reorder or change
-//! fields or variants: a new format may only append variants.
+//! Invariant: a leaf's bytes never change. An auditor encodes each archived leaf again to hash it,
+//! so other bytes would fail every earlier archive. Nodes of two versions would also diverge,
+//! because the tree's edge is part of the replicated state.
+//!
+//! The bytes are postcard's wire format, which is positional. So never reorder or change fields or
+//! variants: a new format may only append variants.
 
 use std::borrow::Cow;
 
 use epoch_core::Position;
+use epoch_core::epoch_time::ms_of;
 use serde::{Deserialize, Serialize};
 
 /// One leaf. Times are the cluster's, in milliseconds since 1970, and never go back.
@@ -142,7 +147,8 @@ impl Cause {
 /// the epoch, and runs ahead only after 1,024 handovers of one scope in a millisecond.
 #[must_use]
 pub fn start_ms(epoch: u64, granted_by_ms: u64) -> u64 {
-    (epoch.saturating_sub(1) >> 10).min(granted_by_ms)
+    // A millisecond's first epoch is its floor plus 1, so its last equals the next floor.
+    ms_of(epoch.saturating_sub(1)).min(granted_by_ms)
 }
 
 impl<'a> Leaf<'a> {

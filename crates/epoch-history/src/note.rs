@@ -1,4 +1,9 @@
 //! Signed checkpoints and their keys (c2sp.org/signed-note, c2sp.org/tlog-cosignature).
+//!
+//! Invariant: a majority is counted in nodes, not in signatures or keys. A node has several keys
+//! during a rotation, and could otherwise sign a forged log for a cluster of three alone.
+//!
+//! Parsing verifies nothing. A signature that is invalid, or of an unknown key, does not count.
 
 use std::fmt;
 
@@ -64,7 +69,7 @@ impl NoteKey {
         public.verify(message.as_bytes(), signature).is_ok()
     }
 
-    pub(crate) fn line(&self, checkpoint: &Checkpoint, signature: &[u8]) -> Option<String> {
+    fn line(&self, checkpoint: &Checkpoint, signature: &[u8]) -> Option<String> {
         let encoded = STANDARD.encode([&self.id(), signature].concat());
         self.has_signed(checkpoint, signature)
             .then(|| format!("— {} {encoded}\n", self.name))
@@ -76,6 +81,14 @@ impl fmt::Display for NoteKey {
         let id = u32::from_be_bytes(self.id());
         let key = STANDARD.encode([&[self.kind][..], &self.public].concat());
         write!(f, "{}+{id:08x}+{key}", self.name)
+    }
+}
+
+impl Checkpoint {
+    /// The note's line for a node's signature, if that is valid.
+    #[must_use]
+    pub fn signature_line(&self, key: &VerifyingKey, signature: &[u8]) -> Option<String> {
+        NoteKey::of_node(&self.origin, key).line(self, signature)
     }
 }
 
@@ -120,19 +133,21 @@ impl Note {
     /// # Errors
     /// Too few have.
     pub fn check_majority(&self, bundle: &Bundle) -> Result<(), ArchiveError> {
-        let signers = bundle.keys().iter().filter(|it| {
-            let key = NoteKey::of_node(&self.checkpoint.origin, &it.key);
+        let signers = bundle.keys().iter().filter(|listed| {
+            let key = NoteKey::of_node(&self.checkpoint.origin, &listed.key);
             let mut signatures = self.signatures_of(&key);
             signatures.any(|signature| key.has_signed(&self.checkpoint, signature))
         });
-        let found = bundle.nodes_among(signers.map(|it| it.key.id()));
-        let (needed, bundle) = (bundle.majority(), bundle.terms().sequence);
-        let error = ArchiveError::TooFewNodes {
-            found,
-            needed,
-            bundle,
-        };
-        (found >= needed).then_some(()).ok_or(error)
+        let found = bundle.nodes_among(signers.map(|signer| signer.key.id()));
+        let needed = bundle.majority();
+        if found < needed {
+            return Err(ArchiveError::TooFewNodes {
+                found,
+                needed,
+                bundle: bundle.terms().sequence,
+            });
+        }
+        Ok(())
     }
 
     /// When this witness has cosigned it, in seconds since 1970, if it has.

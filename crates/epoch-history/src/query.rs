@@ -51,7 +51,10 @@ impl Query {
     #[must_use]
     pub fn selects_held(&self, grant: &LoggedGrant<'_>, now_ms: u64) -> bool {
         self.scopes.contain(&grant.scope)
-            && self.holder.as_ref().is_none_or(|it| grant.holder == *it)
+            && self
+                .holder
+                .as_ref()
+                .is_none_or(|holder| grant.holder == *holder)
             && self.epoch.is_none_or(|epoch| grant.epoch == epoch)
             && start_ms(grant.epoch, now_ms) <= *self.period_ms.end()
     }

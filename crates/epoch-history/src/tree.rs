@@ -1,4 +1,12 @@
 //! The Merkle tree of RFC 6962, section 2.1.
+//!
+//! Invariant: an [`Edge`] has one hash for each set bit of its size. Six leaves (binary 110) have
+//! the root of leaves 0 to 3, and that of leaves 4 and 5. Appending is then like adding 1: each
+//! carry joins two subtrees. With another number of hashes it would join the wrong ones, so
+//! [`Edge::new`] refuses that.
+//!
+//! A leaf is hashed after the byte 0, and an inner node after the byte 1. Otherwise a leaf could
+//! pass for a subtree, and two different logs could have one root.
 
 use std::fmt;
 
@@ -111,14 +119,17 @@ pub fn consistency_proof<E>(
 ) -> Result<Vec<Hash>, E> {
     let (mut proof, mut lefts) = (Vec::new(), old.hashes.iter());
     let (mut start, mut end) = (0, size);
-    // From the root down to the old tree's last subtree.
+    // From the root down to the old tree's last subtree. Each step splits the leaves `start..end`,
+    // descends into the part where the old tree ends, and adds the root of the other part.
     while (1..end).contains(&old.size) {
         let middle = start + (1 << (end - start - 1).ilog2());
         if old.size <= middle {
+            // The right part has only new leaves. Its last leaf and the edge before it give its root.
             let (before, last) = leaf(end - 1)?;
             proof.push(before.join((end - 1 - middle).count_ones(), last));
             end = middle;
         } else {
+            // The left part is a complete subtree of the old tree.
             proof.extend(lefts.next());
             start = middle;
         }

@@ -1,7 +1,7 @@
 //! Logs that a majority has signed, and that may still break a promise.
 
 use super::*;
-use crate::rules::{Inherited, Rules};
+use crate::audit::rules::{Inherited, Rules};
 
 /// It fails in one archive, and wherever it is cut into two.
 #[track_caller]

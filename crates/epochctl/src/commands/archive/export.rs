@@ -1,5 +1,11 @@
-//! `history export`. It checks signatures and root, but not the log's rules: an archive that breaks
-//! them is evidence.
+//! `history export`.
+//!
+//! Invariant: an export succeeds only if a majority has signed its checkpoint, and its leaves hash to
+//! that root. A file gets its name only then, and replaces no other. Otherwise an unusable archive
+//! would show only at an audit, when the nodes may have pruned its leaves.
+//!
+//! The log's rules are not checked: an archive that breaks them is evidence. The pin is the cluster's
+//! own, so only `history verify` proves whose log this is.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _, Write as _};
@@ -8,7 +14,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use epoch_client::Client;
-use epoch_history::{ARCHIVE_FORMAT, ArchiveError, Head, Note, SignedHead, append_line};
+use epoch_core::Pin;
+use epoch_history::{
+    ARCHIVE_FORMAT, ArchiveError, Checkpoint, Head, Note, SignedHead, append_line,
+};
 use epoch_proto::v1;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -38,13 +47,12 @@ pub(crate) struct ExportArgs {
 
 impl ExportArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult {
-        let earlier = self.after.as_deref().map(|path| {
-            let head = text_of(open(path)?)
-                .map_err(Into::into)
-                .and_then(Head::read);
-            CliResult::Ok((path, head.map_err(|error| failed(path, &error))?))
-        });
-        let (earlier, path) = (earlier.transpose()?, self.file.as_path());
+        let earlier = self
+            .after
+            .as_deref()
+            .map(EarlierArchive::read)
+            .transpose()?;
+        let path = self.file.as_path();
         let export = Export {
             client: cli.client()?,
             path,
@@ -53,9 +61,8 @@ impl ExportArgs {
         let unwritable = |error| export.unwritable(&error);
         if path == Path::new("-") || path == Path::new("/dev/stdout") {
             let stdout = io::stdout().as_fd().try_clone_to_owned();
-            let head = export
-                .write(&stdout.map_err(unwritable)?.into(), false)
-                .await?;
+            let stdout = File::from(stdout.map_err(unwritable)?);
+            let head = export.write(&stdout, false).await?;
             remark(summary(&head));
             return Ok(());
         }
@@ -78,20 +85,55 @@ fn summary(head: &SignedHead) -> String {
     format!("entries exported: {}, from number {first}", size - first)
 }
 
+/// The archive of `--after`.
+struct EarlierArchive<'a> {
+    path: &'a Path,
+    head: Head,
+}
+
+impl<'a> EarlierArchive<'a> {
+    fn read(path: &'a Path) -> CliResult<Self> {
+        let text = text_of(open(path)?).map_err(|error| failed(path, &error.into()))?;
+        let head = Head::read(text).map_err(|error| failed(path, &error))?;
+        Ok(Self { path, head })
+    }
+
+    /// Its verified checkpoint. `None` if that is of another log than `origin`.
+    fn end_in(&self, origin: &str, pin: &Pin) -> CliResult<Option<Checkpoint>> {
+        let signed = self
+            .head
+            .verify(pin)
+            .map_err(|error| failed(self.path, &error))?;
+        if signed.note.checkpoint.origin != origin {
+            remark("a restore has begun a new log, so this archive starts from its beginning");
+            return Ok(None);
+        }
+        Ok(Some(signed.note.checkpoint))
+    }
+}
+
+/// Where the cluster says that its log ends, and the proof, which is not verified yet.
+struct LogEnd {
+    end: Checkpoint,
+    reply: v1::HistoryCheckpointResponse,
+    chain: SuppliedChain,
+}
+
 struct Export<'a> {
     client: Client,
     path: &'a Path,
-    earlier: Option<(&'a Path, Head)>,
+    earlier: Option<EarlierArchive<'a>>,
 }
 
-/// A head, and the first page of entries.
+/// A head, and the first page of leaves.
 struct Start {
     head: Head,
     signed: SignedHead,
-    entries: Vec<String>,
+    leaves: Vec<String>,
 }
 
 impl Export<'_> {
+    /// Once it has written something, it can start over only if it `can_rewind` the output.
     async fn write(&self, mut out: &File, can_rewind: bool) -> CliResult<SignedHead> {
         for attempt in 1..=ATTEMPTS {
             let Some(start) = self.start(attempt == ATTEMPTS).await? else {
@@ -113,45 +155,54 @@ impl Export<'_> {
         ))
     }
 
-    /// `None` if another attempt may do better.
-    async fn start(&self, is_last: bool) -> CliResult<Option<Start>> {
+    /// Fetches the checkpoint, and the bundles up to that of its signers. `None` if the node lacks that
+    /// bundle, or if a witness lags and another attempt follows.
+    async fn fetch_end(&self, is_last: bool) -> CliResult<Option<LogEnd>> {
         let request = v1::HistoryCheckpointRequest {};
         let mut reply = self.client.history_checkpoint(request).await?;
-        let checkpoint_of = |text: &str| Note::parse(text).map(|it| it.checkpoint);
-        let end = checkpoint_of(&reply.checkpoint).ok_or_else(|| wrong("it has no checkpoint"))?;
+        let checkpoint_of = |text: &str| Note::parse(text).map(|signed| signed.checkpoint);
+        let end = checkpoint_of(&reply.checkpoint)
+            .ok_or_else(|| invalid_answers("it has no checkpoint"))?;
         let witnesses = reply.witnessed.len();
         reply
             .witnessed
-            .retain(|it| checkpoint_of(it).as_ref() == Some(&end));
+            .retain(|text| checkpoint_of(text).as_ref() == Some(&end));
         let lacks_witness = reply.witnessed.len() < witnesses;
         let mut chain = SuppliedChain::fetch(&self.client, 0).await?;
         chain
             .bundles
-            .retain(|it| it.bundle().rank().sequence <= reply.bundle_sequence);
+            .retain(|signed| signed.bundle().rank().sequence <= reply.bundle_sequence);
         if chain.newest() != reply.bundle_sequence || (lacks_witness && !is_last) {
             return Ok(None);
         }
         if lacks_witness {
             remark("a witness has not cosigned this checkpoint; see `epochctl status`");
         }
-        let (pin, mut continued) = (chain.own_pin()?, None);
-        if let Some((path, head)) = &self.earlier {
-            let earlier = head.verify(&pin).map_err(|error| failed(path, &error))?;
-            continued = Some(earlier.note.checkpoint).filter(|it| it.origin == end.origin);
-            if continued.is_none() {
-                remark("a restore has begun a new log, so this archive starts from its beginning");
-            }
-        }
-        let (size, before) = (end.size, continued.as_ref().map_or(0, |it| it.size));
+        Ok(Some(LogEnd { end, reply, chain }))
+    }
+
+    /// Builds and verifies the head. `None` if another attempt may do better.
+    async fn start(&self, is_last: bool) -> CliResult<Option<Start>> {
+        let Some(LogEnd { end, reply, chain }) = self.fetch_end(is_last).await? else {
+            return Ok(None);
+        };
+        let pin = chain.own_pin()?;
+        let continued = match &self.earlier {
+            Some(earlier) => earlier.end_in(&end.origin, &pin)?,
+            None => None,
+        };
+        let size = end.size;
+        let before = continued.as_ref().map_or(0, |earlier| earlier.size);
         if size < before {
             return Err(not_continued(&ArchiveError::Shortened { size, before }));
         }
         let v1::HistoryEntriesResponse {
             first,
             edge,
-            entries,
+            entries: leaves,
         } = self.page(before).await?;
         if first > size {
+            // Pruning has passed the checkpoint.
             return Ok(None);
         }
         let head = Head {
@@ -159,11 +210,15 @@ impl Export<'_> {
             origin: end.origin,
             first,
             edge,
-            bundles: chain.bundles.iter().map(|it| it.to_text()).collect(),
+            bundles: chain
+                .bundles
+                .iter()
+                .map(|signed| signed.to_text())
+                .collect(),
             checkpoint: reply.checkpoint,
             witnessed: reply.witnessed,
         };
-        let signed = head.verify(&pin).map_err(wrong)?;
+        let signed = head.verify(&pin).map_err(invalid_answers)?;
         if first > before && self.earlier.is_some() {
             let lost = first - before;
             remark(format!(
@@ -173,51 +228,56 @@ impl Export<'_> {
             remark(format!(
                 "the first {first} entries are left out: the node has pruned them, or has a gap after them"
             ));
-        } else if continued.is_some_and(|it| it.root != signed.start.root()) {
+        } else if continued.is_some_and(|earlier| earlier.root != signed.start.root()) {
             return Err(not_continued(&ArchiveError::Forked(before)));
         }
         Ok(Some(Start {
             head,
             signed,
-            entries,
+            leaves,
         }))
     }
 
-    /// `None` if pruning overtakes it.
+    /// Writes the head and the leaves up to its checkpoint. `None` if pruning overtakes it.
     async fn copy(&self, start: Start, out: &File) -> CliResult<Option<SignedHead>> {
         let Start {
             head,
             signed,
-            mut entries,
+            mut leaves,
         } = start;
         let (mut edge, size) = (signed.start.clone(), signed.note.checkpoint.size);
-        let mut text = escape::json(&serde_json::to_string(&head).map_err(wrong)?) + "\n";
+        let mut text = escape::json(&serde_json::to_string(&head).map_err(invalid_answers)?) + "\n";
         let bar = progress_bar("{wide_bar} {pos}/{len} entries {eta}");
         bar.set_length(size - head.first);
         loop {
-            for (_, entry) in (edge.size()..size).zip(&entries) {
-                let line = escape::json(entry);
-                append_line(&mut edge, line.as_bytes()).map_err(wrong)?;
+            for (_, leaf) in (edge.size()..size).zip(&leaves) {
+                let line = escape::json(leaf);
+                append_line(&mut edge, line.as_bytes()).map_err(invalid_answers)?;
                 text.extend([&line, "\n"]);
             }
             let written = self.put(out, &std::mem::take(&mut text));
             written.map_err(|error| self.unwritable(&error))?;
             bar.set_position(edge.size() - head.first);
-            if edge.size() == size || entries.is_empty() {
-                signed.check_end(&edge).map_err(wrong)?;
+            if edge.size() == size || leaves.is_empty() {
+                signed.check_end(&edge).map_err(invalid_answers)?;
                 return Ok(Some(signed));
             }
             let page = self.page(edge.size()).await?;
             if page.first != edge.size() {
                 return Ok(None);
             }
-            entries = page.entries;
+            leaves = page.entries;
         }
     }
 
+    /// Writes a page. In gzip, each page is a member of its own.
     /// A gzip file may have any number of members (RFC 1952, section 2.2).
     fn put(&self, mut out: &File, text: &str) -> io::Result<()> {
-        if self.path.extension().is_none_or(|it| it != "gz") {
+        if self
+            .path
+            .extension()
+            .is_none_or(|extension| extension != "gz")
+        {
             return out.write_all(text.as_bytes());
         }
         let mut member = GzEncoder::new(out, Compression::fast());
@@ -235,7 +295,7 @@ impl Export<'_> {
     }
 }
 
-fn wrong(why: impl std::fmt::Display) -> CliError {
+fn invalid_answers(why: impl std::fmt::Display) -> CliError {
     let message = format!("the cluster's answers make no valid archive: {why}");
     CliError::local(
         message,

@@ -1,4 +1,8 @@
-//! `history verify`.
+//! `history verify`: runs [`audit`], checks `--bundle` and `--witness`, and reports on each log.
+//!
+//! Invariant: all trust comes from the command line. No node is asked, because the cluster is what is
+//! being audited. The report is printed only after every check, so a failed audit never shows a log
+//! as "verified".
 
 use std::fs::File;
 use std::io::{self, BufRead, Seek as _};
@@ -48,7 +52,10 @@ impl VerifyArgs {
         let sources: Vec<_> = sources.collect::<CliResult<_>>()?;
         let logs = audit(&self.pin, &sources, Source::open);
         let logs = logs.map_err(|(source, error)| failed(source.path, &error))?;
-        if let Some((bundle, last)) = current.as_ref().and_then(|it| it.bundle()).zip(logs.last()) {
+        // The audit accepts old bundles, so keys that were stolen and then retired could pass it.
+        if let Some(bundle) = current.as_ref().and_then(|trust| trust.bundle())
+            && let Some(last) = logs.last()
+        {
             last.head.note.check_majority(bundle).map_err(|error| {
                 let message = format!("the last archive's keys are not current: {error}");
                 CliError::local(message, "export a new archive, and give it last")
@@ -117,20 +124,28 @@ struct Cosignature<'a> {
     time_ms: u64,
 }
 
+impl<'a> Cosignature<'a> {
+    /// Fails unless the witness with this key has cosigned the log's last checkpoint.
+    fn require(log: &AuditedLog, key: &'a NoteKey) -> CliResult<Self> {
+        let witness = key.name();
+        let mut notes = log.head.witnessed.iter();
+        let Some(time_s) = notes.find_map(|note| note.cosigned_s(key)) else {
+            let origin = &log.end().origin;
+            return Err(CliError::local(
+                format!("{witness} has not cosigned the last archive of {origin}"),
+                "check its key, see in `epochctl status` whether it refuses, and add a newer archive",
+            ));
+        };
+        let time_ms = time_s.saturating_mul(1_000);
+        Ok(Self { witness, time_ms })
+    }
+}
+
 impl<'a> LogReport<'a> {
     fn of(log: &'a AuditedLog, witnesses: &'a [NoteKey]) -> CliResult<Self> {
-        let (origin, (since_ms, until_ms)) = (&log.end().origin, log.period_ms.unzip());
-        let cosignatures = witnesses.iter().map(|key| {
-            let (witness, mut notes) = (key.name(), log.head.witnessed.iter());
-            let time_s = notes.find_map(|it| it.cosigned_s(key)).ok_or_else(|| {
-                CliError::local(
-                    format!("{witness} has not cosigned the last archive of {origin}"),
-                    "check its key, see in `epochctl status` whether it refuses, and add a newer archive",
-                )
-            })?;
-            let time_ms = time_s.saturating_mul(1_000);
-            Ok(Cosignature { witness, time_ms })
-        });
+        let origin = &log.end().origin;
+        let (since_ms, until_ms) = log.period_ms.unzip();
+        let cosignatures = witnesses.iter().map(|key| Cosignature::require(log, key));
         Ok(Self {
             origin,
             first: log.first,
@@ -182,6 +197,9 @@ impl<'a> LogReport<'a> {
                 ("unended", format!("{} of its grants", self.unended_grants)),
             ]);
         }
-        aligned(rows.into_iter().map(|(name, it)| [name.to_owned(), it]))
+        aligned(
+            rows.into_iter()
+                .map(|(name, value)| [name.to_owned(), value]),
+        )
     }
 }

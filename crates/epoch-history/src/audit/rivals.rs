@@ -1,19 +1,32 @@
 //! Finds two holders of one scope in different logs. A restore stops no old node, so two incarnations
 //! can grant side by side, each with a log that is valid alone.
+//!
+//! Invariant: when a log is read, every grant of an earlier log that could overlap it is in memory.
+//! Those are the grants that had not ended when their log was replaced. Dropping one of them would
+//! hide an overlap, and keeping all others would take memory for the whole history. The times of
+//! replacement are known only after the first pass, so this runs in the second.
+//!
+//! Two logs share no order, so grants are compared by their clusters' times. A grant lasts from the
+//! time in its epoch to the time of its end.
 
 use std::collections::BTreeMap;
 
-use crate::{ArchiveError, AuditedLog, Cause, Leaf, start_ms};
+use epoch_core::epoch_time::floor_at;
+
+use super::log::AuditedLog;
+use crate::{ArchiveError, Cause, Leaf, RivalGrant, start_ms};
 
 /// A scope and an epoch. Within a log, a scope's grants sort by time.
 type GrantKey = (String, u64);
 
+/// Who held a grant, and until when.
 struct Tenure {
     holder: String,
     /// The first millisecond in which it is not held.
     end_ms: u64,
 }
 
+/// The grants of one log that a later log's grants may overlap.
 struct LogTenures {
     origin: String,
     /// When a later log began; `u64::MAX` for the last one.
@@ -28,14 +41,15 @@ struct LogTenures {
 
 /// The default compares nothing, as in the first pass.
 #[derive(Default)]
-pub(crate) struct Rivals {
+pub(super) struct Rivals {
     logs: Vec<LogTenures>,
+    /// The first overlap.
     found: Option<ArchiveError>,
 }
 
 impl Rivals {
     /// Prepares the second pass over these logs.
-    pub(crate) fn among(logs: &[AuditedLog]) -> Self {
+    pub(super) fn among(logs: &[AuditedLog]) -> Self {
         let logs = logs.iter().map(|log| {
             let replaced_ms = log.replaced_ms.unwrap_or(u64::MAX);
             LogTenures {
@@ -57,17 +71,17 @@ impl Rivals {
     }
 
     /// Takes the next leaf of a log. All earlier logs must have been added.
-    pub(crate) fn add(&mut self, origin: &str, leaf: &Leaf<'_>) {
+    pub(super) fn add(&mut self, origin: &str, leaf: &Leaf<'_>) {
         let Some(at) = self.logs.iter().position(|log| log.origin == origin) else {
             return;
         };
         let (grant, end_ms) = match leaf {
             Leaf::Begun { .. } => return,
             Leaf::Granted { grant, .. } => (grant, None),
-            // The first is a copy of an earlier log's grant, and the second is a revoke's epoch.
-            Leaf::Ended(end) if end.cause == Cause::Restore || end.grant.holder.is_empty() => {
-                return;
-            }
+            // A copy of an earlier log's grant.
+            Leaf::Ended(end) if end.cause == Cause::Restore => return,
+            // A revoke's epoch, which nobody held.
+            Leaf::Ended(end) if end.grant.holder.is_empty() => return,
             Leaf::Ended(end) => (&end.grant, Some(end.time_ms)),
         };
         let Some((log, earlier)) = self.logs.get_mut(..=at).and_then(<[_]>::split_last_mut) else {
@@ -91,7 +105,7 @@ impl Rivals {
     }
 
     /// Two holders at once, if there were any. Grants without an end are compared only now.
-    pub(crate) fn finish(mut self) -> Option<ArchiveError> {
+    pub(super) fn finish(mut self) -> Option<ArchiveError> {
         while self.found.is_none()
             && let Some(log) = self.logs.pop()
         {
@@ -114,7 +128,7 @@ impl LogTenures {
         (scope, epoch): &GrantKey,
         tenure: &Tenure,
     ) -> Option<ArchiveError> {
-        let last_epoch = tenure.end_ms.saturating_mul(1 << 10);
+        let last_epoch = floor_at(tenure.end_ms);
         let mut begun = self
             .grants
             .range((scope.clone(), 0)..=(scope.clone(), last_epoch));
@@ -124,14 +138,21 @@ impl LogTenures {
             return None;
         }
         let scope = scope.clone();
-        let old = format!(
-            "{:?} with epoch {rival_epoch} of {}",
-            rival.holder, self.origin
-        );
-        let new = format!("{:?} with epoch {epoch} of {origin}", tenure.holder);
-        Some(match begun_ms < self.last_ms {
-            true => ArchiveError::TwoHolders { scope, old, new },
-            false => ArchiveError::UnendedRival { scope, old, new },
-        })
+        let old = Box::new(RivalGrant {
+            holder: rival.holder.clone(),
+            epoch: *rival_epoch,
+            origin: self.origin.clone(),
+        });
+        let new = Box::new(RivalGrant {
+            holder: tenure.holder.clone(),
+            epoch: *epoch,
+            origin: origin.to_owned(),
+        });
+        // The overlap is certain only if the old cluster logged a leaf after the new grant began.
+        if begun_ms < self.last_ms {
+            Some(ArchiveError::TwoHolders { scope, old, new })
+        } else {
+            Some(ArchiveError::UnendedRival { scope, old, new })
+        }
     }
 }
