@@ -119,7 +119,8 @@ impl SignedHead {
     /// # Errors
     /// It is not the checkpoint's.
     pub fn check_end(&self, end: &Edge) -> Result<(), ArchiveError> {
-        let (found, signed) = (end.size(), self.note.checkpoint.size);
+        let found = end.size();
+        let signed = self.note.checkpoint.size;
         if found != signed {
             return Err(ArchiveError::Count { found, signed });
         }

@@ -33,7 +33,9 @@ impl NoteKey {
     /// A node's key for the log `origin`.
     #[must_use]
     pub fn of_node(origin: &str, key: &VerifyingKey) -> Self {
-        let (name, kind, public) = (origin.to_owned(), NODE_TYPE, *key.as_bytes());
+        let name = origin.to_owned();
+        let kind = NODE_TYPE;
+        let public = *key.as_bytes();
         Self { name, kind, public }
     }
 
@@ -43,7 +45,8 @@ impl NoteKey {
         let (name, rest) = text.split_once('+')?;
         let bytes = STANDARD.decode(rest.split_once('+')?.1).ok()?;
         let (&kind, public) = bytes.split_first()?;
-        let (name, public) = (name.to_owned(), public.try_into().ok()?);
+        let name = name.to_owned();
+        let public = public.try_into().ok()?;
         let mut key = Self { name, kind, public };
         let is_valid = [NODE_TYPE, WITNESS_TYPE].contains(&kind) && key.to_string() == text;
         key.kind = WITNESS_TYPE;
@@ -62,10 +65,8 @@ impl NoteKey {
     }
 
     fn has_signed(&self, message: &impl ToString, signature: &[u8]) -> bool {
-        let (public, message) = (
-            UnparsedPublicKey::new(&ED25519, self.public),
-            message.to_string(),
-        );
+        let public = UnparsedPublicKey::new(&ED25519, self.public);
+        let message = message.to_string();
         public.verify(message.as_bytes(), signature).is_ok()
     }
 

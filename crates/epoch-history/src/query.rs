@@ -42,7 +42,8 @@ impl Query {
     /// Whether it selects a grant that has ended.
     #[must_use]
     pub fn selects(&self, ended: &EndedGrant<'_>) -> bool {
-        let (since_ms, until_ms) = (*self.period_ms.start(), *self.period_ms.end());
+        let since_ms = *self.period_ms.start();
+        let until_ms = *self.period_ms.end();
         (ended.time_ms > since_ms || (ended.time_ms == since_ms && since_ms < until_ms))
             && self.selects_held(&ended.grant, ended.time_ms)
     }

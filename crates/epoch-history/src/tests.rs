@@ -41,7 +41,8 @@ fn granted(time_ms: u64, grant: &LoggedGrant<'static>) -> Leaf<'static> {
 }
 
 fn end(time_ms: u64, grant: &LoggedGrant<'static>, cause: Cause) -> EndedGrant<'static> {
-    let (grant, by) = (grant.clone(), "o".into());
+    let grant = grant.clone();
+    let by = "o".into();
     EndedGrant {
         time_ms,
         grant,
@@ -67,22 +68,23 @@ fn appended(leaves: &[Leaf<'_>]) -> (Edge, Vec<Block>) {
     appender.finish()
 }
 
-fn key(seed: u8) -> SigningKey {
-    SigningKey::from_seed(&[seed; 32]).unwrap()
+fn key(secret: u8) -> SigningKey {
+    SigningKey::from_seed(&[secret; 32]).unwrap()
 }
 
-/// The last digit of a key's seed is its node.
-fn keys(seeds: &[u8]) -> Vec<BundleKey> {
-    Vec::from_iter(seeds.iter().map(|seed| BundleKey {
-        node: (seed % 10).into(),
-        key: key(*seed).verifying_key().clone(),
+/// The last digit of a key's secret is its node.
+fn keys(secrets: &[u8]) -> Vec<BundleKey> {
+    Vec::from_iter(secrets.iter().map(|secret| BundleKey {
+        node: (secret % 10).into(),
+        key: key(*secret).verifying_key().clone(),
         since_s: 0,
     }))
 }
 
 fn root(incarnation: u8) -> RootKey {
     let id = |last| format!("018f4d1c-0000-7000-8000-00000000000{last}");
-    let (cluster, incarnation) = (id(0).parse().unwrap(), id(incarnation).parse().unwrap());
+    let cluster = id(0).parse().unwrap();
+    let incarnation = id(incarnation).parse().unwrap();
     RootKey::from_seed(cluster, incarnation, &[100; 32]).unwrap()
 }
 
@@ -91,7 +93,7 @@ fn root(incarnation: u8) -> RootKey {
 struct Signers {
     origin: String,
     chain: Vec<SignedBundle>,
-    seeds: Vec<u8>,
+    secrets: Vec<u8>,
 }
 
 impl Signers {
@@ -105,25 +107,28 @@ impl Signers {
         Self {
             origin: origin(root.pin().cluster, root.incarnation()),
             chain: vec![root.sign_first(terms, keys(&[1, 11, 2, 3])).unwrap()],
-            seeds: vec![1, 2],
+            secrets: vec![1, 2],
         }
     }
 
-    fn with(&self, seeds: &[u8]) -> Self {
+    fn with(&self, secrets: &[u8]) -> Self {
         Self {
-            seeds: seeds.to_vec(),
+            secrets: secrets.to_vec(),
             ..self.clone()
         }
     }
 
     fn head(&self, log: &[Leaf<'_>], first: usize) -> Head {
-        let (start, end) = (appended(&log[..first]).0, appended(log).0);
-        let (origin, size, root) = (self.origin.clone(), end.size(), end.root());
+        let start = appended(&log[..first]).0;
+        let end = appended(log).0;
+        let origin = self.origin.clone();
+        let size = end.size();
+        let root = end.root();
         let checkpoint = Checkpoint { origin, size, root };
-        let lines = String::from_iter(self.seeds.iter().map(|seed| {
-            let signature = key(*seed).sign_bytes(checkpoint.to_string().as_bytes());
+        let lines = String::from_iter(self.secrets.iter().map(|secret| {
+            let signature = key(*secret).sign_bytes(checkpoint.to_string().as_bytes());
             checkpoint
-                .signature_line(key(*seed).verifying_key(), &signature)
+                .signature_line(key(*secret).verifying_key(), &signature)
                 .unwrap()
         }));
         Head {
@@ -142,7 +147,7 @@ impl Signers {
         lines.extend(
             log[first..]
                 .iter()
-                .map(|it| serde_json::to_string(it).unwrap()),
+                .map(|leaf| serde_json::to_string(leaf).unwrap()),
         );
         lines.join("\n") + "\n"
     }
@@ -153,7 +158,7 @@ fn archive(log: &[Leaf<'_>], first: usize) -> String {
 }
 
 fn verify(archives: &[&str]) -> Result<Vec<AuditedLog>, String> {
-    audit(&root(1).pin(), archives, |it| Ok(it.as_bytes())).map_err(|(_, why)| why.to_string())
+    audit(&root(1).pin(), archives, |text| Ok(text.as_bytes())).map_err(|(_, why)| why.to_string())
 }
 
 #[track_caller]

@@ -117,8 +117,10 @@ pub fn consistency_proof<E>(
     size: u64,
     mut leaf: impl FnMut(u64) -> Result<(Edge, Hash), E>,
 ) -> Result<Vec<Hash>, E> {
-    let (mut proof, mut lefts) = (Vec::new(), old.hashes.iter());
-    let (mut start, mut end) = (0, size);
+    let mut proof = Vec::new();
+    let mut lefts = old.hashes.iter();
+    let mut start = 0;
+    let mut end = size;
     // From the root down to the old tree's last subtree. Each step splits the leaves `start..end`,
     // descends into the part where the old tree ends, and adds the root of the other part.
     while (1..end).contains(&old.size) {

@@ -62,7 +62,9 @@ impl Latency {
 impl Figures {
     pub(crate) fn of(recording: &Recording) -> Self {
         let faults = recording.faults();
-        let (mut before, mut during, mut after) = (Vec::new(), Vec::new(), Vec::new());
+        let mut before = Vec::new();
+        let mut during = Vec::new();
+        let mut after = Vec::new();
         for (at_us, call) in recording.calls() {
             if matches!(call.request, Request::Acquire { waits: false, .. }) {
                 let begun = faults.partition_point(|(from, _)| *from <= at_us);
@@ -74,8 +76,12 @@ impl Figures {
                 phase.push(at_us.saturating_sub(call.sent_us));
             }
         }
-        let count =
-            |is: fn(&Answer) -> bool| recording.calls().filter(|(_, it)| is(&it.answer)).count();
+        let count = |is: fn(&Answer) -> bool| {
+            recording
+                .calls()
+                .filter(|(_, call)| is(&call.answer))
+                .count()
+        };
         let longest = recording
             .gaps()
             .into_iter()

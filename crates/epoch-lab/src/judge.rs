@@ -36,7 +36,7 @@ pub(crate) fn lives(recording: &Recording) -> Vec<Life<'_>> {
     let is_whole = recording.is_whole();
     let parts = recording
         .observations
-        .split(|it| it.event == Event::RolledBack);
+        .split(|observation| observation.event == Event::RolledBack);
     parts
         .map(|observations| Life::of(observations, is_whole))
         .collect()
@@ -93,16 +93,21 @@ fn unique_and_rising(lives: &[Life<'_>]) -> Checked {
     let mut records: Vec<_> = lives.iter().flat_map(Life::answered).collect();
     let count = records.len();
     let answered = lives.iter().flat_map(|life| &life.answers);
-    let answered: BTreeSet<_> = answered.map(|it| &it.grant).collect();
+    let answered: BTreeSet<_> = answered.map(|answer| &answer.grant).collect();
     // A grant that only the log shows was made at some time before the watch saw it.
-    let logged = lives.iter().flat_map(|it| it.log.iter().chain(&it.expired));
-    let unanswered = logged.filter(|it| !answered.contains(&it.grant));
-    records.extend(unanswered.map(|it| AnsweredGrant {
-        grant: it.grant.clone(),
+    let logged = lives
+        .iter()
+        .flat_map(|life| life.log.iter().chain(&life.expired));
+    let unanswered = logged.filter(|logged| !answered.contains(&logged.grant));
+    records.extend(unanswered.map(|logged| AnsweredGrant {
+        grant: logged.grant.clone(),
         sent: 0,
-        returned: it.seen_us,
+        returned: logged.seen_us,
     }));
-    let log = lives.iter().flat_map(|life| &life.log).map(|it| &it.grant);
+    let log = lives
+        .iter()
+        .flat_map(|life| &life.log)
+        .map(|logged| &logged.grant);
     let result = promise::unique_and_rising(&records).and_then(|()| promise::log_rises(log));
     (count, result)
 }

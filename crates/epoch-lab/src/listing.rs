@@ -71,12 +71,14 @@ impl Compared {
     /// Counts the listings that are complete.
     #[must_use]
     pub fn of(recording: &Recording) -> Self {
-        let (mut compared, mut listed) = (Self::default(), 0);
+        let mut compared = Self::default();
+        let mut listed = 0;
         for observation in &recording.observations {
             match &observation.event {
                 Event::Listed { .. } => listed += 1,
                 Event::HistoryRead { nodes, .. } => {
-                    (compared.grants, compared.nodes) = (listed, nodes.len());
+                    compared.grants = listed;
+                    compared.nodes = nodes.len();
                 }
                 event @ Event::HistoryUnread { .. } => compared.unchecked.push(event.to_string()),
                 _ => {}

@@ -17,7 +17,7 @@ pub struct Violation {
     pub promise: &'static str,
     /// What happened, in one sentence.
     pub evidence: String,
-    /// What to look up in the history.
+    /// What to look up in the recording.
     pub suspects: Vec<Suspect>,
 }
 
@@ -59,17 +59,17 @@ pub(crate) fn broken<const N: usize>(
 ///
 /// A rollback of the cluster's disks can make an ended grant current again, and a retry of its
 /// request then returns it after higher ones. That is not a new grant, and a fence refuses it. So
-/// in a history that spans rollbacks, `sent` must be the time of the request's first attempt. In
-/// any other history, use the time of the answered attempt, which finds more violations.
+/// in a recording that spans rollbacks, `sent` must be the time of the request's first attempt. In
+/// any other recording, use the time of the answered attempt, which finds more violations.
 ///
 /// # Errors
 /// The first violation, or a record that returned before it was sent.
-pub fn unique_and_rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
-    if let Some(record) = history.iter().find(|record| record.returned < record.sent) {
+pub fn unique_and_rising(records: &[AnsweredGrant]) -> Result<(), Violation> {
+    if let Some(record) = records.iter().find(|record| record.returned < record.sent) {
         let evidence = format!("{} returned before it was sent", record.grant);
         return broken("the history", evidence, [&record.grant]);
     }
-    let by_epoch = history.iter().map(|record| {
+    let by_epoch = records.iter().map(|record| {
         let key = (&record.grant.scope, rank(record));
         (key, record)
     });
@@ -77,11 +77,11 @@ pub fn unique_and_rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
         let evidence = format!("{} was granted twice", first.grant);
         return broken("P1 unique", evidence, [&first.grant, &second.grant]);
     }
-    rising(history)
+    rising(records)
 }
 
-fn rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
-    let mut by_sent: Vec<_> = history.iter().collect();
+fn rising(records: &[AnsweredGrant]) -> Result<(), Violation> {
+    let mut by_sent: Vec<_> = records.iter().collect();
     by_sent.sort_unstable_by_key(|record| record.sent);
     let mut by_returned = by_sent.clone();
     by_returned.sort_unstable_by_key(|record| record.returned);
@@ -99,7 +99,8 @@ fn rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
         if let Some(earlier) = highest.get(&later.grant.scope)
             && rank(earlier) > rank(later)
         {
-            let (earlier, later) = (&earlier.grant, &later.grant);
+            let earlier = &earlier.grant;
+            let later = &later.grant;
             let evidence = format!("{earlier} was granted, and a later acquire got {later}");
             return broken("P1 rising", evidence, [earlier, later]);
         }
@@ -161,14 +162,15 @@ pub fn committed_before_seen(
 ///
 /// # Errors
 /// The first request with two different grants.
-pub fn exactly_one(history: &[AnsweredGrant]) -> Result<(), Violation> {
-    let by_request = history.iter().filter_map(|record| {
+pub fn exactly_one(records: &[AnsweredGrant]) -> Result<(), Violation> {
+    let by_request = records.iter().filter_map(|record| {
         let key = (record.grant.session, record.grant.request_id?);
         Some((key, record))
     });
     match conflict(by_request, |record| &record.grant) {
         Some((first, second)) => {
-            let (first, second) = (&first.grant, &second.grant);
+            let first = &first.grant;
+            let second = &second.grant;
             let evidence = format!("one request id yielded {first} and {second}");
             broken("P3 exactly one", evidence, [first, second])
         }
@@ -209,7 +211,8 @@ pub fn provenance(grants: &[CommittedGrant], log: &[AppliedEntry]) -> Result<(),
     });
     match conflict(by_position, |record| &record.grant) {
         Some((first, second)) => {
-            let (first, second) = (&first.grant, &second.grant);
+            let first = &first.grant;
+            let second = &second.grant;
             let evidence = format!("{first} and {second} share a position");
             broken("P4 provenance", evidence, [first, second])
         }
@@ -219,17 +222,19 @@ pub fn provenance(grants: &[CommittedGrant], log: &[AppliedEntry]) -> Result<(),
 
 /// P5: in each scope, the (incarnation, epoch) that a resource admits never decreases.
 ///
-/// `history` is all that one resource admitted, in the order in which it took effect.
+/// `records` is all that one resource admitted, in the order in which it took effect.
 ///
 /// # Errors
 /// The first write or barrier that is below an earlier one.
-pub fn no_late_write(history: &[AdmittedWrite]) -> Result<(), Violation> {
+pub fn no_late_write(records: &[AdmittedWrite]) -> Result<(), Violation> {
     let mut fences = BTreeMap::new();
-    for write in history {
+    for write in records {
         if let Some(before) = fences.insert(&write.scope, write)
             && (before.incarnation, before.epoch) > (write.incarnation, write.epoch)
         {
-            let (scope, late, fence) = (&write.scope, write.epoch, before.epoch);
+            let scope = &write.scope;
+            let late = write.epoch;
+            let fence = before.epoch;
             let evidence = format!("epoch {late} of {scope} was admitted after epoch {fence}");
             return broken("P5 no late write", evidence, [before, write]);
         }

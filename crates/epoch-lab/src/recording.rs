@@ -55,7 +55,8 @@ impl Recording {
     /// A line is no observation or follows the `end`. The first one is not the only `start`, or is of
     /// an unknown format.
     pub fn read(mut from: impl BufRead) -> Result<Self, RecordingError> {
-        let (mut observations, mut cut_line) = (Vec::<Observation>::new(), None);
+        let mut observations = Vec::<Observation>::new();
+        let mut cut_line = None;
         let mut bytes = Vec::new();
         for line in 1.. {
             bytes.clear();
@@ -160,7 +161,7 @@ impl Recording {
     pub(crate) fn has_end(&self) -> bool {
         self.observations
             .last()
-            .is_some_and(|it| it.event == Event::End)
+            .is_some_and(|last| last.event == Event::End)
     }
 
     /// Whether every call is recorded. A drill that is interrupted or meets a surprise drops the
@@ -196,7 +197,8 @@ impl Recording {
     /// The start and end of each time with a fault. One that was never healed lasts to the end.
     #[must_use]
     pub fn faults(&self) -> Vec<(u64, u64)> {
-        let (mut spans, mut since) = (Vec::new(), None);
+        let mut spans = Vec::new();
+        let mut since = None;
         for observation in &self.observations {
             match observation.event {
                 Event::Fault { .. } => since = since.or(Some(observation.at_us)),

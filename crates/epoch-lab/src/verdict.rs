@@ -65,7 +65,7 @@ impl Verdict {
             checked,
             unit,
             evidence: failure
-                .map(|it| evidence(recording, it))
+                .map(|failure| evidence(recording, failure))
                 .unwrap_or_default(),
         };
         let lives = judge::lives(recording);
@@ -107,7 +107,7 @@ impl Verdict {
         Self {
             start,
             passed: checks.iter().all(|check| check.held),
-            incomplete: incomplete && checks.iter().filter(|it| !it.held).count() == 1,
+            incomplete: incomplete && checks.iter().filter(|check| !check.held).count() == 1,
             checks,
             figures,
         }
@@ -141,7 +141,8 @@ fn unanswered(recording: &Recording, figures: &Figures) -> Option<Failure> {
         return Some(("the history has no calls".to_owned(), Vec::new()));
     }
     (failed * CALLS_PER_FAILURE > calls).then(|| {
-        let is_failed = |event: &Event| matches!(event, Event::Call(it) if it.answer.is_missing());
+        let is_failed =
+            |event: &Event| matches!(event, Event::Call(call) if call.answer.is_missing());
         let sentence = format!("{failed} of {calls} calls got no answer; at most 0.05 % may");
         (sentence, indexes(recording, is_failed))
     })
@@ -167,7 +168,12 @@ fn cut_off(recording: &Recording) -> Option<Failure> {
 }
 
 fn violated(recording: &Recording, found: Violation) -> Failure {
-    let is_about = |event: &Event| found.suspects.iter().any(|it| concerns(event, it));
+    let is_about = |event: &Event| {
+        found
+            .suspects
+            .iter()
+            .any(|suspect| concerns(event, suspect))
+    };
     let mut shown = indexes(recording, is_about);
     // A session's last renewals and the first sign of its end.
     if let [Suspect::Session(_)] = found.suspects[..]

@@ -68,7 +68,11 @@ pub fn apply(
     }
     let mut events = cx.events;
     let logged = cx.history.map(|added| state.extend_history(added));
-    events.extend(logged.filter(|it| !it.is_empty()).map(StateEvent::Logged));
+    events.extend(
+        logged
+            .filter(|blocks| !blocks.is_empty())
+            .map(StateEvent::Logged),
+    );
     Ok(Applied { outcomes, events })
 }
 
@@ -78,10 +82,8 @@ fn forget_old_rows(state: &mut State, most: usize) {
         let (epoch, scope) = oldest?;
         epoch_rule::forgettable(*epoch, time_ms).then(|| scope.clone())
     };
-    let (rows, deleted_before_ms) = (
-        &mut state.rows,
-        state.now_ms.saturating_sub(REMOVED_KEPT_MS),
-    );
+    let rows = &mut state.rows;
+    let deleted_before_ms = state.now_ms.saturating_sub(REMOVED_KEPT_MS);
     for _ in 0..most {
         let free = passed(rows.scopes.index.free.first(), state.now_ms);
         let deleted = passed(rows.records.index.deleted.first(), deleted_before_ms);

@@ -97,7 +97,8 @@ impl Batch<EncodedCommand> {
             wall_ms: self.wall_ms.unwrap_or(0),
             commands: Vec::new(),
         };
-        let (format, head) = ([formats.fold(format, Format::max).0], head.encode_to_vec());
+        let format = [formats.fold(format, Format::max).0];
+        let head = head.encode_to_vec();
         let mut parts = vec![MAGIC, &format, &head];
         parts.extend(self.commands.iter().map(|command| command.bytes.as_slice()));
         parts.concat()
@@ -174,13 +175,15 @@ mod tests {
             "45504201080410021880a0f1c2b134"
         );
         batch.wall_ms = Some(u64::MAX);
-        (batch.leadership.term, batch.leadership.node) = (u64::MAX, u64::MAX);
+        batch.leadership.term = u64::MAX;
+        batch.leadership.node = u64::MAX;
         assert_eq!(
             batch.encoded().encode(Format::FIRST).len(),
             BATCH_HEAD_BYTES_MAX
         );
         batch.commands = vec![close().commands[0].clone(); 3];
-        let (encoded, each) = (batch.encoded(), close().encoded().commands[0].size());
+        let encoded = batch.encoded();
+        let each = close().encoded().commands[0].size();
         let bytes = encoded.encode(Format::FIRST);
         assert_eq!(bytes.len(), BATCH_HEAD_BYTES_MAX + 3 * each);
         assert_eq!(Batch::decode(&bytes, READABLE).unwrap(), batch);

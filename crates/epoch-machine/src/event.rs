@@ -27,7 +27,7 @@ pub enum StateEvent {
     },
     /// A grant began or ended.
     Grant(GrantEvent),
-    /// The history's entries for all of a batch's grant events.
+    /// The history's leaves for all of a batch's grant events.
     Logged(Vec<Block>),
     /// An acquire waits in its scope's queue.
     WaitBegun {

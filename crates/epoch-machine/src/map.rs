@@ -144,7 +144,8 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         &self,
         wanted: F,
     ) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V, F> {
-        let (mut leaf, mut last) = (self.root.leaf_from(&wanted), None);
+        let mut leaf = self.root.leaf_from(&wanted);
+        let mut last = None;
         // Each further leaf is searched from the root, so an iterator needs no stack.
         std::iter::from_fn(move || {
             if leaf.is_empty() {

@@ -38,7 +38,8 @@ impl<T, C> Page<T, C> {
         limit: usize,
         is_full: impl Fn() -> bool,
     ) -> Self {
-        let (mut items, mut next) = (Vec::new(), None);
+        let mut items = Vec::new();
+        let mut next = None;
         for (scanned, (cursor, item)) in rows.enumerate() {
             let is_full = items.len() == limit.max(1) || (scanned > 0 && is_full());
             if is_full || (scanned >= SCANNED_MAX && items.len() < scanned) {

@@ -40,7 +40,7 @@ pub enum RestoreError {
 impl State {
     /// This state as a new incarnation starts with it. All sessions end, and the new bundle replaces
     /// all keys. Last epochs stay, and lock delays start again. For the other tables, see
-    /// `SURVIVES_RESTORE` in `rows/`. Also returns the first entries of the new history.
+    /// `SURVIVES_RESTORE` in `rows/`. Also returns the first leaves of the new history.
     ///
     /// # Errors
     /// The bundle is not the first of a higher incarnation under the same root key.
@@ -49,7 +49,8 @@ impl State {
         let root = &before.terms().root;
         start.bundle.check_first(root)?;
         start.bundle.check_successor(before, root)?;
-        let (new, old) = (start.bundle.bundle().terms().incarnation, self.incarnation);
+        let new = start.bundle.bundle().terms().incarnation;
+        let old = self.incarnation;
         if new <= old {
             return Err(RestoreError::NotNew { new, old });
         }
@@ -76,7 +77,7 @@ impl State {
         let mut gone = before.nodes();
         gone.extend(self.rows.nodes.keys());
         for node in gone.difference(&start.bundle.bundle().nodes()) {
-            state.note_node(*node, true);
+            state.record_node(*node, true);
         }
         state.add_bundle(&start.bundle);
         let target = format!("incarnation {old} as of {} ms", self.now_ms);
@@ -100,7 +101,8 @@ impl State {
         history.push(&Leaf::Begun { time_ms, backup });
         let rows = self.rows.scopes.iter();
         for grant in rows.filter_map(|(scope, row)| self.logged(scope, row)) {
-            let (cause, by) = (Cause::Restore, "".into());
+            let cause = Cause::Restore;
+            let by = "".into();
             history.push(&Leaf::Ended(EndedGrant {
                 time_ms,
                 grant,

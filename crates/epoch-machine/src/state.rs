@@ -102,8 +102,11 @@ impl State {
     #[must_use]
     pub fn counts(&self) -> Counts {
         let rows = &self.rows;
-        let (sessions, scopes, spent) = (rows.sessions.len(), rows.scopes.len(), rows.spent.len());
-        let (waits, records) = (rows.waits.len(), rows.records.len());
+        let sessions = rows.sessions.len();
+        let scopes = rows.scopes.len();
+        let spent = rows.spent.len();
+        let waits = rows.waits.len();
+        let records = rows.records.len();
         Counts {
             sessions,
             grants: rows.scopes.index.grants.len(),

@@ -25,7 +25,7 @@ pub(crate) trait RowKind: Clone + Debug + Eq {
     fn to_message(&self, key: &Self::Key) -> Self::Message;
     fn from_message(message: Self::Message) -> Result<(Self::Key, Self), DecodeError>;
 
-    /// The key as a checkpoint stores it, after a tag for the kind. Byte order must be the order of
+    /// The key as the state cache stores it, after a tag for the kind. Byte order must be the order of
     /// the rows in a snapshot, so numbers are big-endian. The first byte is never 0. A new kind's tag
     /// is `[6, n]`, with `n` one above that of the last kind in `lib.rs`.
     fn key_bytes(key: &Self::Key) -> Vec<u8>;
@@ -90,7 +90,7 @@ pub(crate) struct Table<R: RowKind> {
 }
 
 /// The keys of the rows that changed, and for each whether its row is new. A row that came and went
-/// is left out, because a checkpoint has never held it.
+/// is left out, because the state cache has never held it.
 pub(crate) type ChangedKeys<K> = OrdMap<K, bool>;
 
 impl<R: RowKind> Deref for Table<R> {
@@ -176,7 +176,7 @@ impl<R: RowKind> Table<R> {
     }
 }
 
-/// One changed row, as a checkpoint stores it.
+/// One changed row, as the state cache stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RowChange {
     /// The stored row.
@@ -210,7 +210,7 @@ macro_rules! tables {
                 0 $(+ self.$table.len())*
             }
 
-            /// Adds the changes of another period, such as those of a checkpoint that failed.
+            /// Adds the changes of another period, such as those of a save that failed.
             pub fn merge(&mut self, other: Self) {
                 $(for (key, is_new) in other.$table.iter() {
                     if !self.$table.contains_key(key) {

@@ -97,7 +97,8 @@ impl BackupFolder {
         time_s: u64,
         since_s: u64,
     ) -> Result<Option<PathBuf>, AddBackupError> {
-        let (incarnation, node) = (self.incarnation, self.node);
+        let incarnation = self.incarnation;
+        let node = self.node;
         let temp = format!(".epochd-{incarnation}-node{node}{TEMP_SUFFIX}");
         let temp = self.path.join(temp);
         self.fs.create_folder(&self.path)?;
@@ -131,7 +132,8 @@ impl BackupFolder {
         temp: &Path,
         snapshot: impl Iterator<Item = io::Result<Bytes>>,
     ) -> Result<(), AddBackupError> {
-        let (file, mut length) = (self.fs.create(temp)?, 0);
+        let file = self.fs.create(temp)?;
+        let mut length = 0;
         for chunk in snapshot {
             let chunk = chunk?;
             file.write_at(&chunk, length)?;

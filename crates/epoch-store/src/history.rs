@@ -1,6 +1,6 @@
 //! One node's copy of the history of grants.
 //!
-//! Applied entries wait in a queue, then in the open segment, which is in memory. Until the next
+//! Applied leaves wait in a queue, then in the open segment, which is in memory. Until the next
 //! [`History::flush`], the Raft log is their durable copy: a restart applies them again.
 //!
 //! Architecture invariant: no failure here stops the node. What is lost becomes a gap, which peers fill.
@@ -37,7 +37,7 @@ const APPEND_BYTES_COUNTED_MAX: usize = 1 << 20;
 /// How much history a node keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// Entries are dropped once they are this old, or up to a thirtieth later.
+    /// Leaves are dropped once they are this old, or up to a thirtieth later.
     pub age_ms: u64,
     /// The folder's size.
     pub bytes: u64,
@@ -52,9 +52,9 @@ pub struct Report {
     pub since_ms: Option<u64>,
     /// Whether it was last pruned for its size.
     pub is_full: bool,
-    /// The numbers of the entries that it lacks and would keep, latest first.
+    /// The numbers of the leaves that it lacks and would keep, latest first.
     pub lacking: Vec<Range<u64>>,
-    /// How many of those are later than its oldest entry.
+    /// How many of those are later than its oldest leaf.
     pub missing: u64,
     /// Why the last write or check failed, if it did.
     pub failure: Option<String>,
@@ -95,7 +95,7 @@ impl History {
         }
     }
 
-    /// Queues entries. An empty block says where the log continues, after a start or a snapshot.
+    /// Queues leaves. An empty block says where the log continues, after a start or a snapshot.
     /// Returns true when it becomes time to [`write`](Self::write).
     pub fn append(&self, blocks: Vec<Block>) -> bool {
         let size = |block: &Block| block.bytes() + size_of_val(block.start().hashes());
@@ -127,7 +127,7 @@ impl History {
         self.with_folder(|_| {});
     }
 
-    /// Makes all entries durable. A failure shows in the [report](Self::report).
+    /// Makes all leaves durable. A failure shows in the [report](Self::report).
     pub fn flush(&self) {
         self.with_folder(Folder::flush);
     }

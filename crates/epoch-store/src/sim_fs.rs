@@ -119,7 +119,8 @@ impl SimFs {
     /// after restarts. 0 turns this off.
     pub fn skip_syncs(&self, every: u64) {
         let plan = &mut self.disk().faults;
-        (plan.skip_every, plan.syncs) = (every, 0);
+        plan.skip_every = every;
+        plan.syncs = 0;
     }
 
     /// Cuts the power, and returns the file system that the next process finds. `seed` decides which

@@ -427,7 +427,9 @@ impl StateCache {
         let replaced = begins && (self.inherited || self.is_bloated(&old_chunks));
         let old = self.table.take();
         let has_leftovers = std::mem::replace(&mut self.has_leftovers, false);
-        let (state, changes, head) = (state.clone(), changes.clone(), head.clone());
+        let state = state.clone();
+        let changes = changes.clone();
+        let head = head.clone();
         let folder = self.folder.clone();
         let written = contained(self.step_time_max(), pace, move |steps| {
             let old = old.filter(|_| !replaced);
@@ -533,7 +535,8 @@ fn open_table(
     if folder::has_blobs(folder).map_err(SledFailure::Failed)? {
         return Err(SledFailure::Failed(TableError::Blobs));
     }
-    let (path, fresh) = (folder.to_path_buf(), fresh.clone());
+    let path = folder.to_path_buf();
+    let fresh = fresh.clone();
     contained(step_time_max(folder), &mut || (), move |_| {
         let table = SledTable::open(&path)?;
         let head = table.guarded(SledTable::head)?;

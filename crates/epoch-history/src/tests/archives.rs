@@ -15,10 +15,13 @@ fn any_dropped_doubled_or_reordered_entry_is_damage_and_accuses_no_node() {
     };
     verify(&[&edited(&|_| {})]).unwrap();
     for at in 1..=9 {
-        fails(&[&edited(&|it| _ = it.remove(at))], "has 8 entries");
-        fails(&[&edited(&|it| it.insert(at, it[at]))], "has 10 entries");
+        fails(&[&edited(&|lines| _ = lines.remove(at))], "has 8 entries");
+        fails(
+            &[&edited(&|lines| lines.insert(at, lines[at]))],
+            "has 10 entries",
+        );
         for other in 1..at {
-            fails(&[&edited(&|it| it.swap(at, other))], "signed root");
+            fails(&[&edited(&|lines| lines.swap(at, other))], "signed root");
         }
     }
 }
@@ -56,16 +59,17 @@ fn another_spelling_of_the_same_json_passes_and_other_json_does_not() {
 
 #[test]
 fn the_stolen_keys_of_one_node_sign_no_checkpoint() {
-    let by = |seeds| Signers::of(1).with(seeds).archive(&log("s", 3), 0);
-    for seeds in [&[1][..], &[1, 1], &[1, 11], &[1, 22], &[1, 100]] {
-        fails(&[&by(seeds)], "1 of the 2 nodes");
+    let by = |secrets| Signers::of(1).with(secrets).archive(&log("s", 3), 0);
+    for secrets in [&[1][..], &[1, 1], &[1, 11], &[1, 22], &[1, 100]] {
+        fails(&[&by(secrets)], "1 of the 2 nodes");
     }
     verify(&[&by(&[22, 11, 3])]).unwrap();
 }
 
 #[test]
 fn keys_sign_only_for_their_own_incarnation_and_pin() {
-    let (mut old, log) = (Signers::of(1), log("s", 3));
+    let mut old = Signers::of(1);
+    let log = log("s", 3);
     let mut pin = root(1).pin();
     pin.root = key(99).verifying_key().clone();
     assert!(matches!(
@@ -83,7 +87,7 @@ fn a_cosignature_counts_only_for_its_key_time_and_checkpoint() {
     let typed = [&[4][..], key(7).verifying_key().as_bytes()].concat();
     let id = &Hash::of(&[b"w\n", &typed[..]].concat()).0[..4];
     let head = |size| Signers::of(1).head(&log("s", size), 0);
-    let cosigned_s = |seed, size, claimed_s: u64| {
+    let cosigned_s = |secret, size, claimed_s: u64| {
         let note = head(size).checkpoint;
         let body = Note::parse(&note).unwrap().checkpoint;
         let signature = key(7).sign_bytes(format!("cosignature/v1\ntime 9\n{body}").as_bytes());
@@ -95,7 +99,7 @@ fn a_cosignature_counts_only_for_its_key_time_and_checkpoint() {
         }
         .verify(&root(1).pin())
         .unwrap();
-        let plain = NoteKey::of_node("w", key(seed).verifying_key()).to_string();
+        let plain = NoteKey::of_node("w", key(secret).verifying_key()).to_string();
         assert_eq!(NoteKey::of_witness(&format!("x{plain}")), None);
         head.witnessed
             .first()?

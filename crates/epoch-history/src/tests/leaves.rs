@@ -62,7 +62,8 @@ fn blocks_end_at_multiples_of_256_and_their_parts_join_again() {
             .flat_map(Block::leaves)
             .eq((0..).zip(log.clone()))
     );
-    let (mut left, right) = (blocks[1].part(&(0..300)), blocks[1].part(&(300..999)));
+    let mut left = blocks[1].part(&(0..300));
+    let right = blocks[1].part(&(300..999));
     assert_eq!(*right.start(), appended(&log[..300]).0);
     assert!(!left.absorb(&blocks[2]), "it does not follow");
     assert!(left.absorb(&right));
@@ -101,18 +102,18 @@ fn a_query_needs_all_its_conditions_and_an_instant_has_one_holder() {
         change(&mut query);
         query.selects(&end(20, &grant("a/b", 10, 1), Cause::Ttl))
     };
-    assert!(selects(&|it| it.scopes = Scopes::Prefix("a/".into())));
-    assert!(!selects(&|it| it.scopes = Scopes::Prefix("b".into())));
-    assert!(!selects(&|it| it.scopes = Scopes::One("a/".into())));
-    assert!(!selects(&|it| it.holder = Some("other".into())));
-    assert!(!selects(&|it| it.epoch = Some(10_242)));
+    assert!(selects(&|query| query.scopes = Scopes::Prefix("a/".into())));
+    assert!(!selects(&|query| query.scopes = Scopes::Prefix("b".into())));
+    assert!(!selects(&|query| query.scopes = Scopes::One("a/".into())));
+    assert!(!selects(&|query| query.holder = Some("other".into())));
+    assert!(!selects(&|query| query.epoch = Some(10_242)));
     for at in 0..30 {
         assert_eq!(
-            selects(&|it| it.period_ms = at..=at),
+            selects(&|query| query.period_ms = at..=at),
             (10..20).contains(&at)
         );
-        assert_eq!(selects(&|it| it.period_ms = at..=99), at <= 20);
-        assert_eq!(selects(&|it| it.period_ms = 0..=at), at >= 10);
+        assert_eq!(selects(&|query| query.period_ms = at..=99), at <= 20);
+        assert_eq!(selects(&|query| query.period_ms = 0..=at), at >= 10);
     }
     assert_eq!(start_ms(grant("s", 10, 1_024).epoch, 99), 10);
     assert_eq!(start_ms(grant("s", 10, 5_000).epoch, 10), 10);

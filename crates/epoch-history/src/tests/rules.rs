@@ -20,7 +20,9 @@ fn holderless(time_ms: u64, count: u32) -> Leaf<'static> {
 
 #[test]
 fn a_valid_log_passes_from_any_first_entry() {
-    let (old, a, twin) = (&grant("s", 0, 1), &grant("s", 5, 1), &grant("t", 5, 1));
+    let old = &grant("s", 0, 1);
+    let a = &grant("s", 5, 1);
+    let twin = &grant("t", 5, 1);
     let ahead = &grant("s", 6, 5_000);
     let log = [
         begun(None),
@@ -57,7 +59,8 @@ fn an_epoch_that_does_not_rise_fails_even_after_its_scope_is_forgotten() {
 
 #[test]
 fn two_holders_fail_even_if_one_was_granted_before_the_archive() {
-    let (a, b) = (&grant("s", 0, 1), &grant("s", 6, 1));
+    let a = &grant("s", 0, 1);
+    let b = &grant("s", 6, 1);
     breaks(
         &[granted(6, b), granted(7, &grant("s", 7, 1))],
         "two holders",
@@ -68,7 +71,8 @@ fn two_holders_fail_even_if_one_was_granted_before_the_archive() {
 
 #[test]
 fn an_end_must_match_a_held_grant() {
-    let (a, mut other) = (&grant("s", 5, 1), grant("s", 5, 1));
+    let a = &grant("s", 5, 1);
+    let mut other = grant("s", 5, 1);
     other.holder = "other".into();
     breaks(&[granted(5, a), ended(6, &other)], "does not match");
     breaks(&[granted(5, a), ended(7, &grant("t", 6, 1))], "not held");
@@ -85,7 +89,8 @@ fn a_log_begins_once_and_its_time_never_goes_back() {
 
 #[test]
 fn ended_scopes_take_no_memory() {
-    let (mut rules, inherited) = (Rules::default(), &mut Inherited::new());
+    let mut rules = Rules::default();
+    let inherited = &mut Inherited::new();
     for at in 1..1_000 {
         let grant = &grant(&at.to_string(), at, 1);
         rules.check(2 * at, &granted(at, grant), inherited).unwrap();

@@ -6,10 +6,11 @@ use super::*;
 
 #[test]
 fn two_archives_pass_only_if_the_later_one_continues_the_earlier() {
-    let (fork, log) = (log("t", 6), log("s", 6));
+    let fork = log("t", 6);
+    let log = log("s", 6);
     let parts = || (2..=6).flat_map(|size| (0..=size).map(move |first| (first, size)));
     for (oldest, before) in parts() {
-        let [earlier, forked] = [&log, &fork].map(|it| archive(&it[..before], oldest));
+        let [earlier, forked] = [&log, &fork].map(|leaves| archive(&leaves[..before], oldest));
         for (first, size) in parts() {
             let later = &archive(&log[..size], first);
             if size < before {
@@ -21,7 +22,9 @@ fn two_archives_pass_only_if_the_later_one_continues_the_earlier() {
                 );
             } else {
                 let logs = verify(&[&earlier, later]).unwrap();
-                let covered = logs.iter().map(|it| [it.first, it.end().size]);
+                let covered = logs
+                    .iter()
+                    .map(|audited| [audited.first, audited.end().size]);
                 assert!(covered.eq([[oldest.min(first) as u64, size as u64]]));
                 fails(&[&forked, later], "forked");
             }
@@ -31,26 +34,29 @@ fn two_archives_pass_only_if_the_later_one_continues_the_earlier() {
 
 #[test]
 fn retired_keys_sign_neither_with_the_whole_chain_nor_with_a_shortened_or_forked_one() {
-    let (old, log) = (Signers::of(1), log("s", 5));
-    let rotated = |signers: &[u8], seeds: &[u8]| {
+    let old = Signers::of(1);
+    let log = log("s", 5);
+    let rotated = |signers: &[u8], secrets: &[u8]| {
         let payload = old.chain[0]
             .bundle()
-            .next(1, keys(seeds))
+            .next(1, keys(secrets))
             .unwrap()
             .to_json();
-        let sign = |seed: &u8| {
+        let sign = |secret: &u8| {
             (
-                key(*seed).id(),
-                key(*seed).signature(TextKind::Bundle, &payload),
+                key(*secret).id(),
+                key(*secret).signature(TextKind::Bundle, &payload),
             )
         };
-        let (signatures, mut new) = (signers.iter().map(sign).collect(), old.with(seeds));
+        let signatures = signers.iter().map(sign).collect();
+        let mut new = old.with(secrets);
         new.chain
             .push(SignedBundle::from_parts(payload, signatures).unwrap());
         new
     };
     let new = rotated(&[1, 2], &[21, 22, 3]);
-    let (before, after) = (&old.archive(&log[..2], 0), &new.archive(&log[..3], 0));
+    let before = &old.archive(&log[..2], 0);
+    let after = &new.archive(&log[..3], 0);
     verify(&[before, after]).unwrap();
     fails(&[&new.with(&[1, 2]).archive(&log, 0)], "0 of the 2");
     fails(&[&rotated(&[1, 11], &[1]).archive(&log, 0)], "from the pin");
@@ -60,7 +66,7 @@ fn retired_keys_sign_neither_with_the_whole_chain_nor_with_a_shortened_or_forked
     let mut restarted = new.clone();
     restarted.chain = vec![
         root(1)
-            .sign_next(new.chain[1].bundle(), 2, keys(&new.seeds))
+            .sign_next(new.chain[1].bundle(), 2, keys(&new.secrets))
             .unwrap(),
     ];
     verify(&[before, &restarted.archive(&log, 2)]).unwrap();
@@ -69,7 +75,8 @@ fn retired_keys_sign_neither_with_the_whole_chain_nor_with_a_shortened_or_forked
 #[test]
 fn a_restore_must_name_an_archived_root_and_its_loss_is_counted() {
     let restored = |incarnation, backup: &[Leaf<'_>], first| {
-        let (edge, origin) = (appended(backup).0, Signers::of(1).origin);
+        let edge = appended(backup).0;
+        let origin = Signers::of(1).origin;
         let backup = BackupEnd {
             origin,
             size: edge.size(),
@@ -79,10 +86,13 @@ fn a_restore_must_name_an_archived_root_and_its_loss_is_counted() {
         Signers::of(incarnation).archive(&[begun(Some(backup))], first)
     };
     let lost = |archives: &[&str]| verify(archives).unwrap().pop().unwrap().lost;
-    let (fork, log) = (log("t", 9), log("s", 9));
-    let (a, b) = (&archive(&log[..5], 3), &archive(&log[..7], 5));
+    let fork = log("t", 9);
+    let log = log("s", 9);
+    let a = &archive(&log[..5], 3);
+    let b = &archive(&log[..7], 5);
     for size in 3..=7 {
-        let (new, count) = (&restored(2, &log[..size], 0), Some(7 - size as u64));
+        let new = &restored(2, &log[..size], 0);
+        let count = Some(7 - size as u64);
         assert_eq!(lost(&[a, b, new, new]), count);
         assert_eq!(lost(&[a, b, new, &restored(3, &log[..size], 0)]), count);
         assert_eq!(lost(&[new]), None);

@@ -34,7 +34,8 @@ fn subproof(old: usize, leaves: &[u8], is_known: bool) -> Vec<Hash> {
 
 #[test]
 fn roots_and_proofs_of_all_small_trees_follow_the_rfc_and_need_no_older_leaf() {
-    let (leaves, mut edges) = (Vec::from_iter(0..70), vec![Edge::default()]);
+    let leaves = Vec::from_iter(0..70);
+    let mut edges = vec![Edge::default()];
     for leaf in &leaves {
         edges.push_mut(edges.last().unwrap().clone()).push(&[*leaf]);
     }

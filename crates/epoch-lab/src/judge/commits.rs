@@ -13,11 +13,11 @@ const P2: &str = "P2 committed before seen";
 /// Every answer is in the log, and no grant that a client kept has disappeared.
 pub(super) fn check(life: &Life<'_>) -> Checked {
     let mut answered = life.answered();
-    let mut places = life.answers.iter().map(|it| life.place(it));
+    let mut places = life.answers.iter().map(|answer| life.place(answer));
     // Without any watched part, nothing is known of the log. The verdict says that.
     let is_all_known = life.is_whole && !life.is_unwatched();
-    answered.retain_mut(|it| {
-        it.grant.request_id = None;
+    answered.retain_mut(|record| {
+        record.grant.request_id = None;
         let place = places.next();
         place == Some(Place::Watched) || place == Some(Place::Outside) && is_all_known
     });
@@ -32,7 +32,9 @@ fn kept(life: &Life<'_>) -> Result<(), Violation> {
         let of_scope = grants.entry(&grant.scope).or_default();
         of_scope.push((seen_us, grant.incarnation, grant.epoch));
     }
-    grants.values_mut().for_each(|it| it.sort_unstable());
+    grants
+        .values_mut()
+        .for_each(|of_scope| of_scope.sort_unstable());
     for observation in life.observations {
         let Event::Kept {
             scope,
@@ -61,7 +63,8 @@ pub(super) fn only_granted_epochs_are_used(
     recording: &Recording,
     lives: &[Life<'_>],
 ) -> Result<(), Violation> {
-    let (mut of_sessions, mut of_incarnations) = (BTreeSet::new(), BTreeSet::new());
+    let mut of_sessions = BTreeSet::new();
+    let mut of_incarnations = BTreeSet::new();
     for (grant, _) in lives.iter().flat_map(Life::grants) {
         of_sessions.insert((grant.epoch, &grant.scope, Some(grant.session)));
         of_incarnations.insert((grant.epoch, &grant.scope, grant.incarnation));

@@ -16,7 +16,9 @@ use crate::recording::{Recording, calls};
 type GivenUp<'a> = BTreeMap<(SessionHash, Option<(Epoch, &'a Scope)>), u64>;
 
 pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
-    let (mut acks, mut refused, mut given_up) = (Vec::new(), Vec::new(), GivenUp::new());
+    let mut acks = Vec::new();
+    let mut refused = Vec::new();
+    let mut given_up = GivenUp::new();
     for (returned_us, call) in recording.calls() {
         let Some(session) = call.session else {
             continue;
@@ -42,10 +44,14 @@ pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
             refused.push((session, returned_us));
         }
     }
-    refused.retain(|(session, at_us)| given_up.get(&(*session, None)).is_none_or(|it| at_us < it));
+    refused.retain(|(session, at_us)| {
+        given_up
+            .get(&(*session, None))
+            .is_none_or(|given_up_us| at_us < given_up_us)
+    });
     // The log shows a close as a release, so no close explains an expiry there.
     let logged = lives.iter().flat_map(|life| &life.expired);
-    let logged = logged.map(|it| (it.grant.session, it.seen_us));
+    let logged = logged.map(|expiry| (expiry.grant.session, expiry.seen_us));
     let expiries = logged
         .chain(refused)
         .map(|(session, at_us)| ObservedExpiry {
@@ -68,7 +74,7 @@ fn grants_last(
     for (grant, gone_us, sign) in ends(life) {
         let is_given_up = [None, Some((grant.epoch, &grant.scope))]
             .iter()
-            .filter_map(|it| given_up.get(&(grant.session, *it)))
+            .filter_map(|holding| given_up.get(&(grant.session, *holding)))
             .any(|sent_us| *sent_us <= gone_us);
         let deadline_ms = deadlines_ms.get(&grant.session).copied().unwrap_or(0);
         if !is_given_up && gone_us.div_ceil(1_000) < deadline_ms {
@@ -81,9 +87,10 @@ fn grants_last(
 
 /// Grants that had ended at some time, each with the grant whose lines show that.
 fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> {
-    let (mut ends, mut waiters) = (Vec::new(), BTreeSet::new());
+    let mut ends = Vec::new();
+    let mut waiters = BTreeSet::new();
     let answers = life.answers.iter().rev();
-    let answers = answers.map(|it| ((Some(it.grant.session), it.request_id), it));
+    let answers = answers.map(|answer| ((Some(answer.grant.session), answer.request_id), answer));
     let first_answers: BTreeMap<_, _> = answers.collect();
     for (returned_us, call) in calls(life.observations) {
         let Request::Acquire {
@@ -99,7 +106,9 @@ fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> 
         }
         // The retry of a granted request is refused.
         let refusals = [Reason::EpochSuperseded, Reason::ScopeHeld];
-        if refusals.iter().any(|it| call.answer.is_refusal(*it))
+        if refusals
+            .iter()
+            .any(|reason| call.answer.is_refusal(*reason))
             && let Some(first) = first_answers.get(&(call.session, *request_id))
             && first.returned_us <= call.sent_us
         {
@@ -112,7 +121,7 @@ fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> 
         let first = seen.entry(grant).or_insert(seen_us);
         *first = seen_us.min(*first);
     }
-    let answered: BTreeSet<_> = life.answers.iter().map(|it| &it.grant).collect();
+    let answered: BTreeSet<_> = life.answers.iter().map(|answer| &answer.grant).collect();
     for (&grant, (&next, &seen_us)) in seen.keys().zip(seen.iter().skip(1)) {
         // The leader releases a wait's grant that nobody claims.
         let is_unclaimed =

@@ -86,7 +86,9 @@ impl<'a> Received<'a> {
 
 impl<'a> Life<'a> {
     pub(super) fn of(observations: &'a [Observation], is_whole: bool) -> Self {
-        let (mut log, mut expired, mut watched) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut log = Vec::new();
+        let mut expired = Vec::new();
+        let mut watched = BTreeMap::new();
         for observation in observations {
             match observation.event {
                 Event::Logged {
@@ -127,13 +129,16 @@ impl<'a> Life<'a> {
         }
         // Indexes order the events of one incarnation, and the lines order the incarnations.
         for part in log.chunk_by_mut(|a, b| a.grant.incarnation == b.grant.incarnation) {
-            part.sort_by_key(|it| (it.index, it.grant.epoch));
+            part.sort_by_key(|logged| (logged.index, logged.grant.epoch));
         }
         Self {
             observations,
             is_whole,
             answers: calls(observations).filter_map(Received::of).collect(),
-            indexes: log.iter().map(|it| (it.grant.clone(), it.index)).collect(),
+            indexes: log
+                .iter()
+                .map(|logged| (logged.grant.clone(), logged.index))
+                .collect(),
             log,
             expired,
             watched,
@@ -142,26 +147,35 @@ impl<'a> Life<'a> {
 
     /// The answers, with their request ids.
     pub(super) fn answered(&self) -> Vec<AnsweredGrant> {
-        let answered = |it: &Received<'_>| AnsweredGrant {
+        let answered = |answer: &Received<'_>| AnsweredGrant {
             grant: LoggedGrant {
-                request_id: Some(it.request_id),
-                ..it.grant.clone()
+                request_id: Some(answer.request_id),
+                ..answer.grant.clone()
             },
-            sent: it.sent_us,
-            returned: it.returned_us,
+            sent: answer.sent_us,
+            returned: answer.returned_us,
         };
         self.answers.iter().map(answered).collect()
     }
 
     /// Each answered or logged grant, with the time at which it was seen. Most come twice.
     pub(super) fn grants(&self) -> impl Iterator<Item = (&LoggedGrant, u64)> {
-        let answered = self.answers.iter().map(|it| (&it.grant, it.returned_us));
-        answered.chain(self.log.iter().map(|it| (&it.grant, it.seen_us)))
+        let answered = self
+            .answers
+            .iter()
+            .map(|answer| (&answer.grant, answer.returned_us));
+        answered.chain(
+            self.log
+                .iter()
+                .map(|logged| (&logged.grant, logged.seen_us)),
+        )
     }
 
     pub(super) fn place(&self, received: &Received<'_>) -> Place {
-        let (incarnation, index) = (received.grant.incarnation, received.position.index);
-        let (here, last) = ((incarnation, index), (incarnation, u64::MAX));
+        let incarnation = received.grant.incarnation;
+        let index = received.position.index;
+        let here = (incarnation, index);
+        let last = (incarnation, u64::MAX);
         match self.watched.range((incarnation, 0)..here).next_back() {
             Some((_, before)) if index < *before => Place::Watched,
             Some(_) if self.watched.range(here..=last).next().is_some() => Place::Gap,
@@ -174,6 +188,6 @@ impl<'a> Life<'a> {
         !self
             .answers
             .iter()
-            .any(|it| self.place(it) == Place::Watched)
+            .any(|answer| self.place(answer) == Place::Watched)
     }
 }

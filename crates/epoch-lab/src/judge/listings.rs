@@ -56,7 +56,8 @@ struct Seen<'a> {
 }
 
 pub(crate) fn check(recording: &Recording) -> Judged {
-    let (mut surviving, mut copied) = (Vec::new(), 0);
+    let mut surviving = Vec::new();
+    let mut copied = 0;
     for observation in &recording.observations {
         match observation.event {
             Event::Copied => copied = surviving.len(),
@@ -69,7 +70,9 @@ pub(crate) fn check(recording: &Recording) -> Judged {
         name: NAME,
         checked: Compared::of(recording).grants,
         unit: "grants",
-        result: surviving.into_iter().try_for_each(|it| seen.add(it)),
+        result: surviving
+            .into_iter()
+            .try_for_each(|observation| seen.add(observation)),
     }
 }
 
@@ -159,7 +162,8 @@ impl<'a> Seen<'a> {
 
     /// The first time at which each cause could end a grant, and a time by which one had.
     fn ends(&self, key: GrantKey<'a>, grant: &SeenGrant) -> (Vec<(&'static str, u64)>, u64) {
-        let ((_, scope, epoch), session) = (key, grant.session);
+        let (_, scope, epoch) = key;
+        let session = grant.session;
         let holdings = [(session, Some((scope, epoch))), (session, None)];
         let lease_end_us = self.lease_ends_us.get(&session).copied().unwrap_or(0);
         let mut causes = vec![("ttl", lease_end_us)];
@@ -171,7 +175,9 @@ impl<'a> Seen<'a> {
                 causes.push(("unclaimed", 0));
             }
         }
-        let ended_by_us = holdings.iter().filter_map(|it| self.ended_by_us.get(it));
+        let ended_by_us = holdings
+            .iter()
+            .filter_map(|holding| self.ended_by_us.get(holding));
         (causes, ended_by_us.copied().min().unwrap_or(NEVER))
     }
 
@@ -188,7 +194,7 @@ impl<'a> Seen<'a> {
         let mut found = BTreeSet::new();
         for (by, listed) in std::mem::take(&mut self.listed) {
             let backup = self.backup.filter(|_| listed.state() == "restore");
-            let granted_in = backup.map_or(incarnation, |it| it.incarnation);
+            let granted_in = backup.map_or(incarnation, |backup| backup.incarnation);
             let key = (granted_in, &listed.scope, listed.epoch);
             if by != nodes || !found.insert(key) {
                 return fail(
@@ -229,16 +235,19 @@ impl<'a> Seen<'a> {
             return Err("is listed with another holder or other metadata".to_owned());
         }
         if listed.position.index != grant.index
-            || grant.position.is_some_and(|it| it != listed.position)
+            || grant
+                .position
+                .is_some_and(|position| position != listed.position)
         {
             return Err("is listed at another position".to_owned());
         }
         let (mut causes, ended_by_us) = self.ends(key, &grant);
         causes.push(("held", NEVER));
-        let backup = backup.filter(|it| grant.index <= it.index);
-        causes.extend(backup.map(|it| ("restore", it.sent_us)));
+        let backup = backup.filter(|backup| grant.index <= backup.index);
+        causes.extend(backup.map(|backup| ("restore", backup.sent_us)));
         causes.retain(|(_, from_us)| *from_us <= ended_by_us);
-        let (state, allowed) = (listed.state(), Vec::from_iter(causes.iter().map(|it| it.0)));
+        let state = listed.state();
+        let allowed = Vec::from_iter(causes.iter().map(|cause| cause.0));
         match allowed.contains(&state) {
             true => Ok(()),
             false => Err(format!(
@@ -249,10 +258,11 @@ impl<'a> Seen<'a> {
 
     /// A grant that nobody saw needs a gap in the watch, and an unanswered acquire of its own.
     fn unseen(&mut self, key: GrantKey<'a>, listed: &ListedGrant) -> Option<SeenGrant> {
-        let (session, index) = (listed.metadata.parse().ok()?, listed.position.index);
+        let session = listed.metadata.parse().ok()?;
+        let index = listed.position.index;
         let left = self.unanswered.get_mut(&(session, key.1))?;
         *left = left.checked_sub(1)?;
-        let mut watched = self.watched.iter().filter(|it| it.0 == key.0);
+        let mut watched = self.watched.iter().filter(|other| other.0 == key.0);
         let is_in_gap = !watched.any(|(_, part)| part.contains(&index));
         let grant = SeenGrant::at(session, index, NEVER);
         is_in_gap.then(|| *self.grants.entry(key).or_insert(grant))

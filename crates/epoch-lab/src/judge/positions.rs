@@ -12,12 +12,16 @@ use crate::record::{AppliedEntry, CommittedGrant};
 const P4: &str = "P4 provenance";
 
 pub(super) fn check(life: &Life<'_>) -> Checked {
-    let result = life.answers.iter().try_for_each(|it| alone(life, it));
+    let result = life
+        .answers
+        .iter()
+        .try_for_each(|answer| alone(life, answer));
     (life.answers.len(), result.and_then(|()| together(life)))
 }
 
 fn alone(life: &Life<'_>, received: &Received<'_>) -> Result<(), Violation> {
-    let (grant, position) = (&received.grant, received.position);
+    let grant = &received.grant;
+    let position = received.position;
     let evidence = match (received.certificate_fault, life.indexes.get(grant)) {
         (Some(fault), _) => format!("the certificate for {grant} is wrong: {fault}"),
         (_, Some(index)) if *index != position.index => {
@@ -34,21 +38,23 @@ fn alone(life: &Life<'_>, received: &Received<'_>) -> Result<(), Violation> {
 /// A watch does not say who wrote an entry, so the certificates are compared with each other.
 fn together(life: &Life<'_>) -> Result<(), Violation> {
     // A grant that is known not to be in the log has no position. That breaks P2.
-    let may_be_logged = |it: &&Received<'_>| {
-        life.indexes.contains_key(&it.grant) || life.place(it) != Place::Watched
+    let may_be_logged = |answer: &&Received<'_>| {
+        life.indexes.contains_key(&answer.grant) || life.place(answer) != Place::Watched
     };
     let mut answers: Vec<_> = life.answers.iter().filter(may_be_logged).collect();
-    answers.sort_by_key(|it| (it.grant.incarnation, it.position.index));
+    answers.sort_by_key(|answer| (answer.grant.incarnation, answer.position.index));
     answers
         .chunk_by(|a, b| a.grant.incarnation == b.grant.incarnation)
         .try_for_each(of_one_log)
 }
 
 fn of_one_log(answers: &[&Received<'_>]) -> Result<(), Violation> {
-    let (mut grants, mut observations) = (BTreeMap::new(), BTreeMap::new());
-    let leadership = |it: &Received<'_>| (it.position.term, it.position.leader);
+    let mut grants = BTreeMap::new();
+    let mut observations = BTreeMap::new();
+    let leadership = |answer: &Received<'_>| (answer.position.term, answer.position.leader);
     for (number, &received) in answers.iter().enumerate() {
-        let (grant, position) = (&received.grant, received.position);
+        let grant = &received.grant;
+        let position = received.position;
         let first = *grants.entry(grant).or_insert(position);
         if first != position {
             let evidence = format!("the certificates for {grant} say {first} and {position}");

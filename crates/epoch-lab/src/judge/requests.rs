@@ -73,13 +73,19 @@ fn explained(life: &Life<'_>, faults: &[(u64, u64)]) -> Result<(), Violation> {
     for times in unanswered.values_mut() {
         times.sort_unstable_by(|a, b| b.cmp(a));
     }
-    let answers = life.answers.iter().map(|it| (&it.grant, it.request_id));
+    let answers = life
+        .answers
+        .iter()
+        .map(|answer| (&answer.grant, answer.request_id));
     let answers: BTreeMap<_, _> = answers.collect();
     for logged in &life.log {
         let grant = &logged.grant;
-        let (session, scope) = (Some(grant.session), &grant.scope);
+        let session = Some(grant.session);
+        let scope = &grant.scope;
         let sent_us = match answers.get(grant) {
-            Some(id) => requests.get(&(session, scope, *id)).map(|it| it.sent_us),
+            Some(id) => requests
+                .get(&(session, scope, *id))
+                .map(|request| request.sent_us),
             None if life.is_whole => unanswered.get_mut(&(session, scope)).and_then(Vec::pop),
             None => continue,
         };

@@ -35,7 +35,7 @@ pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
     let count = admitted.len();
     let result = resources
         .values()
-        .try_for_each(|it| promise::no_late_write(it))
+        .try_for_each(|writes| promise::no_late_write(writes))
         .and_then(|()| acknowledged_in_order(recording, lives, admitted))
         .and_then(|()| rows_match_answers(recording));
     (count, result)
@@ -49,8 +49,13 @@ fn acknowledged_in_order(
     mut admitted: Vec<(u64, AdmittedWrite)>,
 ) -> Result<(), Violation> {
     let grants = lives.iter().flat_map(|life| &life.answers);
-    let grants = grants.map(|it| &it.grant);
-    let grants = grants.map(|it| ((it.epoch, &it.scope, Some(it.session)), it.incarnation));
+    let grants = grants.map(|record| &record.grant);
+    let grants = grants.map(|grant| {
+        (
+            (grant.epoch, &grant.scope, Some(grant.session)),
+            grant.incarnation,
+        )
+    });
     let incarnations: BTreeMap<_, _> = grants.collect();
     let mut sent = Vec::new();
     for (returned_us, call) in recording.calls() {
@@ -69,7 +74,8 @@ fn acknowledged_in_order(
     }
     sent.sort_by_key(|(at_us, _)| *at_us);
     admitted.sort_by_key(|(at_us, _)| *at_us);
-    let (mut admitted, mut fences) = (admitted.iter().peekable(), BTreeMap::new());
+    let mut admitted = admitted.iter().peekable();
+    let mut fences = BTreeMap::new();
     for (sent_us, write) in sent {
         while let Some((_, earlier)) = admitted.next_if(|(at_us, _)| *at_us < sent_us) {
             let fence = fences.entry(&earlier.scope).or_insert(earlier);

@@ -1,4 +1,4 @@
-//! Each checker accepts a correct history and finds the bugs planted in it.
+//! Each checker accepts a correct recording and finds the bugs planted in it.
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -51,8 +51,8 @@ fn assert_finds<R: Clone + Debug>(
 ) {
     assert_eq!(check(good), Ok(()));
     for bad in planted {
-        let history = [good, std::slice::from_ref(bad)].concat();
-        let found = check(&history).expect_err(&format!("{bad:?}"));
+        let records = [good, std::slice::from_ref(bad)].concat();
+        let found = check(&records).expect_err(&format!("{bad:?}"));
         assert_eq!(found.promise, promise, "{found}");
         assert!(found.suspects.contains(&suspect(bad)), "{found}");
     }
@@ -64,12 +64,12 @@ fn granted(answer: &AnsweredGrant) -> Suspect {
 
 #[test]
 fn an_epoch_granted_twice_is_found_among_many() {
-    let history: Vec<_> = (1..5_000)
+    let records: Vec<_> = (1..5_000)
         .zip(["a", "b", "c"].into_iter().cycle())
         .map(|(n, scope)| answer(scope, n, n, n * 2..n * 2 + 1))
         .collect();
     let again = answer("a", 3_001, 77_777, 6_002..u64::MAX);
-    assert_finds(granted, unique_and_rising, &history, "P1 unique", &[again]);
+    assert_finds(granted, unique_and_rising, &records, "P1 unique", &[again]);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_wrong_or_shared_position_is_found() {
         at("a", 3, 1, 5, 0),
     ];
     let check = |grants: &[_]| provenance(grants, &log);
-    let suspect = |it: &CommittedGrant| (&it.grant).into();
+    let suspect = |committed: &CommittedGrant| (&committed.grant).into();
     assert_finds(suspect, check, &good, "P4 provenance", &planted);
 }
 
@@ -174,7 +174,7 @@ fn a_write_below_a_write_or_a_barrier_is_found() {
         admitted("c", 1, 99, Write),
     ];
     assert_finds(
-        |it| it.into(),
+        |write| write.into(),
         no_late_write,
         &good,
         "P5 no late write",
@@ -196,6 +196,6 @@ fn a_session_that_expired_early_is_found() {
     let good = [(1, 1_500), (2, 1_000), (3, 0)].map(expiry);
     let planted = [(1, 1_499), (1, 50), (2, 999)].map(expiry);
     let check = |expiries: &[_]| no_early_loss(&keepalives, expiries);
-    let suspect = |it: &ObservedExpiry| Suspect::Session(it.session);
+    let suspect = |expiry: &ObservedExpiry| Suspect::Session(expiry.session);
     assert_finds(suspect, check, &good, "P6 no early loss", &planted);
 }

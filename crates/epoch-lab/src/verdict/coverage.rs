@@ -19,7 +19,8 @@ pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static
         matches!(event, Event::Call(call)
             if matches!((&call.request, &call.answer), (Request::Keepalive { .. }, Answer::Ok)))
     };
-    let writes = has(|it| matches!(it, Event::Start(it) if it.drill.starts_with("late-writer")));
+    let writes =
+        has(|event| matches!(event, Event::Start(start) if start.drill.starts_with("late-writer")));
     let last_fault_us = recording.faults().last().map(|(_, until)| *until);
     let last_grant_us = recording.grants().map(|(at_us, _)| at_us).max();
     [
@@ -32,7 +33,7 @@ pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static
             "no grant is in a watched part of the log, so P2 is unchecked",
         ),
         (
-            writes && !has(|it| matches!(it, Event::Admitted { .. })),
+            writes && !has(|event| matches!(event, Event::Admitted { .. })),
             "no write was admitted, so P5 is unchecked",
         ),
         (
@@ -45,7 +46,7 @@ pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static
             "no acquire was granted after the last fault had ended",
         ),
         (
-            !has(|it| matches!(it, Event::Expected { .. })),
+            !has(|event| matches!(event, Event::Expected { .. })),
             "the drill checked no effect of its faults",
         ),
         (

@@ -295,7 +295,7 @@ fn latency_is_split_at_the_fault_and_leaves_out_waits() {
     let text = text(&[slow, granted(95, 4, 400, 31), waits]);
     let figures = verdict(&text).figures;
     let phases = [figures.before, figures.during, figures.after];
-    let phases = phases.map(|it| (it.acquires, it.p50_us, it.p99_us));
+    let phases = phases.map(|phase| (phase.acquires, phase.p50_us, phase.p99_us));
     assert_eq!(
         phases,
         [(1, 1_000, 1_000), (2, 1_000, 66_000), (2, 1_000, 1_000)]

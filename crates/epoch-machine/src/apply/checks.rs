@@ -33,7 +33,8 @@ impl State {
         request_id: RequestId,
         terms: &GrantTerms,
     ) -> Result<RequestStatus, CommandError> {
-        let (key, reused) = (SessionKey::from(session), CommandError::RequestIdReused);
+        let key = SessionKey::from(session);
+        let reused = CommandError::RequestIdReused;
         let forgotten = self
             .session(session)
             .ok_or(CommandError::SessionExpired)?
@@ -81,7 +82,8 @@ impl State {
         epoch: Epoch,
     ) -> Result<IssuedGrant, CommandError> {
         self.session(session).ok_or(CommandError::SessionExpired)?;
-        let (key, (scope, row)) = (SessionKey::from(session), self.scope_row(scope));
+        let key = SessionKey::from(session);
+        let (scope, row) = self.scope_row(scope);
         let row =
             row.filter(|row| row.holder() == Some(key) || self.session_may_acquire(key, scope));
         match row

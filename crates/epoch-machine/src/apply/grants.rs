@@ -24,10 +24,8 @@ impl Applying<'_> {
         terms: GrantTerms,
         replaced: Option<(SessionKey, Epoch)>,
     ) -> Result<IssuedGrant, CommandError> {
-        let (plain, before) = (
-            &self.state.origin,
-            replaced.filter(|(from, _)| *from != session),
-        );
+        let plain = &self.state.origin;
+        let before = replaced.filter(|(from, _)| *from != session);
         let origin = GrantOrigin {
             leadership: plain.leadership,
             terms,
@@ -96,7 +94,8 @@ impl Applying<'_> {
     fn grant_event(&mut self, kind: GrantEventKind, scope: &Scope, epoch: Epoch) -> GrantEvent {
         // No state is large enough for 2^32 events in one entry.
         self.grant_events = self.grant_events.saturating_add(1);
-        let (index, offset) = (self.index, self.grant_events);
+        let index = self.index;
+        let offset = self.grant_events;
         GrantEvent {
             cursor: Cursor { index, offset },
             time_ms: self.state.now_ms,

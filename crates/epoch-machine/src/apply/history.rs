@@ -1,4 +1,4 @@
-//! Adding entries to the history. Nothing is added before it has begun.
+//! Adding leaves to the history. Nothing is added before it has begun.
 
 use epoch_core::{Epoch, Position, Principal, Scope};
 use epoch_history::{Cause, EndedGrant, Leaf, LoggedGrant};
@@ -22,7 +22,8 @@ impl Applying<'_> {
         cause: Cause,
         by: Option<&Principal>,
     ) -> Option<Cause> {
-        let (history, state) = (self.history.as_mut()?, &*self.state);
+        let history = self.history.as_mut()?;
+        let state = &*self.state;
         history.push(&Leaf::Ended(EndedGrant {
             time_ms: state.now_ms,
             grant: state.logged(scope, state.rows.scopes.get(scope)?)?,

@@ -69,7 +69,9 @@ impl Applying<'_> {
         let allowed = self.allowance.take_ends(all);
         let scopes = self.state.grants_of(session, None).take(allowed);
         for grant in Vec::from_iter(scopes.filter_map(|scope| self.state.held(scope))) {
-            let (scope, epoch, delay) = (&grant.scope, grant.epoch, grant.terms.lock_delay);
+            let scope = &grant.scope;
+            let epoch = grant.epoch;
+            let delay = grant.terms.lock_delay;
             let ended = Some((epoch, (grant.holder, grant.session)));
             self.grant_ended(kind, scope, epoch, ended, cause, None);
             match expired && !delay.is_zero() {

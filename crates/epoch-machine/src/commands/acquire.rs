@@ -32,7 +32,8 @@ impl CommandKind for Acquire {
     }
 
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (key, request_id) = (SessionKey::from(&self.session), self.request_id);
+        let key = SessionKey::from(&self.session);
+        let request_id = self.request_id;
         cx.state.check_may_acquire(&self.session, &self.scope)?;
         match cx
             .state
@@ -48,7 +49,8 @@ impl CommandKind for Acquire {
             RequestStatus::New => {}
         }
         let (scope, row) = cx.state.scope_row(&self.scope);
-        let (scope, last) = (scope.clone(), row.map(|row| row.epoch));
+        let scope = scope.clone();
+        let last = row.map(|row| row.epoch);
         let ended = match cx.state.check_available(&scope, row, key) {
             Ok(()) => {
                 cx.state.check_room_for_grants(key, 1)?;
@@ -81,8 +83,9 @@ impl CommandKind for Acquire {
 
 impl Acquire {
     fn enqueue(&self, cx: &mut Applying<'_>, scope: Scope) -> CommandResult {
-        let (session, request_id, wait) =
-            (SessionKey::from(&self.session), self.request_id, self.wait);
+        let session = SessionKey::from(&self.session);
+        let request_id = self.request_id;
+        let wait = self.wait;
         cx.state.check_room_for_wait(session, &scope)?;
         let key = WaitKey {
             scope: scope.clone(),

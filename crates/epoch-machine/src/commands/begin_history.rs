@@ -22,7 +22,8 @@ impl CommandKind for BeginHistory {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let changed = cx.history.is_none() && cx.state.format() >= Format::THIRD;
         if changed {
-            let (time_ms, backup) = (cx.state.now_ms, None);
+            let time_ms = cx.state.now_ms;
+            let backup = None;
             let history = cx.history.insert(Appender::default());
             history.push(&Leaf::Begun { time_ms, backup });
         }

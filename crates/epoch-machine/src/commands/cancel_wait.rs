@@ -22,16 +22,15 @@ stored_struct!(CancelWait as CancelWait { scope, session, request_id });
 
 impl CommandKind for CancelWait {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (key, id, state) = (
-            SessionKey::from(&self.session),
-            self.request_id,
-            &mut *cx.state,
-        );
+        let key = SessionKey::from(&self.session);
+        let id = self.request_id;
+        let state = &mut *cx.state;
         let forgotten = state
             .session(&self.session)
             .ok_or(CommandError::SessionExpired)?
             .forgotten;
-        let (waits_for, holds) = (state.wait(key, id), state.scope_held_by(key, id));
+        let waits_for = state.wait(key, id);
+        let holds = state.scope_held_by(key, id);
         let spent_on = state.rows.spent.get(&(key, id)).map(|row| &row.scope);
         let granted = holds.and_then(|scope| state.last_epoch(scope));
         match waits_for.as_ref().or(holds).or(spent_on) {

@@ -65,7 +65,7 @@ impl CommandKind for ChangeNode {
         };
         cx.operate(&self.by, action, &target, |cx| {
             match self.change {
-                NodeChange::Add => cx.state.note_node(node, false),
+                NodeChange::Add => cx.state.record_node(node, false),
                 NodeChange::Admit(_) => admit(cx.state, node)?,
                 NodeChange::Remove(_) => remove(cx.state, node)?,
             }
@@ -106,7 +106,7 @@ fn remove(state: &mut State, node: NodeId) -> Result<(), CommandError> {
     for kid in kids {
         state.retire(kid, state.now_ms.saturating_add(VERIFIES_S * 1_000));
     }
-    state.note_node(node, true);
+    state.record_node(node, true);
     Ok(())
 }
 

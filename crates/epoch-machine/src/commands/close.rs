@@ -25,7 +25,8 @@ impl CommandKind for Close {
     }
 
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (expired, stalled) = (false, self.stalled);
+        let expired = false;
+        let stalled = self.stalled;
         let is_live = cx.state.session(&self.session).is_some();
         let ended = is_live
             .then(|| cx.end_session((&self.session).into(), Ending { expired, stalled }))

@@ -25,7 +25,8 @@ impl CommandKind for Expire {
     }
 
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (expired, stalled) = (true, self.stalled);
+        let expired = true;
+        let stalled = self.stalled;
         let ended = cx.end_session(self.session, Ending { expired, stalled });
         Ok(Outcome::Expired {
             expired: ended.is_some(),

@@ -29,7 +29,8 @@ impl CommandKind for GrantPermission {
         } = &self.permission;
         let target = format!("{verbs} for {principal} on {}", Quoted(prefix.as_str()));
         cx.operate(&self.by, AuditAction::PermissionGrant, &target, |cx| {
-            let (key, is_first) = (self.permission.key(), cx.state.is_open());
+            let key = self.permission.key();
+            let is_first = cx.state.is_open();
             let operates = self.permission.gives(Verb::Operate);
             if is_first && !operates {
                 return Err(CommandError::FirstOperator);

@@ -20,7 +20,9 @@ stored_struct!(OfferKey as OfferKey { offer as text });
 
 impl CommandKind for OfferKey {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (state, node, key) = (&mut *cx.state, self.offer.node(), self.offer.key());
+        let state = &mut *cx.state;
+        let node = self.offer.node();
+        let key = self.offer.key();
         let current = state.bundle().ok_or(CommandError::OfferInvalid)?.bundle();
         if current.find(key.id()).is_some() {
             return Ok(Outcome::Done { changed: false });

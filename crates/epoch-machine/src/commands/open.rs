@@ -76,7 +76,8 @@ impl Open {
 
     fn create(&self, cx: &mut Applying<'_>) -> Result<SessionKey, CommandError> {
         cx.state.check_session_quota(self.principal.as_ref())?;
-        let (index, offset) = (cx.index, cx.offset);
+        let index = cx.index;
+        let offset = cx.offset;
         let key = SessionKey { index, offset };
         let session = SessionState {
             open_id: self.open_id,

@@ -37,7 +37,8 @@ impl CommandKind for PutBundle {
 
 impl PutBundle {
     fn put(&self, state: &mut State, by_root: bool) -> CommandResult {
-        let (signed, new) = (&self.bundle, self.bundle.bundle());
+        let signed = &self.bundle;
+        let new = self.bundle.bundle();
         let terms = new.terms();
         if (terms.cluster, terms.incarnation) != (state.cluster_id, state.incarnation) {
             return Err(CommandError::BundleInvalid);

@@ -73,11 +73,12 @@ impl CommandKind for PutIdentityRule {
             AuditAction::IdentityPut,
             &self.audit_target(),
             |cx| {
-                let (state, rule) = (&mut *cx.state, IdentityRule::clone(&self.rule));
+                let state = &mut *cx.state;
+                let rule = IdentityRule::clone(&self.rule);
                 self.check(state)?;
                 if self.source.is_some() || !state.rows.issuers.contains_key(&rule.issuer) {
-                    let (name, source) =
-                        (rule.issuer.clone(), self.source.clone().unwrap_or_default());
+                    let name = rule.issuer.clone();
+                    let source = self.source.clone().unwrap_or_default();
                     state.replace_issuer_keys(&name, &self.keys);
                     state
                         .rows

@@ -38,7 +38,8 @@ impl CommandKind for PutStatement {
         };
         cx.operate(&self.by, AuditAction::StatementPut, &target, |cx| {
             let (topic, statement) = topic.zip(verified).ok_or(CommandError::StatementInvalid)?;
-            let (issued_at_s, text) = (statement.validity().issued_at_s, Arc::clone(&self.text));
+            let issued_at_s = statement.validity().issued_at_s;
+            let text = Arc::clone(&self.text);
             let statements = &mut cx.state.rows.statements;
             if statements
                 .get(&topic)

@@ -43,7 +43,9 @@ impl CommandKind for Release {
             }
             found => found?,
         };
-        let (scope, epoch, who) = (grant.scope, self.epoch, (grant.holder, grant.session));
+        let scope = grant.scope;
+        let epoch = self.epoch;
+        let who = (grant.holder, grant.session);
         cx.spend_grant(&scope);
         let cause = match self.unclaimed {
             true => Cause::Unclaimed,

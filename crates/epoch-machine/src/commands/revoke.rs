@@ -41,7 +41,8 @@ impl Revoke {
         {
             return Err(cx.state.why_not_current(row, expected));
         }
-        let (epoch, ended) = (cx.next_epoch(row.map(|row| row.epoch))?, held.is_some());
+        let epoch = cx.next_epoch(row.map(|row| row.epoch))?;
+        let ended = held.is_some();
         cx.spend_grant(&scope);
         let by = self.by.as_ref();
         cx.grant_ended(

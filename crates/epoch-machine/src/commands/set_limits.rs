@@ -20,10 +20,8 @@ pub struct SetLimits {
 
 impl Stored<proto::SetLimits> for SetLimits {
     fn store(&self) -> proto::SetLimits {
-        let (by, limits) = (
-            self.by.store(),
-            Some(self.limits.to_message(&self.principal)),
-        );
+        let by = self.by.store();
+        let limits = Some(self.limits.to_message(&self.principal));
         proto::SetLimits { by, limits }
     }
 

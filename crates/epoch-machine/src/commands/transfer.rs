@@ -24,8 +24,10 @@ stored_struct!(Transfer as Transfer { scope, session, epoch, to });
 
 impl CommandKind for Transfer {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (state, from) = (&*cx.state, SessionKey::from(&self.session));
-        let (target, before) = (state.session_by_hash(&self.to), Some((from, self.epoch)));
+        let state = &*cx.state;
+        let from = SessionKey::from(&self.session);
+        let target = state.session_by_hash(&self.to);
+        let before = Some((from, self.epoch));
         let current = state.current_grant(&self.scope, &self.session, self.epoch);
         if let (Err(CommandError::Superseded { .. }), Some(row)) =
             (&current, state.rows.scopes.get(&self.scope))

@@ -17,10 +17,8 @@ stored_struct!(TransferLeader as TransferLeader { by, node });
 
 impl CommandKind for TransferLeader {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (target, done) = (
-            format!("node {}", self.node),
-            Outcome::Done { changed: true },
-        );
+        let target = format!("node {}", self.node);
+        let done = Outcome::Done { changed: true };
         cx.operate(&self.by, AuditAction::LeaderTransfer, &target, |_| Ok(done))
     }
 }

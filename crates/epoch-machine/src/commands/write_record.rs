@@ -29,7 +29,8 @@ stored_struct!(WriteRecord as WriteRecord { scope, session, epoch, value, expect
 
 impl CommandKind for WriteRecord {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (state, scope) = (&mut *cx.state, &self.scope);
+        let state = &mut *cx.state;
+        let scope = &self.scope;
         state.check_may_acquire(&self.session, scope)?;
         state.current_grant(scope, &self.session, self.epoch)?;
         let written = |revision, had_effect, replayed| {

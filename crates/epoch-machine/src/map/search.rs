@@ -83,7 +83,8 @@ impl Search<Scope> for ByHeads {
             .map(|entry| entry.map_or(&[][..], |(scope, _)| name(scope)));
         let shared = first.iter().zip(last).take_while(|(a, b)| a == b);
         let prefix_len = shared.count().min(PREFIX_BYTES_MAX);
-        let (mut prefix, mut heads) = ([0; _], [u32::MAX; _]);
+        let mut prefix = [0; _];
+        let mut heads = [u32::MAX; _];
         for (to, byte) in prefix.iter_mut().zip(first) {
             *to = *byte;
         }

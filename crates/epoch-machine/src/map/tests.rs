@@ -32,7 +32,8 @@ fn assert_same<K: MapKey + Debug>(map: &OrdMap<K, u64>, model: &BTreeMap<K, u64>
 
 /// Grows a map and empties it again. Clones from along the way must not change.
 fn follows_the_model<K: MapKey + Debug>(seed: u64, key: impl Fn(u64, u64) -> K) {
-    let (mut random, mut clones) = (Random::new(seed), Vec::new());
+    let mut random = Random::new(seed);
+    let mut clones = Vec::new();
     let (mut map, mut model, mut height) = (OrdMap::default(), BTreeMap::<K, u64>::new(), 0);
     for step in 0..2 * STEPS {
         let mut key = key(step, random.below(1_000));
@@ -80,7 +81,8 @@ fn a_map_of_names_follows_the_model() {
 
 #[test]
 fn maps_are_equal_by_their_entries_whatever_their_shape() {
-    let (mut rising, mut falling) = (OrdMap::default(), OrdMap::default());
+    let mut rising = OrdMap::default();
+    let mut falling = OrdMap::default();
     for key in 0..100_u64 {
         rising.insert(key, ());
         falling.insert(99 - key, ());

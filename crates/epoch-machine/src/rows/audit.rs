@@ -142,9 +142,9 @@ impl RowKind for AuditRecord {
     fn check(state: &State) -> Result<(), LoadError> {
         let mut shares = [false, true]
             .into_iter()
-            .map(|it| state.rows.audit.index.share(it));
+            .map(|by_tenant| state.rows.audit.index.share(by_tenant));
         LoadError::unless(
-            shares.all(|it| it.len() <= AUDIT_KEPT),
+            shares.all(|share| share.len() <= AUDIT_KEPT),
             "too many audit records",
         )
     }

@@ -118,10 +118,8 @@ impl State {
 
     /// The cluster and its root key, which verifies statements.
     pub(crate) fn pin(&self) -> Option<Pin> {
-        let (cluster, root) = (
-            self.cluster_id,
-            self.bundle()?.bundle().terms().root.clone(),
-        );
+        let cluster = self.cluster_id;
+        let root = self.bundle()?.bundle().terms().root.clone();
         Some(Pin { cluster, root })
     }
 }

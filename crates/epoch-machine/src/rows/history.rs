@@ -1,4 +1,4 @@
-//! The right edge of the history's Merkle tree. The entries themselves are not part of the state: they
+//! The right edge of the history's Merkle tree. The leaves themselves are not part of the state: they
 //! leave it as [`StateEvent::Logged`](crate::StateEvent::Logged). There is no row before the history
 //! has begun.
 
@@ -17,7 +17,7 @@ impl Stored<proto::HistoryRow> for HistoryRow {
     fn store(&self) -> proto::HistoryRow {
         proto::HistoryRow {
             size: self.0.size(),
-            hashes: self.0.hashes().iter().map(|it| it.0.to_vec()).collect(),
+            hashes: self.0.hashes().iter().map(|hash| hash.0.to_vec()).collect(),
         }
     }
 
@@ -62,7 +62,7 @@ impl State {
         self.rows.history.get(&()).map(|row| &row.0)
     }
 
-    /// Stores the new edge, and returns the new entries.
+    /// Stores the new edge, and returns the new leaves.
     pub(crate) fn extend_history(&mut self, appender: Appender) -> Vec<Block> {
         let (edge, blocks) = appender.finish();
         if !blocks.is_empty() {

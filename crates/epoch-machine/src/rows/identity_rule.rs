@@ -176,7 +176,10 @@ impl RowKind for IdentityRule {
             &self.subject,
             &self.principal,
         ];
-        let claims = self.claims.iter().flat_map(|it| [&it.claim, &it.value]);
+        let claims = self
+            .claims
+            .iter()
+            .flat_map(|condition| [&condition.claim, &condition.value]);
         for text in texts.into_iter().chain(claims) {
             hasher.text(text.as_str());
         }
@@ -214,7 +217,8 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn rule() -> IdentityRule {
-        let (claim, value) = (text("c"), text("v"));
+        let claim = text("c");
+        let value = text("v");
         IdentityRule {
             name: text("ci"),
             issuer: text("i"),
@@ -240,7 +244,8 @@ pub(crate) mod tests {
     #[test]
     fn the_largest_rule_fits_a_row() {
         let long = || text(&"x".repeat(IDENTITY_TEXT_BYTES_MAX));
-        let (claim, value) = (long(), long());
+        let claim = long();
+        let value = long();
         let claims = vec![ClaimMatch { claim, value }; RULE_CLAIMS_MAX];
         let rule = IdentityRule {
             name: long(),

@@ -136,7 +136,8 @@ pub(crate) mod tests {
 
     pub(crate) fn issuer(name: &str, ca_bytes: usize) -> TokenIssuer {
         let ca = BoundedList::new(vec![7; ca_bytes]).unwrap();
-        let (name, source) = (text(name), IssuerSource { is_fixed: true, ca });
+        let name = text(name);
+        let source = IssuerSource { is_fixed: true, ca };
         TokenIssuer { name, source }
     }
 

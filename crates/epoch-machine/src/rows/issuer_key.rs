@@ -88,7 +88,8 @@ impl State {
         let rows = &mut self.rows.issuer_keys;
         let mut keys = keys.iter().cloned();
         for number in (0..).take(ISSUER_KEYS_MAX) {
-            let (at, issuer) = ((issuer.clone(), number), issuer.clone());
+            let at = (issuer.clone(), number);
+            let issuer = issuer.clone();
             match keys.next() {
                 Some(key) => rows.put(
                     at,
@@ -123,7 +124,9 @@ pub(crate) mod tests {
 
     #[test]
     fn the_stored_form_never_changes() {
-        let (issuer, number, key) = (text("i"), 1, key("k"));
+        let issuer = text("i");
+        let number = 1;
+        let key = key("k");
         let row = AnyRow::IssuerKey(
             (text("i"), 1),
             IssuerKeyRow {

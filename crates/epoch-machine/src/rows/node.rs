@@ -50,7 +50,7 @@ impl State {
         known.copied().chain(self.bundle_nodes()).max().unwrap_or(0)
     }
 
-    pub(crate) fn note_node(&mut self, node: NodeId, removed: bool) {
+    pub(crate) fn record_node(&mut self, node: NodeId, removed: bool) {
         let nodes = &mut self.rows.nodes;
         nodes.put(node, NodeRow { node, removed });
         if let Some(&(lowest, _)) = nodes.first().filter(|_| nodes.len() > NODES_KEPT) {

@@ -53,7 +53,8 @@ impl RowKind for OfferRow {
 
     fn check(state: &State) -> Result<(), LoadError> {
         let is_valid = |offer: &Self| {
-            let (kid, current) = (offer.key.id(), state.bundle().map(SignedBundle::bundle));
+            let kid = offer.key.id();
+            let current = state.bundle().map(SignedBundle::bundle);
             current.is_some_and(|bundle| {
                 bundle.find(kid).is_none() && offer.key != bundle.terms().root
             }) && (1..EPOCH_EXCLUSIVE_MAX).contains(&offer.node)
@@ -91,7 +92,9 @@ pub(crate) mod tests {
     use crate::tests::golden::{assert_row, verifying};
 
     pub(crate) fn sample() -> AnyRow {
-        let (node, key, endorsed) = (1, verifying(11), true);
+        let node = 1;
+        let key = verifying(11);
+        let endorsed = true;
         AnyRow::Offer(
             node,
             OfferRow {

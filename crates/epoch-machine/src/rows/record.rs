@@ -235,7 +235,9 @@ pub(crate) mod tests {
     }
 
     fn record(value: Option<&[u8]>, intents: usize) -> ScopeRecord {
-        let (revision, id, payload) = (epoch(3), [7; 16], [8; 16]);
+        let revision = epoch(3);
+        let id = [7; 16];
+        let payload = [8; 16];
         let intent = IntentDigest { id, payload };
         ScopeRecord {
             revision,
@@ -283,7 +285,8 @@ pub(crate) mod tests {
 
     #[test]
     fn the_largest_record_fits_a_row_and_a_larger_one_is_refused() {
-        let (scope, value) = (scope(&"s".repeat(512)), [255; VALUE_BYTES_MAX]);
+        let scope = scope(&"s".repeat(512));
+        let value = [255; VALUE_BYTES_MAX];
         assert_fits(&AnyRow::Record(
             scope.clone(),
             record(Some(&value), INTENTS_KEPT),

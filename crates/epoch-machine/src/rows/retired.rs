@@ -84,7 +84,8 @@ pub(crate) mod tests {
     use crate::tests::golden::{assert_row, verifying};
 
     pub(crate) fn sample() -> AnyRow {
-        let (kid, time_ms) = (verifying(2).id(), 1_799_999_999_999);
+        let kid = verifying(2).id();
+        let time_ms = 1_799_999_999_999;
         AnyRow::Retired(kid, RetiredRow { kid, time_ms })
     }
 

@@ -65,7 +65,8 @@ pub(crate) struct GrantOrigin {
 
 impl GrantOrigin {
     pub(crate) fn plain(leadership: Leadership) -> Arc<Self> {
-        let (terms, before) = (GrantTerms::default(), None);
+        let terms = GrantTerms::default();
+        let before = None;
         Arc::new(Self {
             leadership,
             terms,
@@ -80,7 +81,8 @@ impl GrantOrigin {
 
 impl CurrentGrant {
     pub(crate) fn session(&self) -> SessionKey {
-        let (index, offset) = (self.session_index, self.session_offset);
+        let index = self.session_index;
+        let offset = self.session_offset;
         SessionKey { index, offset }
     }
 }
@@ -352,7 +354,8 @@ impl State {
         session: SessionKey,
         request_id: RequestId,
     ) -> Option<&Scope> {
-        let (grants, wanted) = (&self.rows.scopes.index.grants, (session, Some(request_id)));
+        let grants = &self.rows.scopes.index.grants;
+        let wanted = (session, Some(request_id));
         let (key, id, scope) = grants
             .iter_from(|&(key, id, _)| (key, id) >= wanted)
             .next()?;

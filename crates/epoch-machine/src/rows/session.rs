@@ -52,7 +52,8 @@ stored_struct!(SessionKey as SessionKey { index, offset });
 
 impl Stored<Option<proto::SessionRef>> for SessionId {
     fn store(&self) -> Option<proto::SessionRef> {
-        let (open_id, key) = (self.open_id.store(), SessionKey::from(self).store());
+        let open_id = self.open_id.store();
+        let key = SessionKey::from(self).store();
         Some(proto::SessionRef { open_id, key })
     }
 
@@ -74,9 +75,10 @@ pub struct Ending {
 
 stored_value!(
     Option<Ending> as u32,
-    |ending| ending.map_or(0, |it| 1 + u32::from(it.expired) + 2 * u32::from(it.stalled)),
+    |ending| ending.map_or(0, |end| 1 + u32::from(end.expired) + 2 * u32::from(end.stalled)),
     |number| {
-        let (expired, stalled) = (matches!(number, 2 | 4), number > 2);
+        let expired = matches!(number, 2 | 4);
+        let stalled = number > 2;
         let ending = (number > 0).then_some(Ending { expired, stalled });
         (number <= 4).then_some(ending).ok_or("unknown number")
     }
@@ -109,7 +111,7 @@ impl SessionState {
     /// Whether its holder has closed it, and so has stopped working.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.ending.is_some_and(|it| !it.expired)
+        self.ending.is_some_and(|ending| !ending.expired)
     }
 }
 
@@ -283,7 +285,7 @@ impl State {
     #[must_use]
     pub fn ending_session(&self, id: &SessionId) -> Option<&SessionState> {
         let session = self.rows.sessions.get(&SessionKey::from(id));
-        session.filter(|it| it.open_id == id.open_id && it.ending.is_some())
+        session.filter(|session| session.open_id == id.open_id && session.ending.is_some())
     }
 
     pub(crate) fn smallest_ending(&self) -> Option<(SessionKey, Ending)> {
@@ -293,14 +295,14 @@ impl State {
 
     pub(crate) fn owned_by(&self, key: SessionKey) -> SessionTotals {
         let session = self.rows.sessions.get(&key);
-        session.map(|it| it.owned).unwrap_or_default()
+        session.map(|session| session.owned).unwrap_or_default()
     }
 
     /// Whether the session is live.
     #[must_use]
     pub fn has(&self, session: SessionKey) -> bool {
         let session = self.rows.sessions.get(&session);
-        session.is_some_and(|it| it.ending.is_none())
+        session.is_some_and(|session| session.ending.is_none())
     }
 
     /// A live session. The open id must match too: after a disk rollback, another session can have
@@ -308,7 +310,7 @@ impl State {
     #[must_use]
     pub fn session(&self, id: &SessionId) -> Option<&SessionState> {
         let session = self.rows.sessions.get(&SessionKey::from(id));
-        session.filter(|it| it.open_id == id.open_id && it.ending.is_none())
+        session.filter(|session| session.open_id == id.open_id && session.ending.is_none())
     }
 
     /// The holder and the full id of a session, live or not.

@@ -62,7 +62,8 @@ impl RowKind for SpentRow {
     }
 
     fn from_message(row: proto::SpentRow) -> Result<(Self::Key, Self), DecodeError> {
-        let (scope, spent_as) = (field!(row.scope), field!(row.what));
+        let scope = field!(row.scope);
+        let spent_as = field!(row.what);
         Ok((
             (field!(row.session), field!(row.request_id)),
             Self { scope, spent_as },
@@ -156,7 +157,8 @@ pub(crate) mod tests {
     use crate::tests::golden::{assert_invalid, assert_row, key, request_id, scope};
 
     pub(crate) fn sample() -> AnyRow {
-        let (scope, spent_as) = (scope("reports/free"), SpentAs::WaitExpired);
+        let scope = scope("reports/free");
+        let spent_as = SpentAs::WaitExpired;
         AnyRow::Spent((key(3, 1), request_id(5)), SpentRow { scope, spent_as })
     }
 

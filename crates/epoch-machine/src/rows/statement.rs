@@ -115,7 +115,9 @@ pub(crate) mod tests {
     }
 
     fn statement(text: &str) -> AnyRow {
-        let (topic, issued_at_s, text) = (StatementTopic::MaxFuture, 1_799_999_999, text.into());
+        let topic = StatementTopic::MaxFuture;
+        let issued_at_s = 1_799_999_999;
+        let text = text.into();
         AnyRow::Statement(
             topic,
             StatementRow {

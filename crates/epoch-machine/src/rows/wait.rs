@@ -53,7 +53,9 @@ impl RowKind for WaitRow {
     }
 
     fn from_message(row: proto::WaitRow) -> Result<(WaitKey, Self), DecodeError> {
-        let (scope, index, offset) = (field!(row.scope), row.index, row.offset);
+        let scope = field!(row.scope);
+        let index = row.index;
+        let offset = row.offset;
         let wait = Self {
             session: field!(row.session),
             request_id: field!(row.request_id),
@@ -72,7 +74,8 @@ impl RowKind for WaitRow {
 
     /// No name contains the byte 0, so it keeps the queue of `a` before that of `a/b`.
     fn key_bytes(key: &WaitKey) -> Vec<u8> {
-        let (index, offset) = (key.index.to_be_bytes(), key.offset.to_be_bytes());
+        let index = key.index.to_be_bytes();
+        let offset = key.offset.to_be_bytes();
         [&[4], key.scope.as_str().as_bytes(), &[0], &index, &offset].concat()
     }
 

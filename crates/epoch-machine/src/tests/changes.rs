@@ -7,7 +7,8 @@ use crate::{Row, RowChange, SPENT_IDS_KEPT};
 
 /// The kinds of the rows that changed since the last call, with `-` before a removed one.
 fn changed(machine: &mut TestMachine) -> String {
-    let (changes, state) = (machine.state.take_changes(), &machine.state);
+    let changes = machine.state.take_changes();
+    let state = &machine.state;
     let kind = |key: &[u8]| ["session", "scope", "spent"][usize::from(key[0]) - 1];
     let words = state.changed_rows(&changes).map(|change| match change {
         RowChange::Put(row) => kind(&Row::decode(&row, state.format()).unwrap().key()).to_owned(),

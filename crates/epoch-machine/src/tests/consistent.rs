@@ -93,8 +93,13 @@ fn bounds(state: &State) -> CheckResult {
     ensure!(within, "a limit is exceeded: {counts:?}");
     // Each share keeps its newest records, so none is missing after the oldest of the full ones.
     let audit = &state.rows.audit;
-    let oldest = [false, true].map(|by_tenant| audit.values().find(|it| it.by_tenant == by_tenant));
-    let from = oldest.into_iter().flatten().map(|it| it.number).max();
+    let oldest =
+        [false, true].map(|by_tenant| audit.values().find(|record| record.by_tenant == by_tenant));
+    let from = oldest
+        .into_iter()
+        .flatten()
+        .map(|record| record.number)
+        .max();
     let numbers = from
         .zip(audit.last())
         .into_iter()

@@ -79,7 +79,8 @@ pub(crate) fn key_offer() -> Arc<KeyOffer> {
 
 /// Nodes 1 and 2 with the keys of their numbers, signed by the keys of `signers`.
 pub(crate) fn bundle(sequence: u64, signers: &[u8]) -> Arc<SignedBundle> {
-    let (issued_at_s, lifetime_s) = (NOW_MS / 1_000, 30 * 86_400);
+    let issued_at_s = NOW_MS / 1_000;
+    let lifetime_s = 30 * 86_400;
     let terms = BundleTerms {
         cluster: CLUSTER,
         incarnation: INCARNATION,
@@ -178,9 +179,8 @@ pub(crate) fn assert_command(command: impl Into<Command>, stored: &str) {
 #[track_caller]
 pub(crate) fn assert_command_since(format: Format, command: impl Into<Command>, stored: &str) {
     let batch = batch_of(command);
-    let (encoded, decode) = (batch.encoded(), |bytes: &[u8]| {
-        Batch::decode(bytes, READABLE)
-    });
+    let encoded = batch.encoded();
+    let decode = |bytes: &[u8]| Batch::decode(bytes, READABLE);
     let bytes = encoded.encode(format);
     assert_eq!(encoded.encode(Format::FIRST), bytes);
     let start = bytes.len() - encoded.commands[0].size();

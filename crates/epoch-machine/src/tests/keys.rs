@@ -89,7 +89,8 @@ pub(super) fn offer(
     endorser: Option<u8>,
 ) -> Arc<KeyOffer> {
     let endorser = endorser.map(signing);
-    let (cluster, incarnation) = (state.cluster_id(), state.incarnation());
+    let cluster = state.cluster_id();
+    let incarnation = state.incarnation();
     let offer = signing(number).offer(cluster, incarnation, node, endorser);
     Arc::new(offer.unwrap())
 }

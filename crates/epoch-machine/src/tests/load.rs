@@ -48,8 +48,11 @@ fn consistent_rows() -> Vec<AnyRow> {
     let other = sample!(session, Session(at, row) => {
         *at = key(4, 0);
         row.open_id = OpenId(Uuid::from_u128(0x1102_0304_0506_0708_090a_0b0c_0d0e_0f10));
-        (row.holder, row.principal) = (Holder::parse("other").unwrap(), Some(principal("root")));
-        (row.stall_limit, row.holder_key, row.forgotten) = (None, None, 0);
+        row.holder = Holder::parse("other").unwrap();
+        row.principal = Some(principal("root"));
+        row.stall_limit = None;
+        row.holder_key = None;
+        row.forgotten = 0;
     });
     let free = Scope(
         scope("reports/free"),
@@ -121,7 +124,7 @@ fn rows_that_the_header_does_not_count_are_refused() {
         assert!(matches!(load(swapped), Err(LoadError::Miscounted)), "{at}");
     }
     let mut state = empty_state();
-    state.note_node(1, false);
+    state.record_node(1, false);
     let header = StateHeader::decode(&StateHeader::encode(&state), state.format()).unwrap();
     assert!(matches!(
         Loader::new(header).finish(),
@@ -131,8 +134,10 @@ fn rows_that_the_header_does_not_count_are_refused() {
 
 fn held(name: &str, index: u64, offset: u32, id: u64) -> AnyRow {
     sample!(scope, Scope(at, ScopeRow { status: ScopeStatus::Held(held), .. }) => {
-        (*at, held.request_id) = (scope(name), Some(request_id(id)));
-        (held.session_index, held.session_offset) = (index, offset);
+        *at = scope(name);
+        held.request_id = Some(request_id(id));
+        held.session_index = index;
+        held.session_offset = offset;
     })
 }
 
@@ -142,21 +147,25 @@ fn spent(index: u64, offset: u32, id: u64) -> AnyRow {
 
 fn wait(name: &str, index: u64, offset: u32, id: u64) -> AnyRow {
     sample!(wait, Wait(at, row) => {
-        (at.scope, at.index) = (scope(name), 40);
-        (row.session, row.request_id) = (key(index, offset), request_id(id));
+        at.scope = scope(name);
+        at.index = 40;
+        row.session = key(index, offset);
+        row.request_id = request_id(id);
     })
 }
 
 fn permission(who: &str, prefix: &str, verb: Verb) -> AnyRow {
     sample!(permission, Permission(_, row) => {
-        (row.principal, row.prefix) = (principal(who), Prefix::parse(prefix).unwrap());
+        row.principal = principal(who);
+        row.prefix = Prefix::parse(prefix).unwrap();
         row.verbs = Verbs::new([verb]).unwrap();
     })
 }
 
 fn token(owner: &str, byte: u8, label: &str) -> AnyRow {
     sample!(token, Token(_, row) => {
-        (row.hash.0[0], row.principal) = (byte, principal(owner));
+        row.hash.0[0] = byte;
+        row.principal = principal(owner);
         row.label = TokenLabel::parse(label).unwrap();
     })
 }
@@ -210,7 +219,8 @@ fn a_key_or_request_id_that_is_there_twice_is_refused() {
             .map(|(id, n)| held(&format!("{n:05}"), 3, 1, id)),
     ));
     for rows in cases {
-        let (last, error) = (rows.last().cloned(), refusal(rows));
+        let last = rows.last().cloned();
+        let error = refusal(rows);
         assert!(error.contains("two rows for"), "{last:?}: {error}");
     }
 }
@@ -335,7 +345,8 @@ fn each_table_loads_up_to_its_bound_and_no_further() {
     ];
     for (room, row) in cases {
         let rows = |count| (0..).take(count).map(|n: u64| row(n, n.to_le_bytes()[0]));
-        let (full, over) = (refusal(rows(room)), refusal(rows(room + 1)));
+        let full = refusal(rows(room));
+        let over = refusal(rows(room + 1));
         assert!(
             full.contains("state's hash") && over.contains("too many"),
             "{full}; {over}"
@@ -350,13 +361,14 @@ fn the_byte_order_of_keys_is_the_order_of_rows() {
         let Wait(mut at, mut row) = wait(name, number, 0, 1) else {
             unreachable!()
         };
-        (at.index, row.session.index) = (number, number);
+        at.index = number;
+        row.session.index = number;
         state.rows.waits.put(at, row);
         let Permission(_, row) = permission(name, &number.to_string(), Verb::Read) else {
             unreachable!()
         };
         state.rows.permissions.put(row.key(), row);
-        state.note_node(number, true);
+        state.record_node(number, true);
     }
     let keys = Vec::from_iter(state.rows.iter().map(|row| row.key_bytes()));
     assert!(keys.len() == 15 && keys.is_sorted_by(|one, next| one < next));

@@ -25,7 +25,8 @@ pub(super) fn verbs(names: &str) -> Verbs {
 }
 
 pub(super) fn empty_state() -> State {
-    let (cluster, incarnation) = (Uuid::from_u128(1), Uuid::from_u128(2));
+    let cluster = Uuid::from_u128(1);
+    let incarnation = Uuid::from_u128(2);
     State::new(ClusterId(cluster), Incarnation(incarnation), 5)
 }
 
@@ -56,7 +57,8 @@ impl TestMachine {
     }
 
     pub(super) fn next_entry(&self, commands: Vec<Command>) -> (EntryId, Batch) {
-        let (leadership, index) = (self.leadership, self.index + 1);
+        let leadership = self.leadership;
+        let index = self.index + 1;
         let batch = Batch {
             leadership,
             wall_ms: self.knows_time.then_some(self.wall_ms),
@@ -68,7 +70,8 @@ impl TestMachine {
     pub(super) fn apply(&mut self, commands: Vec<Command>) -> Vec<Outcome> {
         let (entry, batch) = self.next_entry(commands);
         let Applied { outcomes, events } = apply(&mut self.state, entry, &batch).unwrap();
-        (self.index, self.events) = (entry.index, events);
+        self.index = entry.index;
+        self.events = events;
         if self.checked {
             consistent(&self.state).unwrap();
         }

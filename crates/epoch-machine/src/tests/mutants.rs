@@ -59,7 +59,8 @@ fn assert_found(
             *step.state = step.before;
             return Err(ForeignLeadership);
         }
-        let (outcomes, events) = (step.outcomes, step.events);
+        let outcomes = step.outcomes;
+        let events = step.events;
         Ok(Applied { outcomes, events })
     };
     let found = (first_seed..first_seed + 200).find_map(|seed| {
@@ -122,7 +123,7 @@ mutants! {
 /// For each pattern, a function that tests for it.
 macro_rules! matchers {
     ($($pattern:pat $(if $guard:expr)?),* $(,)?) => {
-        &[$(|it| matches!(it, $pattern $(if $guard)?)),*]
+        &[$(|value| matches!(value, $pattern $(if $guard)?)),*]
     };
 }
 
@@ -198,7 +199,7 @@ fn leaves_a_change_out_of_the_hash() {
 }
 
 #[test]
-fn leaves_a_change_out_of_the_checkpoint() {
+fn leaves_a_change_out_of_the_state_cache() {
     assert_found_after_each_change("changes", |state, before| {
         state.rows.keep_changes_of(&before.rows);
     });

@@ -63,7 +63,13 @@ impl Oracle {
         }
         named("events", self.events.follow(step))?;
         named("permissions", self.permissions.follow(step))?;
-        let newest = |state: &State| state.audit(None, 1).items.pop().map_or(0, |it| it.number);
+        let newest = |state: &State| {
+            state
+                .audit(None, 1)
+                .items
+                .pop()
+                .map_or(0, |record| record.number)
+        };
         let audited = step.results().filter(is_audited);
         let expected = newest(before) + u64::try_from(audited.count()).unwrap();
         ensure!(newest(after) == expected, "audit: expected {expected}");
@@ -85,7 +91,8 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
         commands: Vec::new(),
         ..*batch
     };
-    let (mut expected, mut actual) = (step.before.clone(), step.after.clone());
+    let mut expected = step.before.clone();
+    let mut actual = step.after.clone();
     apply(&mut expected, step.entry, &empty).unwrap();
     actual.rows.audit = expected.rows.audit.clone();
     ensure!(actual == expected, "{batch:?} changed the state");

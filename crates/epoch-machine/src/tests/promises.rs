@@ -21,7 +21,7 @@ const RARE_EVENTS_MIN: [(&str, u64); 6] = [
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the caller sets seed and length")]
 fn every_promise_holds_over_random_commands_rollbacks_and_leadership_changes() {
-    let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let steps: u64 = setting("EPOCH_STEPS", STEPS_DEFAULT);
     let first_seed = setting("EPOCH_SEED", 1);
     let mut total = RareEvents::new();

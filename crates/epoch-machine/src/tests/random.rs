@@ -360,7 +360,8 @@ impl CommandSource {
     }
 
     fn revoke(&mut self, random: &mut Random) -> Command {
-        let (named, (of, _, epoch)) = (!random.one_in(4), self.grant(random));
+        let named = !random.one_in(4);
+        let (of, _, epoch) = self.grant(random);
         Command::Revoke(Revoke {
             scope: if named { of } else { scope(random) },
             epoch: named.then_some(epoch),

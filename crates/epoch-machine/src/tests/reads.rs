@@ -19,7 +19,8 @@ fn assert_pages<Cursor>(
     page: impl Fn(Option<Cursor>, usize) -> (Vec<String>, Option<Cursor>),
 ) {
     for limit in 0..expected.len() + 2 {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let (items, next) = page(after, limit);
             assert!(items.len() <= limit.max(1), "pages of {limit}");
@@ -34,7 +35,10 @@ fn assert_pages<Cursor>(
 }
 
 fn names(page: &Page<ScopeState, Scope>) -> Vec<String> {
-    page.items.iter().map(|it| it.scope.to_string()).collect()
+    page.items
+        .iter()
+        .map(|item| item.scope.to_string())
+        .collect()
 }
 
 #[test]
@@ -94,7 +98,9 @@ fn a_page_over_many_free_rows_ends_early_and_can_be_continued() {
     let session = machine.open(1);
     machine.acquire("99999", session, 1);
     let page = |after: Option<&_>| machine.state.list("", None, after, 100);
-    let pages = std::iter::successors(Some(page(None)), |it| Some(page(Some(it.next.as_ref()?))));
+    let pages = std::iter::successors(Some(page(None)), |previous| {
+        Some(page(Some(previous.next.as_ref()?)))
+    });
     let pages: Vec<_> = pages.map(|page| names(&page).join(",")).collect();
     assert_eq!(pages, ["", "", "99999"]);
 }
@@ -108,7 +114,8 @@ fn a_queue_is_shown_up_to_a_limit_and_a_sessions_items_are_paged() {
         "acquire s2 given id=9",
         "transfer s2 given 0+1 to=s3",
     ]);
-    let (state, ids) = (&scenario.machine.state, &scenario.names.ids);
+    let state = &scenario.machine.state;
+    let ids = &scenario.names.ids;
     let waiters = [&ids["s2"], &ids["s3"]].map(SessionId::hash);
     for limit in 0..4 {
         let shown = state.scope(&scope("a"), limit);
@@ -145,12 +152,12 @@ fn permissions_are_paged_in_order_and_audit_records_newest_first() {
         let after: &Option<(_, _)> = &after;
         let page = state.permissions(after.as_ref().map(|(who, prefix)| (who, prefix)), limit);
         let items = page.items.iter();
-        let items = items.map(|it| format!("{}:{}", it.principal, it.prefix.as_str()));
+        let items = items.map(|item| format!("{}:{}", item.principal, item.prefix.as_str()));
         (items.collect(), page.next)
     });
     assert_pages(&["6", "5", "4", "3", "2", "1"], |before, limit| {
         let page = state.audit(before, limit);
-        let items = page.items.iter().map(|it| it.number.to_string());
+        let items = page.items.iter().map(|item| item.number.to_string());
         (items.collect(), page.next)
     });
     let count = |before| state.audit(Some(before), 9).items.len();
@@ -164,7 +171,8 @@ fn a_permission_covers_longer_prefixes_byte_by_byte() {
         "permit bot read,operate prefix=reports/ by=root",
         "permit bot read,acquire prefix=notes by=root",
     ]);
-    let (bot, root) = (principal("bot"), principal("root"));
+    let bot = principal("bot");
+    let root = principal("root");
     for (prefix, read, acquire) in [
         ("", false, false),
         ("reports", false, false),

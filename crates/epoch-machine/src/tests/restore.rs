@@ -89,7 +89,7 @@ fn sessions_end_and_epochs_records_and_delays_stay() {
     // Once time has passed, only the delayed scope needs a row.
     let later = restored(old, 9, ROOT, 1_001).unwrap();
     assert_eq!((counts.rows, later.counts().rows), (2, 1));
-    assert!(next_epoch(&later, &scope("plain")) > old.held(&scope("plain")).map(|it| it.epoch));
+    assert!(next_epoch(&later, &scope("plain")) > old.held(&scope("plain")).map(|held| held.epoch));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Drives the state machine with random commands, leader changes, clock steps and rollbacks.
 
-mod history;
+mod recording;
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::restore::check_restore;
 use super::shadow::Shadow;
 use super::{CheckResult, named};
 use crate::{Batch, Changes, Command, EntryId, ForeignLeadership, Leadership, Outcome, State};
-use history::{RunHistory, SurvivingHistory};
+use recording::{RunRecording, SurvivingRecording};
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
@@ -38,13 +38,13 @@ pub(super) struct RandomRun<'a> {
     now_ms_max: u64,
     /// Commands that are not in the log yet, each with the time it was sent.
     pending: Vec<(u64, Command)>,
-    history: RunHistory,
-    /// The state, log index and history that the next rollback returns to.
-    rollback_point: Option<(State, u64, SurvivingHistory)>,
+    recording: RunRecording,
+    /// The state, log index and recording that the next rollback returns to.
+    rollback_point: Option<(State, u64, SurvivingRecording)>,
     oracle: Oracle,
-    /// What the checkpoint holds.
+    /// What the state cache holds.
     shadow: Shadow,
-    /// Changes that no checkpoint has written yet.
+    /// Changes that no save has written yet.
     unwritten: Changes,
     rare_events: RareEvents,
 }
@@ -73,7 +73,7 @@ impl<'a> RandomRun<'a> {
             time_is_logged: false,
             now_ms_max: 0,
             pending: Vec::new(),
-            history: RunHistory::default(),
+            recording: RunRecording::default(),
             rollback_point: None,
             unwritten: Changes::default(),
             rare_events: RareEvents::new(),
@@ -90,9 +90,10 @@ impl<'a> RandomRun<'a> {
                 self.wall_ms = (1 << 43) - 1;
             }
             for _ in 0..self.random.below(3) {
-                let (random, state) = (&mut self.random, &self.state);
+                let random = &mut self.random;
+                let state = &self.state;
                 let command = self.source.command(random, state, self.wall_ms);
-                self.pending.push((self.history.sent(&command), command));
+                self.pending.push((self.recording.sent(&command), command));
             }
             match self.random.below(400) {
                 0 => self.set_rollback_point()?,
@@ -103,11 +104,11 @@ impl<'a> RandomRun<'a> {
                 _ => self.batch()?,
             }
             if self.random.one_in(12) {
-                self.checkpoint()?;
+                self.save_to_cache()?;
             }
-            // Checking the whole history is costly, but early checks end a failing run sooner.
+            // Checking the whole recording is costly, but early checks end a failing run sooner.
             if step.is_power_of_two() || step + 1 == steps {
-                self.history.check().map_err(|found| found.to_string())?;
+                self.recording.check().map_err(|found| found.to_string())?;
             }
         }
         Ok(self.rare_events)
@@ -145,7 +146,8 @@ impl<'a> RandomRun<'a> {
     /// The next log entry, with up to four pending commands and the times they were sent.
     fn next_entry(&mut self) -> (EntryId, Batch, Vec<u64>) {
         self.index += 1;
-        let (leadership, index) = (self.leadership, self.index);
+        let leadership = self.leadership;
+        let index = self.index;
         let count = usize::try_from(self.random.below(5)).unwrap();
         let (sent, commands) = self.pending.drain(..count.min(self.pending.len())).unzip();
         let batch = Batch {
@@ -193,7 +195,7 @@ impl<'a> RandomRun<'a> {
         if !batch.commands.is_empty() {
             consistent(&self.state)?;
         }
-        self.history.applied(&step);
+        self.recording.applied(&step);
         self.source.observe(&applied.events);
         self.now_ms_max = self.now_ms_max.max(self.state.now_ms());
         if self.state.needs_sweep() {
@@ -209,7 +211,7 @@ impl<'a> RandomRun<'a> {
                 _ => &[],
             };
             for grant in grants {
-                self.history.answered(&self.state, grant, sent, lost);
+                self.recording.answered(&self.state, grant, sent, lost);
             }
             self.source.answered(command, &outcome, lost);
         }
@@ -230,8 +232,8 @@ impl<'a> RandomRun<'a> {
     }
 
     fn set_rollback_point(&mut self) -> CheckResult {
-        let history = self.history.surviving.clone();
-        self.rollback_point = Some((self.state.clone(), self.index, history));
+        let recording = self.recording.surviving.clone();
+        self.rollback_point = Some((self.state.clone(), self.index, recording));
         named("restore", check_restore(&self.state))
     }
 
@@ -241,9 +243,9 @@ impl<'a> RandomRun<'a> {
         let Some(point) = self.rollback_point.take() else {
             return Ok(());
         };
-        self.history.check().map_err(|found| found.to_string())?;
+        self.recording.check().map_err(|found| found.to_string())?;
         self.count("rollbacks");
-        (self.state, self.index, self.history.surviving) = point;
+        (self.state, self.index, self.recording.surviving) = point;
         self.replica = self.state.clone();
         self.state.track_changes();
         self.shadow = Shadow::of(&self.state);
@@ -251,7 +253,7 @@ impl<'a> RandomRun<'a> {
         self.unwritten = Changes::default();
         // Time can stand still here, so over 1,024 handovers a millisecond can carry a scope's
         // epochs ahead of it. Real clocks would have passed them.
-        let later = self.now_ms_max.max(self.history.highest_epoch_ms()) + 1;
+        let later = self.now_ms_max.max(self.recording.highest_epoch_ms()) + 1;
         self.wall_ms = self.wall_ms.max(later);
         // Like a new leader, start with an empty batch. If it has no time, nothing is granted
         // until a batch has one.
@@ -273,8 +275,8 @@ impl<'a> RandomRun<'a> {
         Ok(())
     }
 
-    /// One checkpoint in four fails, and the next one writes its changes too.
-    fn checkpoint(&mut self) -> CheckResult {
+    /// One save in four fails, and the next one writes its changes too.
+    fn save_to_cache(&mut self) -> CheckResult {
         self.unwritten.merge(self.state.take_changes());
         if !self.random.one_in(4) {
             let changes = std::mem::take(&mut self.unwritten);

@@ -49,10 +49,12 @@ fn scripts_have_their_expected_output_and_cover_every_command_and_refusal() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/scenarios");
     let paths = std::fs::read_dir(folder).unwrap();
     let paths = paths.map(|file| file.unwrap().path());
-    let (mut commands, mut refusals) = (BTreeSet::new(), BTreeSet::new());
+    let mut commands = BTreeSet::new();
+    let mut refusals = BTreeSet::new();
     let mut differences = Vec::new();
     for path in paths.filter(|path| path.extension().is_some_and(|end| end == "txt")) {
-        let (name, expected) = (path.display(), std::fs::read_to_string(&path).unwrap());
+        let name = path.display();
+        let expected = std::fs::read_to_string(&path).unwrap();
         let mut scenario = Scenario::new();
         let actual = scenario.run(&expected);
         let actual = actual.unwrap_or_else(|why| panic!("{name}: {why}"));

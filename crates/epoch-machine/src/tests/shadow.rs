@@ -1,4 +1,4 @@
-//! What a checkpoint would hold: stored rows that are updated from the recorded changes alone.
+//! What the state cache would hold: stored rows that are updated from the recorded changes alone.
 
 use std::collections::BTreeMap;
 

@@ -116,7 +116,8 @@ fn an_offered_key_waits_for_room_in_a_full_bundle() {
 fn an_offer_for_another_cluster_or_incarnation_or_without_its_own_signature_is_refused() {
     let mut machine = TestMachine::with_bundle();
     machine.rotate(None);
-    let (cluster, incarnation) = (machine.state.cluster_id(), machine.state.incarnation());
+    let cluster = machine.state.cluster_id();
+    let incarnation = machine.state.incarnation();
     let whole = offer(&machine.state, 1, 11, Some(1));
     let (_, endorsement) = whole.to_text().split_once(',').unwrap();
     let of = |cluster, incarnation| signing(11).offer(cluster, incarnation, 1, Some(signing(1)));

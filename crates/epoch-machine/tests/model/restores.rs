@@ -137,7 +137,8 @@ impl RestoreModel {
     /// Whether the guard admits a write.
     fn write(&self, state: &mut RestoreState, granted: ModelGrant) -> bool {
         let fence = state.fence.map(|fence| self.certificate(fence));
-        let (scope, certificate) = (scope(), self.certificate(granted));
+        let scope = scope();
+        let certificate = self.certificate(granted);
         let decision = decide(&Attempt {
             scope: &scope,
             fence: fence.as_ref().map(Certificate::fence),

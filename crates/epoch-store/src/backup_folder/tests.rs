@@ -15,7 +15,8 @@ fn folder_of(fs: &SimFs, incarnation: u128, node: NodeId) -> BackupFolder {
 }
 
 fn snapshot_bytes() -> Vec<u8> {
-    let (fs, state) = (SimFs::new(1), random_state(1, 5));
+    let fs = SimFs::new(1);
+    let state = random_state(1, 5);
     let meta = SnapshotMeta {
         index: 5,
         term: 1,
@@ -38,8 +39,10 @@ fn back_up(folder: &BackupFolder, bytes: &[u8], time_s: u64) -> Result<(), AddBa
 
 #[test]
 fn the_newest_are_kept_and_no_other_file_is_touched() {
-    let (fs, bytes) = (SimFs::new(1), snapshot_bytes());
-    let (one, other) = (folder_of(&fs, 1, 1), folder_of(&fs, 1, 2));
+    let fs = SimFs::new(1);
+    let bytes = snapshot_bytes();
+    let one = folder_of(&fs, 1, 1);
+    let other = folder_of(&fs, 1, 2);
     back_up(&folder_of(&fs, 2, 1), &bytes, NOON_S).unwrap();
     let name = one.name(NOON_S);
     assert_eq!(
@@ -69,8 +72,10 @@ fn the_newest_are_kept_and_no_other_file_is_touched() {
 
 #[test]
 fn of_two_nodes_that_write_at_once_one_adds_its_backup() {
-    let (fs, bytes) = (SimFs::new(1), snapshot_bytes());
-    let (slow, fast) = (folder_of(&fs, 1, 1), folder_of(&fs, 1, 2));
+    let fs = SimFs::new(1);
+    let bytes = snapshot_bytes();
+    let slow = folder_of(&fs, 1, 1);
+    let fast = folder_of(&fs, 1, 2);
     let overtaken = in_two_chunks(&bytes).inspect(|_| back_up(&fast, &bytes, NOON_S + 1).unwrap());
     assert_eq!(slow.add(overtaken, NOON_S, NOON_S).unwrap(), None);
     assert_eq!(fs.files(), [fast.path.join(fast.name(NOON_S + 1))]);
@@ -78,7 +83,8 @@ fn of_two_nodes_that_write_at_once_one_adds_its_backup() {
 
 #[test]
 fn a_damaged_snapshot_displaces_nothing() {
-    let (fs, mut bytes) = (SimFs::new(1), snapshot_bytes());
+    let fs = SimFs::new(1);
+    let mut bytes = snapshot_bytes();
     let folder = folder_of(&fs, 1, 1);
     back_up(&folder, &bytes, NOON_S).unwrap();
     let before = fs.files();

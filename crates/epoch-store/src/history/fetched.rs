@@ -1,5 +1,5 @@
-//! Entries from peers. A gap is filled from its end, so each block must hash to an edge that this
-//! node already trusts. A peer cannot change an entry.
+//! Leaves from peers. A gap is filled from its end, so each block must hash to an edge that this
+//! node already trusts. A peer cannot change a leaf.
 
 use std::io;
 use std::ops::Range;
@@ -13,13 +13,15 @@ use super::packed::{Packed, compress, decompress};
 const REPLY_BYTES: usize = 512 << 10;
 
 impl History {
-    /// The last of these entries as compressed blocks, latest first, for a peer.
+    /// The last of these leaves as compressed blocks, latest first, for a peer.
     ///
     /// # Errors
     /// What the disk reports.
     pub fn last_blocks(&self, numbers: &Range<u64>) -> io::Result<Vec<Bytes>> {
         self.read(|view| {
-            let (mut left, mut blocks, mut bytes) = (numbers.clone(), Vec::new(), 0);
+            let mut left = numbers.clone();
+            let mut blocks = Vec::new();
+            let mut bytes = 0;
             while !left.is_empty()
                 && bytes < REPLY_BYTES
                 && let Some(block) = view.block(left.end - 1)?
@@ -34,7 +36,7 @@ impl History {
     /// Stores a peer's [`last_blocks`](Self::last_blocks) of a range that is lacking.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] if they are not this log's entries; otherwise what the disk reports.
+    /// [`io::ErrorKind::InvalidData`] if they are not this log's leaves; otherwise what the disk reports.
     pub fn fill(&self, lacking: &Range<u64>, blocks: &[Bytes]) -> io::Result<()> {
         let foreign = || io::Error::new(io::ErrorKind::InvalidData, "they are of another tree");
         // Without that edge the gap has changed meanwhile.

@@ -62,7 +62,7 @@ impl Filter {
 
     pub(super) fn may_have(&self, key: Key) -> bool {
         probes(key, self.0.len())
-            .all(|(byte, bit)| self.0.get(byte).is_some_and(|it| it & bit != 0))
+            .all(|(byte, bit)| self.0.get(byte).is_some_and(|bits| bits & bit != 0))
     }
 }
 

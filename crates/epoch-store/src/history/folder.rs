@@ -35,26 +35,26 @@ pub(super) struct Folder {
     incarnation: Incarnation,
     bounds: Bounds,
     is_recovered: bool,
-    /// By the number of their first entry.
+    /// By the number of their first leaf.
     closed: BTreeMap<u64, Arc<Segment>>,
     /// The open segment: these blocks, and then `tail`.
     open: Vec<Packed>,
     tail: Block,
-    /// Whether the open segment has entries that its file lacks.
+    /// Whether the open segment has leaves that its file lacks.
     is_dirty: bool,
     /// Whether it has a file.
     has_file: bool,
     /// The end and the last time of what was pruned. It is not fetched again.
     pruned: Option<(u64, u64)>,
     /// The same, as its file has it.
-    noted: Option<(u64, u64)>,
-    /// Older entries are past the age limit.
+    pruned_on_disk: Option<(u64, u64)>,
+    /// Older leaves are past the age limit.
     cutoff_ms: u64,
     /// Replaces the bound while the disk is low on space.
     frozen_bytes: Option<u64>,
     is_full: bool,
     failure: Option<String>,
-    /// By the number of the damaged segment's first entry.
+    /// By the number of the damaged segment's first leaf.
     damage: BTreeMap<u64, String>,
 }
 
@@ -77,7 +77,7 @@ impl Folder {
             is_dirty: false,
             has_file: false,
             pruned: None,
-            noted: None,
+            pruned_on_disk: None,
             cutoff_ms: 0,
             frozen_bytes: None,
             is_full: false,
@@ -109,14 +109,16 @@ impl Folder {
     fn opened_ms(&self) -> Option<u64> {
         self.open
             .first()
-            .map(|it| it.span.first_ms)
+            .map(|packed| packed.span.first_ms)
             .or_else(|| first_ms(&self.tail))
     }
 
     fn open_start(&self) -> u64 {
         self.open
             .first()
-            .map_or(self.tail.numbers().start, |it| it.span.numbers.start)
+            .map_or(self.tail.numbers().start, |packed| {
+                packed.span.numbers.start
+            })
     }
 
     fn open_blocks(&self) -> Vec<Packed> {
@@ -172,8 +174,10 @@ impl Folder {
     }
 
     fn add_closed(&mut self, blocks: &[Packed]) {
-        self.closed
-            .extend(self.segment(blocks).map(|it| (it.name.first, Arc::new(it))));
+        self.closed.extend(
+            self.segment(blocks)
+                .map(|segment| (segment.name.first, Arc::new(segment))),
+        );
     }
 
     pub(super) fn flush(&mut self) {
@@ -240,7 +244,7 @@ impl Folder {
     /// Returns whether the file is gone.
     fn remove(&mut self, path: &Path) -> bool {
         let error = self.fs.remove(path).err();
-        let error = error.filter(|it| it.kind() != io::ErrorKind::NotFound);
+        let error = error.filter(|error| error.kind() != io::ErrorKind::NotFound);
         error.inspect(|error| self.fail(path, error)).is_none()
     }
 
@@ -282,21 +286,26 @@ impl Folder {
     pub(super) fn report(&mut self) -> Report {
         let spans = || self.closed.values().map(|segment| &segment.span);
         let floor = self.pruned.map_or(0, |(end, _)| end);
-        let ends = [floor].into_iter().chain(spans().map(|it| it.numbers.end));
+        let ends = [floor]
+            .into_iter()
+            .chain(spans().map(|span| span.numbers.end));
         let starts = spans()
-            .map(|it| it.numbers.start)
+            .map(|span| span.numbers.start)
             .chain([self.open_start()]);
         let mut lacking = Vec::from_iter(ends.zip(starts).map(|(end, start)| end..start));
         let missing = lacking[1..]
             .iter()
-            .map(|it| it.end.saturating_sub(it.start))
+            .map(|gap| gap.end.saturating_sub(gap.start))
             .sum();
         let after_pruned = self.pruned.filter(|_| lacking[0].is_empty());
-        let oldest_ms = spans().next().map(|it| it.first_ms).or(self.opened_ms());
+        let oldest_ms = spans()
+            .next()
+            .map(|span| span.first_ms)
+            .or(self.opened_ms());
         lacking.retain(|numbers| !numbers.is_empty());
         lacking.reverse();
         self.damage
-            .retain(|first, _| lacking.iter().any(|it| it.contains(first)));
+            .retain(|first, _| lacking.iter().any(|gap| gap.contains(first)));
         Report {
             bytes: self.closed_bytes() + bytes_of(&self.open) + self.tail.bytes() as u64,
             since_ms: after_pruned

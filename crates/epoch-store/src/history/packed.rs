@@ -10,7 +10,7 @@ use zstd::bulk::Compressor;
 
 use super::filter::{Filter, keys_of};
 
-/// A block of the longest entries fits.
+/// A block of the longest leaves fits.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 /// The index of a segment takes at most this for each block, besides its filter.
 const INDEX_BYTES_MAX: usize = 80;
@@ -29,13 +29,17 @@ pub(super) struct Span {
 impl Span {
     /// `None` if there are no blocks.
     pub(super) fn of(blocks: &[Packed]) -> Option<Self> {
-        let (first, last) = (&blocks.first()?.span, &blocks.last()?.span);
+        let first = &blocks.first()?.span;
+        let last = &blocks.last()?.span;
         Some(Self {
             numbers: first.numbers.start..last.numbers.end,
             first_ms: first.first_ms,
             last_ms: last.last_ms,
-            lowest_epoch: blocks.iter().map(|it| it.span.lowest_epoch).min()?,
-            highest_epoch: blocks.iter().map(|it| it.span.highest_epoch).max()?,
+            lowest_epoch: blocks.iter().map(|packed| packed.span.lowest_epoch).min()?,
+            highest_epoch: blocks
+                .iter()
+                .map(|packed| packed.span.highest_epoch)
+                .max()?,
         })
     }
 
@@ -72,9 +76,9 @@ impl Packed {
             highest_epoch: 0,
         };
         let mut keys = Vec::new();
-        for (_, entry) in block.leaves() {
-            span.last_ms = entry.time_ms();
-            if let Leaf::Ended(ended) = entry {
+        for (_, leaf) in block.leaves() {
+            span.last_ms = leaf.time_ms();
+            if let Leaf::Ended(ended) = leaf {
                 span.lowest_epoch = span.lowest_epoch.min(ended.grant.epoch);
                 span.highest_epoch = span.highest_epoch.max(ended.grant.epoch);
                 keys.extend(keys_of(&ended.grant));
@@ -97,7 +101,7 @@ impl Packed {
 }
 
 pub(super) fn first_ms(block: &Block) -> Option<u64> {
-    block.leaves().next().map(|(_, entry)| entry.time_ms())
+    block.leaves().next().map(|(_, leaf)| leaf.time_ms())
 }
 
 pub(super) fn compress(block: &Block) -> Bytes {
@@ -105,7 +109,7 @@ pub(super) fn compress(block: &Block) -> Bytes {
         static FASTEST: RefCell<Compressor<'static>> = Compressor::new(1).unwrap_or_default().into();
     }
     // It fails only without memory. The block then reads as damaged.
-    let data = FASTEST.with_borrow_mut(|it| it.compress(&block.encode()));
+    let data = FASTEST.with_borrow_mut(|compressor| compressor.compress(&block.encode()));
     // The vector has room for the uncompressed block.
     Bytes::copy_from_slice(&data.unwrap_or_default())
 }

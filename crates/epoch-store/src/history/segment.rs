@@ -41,7 +41,7 @@ impl SegmentError {
 #[derive(Debug, Clone)]
 pub(super) struct SegmentName {
     pub(super) path: PathBuf,
-    /// The number of its first entry.
+    /// The number of its first leaf.
     pub(super) first: u64,
 }
 
@@ -59,7 +59,8 @@ impl SegmentName {
     pub(super) fn open(&self, fs: &dyn FileSystem) -> Result<Reader, SegmentError> {
         let failed = |cause| self.failed(cause);
         let file = fs.open_to_read(&self.path).map_err(failed)?;
-        let (size, mut head) = (file.size().map_err(failed)?, [0; HEAD_BYTES]);
+        let size = file.size().map_err(failed)?;
+        let mut head = [0; HEAD_BYTES];
         read_exact_at(&*file, &mut head, 0).map_err(failed)?;
         let [length, checksum] = [2, 3].map(|at| u32::from_be_bytes(head.as_chunks().0[at]));
         if !head.starts_with(MAGIC) || u64::from(length) > size || size > FILE_BYTES_MAX {
@@ -71,7 +72,8 @@ impl SegmentName {
             .then(|| postcard::from_bytes(&index).ok())
             .flatten()
             .ok_or_else(|| self.damaged("its index does not match its checksum"))?;
-        let (mut offset, mut next) = ((HEAD_BYTES + index.len()) as u64, Some(self.first));
+        let mut offset = (HEAD_BYTES + index.len()) as u64;
+        let mut next = Some(self.first);
         let offsets = Vec::from_iter(blocks.iter().map(|block| {
             let numbers = &block.span.numbers;
             next = (next == Some(numbers.start) && !numbers.is_empty()).then_some(numbers.end);
@@ -81,7 +83,8 @@ impl SegmentName {
         if offset != size || next <= Some(self.first) {
             return Err(self.damaged("its size or its name does not match its index"));
         }
-        let (name, file) = (self.clone(), Some((file, offsets)));
+        let name = self.clone();
+        let file = Some((file, offsets));
         Ok(Reader { name, blocks, file })
     }
 }
@@ -107,7 +110,8 @@ impl Segment {
 
     pub(super) fn open(&self, fs: &dyn FileSystem) -> Result<Reader, SegmentError> {
         if let Some(blocks) = self.in_memory.clone() {
-            let (name, file) = (self.name.clone(), None);
+            let name = self.name.clone();
+            let file = None;
             return Ok(Reader { name, blocks, file });
         }
         let reader = self.name.open(fs)?;
@@ -153,11 +157,11 @@ impl Reader {
             return decompress(&packed.data).ok_or_else(failed);
         };
         let mut data = vec![0; packed.length];
-        read_exact_at(&**file, &mut data, offsets[at]).map_err(|it| self.name.failed(it))?;
+        read_exact_at(&**file, &mut data, offsets[at]).map_err(|error| self.name.failed(error))?;
         let block = (crc32c::crc32c(&data) == packed.checksum).then(|| decompress(&data));
         let block = block
             .flatten()
-            .filter(|it| it.numbers() == packed.span.numbers);
+            .filter(|block| block.numbers() == packed.span.numbers);
         block.ok_or_else(|| self.name.damaged("a block does not match its checksum"))
     }
 }

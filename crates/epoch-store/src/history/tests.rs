@@ -15,7 +15,7 @@ const SMALL: Bounds = Bounds {
     bytes: 256 << 10,
 };
 
-/// Entry `n` is at time `n`. So with [`ROOMY`], a segment has about 1,000.
+/// Leaf `n` is at time `n`. So with [`ROOMY`], a segment has about 1,000.
 fn ended(n: u64, tenant: &str) -> EndedGrant<'static> {
     let held_ms = if n.is_multiple_of(500) { n } else { n % 7 };
     EndedGrant {
@@ -85,15 +85,16 @@ impl TestNode {
     /// The numbers of the grants found, oldest first. Reads pages of 333.
     fn find(&self, query: &Query) -> Vec<u64> {
         let found = self.history.read(|view| {
-            let (mut found, mut next) = (Vec::new(), Some(u64::MAX));
+            let mut found = Vec::new();
+            let mut next = Some(u64::MAX);
             while let Some(before) = next {
                 let full = found.len() + 333;
-                next = view.search(query, before, |it| {
+                next = view.search(query, before, |ended| {
                     if found.len() == full {
                         return ControlFlow::Break(());
                     }
-                    assert!(it.grant.scope.starts_with(self.tenant));
-                    found.push(it.time_ms);
+                    assert!(ended.grant.scope.starts_with(self.tenant));
+                    found.push(ended.time_ms);
                     ControlFlow::Continue(())
                 })?;
             }
@@ -126,7 +127,7 @@ impl TestNode {
         self.fs
             .files()
             .iter()
-            .map(|it| self.fs.read(it).unwrap().len() as u64)
+            .map(|path| self.fs.read(path).unwrap().len() as u64)
             .sum()
     }
 }
@@ -146,7 +147,8 @@ fn the_index_skips_no_grant_that_a_query_selects() {
     let grants = Vec::from_iter((0..3_100).map(|n| ended(n, "t")));
     for n in [1, 255, 256, 1_000, 1_024, 2_999] {
         let grant = &grants[n].grant;
-        let (scope, at) = (grant.scope.to_string(), n as u64);
+        let scope = grant.scope.to_string();
+        let at = n as u64;
         let prefix = |end| Query {
             scopes: Scopes::Prefix(scope[..end].into()),
             ..all()
@@ -177,8 +179,8 @@ fn the_index_skips_no_grant_that_a_query_selects() {
             let wanted = Vec::from_iter(
                 grants
                     .iter()
-                    .filter(|it| query.selects(it))
-                    .map(|it| it.time_ms),
+                    .filter(|ended| query.selects(ended))
+                    .map(|ended| ended.time_ms),
             );
             assert!(
                 !wanted.is_empty() && node.find(&query) == wanted,
@@ -244,7 +246,7 @@ fn entries_are_pruned_by_age_only_at_a_known_time() {
     let node = TestNode::start(node.fs.restart(1), &node.edge, ROOMY);
     node.assert_has_from(3_000);
     assert_eq!(
-        node.history.read(|it| it.edge_at(3_000)).unwrap(),
+        node.history.read(|view| view.edge_at(3_000)).unwrap(),
         Some(node.edge)
     );
 }
@@ -304,12 +306,17 @@ fn a_failed_write_is_named_and_tried_again() {
 
 #[test]
 fn after_a_snapshot_only_the_entries_of_its_own_tree_are_taken() {
-    let (peer, mut fork) = (TestNode::with(2_500, ROOMY), TestNode::with(0, ROOMY));
+    let peer = TestNode::with(2_500, ROOMY);
+    let mut fork = TestNode::with(0, ROOMY);
     fork.tenant = "f";
     fork.grow_to(2_500);
     fork.history.flush();
     let mut node = TestNode::with(130, ROOMY);
-    node.edge = peer.history.read(|it| it.edge_at(2_345)).unwrap().unwrap();
+    node.edge = peer
+        .history
+        .read(|view| view.edge_at(2_345))
+        .unwrap()
+        .unwrap();
     node.history.append(vec![Block::new(node.edge.clone())]);
     node.grow_to(2_500);
     node.fetch_from(&fork).unwrap_err();

@@ -9,19 +9,19 @@ use super::filter::keys_for;
 use super::segment::{Segment, SegmentError};
 use crate::FileSystem;
 
-/// The most blocks that one search reads: a million entries.
+/// The most blocks that one search reads: a million leaves.
 const SEARCHED_BLOCKS_MAX: usize = 4_096;
 
 type Result<T> = std::result::Result<T, SegmentError>;
 
-/// Entries that a history lacks, after its oldest one.
+/// Leaves that a history lacks, after its oldest one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
     /// Their numbers.
     pub numbers: Range<u64>,
-    /// The time of the entry before them.
+    /// The time of the leaf before them.
     pub since_ms: u64,
-    /// The time of the entry after them, if there is one.
+    /// The time of the leaf after them, if there is one.
     pub until_ms: Option<u64>,
 }
 
@@ -44,7 +44,7 @@ impl View {
         let spans = || self.segments.iter().map(|segment| &segment.span);
         let nexts = spans()
             .skip(1)
-            .map(|it| (it.numbers.start, Some(it.first_ms)));
+            .map(|span| (span.numbers.start, Some(span.first_ms)));
         let pairs = spans().zip(nexts.chain([(self.tail.numbers().end, None)]));
         let gaps = pairs.map(|(span, (next, until_ms))| Gap {
             numbers: span.numbers.end..next,
@@ -54,11 +54,14 @@ impl View {
         gaps.filter(|gap| !gap.numbers.is_empty()).collect()
     }
 
-    /// The numbers of the entries after the last gap.
+    /// The numbers of the leaves after the last gap.
     #[must_use]
     pub fn unbroken(&self) -> Range<u64> {
         let after_gap = self.gaps().pop().map(|gap| gap.numbers.end);
-        let oldest = self.segments.first().map(|it| it.span.numbers.start);
+        let oldest = self
+            .segments
+            .first()
+            .map(|segment| segment.span.numbers.start);
         let end = self.tail.numbers().end;
         after_gap.or(oldest).unwrap_or(end)..end
     }
@@ -66,11 +69,11 @@ impl View {
     pub(super) fn segment_from(&self, number: u64) -> Option<&Segment> {
         let at = self
             .segments
-            .partition_point(|it| it.span.numbers.end <= number);
+            .partition_point(|segment| segment.span.numbers.end <= number);
         self.segments.get(at).map(|segment| &**segment)
     }
 
-    /// The block that has this entry.
+    /// The block that has this leaf.
     pub fn block(&self, number: u64) -> Result<Option<Block>> {
         let Some(segment) = self.segment_from(number) else {
             return Ok(None);
@@ -79,7 +82,7 @@ impl View {
         let at = reader
             .blocks
             .iter()
-            .position(|it| it.span.numbers.contains(&number));
+            .position(|packed| packed.span.numbers.contains(&number));
         at.map(|at| reader.block(at)).transpose()
     }
 
@@ -91,7 +94,7 @@ impl View {
         Ok(self.block(size)?.map(|block| block.edge_at(size)))
     }
 
-    /// Proves that the tree of `size` begins with that of `old`. `None` if entries for that are lacking.
+    /// Proves that the tree of `size` begins with that of `old`. `None` if leaves for that are lacking.
     pub fn consistency(&self, old: u64, size: u64) -> Result<Option<Vec<Hash>>> {
         if old == 0 {
             return Ok(Some(Vec::new()));
@@ -110,7 +113,7 @@ impl View {
             .or_else(|error: Option<_>| error.map_or(Ok(None), Err))
     }
 
-    /// Visits the query's grants that ended in entries below `before`, latest first. If `visit` refuses
+    /// Visits the query's grants that ended in leaves below `before`, latest first. If `visit` refuses
     /// one or the search takes too long, returns the `before` with which it continues.
     pub fn search(
         &self,
@@ -118,7 +121,8 @@ impl View {
         before: u64,
         mut visit: impl FnMut(EndedGrant<'_>) -> ControlFlow<()>,
     ) -> Result<Option<u64>> {
-        let (keys, mut searched) = (keys_for(query), 0);
+        let keys = keys_for(query);
+        let mut searched = 0;
         for segment in self.segments.iter().rev() {
             if segment.span.numbers.start >= before || !segment.span.may_have(query) {
                 continue;
@@ -136,8 +140,10 @@ impl View {
                 }
                 searched += 1;
                 let block = reader.block(at)?;
-                let found = block.leaves().filter_map(|(number, entry)| match entry {
-                    Leaf::Ended(it) if number < before && query.selects(&it) => Some((number, it)),
+                let found = block.leaves().filter_map(|(number, leaf)| match leaf {
+                    Leaf::Ended(ended) if number < before && query.selects(&ended) => {
+                        Some((number, ended))
+                    }
                     _ => None,
                 });
                 for (number, ended) in Vec::from_iter(found).into_iter().rev() {
@@ -150,12 +156,12 @@ impl View {
         Ok(None)
     }
 
-    /// Reads the first segment from entry `number` on, to find damage. Returns where the next one
+    /// Reads the first segment from leaf `number` on, to find damage. Returns where the next one
     /// begins, or 0 after the last, and the bytes that were read.
     pub fn scrub(&self, number: u64) -> Result<(u64, u64)> {
         let Some(segment) = self
             .segment_from(number)
-            .filter(|it| it.in_memory.is_none())
+            .filter(|segment| segment.in_memory.is_none())
         else {
             return Ok((0, 0));
         };

@@ -138,7 +138,8 @@ impl ZeroFiller {
 
     fn begin_step(&self) -> Option<(Arc<dyn File>, Range<u64>)> {
         let mut state = self.state();
-        let (file, range) = (state.file.clone()?, self.due(&state)?);
+        let file = state.file.clone()?;
+        let range = self.due(&state)?;
         state.step = Some((state.segment, range.clone()));
         Some((file, range))
     }

@@ -122,7 +122,8 @@ impl FrameHeader {
             (VERSION, _) => return Err(FrameFault::Damaged("a known kind of frame")),
             (version, _) => return Err(FrameFault::Version(version)),
         };
-        let (reserved, number) = (fields.get_u16_le(), fields.get_u64_le());
+        let reserved = fields.get_u16_le();
+        let number = fields.get_u64_le();
         let payload_len = fields.get_u32_le() as usize;
         if reserved != 0 || number > NUMBER_MAX || payload_len > PAYLOAD_BYTES_MAX {
             return Err(FrameFault::Damaged("a frame header within bounds"));

@@ -120,9 +120,11 @@ mod tests {
 
     #[test]
     fn the_higher_valid_slot_counts() {
-        let (fs, folder) = (SimFs::new(1), Path::new("/log"));
+        let fs = SimFs::new(1);
+        let folder = Path::new("/log");
         fs.create_folder(folder).unwrap();
-        let (path, read) = (folder.join(MARK_NAME), || SyncedMark::read(&fs, folder));
+        let path = folder.join(MARK_NAME);
+        let read = || SyncedMark::read(&fs, folder);
         assert_eq!(read().unwrap(), None);
         SyncedMark::create(&fs, folder).unwrap();
         for frame in 1..=5 {

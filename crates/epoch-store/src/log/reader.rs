@@ -93,8 +93,10 @@ impl LogReader {
 
 /// Reads only the sectors that hold the entry, not its whole frame.
 fn read_entry(index: u64, entry: EntryLocation, file: SegmentFile) -> Result<Bytes, ReadError> {
-    let (from, len) = (HEADER_BYTES + entry.at as usize, entry.len as usize);
-    let (first_sector, skip) = (from / SECTOR_DATA, from % SECTOR_DATA);
+    let from = HEADER_BYTES + entry.at as usize;
+    let len = entry.len as usize;
+    let first_sector = from / SECTOR_DATA;
+    let skip = from % SECTOR_DATA;
     let offset = u64::from(entry.frame_offset);
     let mut sectors = vec![0; (skip + len).div_ceil(SECTOR_DATA) * SECTOR];
     let start = offset + (first_sector * SECTOR) as u64;

@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn records_read_back_and_a_payload_cut_inside_one_is_refused() {
-        let (five, log_id) = (Bytes::from("five"), Bytes::from("four"));
+        let five = Bytes::from("five");
+        let log_id = Bytes::from("four");
         let purged = Purged { index: 4, log_id };
         let mut payload = Vec::new();
         put_vote(&mut payload, b"vote");
@@ -206,7 +207,8 @@ mod tests {
     fn a_head_refuses_repeated_records_and_other_kinds() {
         let mut head = SegmentHead::empty(3, 9);
         head.vote = Some("vote".into());
-        let (mut repeated, mut other_kind) = (head.encode(), head.encode());
+        let mut repeated = head.encode();
+        let mut other_kind = head.encode();
         assert_eq!(SegmentHead::decode(head.encode().into()), Some(head));
         put_vote(&mut repeated, b"another");
         assert_eq!(SegmentHead::decode(repeated.into()), None);

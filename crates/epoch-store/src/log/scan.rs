@@ -99,7 +99,8 @@ impl LogScan {
         let (header, payload) = head.map_err(|fault| reader.refuse(0, fault))?;
         if let Some(previous) = self.last.as_ref().map(|last| &last.segment) {
             // If the head's number is too high, the previous segment has lost frames.
-            let (next, found) = (previous.last_frame.number + 1, header.link.number);
+            let next = previous.last_frame.number + 1;
+            let found = header.link.number;
             if found > next {
                 let what =
                     format!("frame {next}, since the next segment begins with frame {found}");
@@ -116,13 +117,15 @@ impl LogScan {
             first_frame: header.link.number,
             ..SegmentReport::default()
         };
-        let (mut last_frame, mut last_frame_offset) = (header.link, 0);
+        let mut last_frame = header.link;
+        let mut last_frame_offset = 0;
         let mut end = header.frame_bytes() as u64;
         while end < reader.size {
             let (header, payload) = match reader.frame(end)? {
                 Ok(frame) => frame,
                 Err(fault) => {
-                    let (offset, bytes) = (end, reader.torn_bytes(end, fault, last_frame)?);
+                    let offset = end;
+                    let bytes = reader.torn_bytes(end, fault, last_frame)?;
                     if bytes > 0 && !is_last {
                         return Err(reader.refuse(offset, fault));
                     }
@@ -138,7 +141,8 @@ impl LogScan {
             reader.check_follows(end, &header, last_frame)?;
             self.apply_records(&mut report, end, header.kind, payload)
                 .map_err(|expected| OpenError::damaged(&file.path, end, expected))?;
-            (last_frame, last_frame_offset) = (header.link, end);
+            last_frame = header.link;
+            last_frame_offset = end;
             end += header.frame_bytes() as u64;
         }
         report.last_frame = last_frame.number;
@@ -164,7 +168,8 @@ impl LogScan {
         let head = SegmentHead::decode(payload)
             .filter(|head| kind == FrameKind::Head && head.segment == segment)
             .ok_or_else(|| format!("the head of segment {segment}"))?;
-        let (next, found) = (self.index.next(), head.next_index);
+        let next = self.index.next();
+        let found = head.next_index;
         if self.last.is_none() {
             self.index.begin_at(found, head.purged);
             self.report.vote = head.vote;
@@ -191,7 +196,8 @@ impl LogScan {
         let offset = u32::try_from(offset).ok().ok_or("the segment's end")?;
         let records = decode_records(payload).filter(|_| kind == FrameKind::Records);
         for record in records.ok_or("a frame of whole records")? {
-            let (after_purged, next) = (self.index.after_purged(), self.index.next());
+            let after_purged = self.index.after_purged();
+            let next = self.index.next();
             match record {
                 LogRecord::Vote(vote) => self.report.vote = Some(vote),
                 LogRecord::Committed(committed) => self.report.committed = Some(committed),

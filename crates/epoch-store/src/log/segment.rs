@@ -62,7 +62,8 @@ impl ActiveSegment {
         head: &SegmentHead,
         previous: FrameLink,
     ) -> Result<Self, DiskError> {
-        let (number, path) = (head.segment, segment_path(folder, head.segment));
+        let number = head.segment;
+        let path = segment_path(folder, head.segment);
         let (sectors, last_frame) = encode_frame(FrameKind::Head, number, previous, &head.encode());
         let handle = create_durably(fs, &path, &sectors).during("create", &path)?;
         Ok(Self {

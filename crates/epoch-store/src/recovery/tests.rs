@@ -26,7 +26,8 @@ struct StoreFixture {
 }
 
 fn paths(fs: &SimFs, state_cache: PathBuf) -> StorePaths {
-    let (fs, folder) = (fs.shared(), PathBuf::from("/data"));
+    let fs = fs.shared();
+    let folder = PathBuf::from("/data");
     StorePaths {
         fs,
         folder,
@@ -43,7 +44,9 @@ fn complete(recovery: Recovery) -> Result<Recovered, String> {
 
 impl StoreFixture {
     fn new() -> (Self, Recovered) {
-        let (root, fs, mut model) = (memory_folder(), SimFs::new(1), CommittedLog::new(1));
+        let root = memory_folder();
+        let fs = SimFs::new(1);
+        let mut model = CommittedLog::new(1);
         model.extend_to(39);
         let paths = paths(&fs, root.path().join("checkpoint"));
         let store = Self {

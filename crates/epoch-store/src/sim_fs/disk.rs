@@ -188,7 +188,8 @@ impl SimDisk {
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((folder, from), (to_folder, to)) = (split(from)?, split(to)?);
+        let (folder, from) = split(from)?;
+        let (to_folder, to) = split(to)?;
         if folder != to_folder {
             return Err(io::ErrorKind::InvalidInput.into());
         }

@@ -66,7 +66,8 @@ impl ChangedRows {
         // The sort is stable, so the last change of a row stays last.
         self.slots
             .sort_by(|one, other| one.key(bytes).cmp(other.key(bytes)));
-        let (mut slots, mut loader) = (self.slots.iter().peekable(), Loader::new(header));
+        let mut slots = self.slots.iter().peekable();
+        let mut loader = Loader::new(header);
         if let Some(mut base) = base {
             while let Some(row) = base.next().map_err(damaged)? {
                 if !self.load_up_to(Some(&row.key()), &mut slots, &mut loader)? {
@@ -86,7 +87,8 @@ impl ChangedRows {
         slots: &mut Peekable<std::slice::Iter<'_, Slot>>,
         loader: &mut Loader,
     ) -> Result<bool, LoadError> {
-        let (bytes, mut last_key) = (&self.bytes, None);
+        let bytes = &self.bytes;
+        let mut last_key = None;
         while let Some(slot) = slots.next_if(|slot| end.is_none_or(|end| slot.key(bytes) <= end)) {
             last_key = Some(slot.key(bytes));
             let is_latest = slots.peek().map(|next| next.key(bytes)) != last_key;

@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn chunks_are_filled_and_a_larger_item_has_one_to_itself() {
         let row = |bytes| RowChange::Put(vec![7; bytes]);
-        let (half, largest) = (CHUNK_BYTES / 2 - 3, CHUNK_BYTES_MAX - 3);
+        let half = CHUNK_BYTES / 2 - 3;
+        let largest = CHUNK_BYTES_MAX - 3;
         let chunks = pack(&[half, half, 10, largest, 10, 10].map(row));
         let lengths = Vec::from_iter(chunks.iter().map(Vec::len));
         assert_eq!(lengths, [CHUNK_BYTES, 13, CHUNK_BYTES_MAX, 26]);

@@ -121,7 +121,8 @@ impl Running {
     ) -> Result<Saved, StateCacheError> {
         let changes = self.state.take_changes();
         let since = self.since.replace(self.index);
-        let (meta, base) = (meta(self.index), self.base());
+        let meta = meta(self.index);
+        let base = self.base();
         cache.save(&self.state, &meta, since, &changes, base, pace)
     }
 
@@ -339,7 +340,8 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
     let held = cache.held.clone().unwrap();
     let table = cache.table.clone().unwrap();
     assert!(!table.has_others(&held.chunks).unwrap());
-    drop((table, cache));
+    drop(table);
+    drop(cache);
     running.assert_loads();
 }
 
@@ -347,7 +349,8 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
 fn a_first_save_that_was_cut_off_does_not_look_like_damage() {
     let mut running = Running::new(26, 60_000);
     running.advance(1_500);
-    let (folder, left) = (running.folder(), running.root.path().join("left"));
+    let folder = running.folder();
+    let left = running.root.path().join("left");
     let mut cache = open(&folder);
     // Copies what a process would leave if it ended after the first batch.
     let mut copy = || {

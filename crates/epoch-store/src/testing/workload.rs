@@ -19,7 +19,8 @@ pub(crate) struct RandomBatches {
 
 impl RandomBatches {
     pub(crate) fn new(seed: u64, scopes: u64, commands_max: u64) -> Self {
-        let (random, sessions) = (SplitMix::new(seed), Vec::new());
+        let random = SplitMix::new(seed);
+        let sessions = Vec::new();
         Self {
             random,
             scopes,
@@ -30,7 +31,8 @@ impl RandomBatches {
 
     /// Makes the batch for log index `index` and applies it.
     pub(crate) fn advance(&mut self, state: &mut State, index: u64) -> Batch {
-        let (term, node) = (1 + index / 50, 1 + self.random.below(3));
+        let term = 1 + index / 50;
+        let node = 1 + self.random.below(3);
         let batch = Batch {
             leadership: Leadership { term, node },
             // Time mostly stands still, so that the rows of free scopes stay for a while.
@@ -48,7 +50,8 @@ impl RandomBatches {
     }
 
     fn command(&mut self, state: &State) -> Command {
-        let (random, sessions) = (&mut self.random, &mut self.sessions);
+        let random = &mut self.random;
+        let sessions = &mut self.sessions;
         let scope = Scope::parse(&format!("scope/{}", random.below(self.scopes))).unwrap();
         let held = state.held(&scope).map(|grant| (grant.session, grant.epoch));
         match (random.below(100), held) {

@@ -8,7 +8,7 @@ fn listed(epoch: u64, index: u64, cause: &str) -> Value {
     let grant = json!({
         "nodes": [1, 2, 3], "scope": "a", "epoch": epoch, "holder": "drill", "metadata": session(1),
         "position": granted(1, 1, epoch, index)["position"],
-        "cause": Some(cause).filter(|it| *it != "held"),
+        "cause": Some(cause).filter(|cause| *cause != "held"),
     });
     event(1_900, "listed", grant)
 }
@@ -37,7 +37,8 @@ fn sentence_with(more: &[Value]) -> String {
 
 #[test]
 fn a_grant_that_is_missing_doubled_changed_or_invented_fails() {
-    let (answer, right) = (granted(60, 3, 300, 30), listed(300, 30, "held"));
+    let answer = granted(60, 3, 300, 30);
+    let right = listed(300, 30, "held");
     let changed = |fields| vec![with(right.clone(), fields)];
     let mut moved = right.clone();
     moved["position"]["offset"] = json!(1);
@@ -85,7 +86,9 @@ fn only_a_cause_that_could_have_come_first_passes() {
 #[test]
 fn an_unknown_outcome_explains_one_listed_grant_in_a_gap_of_the_watch() {
     for (indexes, passes) in [(&[30][..], true), (&[30, 31], false), (&[15], false)] {
-        let grants = indexes.iter().map(|it| listed(300 + it, *it, "ttl"));
+        let grants = indexes
+            .iter()
+            .map(|index| listed(300 + index, *index, "ttl"));
         let lines = Vec::from_iter(grants.chain([unknown(60, 3)]));
         assert_eq!(sentence_with(&lines).is_empty(), passes, "{indexes:?}");
     }
@@ -93,7 +96,7 @@ fn an_unknown_outcome_explains_one_listed_grant_in_a_gap_of_the_watch() {
 
 #[test]
 fn a_rollback_forgets_exactly_what_followed_the_copy() {
-    let [copied, rolled_back] = ["copied", "rolled_back"].map(|it| event(60, it, json!({})));
+    let [copied, rolled_back] = ["copied", "rolled_back"].map(|name| event(60, name, json!({})));
     let mut lines = vec![copied, granted(60, 3, 300, 30), rolled_back];
     assert_eq!(sentence_with(&lines), "");
     lines.push(listed(300, 30, "held"));
@@ -116,7 +119,9 @@ fn a_restore_ends_exactly_the_grants_that_the_backup_held() {
         (&[(300, 30), (200, 12)], false),
         (&[(300, 30), (400, 32)], false),
     ] {
-        let lines = ended.iter().map(|it| listed(it.0, it.1, "restore"));
+        let lines = ended
+            .iter()
+            .map(|grant| listed(grant.0, grant.1, "restore"));
         let lines = [before.to_vec(), lines.collect(), vec![read(RESTORED)]];
         assert_eq!(sentence(&lines.concat()).is_empty(), passes, "{ended:?}");
     }

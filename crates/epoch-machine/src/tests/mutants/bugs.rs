@@ -145,10 +145,8 @@ pub(super) fn keeps_the_waits_of_ended_sessions(step: &mut Mutation<'_>) {
 }
 
 pub(super) fn queues_a_retry_again(step: &mut Mutation<'_>) {
-    let (waiting, index) = (
-        step.state.rows.waits.index.by_request.clone(),
-        step.entry.index,
-    );
+    let waiting = step.state.rows.waits.index.by_request.clone();
+    let index = step.entry.index;
     step.apply_and_edit(|state, command, outcome| {
         if let Command::Acquire(Acquire {
             session,
@@ -222,7 +220,8 @@ pub(super) fn executes_an_intent_again(step: &mut Mutation<'_>) {
         {
             record.revision = Epoch::new(record.revision.get() + 1).unwrap();
             record.value.clone_from(value);
-            (*revision, *replayed) = (record.revision.get(), false);
+            *revision = record.revision.get();
+            *replayed = false;
             state.rows.records.put(scope.clone(), record);
         }
     });
@@ -231,7 +230,8 @@ pub(super) fn executes_an_intent_again(step: &mut Mutation<'_>) {
 pub(super) fn forgets_an_intent(step: &mut Mutation<'_>) {
     step.apply();
     for (name, record) in step.state.rows.records.clone().iter() {
-        let (name, mut record) = (name.clone(), record.clone());
+        let name = name.clone();
+        let mut record = record.clone();
         record.intents = record.intents.iter().skip(1).copied().collect();
         step.state.rows.records.put(name, record);
     }
@@ -272,9 +272,9 @@ fn clear<R: RowKind>(table: &mut Table<R>) {
 }
 
 pub(super) fn ignores_permissions(step: &mut Mutation<'_>) {
-    let edits = |it: &Command| {
+    let edits = |command: &Command| {
         matches!(
-            it,
+            command,
             Command::GrantPermission(_) | Command::RevokePermission(_)
         )
     };
@@ -282,7 +282,7 @@ pub(super) fn ignores_permissions(step: &mut Mutation<'_>) {
 }
 
 pub(super) fn ignores_limits(step: &mut Mutation<'_>) {
-    let edits = |it: &Command| matches!(it, Command::SetLimits(_));
+    let edits = |command: &Command| matches!(command, Command::SetLimits(_));
     apply_without(step, |rows| &mut rows.limits, edits);
 }
 

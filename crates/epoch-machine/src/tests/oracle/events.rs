@@ -39,7 +39,8 @@ impl EventModel {
     }
 
     pub(super) fn follow(&mut self, step: &Transition<'_>) -> CheckResult {
-        let (index, mut offset) = (step.entry.index, 0);
+        let index = step.entry.index;
+        let mut offset = 0;
         for (at, event) in step.events.iter().enumerate() {
             let previous = step.events[..at].last();
             let next = step.events.get(at + 1);
@@ -121,8 +122,9 @@ impl EventModel {
                 epoch,
                 delay,
             } => {
-                let expired = grant_event(previous, scope)
-                    .is_some_and(|it| (it.kind, it.epoch) == (GrantEventKind::Expired, *epoch));
+                let expired = grant_event(previous, scope).is_some_and(|event| {
+                    (event.kind, event.epoch) == (GrantEventKind::Expired, *epoch)
+                });
                 let is_first = self.delays.insert(scope.clone(), *epoch).is_none();
                 // While the leader cannot grant, short delays reserve the scope for its queue.
                 let has_queue = self.queues.get(scope).is_some_and(|all| !all.is_empty());

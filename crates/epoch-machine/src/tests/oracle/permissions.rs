@@ -158,7 +158,8 @@ impl PermissionModel {
     fn stays_within_limits(&self, before: &State, after: &State) -> CheckResult {
         for principal in self.sessions.values().filter_map(|(_, who)| who.as_ref()) {
             let limits = after.limits(principal);
-            let (had, has) = (before.usage(principal), after.usage(principal));
+            let had = before.usage(principal);
+            let has = after.usage(principal);
             let total = |usage: Usage| usage.grants + usage.waits;
             for (had, has, limit) in [
                 (had.sessions, has.sessions, limits.sessions),

@@ -35,10 +35,13 @@ impl RecordModel {
             if let Command::WriteRecord(WriteRecord { scope, epoch, .. }) = command
                 && let Outcome::RecordWritten { .. } = outcome
             {
-                let was_held = step.before.held(scope).is_some_and(|it| it.epoch == *epoch);
+                let was_held = step
+                    .before
+                    .held(scope)
+                    .is_some_and(|held| held.epoch == *epoch);
                 let in_this_entry = step.events.iter().any(|event| {
-                    matches!(event, StateEvent::Grant(it) if it.kind != GrantEventKind::Revoked
-                        && (&it.scope, it.epoch) == (scope, *epoch))
+                    matches!(event, StateEvent::Grant(change) if change.kind != GrantEventKind::Revoked
+                        && (&change.scope, change.epoch) == (scope, *epoch))
                 });
                 ensure!(was_held || in_this_entry, "{command:?} has no grant");
                 let possible = self.write(command, outcome).is_some();

@@ -173,7 +173,8 @@ impl TrustModel {
         let Some(bundle) = &self.bundle else {
             return;
         };
-        let (node, kid) = (offer.node(), offer.key().id());
+        let node = offer.node();
+        let kid = offer.key().id();
         let endorsed = offer.check(bundle, |kid| !self.gone.contains(&kid)) == Ok(true);
         if bundle.find(kid).is_some() {
             return;
@@ -249,7 +250,11 @@ impl TrustModel {
         self.unendorsed.retain(|_, kid| new.find(*kid).is_none());
         self.requested.retain(|node| {
             let keys: Vec<_> = new.keys_of(*node).map(|key| key.key.id()).collect();
-            let known = |kid: &KeyId| before.as_ref().is_some_and(|it| it.find(*kid).is_some());
+            let known = |kid: &KeyId| {
+                before
+                    .as_ref()
+                    .is_some_and(|bundle| bundle.find(*kid).is_some())
+            };
             (1..3).contains(&keys.len()) && keys.iter().all(known)
         });
         Ok(())

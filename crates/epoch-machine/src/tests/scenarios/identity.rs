@@ -9,17 +9,16 @@ use crate::tests::CheckResult;
 use crate::{Command, IdentityRule, IssuerKeys, IssuerSource, State, TokenIssuer};
 
 pub(super) fn command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
-    let (name, by, ids) = (
-        text(line.word("a name")?),
-        line.by()?,
-        line.optional("keys"),
-    );
+    let name = text(line.word("a name")?);
+    let by = line.by()?;
+    let ids = line.optional("keys");
     let keys = ids.iter().flat_map(|ids| ids.split(',')).map(key);
     let keys = IssuerKeys::new(keys.collect()).unwrap();
     Ok(match line.verb {
         "put-rule" => {
             let source = ids.map(|_| issuer("i", 0).source);
-            let (issuer, principal) = (text(line.required("issuer")?), text(line.required("as")?));
+            let issuer = text(line.required("issuer")?);
+            let principal = text(line.required("as")?);
             let rule = Box::new(IdentityRule {
                 name,
                 issuer,

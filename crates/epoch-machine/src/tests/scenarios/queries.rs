@@ -15,10 +15,15 @@ impl Scenario {
         let state = &self.machine.state;
         let mut lines = match line.verb {
             "counts" => {
-                let it = state.counts();
+                let counts = state.counts();
                 vec![format!(
                     "sessions {}, grants {}, waits {}, rows {}, spent ids {}, records {}",
-                    it.sessions, it.grants, it.waits, it.rows, it.spent, it.records
+                    counts.sessions,
+                    counts.grants,
+                    counts.waits,
+                    counts.rows,
+                    counts.spent,
+                    counts.records
                 )]
             }
             "list" => {
@@ -48,7 +53,8 @@ impl Scenario {
                     Some(short) => format!("{:?}", String::from_utf8_lossy(short)),
                     None => "removed".to_owned(),
                 };
-                let (revision, epoch) = (stamp(record.revision.get()), stamp(record.epoch.get()));
+                let revision = stamp(record.revision.get());
+                let epoch = stamp(record.epoch.get());
                 let intents = record.intents.len();
                 format!("{value} revision {revision} by {epoch}, intents {intents}")
             })),
@@ -77,7 +83,8 @@ impl Scenario {
         let mut words = vec![format!("{}:", scope.scope)];
         match &scope.held {
             Some(held) => {
-                let (epoch, session) = (stamp(held.epoch.get()), name(held.session));
+                let epoch = stamp(held.epoch.get());
+                let session = name(held.session);
                 words.push(format!("{epoch} {session} ({})", held.holder));
                 let metadata = held.metadata.as_str();
                 words.extend((!metadata.is_empty()).then(|| format!("{metadata:?}")));
@@ -96,7 +103,8 @@ impl Scenario {
         let Some(session) = state.session(&id) else {
             return vec!["gone".to_owned()];
         };
-        let (ttl, stall) = (seconds(session.ttl.ms()), stall(session.stall_limit));
+        let ttl = seconds(session.ttl.ms());
+        let stall = stall(session.stall_limit);
         let mut lines = vec![format!("{}, ttl {ttl}{stall}", session.holder)];
         let page = state.session_page(&id, None, 100).unwrap();
         lines.extend(page.items.iter().map(|item| match item {
@@ -114,7 +122,8 @@ impl Scenario {
     fn timers(&self) -> Vec<String> {
         let state = &self.machine.state;
         let waits = state.waits().map(|(session, id, wait)| {
-            let (name, scope) = (self.names.name(session), state.wait(session, id).unwrap());
+            let name = self.names.name(session);
+            let scope = state.wait(session, id).unwrap();
             format!("wait: {scope} {name} id={id} for {}", seconds(wait.ms()))
         });
         let delays = state.delays().map(|(scope, epoch, delay)| {
@@ -130,8 +139,11 @@ impl Scenario {
         let mut lines = Vec::new();
         match line.verb {
             "permissions" => {
-                for it in state.permissions(None, 1_000).items {
-                    lines.push(format!("{}: {} on {:?}", it.principal, it.verbs, it.prefix));
+                for permission in state.permissions(None, 1_000).items {
+                    lines.push(format!(
+                        "{}: {} on {:?}",
+                        permission.principal, permission.verbs, permission.prefix
+                    ));
                 }
             }
             "tokens" => lines.extend(state.tokens(&line.principal()?).map(|token| {
@@ -149,15 +161,22 @@ impl Scenario {
                 lines.push(format!("{:?}", state.limits(&principal)));
                 lines.push(format!("{:?}", state.usage(&principal)));
             }
-            "audit" => lines.extend(state.audit(None, 1_000).items.iter().rev().map(|it| {
-                let by = it.principal.as_ref().map_or("nobody", |by| by.as_str());
-                let refused = it.refused.map_or(String::new(), |why| format!(": {why}"));
-                let (action, target) = (it.action.as_str(), it.target.as_str());
-                let when = format!("{} at {}, index {}", it.number, it.time_ms, it.index);
+            "audit" => lines.extend(state.audit(None, 1_000).items.iter().rev().map(|record| {
+                let by = record.principal.as_ref().map_or("nobody", |by| by.as_str());
+                let refused = record
+                    .refused
+                    .map_or(String::new(), |why| format!(": {why}"));
+                let action = record.action.as_str();
+                let target = record.target.as_str();
+                let when = format!(
+                    "{} at {}, index {}",
+                    record.number, record.time_ms, record.index
+                );
                 format!("{when}: {by} {action} {target}{refused}")
             })),
             _ => {
-                let (principal, verb) = (line.principal()?, verb(line.word("a verb")?)?);
+                let principal = line.principal()?;
+                let verb = verb(line.word("a verb")?)?;
                 let may = state.allows(Some(&principal), verb, &line.scope()?);
                 lines.push(if may { "yes" } else { "no" }.to_owned());
             }

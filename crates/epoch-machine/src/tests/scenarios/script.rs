@@ -113,7 +113,8 @@ impl Scenario {
     }
 
     fn command(&mut self, text: &str) -> CheckResult<Command> {
-        let (state, wall_ms) = (&self.machine.state, self.machine.wall_ms);
+        let state = &self.machine.state;
+        let wall_ms = self.machine.wall_ms;
         self.names.command(ScriptLine::parse(text)?, state, wall_ms)
     }
 
@@ -124,7 +125,8 @@ impl Scenario {
         let before = self.machine.state.clone();
         let (entry, batch) = self.machine.next_entry(commands.clone());
         let outcomes = self.machine.apply(commands);
-        let (after, events) = (&self.machine.state, &self.machine.events);
+        let after = &self.machine.state;
+        let events = &self.machine.events;
         let step = Transition {
             before: &before,
             after,

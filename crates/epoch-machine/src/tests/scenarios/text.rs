@@ -7,14 +7,18 @@ use crate::{CommandError, GrantEvent, GrantTerms, IssuedGrant, Outcome, StateEve
 
 impl SessionNames {
     pub(super) fn grant(&self, grant: &IssuedGrant) -> String {
-        let (scope, session) = (&grant.scope, self.name((&grant.session).into()));
-        let (epoch, id) = (shown(grant.epoch), id(grant.request_id));
-        let (position, terms) = (at(&grant.position), with(&grant.terms));
+        let scope = &grant.scope;
+        let session = self.name((&grant.session).into());
+        let epoch = shown(grant.epoch);
+        let id = id(grant.request_id);
+        let position = at(&grant.position);
+        let terms = with(&grant.terms);
         format!("{scope} {epoch} {session}{id} at {position}{terms}")
     }
 
     fn grant_event(&self, event: &GrantEvent) -> String {
-        let (kind, epoch) = (event.kind.as_str(), shown(event.epoch));
+        let kind = event.kind.as_str();
+        let epoch = shown(event.epoch);
         let mut text = format!("{} {kind}: {} {epoch}", event.cursor, event.scope);
         if let Some((_, session)) = &event.who {
             text += &format!(" {}{}", self.name(session.into()), id(event.request_id));
@@ -34,9 +38,11 @@ impl SessionNames {
                 holder,
                 new,
             } => {
-                let (ttl, stall) = (seconds(ttl.ms()), stall(*stall_limit));
+                let ttl = seconds(ttl.ms());
+                let stall = stall(*stall_limit);
                 let opened = if *new { "opened" } else { "open already" };
-                let (index, offset) = (session.index, session.offset);
+                let index = session.index;
+                let offset = session.offset;
                 format!("{opened}: {index}.{offset} for {holder}, ttl {ttl}{stall}")
             }
             Outcome::Closed { closed, ended } => {
@@ -119,8 +125,8 @@ impl SessionNames {
             }
             StateEvent::Grant(event) => self.grant_event(event),
             StateEvent::Logged(blocks) => {
-                let entries = blocks.iter().flat_map(|block| block.leaves());
-                Vec::from_iter(entries.map(|(number, it)| format!("#{number} {}", logged(&it))))
+                let leaves = blocks.iter().flat_map(|block| block.leaves());
+                Vec::from_iter(leaves.map(|(number, leaf)| format!("#{number} {}", logged(&leaf))))
                     .join("; ")
             }
             StateEvent::WaitBegun {
@@ -257,22 +263,24 @@ pub(super) fn stamp(number: u64) -> String {
 }
 
 pub(super) fn stall(limit: Option<Ttl>) -> String {
-    limit.map_or(String::new(), |it| {
-        format!(", may stall {}", seconds(it.ms()))
+    limit.map_or(String::new(), |limit| {
+        format!(", may stall {}", seconds(limit.ms()))
     })
 }
 
-fn logged(entry: &epoch_history::Leaf<'_>) -> String {
+fn logged(leaf: &epoch_history::Leaf<'_>) -> String {
     use epoch_history::Leaf::{Begun, Ended, Granted};
-    let (what, by, grant) = match entry {
+    let (what, by, grant) = match leaf {
         Begun { time_ms, .. } => return format!("begun at {time_ms}"),
         Granted { grant, .. } => ("granted", "", grant),
         Ended(ended) => (ended.cause.as_str(), &*ended.by, &ended.grant),
     };
-    let (ms, count, at) = (grant.epoch >> 10, grant.epoch & 1_023, grant.position);
+    let ms = grant.epoch >> 10;
+    let count = grant.epoch & 1_023;
+    let at = grant.position;
     let mut text = format!(
         "{what} at {}: {} {ms}+{count} of {}.{}",
-        entry.time_ms(),
+        leaf.time_ms(),
         grant.scope,
         at.index,
         at.offset

@@ -85,7 +85,8 @@ pub(super) fn query(
         "bundles" => lines.extend(state.bundles_after(0).map(|bundle| {
             let signers = bundle.signatures().iter();
             let signers: Vec<_> = signers.map(|(kid, _)| name(number_of(*kid))).collect();
-            let (shown, signers) = (shown(bundle.bundle()), signers.join(","));
+            let shown = shown(bundle.bundle());
+            let signers = signers.join(",");
             format!("{shown}, signed by {signers}")
         })),
         "due" => {
@@ -105,10 +106,13 @@ pub(super) fn query(
         }
         _ => {
             for kept in state.rows.statements.values() {
-                let (pin, then_ms) = (state.pin().unwrap(), kept.issued_at_s * 1_000);
+                let pin = state.pin().unwrap();
+                let then_ms = kept.issued_at_s * 1_000;
                 let statement = Statement::verify(&kept.text, &pin, then_ms).map_err(text)?;
-                let (kind, validity) = (statement.kind(), statement.validity());
-                let (from, until) = (validity.issued_at_s, validity.expires_at_s);
+                let kind = statement.kind();
+                let validity = statement.validity();
+                let from = validity.issued_at_s;
+                let until = validity.expires_at_s;
                 lines.push(format!("{kind:?} from {from} until {until}"));
             }
             assert_eq!(lines.len(), state.statements().count());

@@ -18,14 +18,16 @@ pub(super) fn step(
             format!("Node {leader} proposes an acquire, in a batch with `wall_ms` {wall_ms}.")
         }
         ClusterStep::Append { leader, to } => {
-            let (leader, to) = (number(leader), number(to));
+            let leader = number(leader);
+            let to = number(to);
             format!("Node {to} acknowledges the log of node {leader}{answers}.")
         }
         ClusterStep::DelayAppend { leader } => {
             format!("Node {} sends its log, which is delayed.", number(leader))
         }
         ClusterStep::ArriveAppend { to, acknowledged } => {
-            let (to, leader) = (number(to), before.delayed_append.as_ref()?.leadership.node);
+            let to = number(to);
+            let leader = before.delayed_append.as_ref()?.leadership.node;
             let acknowledges = if acknowledged {
                 "acknowledges"
             } else {
@@ -34,11 +36,13 @@ pub(super) fn step(
             format!("Node {to} {acknowledges} the log that node {leader} sent{answers}.")
         }
         ClusterStep::Heartbeat { leader, to } => {
-            let (leader, to) = (number(leader), number(to));
+            let leader = number(leader);
+            let to = number(to);
             format!("Node {to} acknowledges a heartbeat of node {leader}.")
         }
         ClusterStep::DelayAnswer { leader, to } => {
-            let (leader, to) = (number(leader), number(to));
+            let leader = number(leader);
+            let to = number(to);
             format!("Node {to} stores the log of node {leader}; the answer is delayed.")
         }
         ClusterStep::ArriveAnswer => {
@@ -46,11 +50,13 @@ pub(super) fn step(
             format!("The answer reaches node {leader}{answers}.")
         }
         ClusterStep::Elect { node, voter } => {
-            let (node, voter) = (number(node), number(voter));
+            let node = number(node);
+            let voter = number(voter);
             format!("Node {voter} votes for node {node}, which leads from now on.")
         }
         ClusterStep::DelayVote { node, voter } => {
-            let (node, voter) = (number(node), number(voter));
+            let node = number(node);
+            let voter = number(voter);
             format!("Node {voter} votes for node {node}; the answer is delayed.")
         }
         ClusterStep::ArriveVote => {

@@ -1,6 +1,6 @@
 //! Keeping a history within its bounds.
 //!
-//! A sealed file remembers how far it was pruned: the next entry's number, the last pruned entry's
+//! A sealed file remembers how far it was pruned: the next leaf's number, the last pruned leaf's
 //! time, and whether that was for lack of room. Without it, the history only seems to reach less far.
 
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use super::Folder;
 use crate::history::segment::Segment;
 use crate::{read_sealed, write_sealed};
 
-const NOTE_BYTES_MAX: usize = 256;
+const PRUNED_FILE_BYTES_MAX: usize = 256;
 
 impl Folder {
     pub(crate) fn tend(&mut self, now_ms: Option<u64>, is_low: bool) {
@@ -32,7 +32,7 @@ impl Folder {
                 .is_some_and(|(end, ms)| span.numbers.end <= end && span.last_ms <= ms)
         });
         self.make_room(0);
-        self.note_pruned();
+        self.save_pruned();
     }
 
     /// It keeps room for the open segment's file, and for a damaged one.
@@ -58,24 +58,26 @@ impl Folder {
         }
     }
 
-    fn note_path(&self) -> PathBuf {
+    fn pruned_path(&self) -> PathBuf {
         self.path.join(format!("{}-pruned", self.incarnation))
     }
 
-    fn note_pruned(&mut self) {
-        if let Some((end, last_ms)) = self.pruned.filter(|_| self.pruned != self.noted)
-            && let note = format!("{end} {last_ms} {}", self.is_full)
-            && write_sealed(&*self.fs, &self.note_path(), &note).is_ok()
+    fn save_pruned(&mut self) {
+        if let Some((end, last_ms)) = self.pruned.filter(|_| self.pruned != self.pruned_on_disk)
+            && let text = format!("{end} {last_ms} {}", self.is_full)
+            && write_sealed(&*self.fs, &self.pruned_path(), &text).is_ok()
         {
-            self.noted = self.pruned;
+            self.pruned_on_disk = self.pruned;
         }
     }
 
-    pub(super) fn recall_pruned(&mut self) {
-        let note = read_sealed(&*self.fs, &self.note_path(), NOTE_BYTES_MAX).unwrap_or_default();
-        if let [end, last_ms, is_full] = Vec::from_iter(note.split(' '))[..] {
-            self.noted = end.parse().ok().zip(last_ms.parse().ok());
-            (self.pruned, self.is_full) = (self.noted, is_full == "true");
+    pub(super) fn load_pruned(&mut self) {
+        let text =
+            read_sealed(&*self.fs, &self.pruned_path(), PRUNED_FILE_BYTES_MAX).unwrap_or_default();
+        if let [end, last_ms, is_full] = Vec::from_iter(text.split(' '))[..] {
+            self.pruned_on_disk = end.parse().ok().zip(last_ms.parse().ok());
+            self.pruned = self.pruned_on_disk;
+            self.is_full = is_full == "true";
         }
     }
 }

@@ -121,7 +121,8 @@ fn a_head_that_does_not_restate_the_log_is_refused() {
     let accepts = |change: fn(&mut SegmentHead)| {
         reopens_after(|fs, active| {
             let mut head = SegmentHead::empty(active.number + 1, 14);
-            (head.vote, head.purged) = (Some("vote".into()), Some(purged(3)));
+            head.vote = Some("vote".into());
+            head.purged = Some(purged(3));
             change(&mut head);
             ActiveSegment::create(fs, folder(), &head, active.last_frame).unwrap();
         })
@@ -146,7 +147,8 @@ fn a_newer_format_is_not_reported_as_damage() {
 
 #[test]
 fn an_entry_damaged_while_the_log_is_open_is_not_returned() {
-    let (fs, path) = (sample(), segment(1));
+    let fs = sample();
+    let path = segment(1);
     let log = open(&fs).unwrap();
     let first_entry = frames(&fs.read(&path).unwrap())[2].start as u64;
     fs.overwrite(&path, first_entry + 100, &[5]).unwrap();

@@ -32,7 +32,8 @@ fn the_log_in_the_repository_is_written_and_read_unchanged() {
     drop(log);
     let names = fs.list(folder()).unwrap();
     for name in &names {
-        let (bytes, path) = (fs.read(&folder().join(name)).unwrap(), golden.join(name));
+        let bytes = fs.read(&folder().join(name)).unwrap();
+        let path = golden.join(name);
         if std::env::var("EPOCH_REWRITE_GOLDEN").is_ok_and(|value| value == "1") {
             std::fs::write(&path, &bytes).unwrap();
         }

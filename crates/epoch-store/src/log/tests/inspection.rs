@@ -25,7 +25,8 @@ fn what_opening_would_repair_is_reported_and_left() {
     let fs = filled_sample();
     let clean = inspect_only(&fs).unwrap();
     assert_eq!((&clean.torn_tail, &clean.incomplete), (&None, &vec![]));
-    let (file, offset) = (last_segment(&fs).0, open(&fs).unwrap().active.end);
+    let file = last_segment(&fs).0;
+    let offset = open(&fs).unwrap().active.end;
     let temp = folder().join("log-9.tmp");
     fs.put(&temp, b"half").unwrap();
     fs.overwrite(&file, offset + 100, &[1]).unwrap();

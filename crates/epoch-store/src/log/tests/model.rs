@@ -207,7 +207,8 @@ proptest! {
 
 /// Runs `calls` on a new log and on the model.
 pub(super) fn run_all(calls: &[LogCall]) -> (SimFs, Log, LogModel) {
-    let ((fs, mut log), mut model) = (new_log(), LogModel::default());
+    let (fs, mut log) = new_log();
+    let mut model = LogModel::default();
     for call in calls {
         model.run(call, &mut log).unwrap();
         model.apply(call);

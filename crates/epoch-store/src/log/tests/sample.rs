@@ -73,7 +73,8 @@ pub(super) fn damage_at(fs: &SimFs, path: &Path, bytes: &[u8]) -> usize {
 
 /// The byte ranges of a segment's frames, from the lengths in their headers.
 pub(super) fn frames(bytes: &[u8]) -> Vec<Range<usize>> {
-    let (mut frames, mut at) = (Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut at = 0;
     while bytes.get(at).is_some_and(|byte| *byte != 0) {
         let len = u32::from_le_bytes(bytes[at + 16..at + 20].try_into().unwrap());
         let end = at + format::frame_bytes(len as usize);

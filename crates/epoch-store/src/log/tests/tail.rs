@@ -27,13 +27,17 @@ fn torn_tails(valid: &[u8]) -> Vec<(Vec<u8>, String)> {
 fn a_torn_tail_is_discarded_unless_it_was_acknowledged() {
     for fs in [sample(), filled_sample()] {
         let mut log = open(&fs).unwrap();
-        let (acknowledged, mark_before) = (all(&log), fs.read(&mark()).unwrap());
-        let (offset, last) = (log.active.end, log.active.last_frame.number);
+        let acknowledged = all(&log);
+        let mark_before = fs.read(&mark()).unwrap();
+        let offset = log.active.end;
+        let last = log.active.last_frame.number;
         log.append(&[entry(14, 1_200)]).unwrap();
         drop(log);
-        let ((path, valid), mark_after) = (last_segment(&fs), fs.read(&mark()).unwrap());
+        let (path, valid) = last_segment(&fs);
+        let mark_after = fs.read(&mark()).unwrap();
         let start = usize::try_from(offset).unwrap();
-        let (file, synced) = (path.clone(), last + 1);
+        let file = path.clone();
+        let synced = last + 1;
         let short = OpenError::Short {
             file,
             offset,
@@ -75,7 +79,9 @@ fn only_what_a_crash_can_leave_may_follow_the_last_frame() {
     let (path, valid) = last_segment(&fs);
     let end = frames(&valid).pop().unwrap().end;
     let beyond = [&next[..2 * SECTOR], &[0; SECTOR + SECTOR_DATA], &[NEXT_END]].concat();
-    let (third, first_end, third_end) = (2 * SECTOR, SECTOR - 1, 3 * SECTOR - 1);
+    let third = 2 * SECTOR;
+    let first_end = SECTOR - 1;
+    let third_end = 3 * SECTOR - 1;
     // Where the bytes go, counted from `end`; and which sector from there is reported as damaged.
     let cases: [(&str, usize, &[u8], Option<usize>); 10] = [
         ("a torn frame", 0, &next[..2 * SECTOR], None),

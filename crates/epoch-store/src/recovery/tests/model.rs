@@ -26,7 +26,8 @@ pub(super) fn meta(index: u64) -> SnapshotMeta {
 
 impl CommittedLog {
     pub(super) fn new(seed: u64) -> Self {
-        let (workload, steps) = (RandomBatches::new(seed, 300, 12), Vec::new());
+        let workload = RandomBatches::new(seed, 300, 12);
+        let steps = Vec::new();
         Self { workload, steps }
     }
 
@@ -78,7 +79,9 @@ impl CommittedLog {
 
     /// A peer's snapshot, as it is sent.
     pub(super) fn snapshot_bytes(&self, index: u64) -> Vec<u8> {
-        let (fs, folder, state) = (SimFs::new(0), Path::new("/peer"), &self.step(index).1);
+        let fs = SimFs::new(0);
+        let folder = Path::new("/peer");
+        let state = &self.step(index).1;
         let written = snapshot::write(&fs.shared(), folder, state, &meta(index), &mut || ());
         fs.read(&written.unwrap().file.path).unwrap()
     }

@@ -153,7 +153,8 @@ impl<'a> CrashingNode<'a> {
         self.coverage.damaged_snapshot |= !store.snapshots.damaged().is_empty();
         let applied = store.meta.as_ref().map(|meta| meta.index);
         let last = store.log.last_index().max(applied);
-        let (saved, acknowledged) = (self.saved, self.acknowledged);
+        let saved = self.saved;
+        let acknowledged = self.acknowledged;
         ensure(applied >= saved, || {
             format!("{saved:?} was checkpointed, {applied:?} is left")
         })?;
@@ -194,7 +195,9 @@ impl<'a> CrashingNode<'a> {
             87..95 => {
                 let snapshots = &process.store.snapshots;
                 let index = match self.bug {
-                    Some(StorageBug::PurgeToNewest) => snapshots.newest().map(|it| it.meta.index),
+                    Some(StorageBug::PurgeToNewest) => {
+                        snapshots.newest().map(|newest| newest.meta.index)
+                    }
                     _ => snapshots.purgeable(),
                 };
                 index.map_or(Ok(()), |index| self.purge(&mut process.store, index))
@@ -238,7 +241,8 @@ impl<'a> CrashingNode<'a> {
             _ => {}
         }
         let saved = state_cache.save(state, &meta(head), since, &changes, base, &mut || ());
-        (self.saved, process.since) = (process.applied, process.applied);
+        self.saved = process.applied;
+        process.since = process.applied;
         match saved.map_err(|error| ProcessEnd::Violation(format!("{error:?}")))? {
             Saved::Nothing => self.saved = None,
             Saved::Appended { .. } => self.coverage.chain_extended = true,
@@ -271,7 +275,8 @@ impl<'a> CrashingNode<'a> {
         self.acknowledged = Some(index);
         state.track_changes();
         process.store.state = state;
-        (process.applied, process.since) = (Some(index), Some(index));
+        process.applied = Some(index);
+        process.since = Some(index);
         Ok(())
     }
 
@@ -297,7 +302,8 @@ impl<'a> CrashingNode<'a> {
             && self.random.coin()
         {
             // Crash during a save: part of it reaches the disk, but it does not count as synced.
-            let (synced, saved) = (self.root.path().join("synced-before"), self.saved);
+            let synced = self.root.path().join("synced-before");
+            let saved = self.saved;
             replace_folder(&self.synced(), &synced);
             self.save_state_cache(&mut process).unwrap_or_default();
             replace_folder(&synced, &self.synced());
@@ -316,7 +322,8 @@ impl<'a> CrashingNode<'a> {
     }
 
     fn power_off_state_cache(&mut self) {
-        let (current, synced) = (self.state_cache(), self.synced());
+        let current = self.state_cache();
+        let synced = self.synced();
         self.folder += 1;
         let next = self.state_cache();
         match self.random.below(3) {

@@ -70,7 +70,9 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     }
     drop(cache);
 
-    let (mut loaded, mut none, mut stopped) = (0, 0, 0);
+    let mut loaded = 0;
+    let mut none = 0;
+    let mut stopped = 0;
     for number in 0..damages {
         let folder = running.root.path().join(format!("{number}"));
         copy_folder(&saved, &folder);

@@ -81,7 +81,8 @@ impl ExportArgs {
 }
 
 fn summary(head: &SignedHead) -> String {
-    let (first, size) = (head.start.size(), head.note.checkpoint.size);
+    let first = head.start.size();
+    let size = head.note.checkpoint.size;
     format!("entries exported: {}, from number {first}", size - first)
 }
 
@@ -245,7 +246,8 @@ impl Export<'_> {
             signed,
             mut leaves,
         } = start;
-        let (mut edge, size) = (signed.start.clone(), signed.note.checkpoint.size);
+        let mut edge = signed.start.clone();
+        let size = signed.note.checkpoint.size;
         let mut text = escape::json(&serde_json::to_string(&head).map_err(invalid_answers)?) + "\n";
         let bar = progress_bar("{wide_bar} {pos}/{len} entries {eta}");
         bar.set_length(size - head.first);

@@ -164,7 +164,9 @@ impl<'a> LogReport<'a> {
     }
 
     fn text(&self) -> String {
-        let (first, count, bundle) = (self.first, self.size - self.first, self.bundle_sequence);
+        let first = self.first;
+        let count = self.size - self.first;
+        let bundle = self.bundle_sequence;
         let mut rows = vec![
             ("verified", self.origin.to_owned()),
             ("entries", format!("{count}, from number {first}")),
@@ -177,7 +179,8 @@ impl<'a> LogReport<'a> {
             rows.push(("cosigned", format!("by {witness} at {}", rfc3339(*time_ms))));
         }
         if let Some(backup) = self.backup {
-            let (origin, time) = (&backup.origin, rfc3339(backup.time_ms));
+            let origin = &backup.origin;
+            let time = rfc3339(backup.time_ms);
             let lost = match self.lost_entries {
                 Some(count) => format!("{count} of that log's archived entries"),
                 None => "unknown without that log's archives".to_owned(),

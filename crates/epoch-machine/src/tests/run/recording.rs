@@ -14,7 +14,7 @@ use crate::tests::oracle::Transition;
 use crate::{Command, GrantEvent, GrantEventKind, IssuedGrant, State, StateEvent};
 
 #[derive(Debug, Default)]
-pub(super) struct RunHistory {
+pub(super) struct RunRecording {
     /// The clock of all records.
     tick: u64,
     /// When each acquire was first sent.
@@ -24,18 +24,18 @@ pub(super) struct RunHistory {
     answered: Vec<AnsweredGrant>,
     /// All epochs that were granted or burnt, across rollbacks, in the order of the log.
     applied: Vec<AnsweredGrant>,
-    pub(super) surviving: SurvivingHistory,
+    pub(super) surviving: SurvivingRecording,
 }
 
 /// The records that no rollback has undone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SurvivingHistory {
+pub(super) struct SurvivingRecording {
     answered: Vec<AnsweredGrant>,
     committed: Vec<CommittedGrant>,
     entries: Vec<AppliedEntry>,
 }
 
-impl RunHistory {
+impl RunRecording {
     fn now(&mut self) -> u64 {
         self.tick += 1;
         self.tick
@@ -101,8 +101,11 @@ impl RunHistory {
         };
         // The position of a grant that ended in the same entry is no longer known.
         let current = state.held(&grant.scope);
-        if let Some(IssuedGrant { position, .. }) = current.filter(|it| it.epoch == grant.epoch) {
-            let (committed, grant) = (&mut self.surviving.committed, grant.clone());
+        if let Some(IssuedGrant { position, .. }) =
+            current.filter(|issued| issued.epoch == grant.epoch)
+        {
+            let committed = &mut self.surviving.committed;
+            let grant = grant.clone();
             committed.push(CommittedGrant { grant, position });
         }
         let now = self.now();
@@ -147,10 +150,14 @@ impl RunHistory {
     }
 
     pub(super) fn check(&self) -> Result<(), Violation> {
-        for history in [&self.surviving.answered, &self.answered, &self.applied] {
-            unique_and_rising(history)?;
+        for recording in [&self.surviving.answered, &self.answered, &self.applied] {
+            unique_and_rising(recording)?;
         }
-        let log: Vec<_> = self.applied.iter().map(|it| it.grant.clone()).collect();
+        let log: Vec<_> = self
+            .applied
+            .iter()
+            .map(|record| record.grant.clone())
+            .collect();
         committed_before_seen(&self.answered, &log)?;
         exactly_one(&self.surviving.answered)?;
         provenance(&self.surviving.committed, &self.surviving.entries)
