@@ -1,30 +1,28 @@
 //! The epoch rule: a hybrid logical clock per scope.
+//!
+//! Invariant: a new epoch is above both the scope's last epoch and the floor of the replicated time.
+//! Without the first bound, two grants in one millisecond would share an epoch. Without the second, a
+//! scope whose row was dropped or lost would start again below the fences of its resources.
 
 use epoch_core::Epoch;
-
-/// Bits below the millisecond: room for 1,024 handovers a millisecond in one scope.
-const COUNTER_BITS: u32 = 10;
-
-/// The lowest epoch that replicated time `now_ms` allows, less one. `None` from the year 2248 on.
-pub(crate) fn floor(now_ms: u64) -> Option<u64> {
-    // checked_shl checks the distance only, not what is shifted out.
-    now_ms.checked_mul(1 << COUNTER_BITS)
-}
+use epoch_core::epoch_time::floor_at;
 
 /// The epoch of a new grant: above the scope's last one, and above every epoch of every scope
 /// that was granted at an earlier time. The second part keeps epochs rising when the
 /// state that held `last` is lost to a restore or a rolled-back disk.
 ///
-/// `None` when there is no such epoch below 2^53: never a wrap.
+/// `None` when there is no such epoch below 2^53, as from the year 2248 on: never a wrap.
 pub(crate) fn next(last: Option<Epoch>, now_ms: u64) -> Option<Epoch> {
     let last = last.map_or(0, Epoch::get);
-    let next = last.max(floor(now_ms)?).checked_add(1)?;
+    let next = last.max(floor_at(now_ms)).checked_add(1)?;
     Epoch::new(next).ok()
 }
 
 /// Whether a free scope needs no row: its next epoch is above `last` without one.
 pub(crate) fn forgettable(last: Epoch, now_ms: u64) -> bool {
-    floor(now_ms).is_some_and(|floor| last.get() <= floor)
+    let floor = floor_at(now_ms);
+    let has_saturated = floor == u64::MAX;
+    !has_saturated && last.get() <= floor
 }
 
 #[cfg(test)]

@@ -17,10 +17,11 @@ mod view;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use epoch_core::Incarnation;
 use epoch_history::Block;
+use parking_lot::Mutex;
 
 use self::folder::Folder;
 pub use self::segment::SegmentError;
@@ -76,10 +77,6 @@ struct Queue {
     bytes: usize,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl History {
     /// The name of its folder within a data folder.
     pub const FOLDER: &str = "history";
@@ -100,7 +97,7 @@ impl History {
     pub fn append(&self, blocks: Vec<Block>) -> bool {
         let size = |block: &Block| block.bytes() + size_of_val(block.start().hashes());
         let bytes: usize = blocks.iter().map(size).sum();
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.bytes > QUEUE_BYTES_MAX {
             *queue = Queue::default();
         }
@@ -112,13 +109,13 @@ impl History {
 
     /// Works on the folder, after it has taken the queue.
     fn with_folder<T>(&self, work: impl FnOnce(&mut Folder) -> T) -> T {
-        let mut folder = lock(&self.folder);
-        let queue = std::mem::take(&mut *lock(&self.queue));
+        let mut folder = self.folder.lock();
+        let queue = std::mem::take(&mut *self.queue.lock());
         for block in queue.blocks {
             folder.append(block);
         }
         let result = work(&mut folder);
-        *lock(&self.report) = folder.report();
+        *self.report.lock() = folder.report();
         result
     }
 
@@ -140,7 +137,7 @@ impl History {
 
     /// Its condition after the last work on it.
     pub fn report(&self) -> Report {
-        lock(&self.report).clone()
+        self.report.lock().clone()
     }
 
     /// Runs `reader` on all that was appended so far. If that meets a damaged or pruned segment, it

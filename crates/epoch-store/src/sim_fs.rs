@@ -30,7 +30,9 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub use self::faults::{DiskFault, Repeat};
 pub use self::random::SplitMix;
@@ -194,7 +196,7 @@ impl SimFs {
     }
 
     fn disk(&self) -> MutexGuard<'_, SimDisk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disk.lock()
     }
 
     /// The disk, unless the process is dead.

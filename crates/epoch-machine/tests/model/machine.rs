@@ -1,13 +1,13 @@
 //! Uses the real state machine to find the epoch that the last entry of a log grants.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use epoch_core::{ClusterId, Holder, Incarnation, OpenId, RequestId, Scope, SessionId};
 use epoch_machine::commands::{Acquire, Close, Open};
 use epoch_machine::{
     Batch, Command, EntryId, GrantTerms, Leadership, Outcome, State, Ttl, Wait, apply,
 };
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 /// A tick, in a story.
@@ -23,7 +23,7 @@ pub(crate) struct EpochSource {
 impl EpochSource {
     /// The epoch of the last entry, in a log whose entries carry these times.
     pub(crate) fn epoch(&self, walls: &[u64]) -> u64 {
-        let mut known = self.known.lock().unwrap();
+        let mut known = self.known.lock();
         if let Some(epoch) = known.get(walls) {
             return *epoch;
         }

@@ -5,12 +5,12 @@
 //! certificates.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use epoch_core::{
     Advance, Attempt, Certificate, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Holder,
     Incarnation, Position, Scope, SigningKey, Validity, Verdict, Verifier, decide, decide_advance,
 };
+use parking_lot::Mutex;
 use stateright::{Model, Property};
 use uuid::Uuid;
 
@@ -73,7 +73,7 @@ pub(crate) struct CertificateCache(Mutex<BTreeMap<(usize, ModelGrant), Certifica
 
 impl CertificateCache {
     fn of(&self, incarnation: usize, granted: ModelGrant) -> Certificate {
-        let mut known = self.0.lock().unwrap();
+        let mut known = self.0.lock();
         let certificate = known.entry((incarnation, granted));
         certificate
             .or_insert_with(|| certificate_of(incarnation, granted))

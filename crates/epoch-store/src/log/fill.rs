@@ -3,7 +3,9 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::error::DiskContext as _;
 use super::format::SECTOR;
@@ -157,12 +159,13 @@ impl ZeroFiller {
     }
 
     fn state(&self) -> MutexGuard<'_, FillState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wait_while(&self, blocked: impl Fn(&mut FillState) -> bool) -> MutexGuard<'_, FillState> {
-        let state = self.changed.wait_while(self.state(), blocked);
-        state.unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state();
+        self.changed.wait_while(&mut state, blocked);
+        state
     }
 }
 

@@ -1,10 +1,11 @@
 //! Reading entries, concurrently with the writer.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::error::DiskContext as _;
 use super::format::{HEADER_BYTES, SECTOR, SECTOR_DATA, strip_sector_ends};
@@ -75,11 +76,11 @@ impl LogReader {
     }
 
     pub(super) fn index(&self) -> RwLockReadGuard<'_, EntryIndex> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
+        self.index.read()
     }
 
     pub(super) fn index_mut(&self) -> RwLockWriteGuard<'_, EntryIndex> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        self.index.write()
     }
 
     pub(super) fn poison(&self) {

@@ -11,7 +11,8 @@ mod sample;
 mod tail;
 
 use std::ops::Range;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use super::format::SECTOR;
 use super::segment::{segment_number, segment_path};
@@ -170,15 +171,15 @@ fn a_reader_works_during_a_flush_and_sees_only_synced_entries() {
     let reader: Arc<Mutex<Option<LogReader>>> = Arc::default();
     let in_hook = Arc::clone(&reader);
     let fs = SimFs::new(1).with_sync_hook(move |file| {
-        if let Some(reader) = in_hook.lock().unwrap().take() {
+        if let Some(reader) = in_hook.lock().take() {
             assert_eq!(reader.read(0..9, u64::MAX).unwrap(), entries(0..5, 400));
         }
         file.sync_all()
     });
     let mut log = Log::open(fs, folder(), SMALL).unwrap();
     log.append(&entries(0..5, 400)).unwrap();
-    *reader.lock().unwrap() = Some(log.reader());
+    *reader.lock() = Some(log.reader());
     log.append(&[entry(5, 400)]).unwrap();
-    assert!(reader.lock().unwrap().is_none(), "the hook did not run");
+    assert!(reader.lock().is_none(), "the hook did not run");
     assert_eq!(log.last_index(), Some(5));
 }

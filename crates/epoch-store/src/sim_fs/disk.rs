@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::faults::{FaultPlan, Injected};
 use super::file::FileContents;
@@ -19,7 +21,7 @@ impl Inode {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, FileContents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

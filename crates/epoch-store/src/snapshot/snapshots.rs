@@ -1,10 +1,11 @@
 //! The snapshots of one node: which are kept, which is the newest, and how far the log may be purged.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use epoch_core::error_chain;
 use epoch_machine::{State, Unreadable};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::error::{FolderError, ReadSnapshotError, WriteSnapshotError};
 use super::read::verify;
@@ -182,10 +183,7 @@ impl Snapshots {
     }
 
     fn kept(&self) -> MutexGuard<'_, IntactFiles> {
-        self.shared
-            .kept
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.kept.lock()
     }
 }
 

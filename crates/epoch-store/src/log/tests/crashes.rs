@@ -147,7 +147,7 @@ fn an_acknowledgement_before_the_flush_is_detected() {
     let early: Mount = |fs| {
         let waiting: Mutex<Option<Arc<dyn File>>> = Mutex::default();
         fs.with_sync_hook(move |file| {
-            let before = waiting.lock().unwrap().replace(file);
+            let before = waiting.lock().replace(file);
             before.map_or(Ok(()), |file| file.sync_all())
         })
     };
