@@ -2,6 +2,9 @@
 //! these rows, and replays only the log after them. It is never the only copy: snapshots and the log
 //! hold the same.
 //!
+//! Its folder, its metric, messages and log targets call it the "checkpoint". It has nothing to do with
+//! the signed checkpoints of the history.
+//!
 //! # Guarantees
 //!
 //! - A loaded state is one that was saved: it has the hash that its head names.
@@ -65,108 +68,45 @@
 //! leftovers of an interrupted save, and the next save removes them. Chunk numbers rise across chains,
 //! so no chunk is mistaken for one of another chain.
 
+mod bounds;
+mod chain;
 mod changed;
 mod chunk;
 mod contained;
 mod error;
 mod folder;
 mod head;
+mod load;
+mod open;
+mod save;
 mod table;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use epoch_core::error_chain;
-use epoch_machine::{Changes, ROW_BYTES_MAX, State, Unreadable};
 
+pub use self::chain::{Base, Chain};
 pub use self::contained::contains_panic;
 pub use self::error::{ChunkError, OffReason, StateCacheError, TableError, Unusable};
+pub use self::folder::marker_file;
+pub use self::load::Loaded;
+pub use self::save::Saved;
 
-use self::contained::{SledFailure, contained};
+use self::chain::StoredChain;
+use self::contained::contained;
 use self::folder::Marker;
-use self::head::{HeadBytes, StateCacheHead};
 use self::table::SledTable;
-use crate::fs::FileSystem;
-use crate::snapshot::read::RowReader;
-use crate::snapshot::{DamageKind, SnapshotFile, SnapshotMeta};
 
-/// Items are packed into chunks of up to this many bytes.
-const CHUNK_BYTES: usize = 2 << 10;
-/// Largest chunk, of a single item, in bytes.
-const CHUNK_BYTES_MAX: usize = 6 << 10;
-const _: () = assert!(ROW_BYTES_MAX + 3 <= CHUNK_BYTES_MAX);
-/// Largest head, in bytes. There is only one, so its leaf stays small enough.
-const HEAD_BYTES_MAX: usize = 32 << 10;
-/// A new chain also gets a new table if the file has more bytes than this, and ...
+/// A file of up to this many bytes is never rebuilt for its size.
 const REBUILD_BYTES_MIN: u64 = 256 << 20;
-/// ... is this many times as large as its content.
-const REBUILD_FACTOR: u64 = 8;
 /// How long sled may take for a step, plus ...
 const STEP_TIME: Duration = Duration::from_secs(30);
 /// ... one second for this many bytes of its file, which opening reads at a slow disk's pace.
 const STEP_BYTES_PER_S: u64 = 4 << 20;
-
-/// The snapshot that a chain begins at.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Base {
-    /// Index of the last entry applied.
-    pub index: u64,
-    /// Its term.
-    pub term: u64,
-}
-
-impl From<&SnapshotMeta> for Base {
-    fn from(meta: &SnapshotMeta) -> Self {
-        Self {
-            index: meta.index,
-            term: meta.term,
-        }
-    }
-}
-
-impl fmt::Display for Base {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "index {}, term {}", self.index, self.term)
-    }
-}
-
-/// What a state cache holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Chain {
-    /// Where it begins; `None` for the fresh state, before the first entry.
-    pub base: Option<Base>,
-    /// Index of the last entry applied to the state that was saved last.
-    pub index: u64,
-}
-
-/// What a save did.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Saved {
-    /// It continued the chain.
-    Appended {
-        /// Bytes of the chunks written.
-        bytes: u64,
-    },
-    /// It began a chain.
-    Begun {
-        /// Bytes of the chunks written.
-        bytes: u64,
-    },
-    /// The changes continue neither the chain nor a snapshot. There is no state cache until the next
-    /// snapshot.
-    Nothing,
-}
-
-/// A chain and its chunks.
-#[derive(Clone, Debug)]
-struct StoredChain {
-    chain: Chain,
-    chunks: Range<u64>,
-}
 
 /// A node's state cache. Calls block.
 pub struct StateCache {
@@ -210,69 +150,6 @@ impl StateCache {
         }
     }
 
-    /// Opens the state cache in `folder`, which is created if missing, and reads which chain it
-    /// holds. An unusable one, or one of another group than `fresh`, is logged and removed.
-    ///
-    /// # Errors
-    /// The folder cannot be made or emptied, or is open elsewhere; or the state cache is of a format
-    /// that cannot be read, and is left as it is.
-    pub fn open(
-        folder: &Path,
-        fresh: &State,
-    ) -> Result<(Self, Result<Option<Chain>, Unusable>), StateCacheError> {
-        let mut cache = Self {
-            folder: folder.to_path_buf(),
-            off: false,
-            ..Self::off()
-        };
-        let used = folder::create(folder)?;
-        let marker = Marker::beside(folder);
-        if marker.is_there() {
-            let why = cache.give_up(Unusable::Marked)?;
-            return Ok((cache, Err(why)));
-        }
-        if !used {
-            return Ok((cache, Ok(None)));
-        }
-        folder::remove_unfinished(folder)?;
-        marker.set()?;
-        let found = match open_table(folder, fresh) {
-            Ok((table, head, has_leftovers)) => {
-                cache.table = Some(table);
-                cache.has_leftovers = has_leftovers;
-                cache.inherited = true;
-                cache.hold(&head);
-                marker.remove()?;
-                Ok(cache.chain())
-            }
-            Err(SledFailure::Failed(TableError::InUse)) => {
-                marker.remove()?;
-                return Err(StateCacheError::InUse(folder.to_path_buf()));
-            }
-            Err(failure) => {
-                if let SledFailure::Failed(error) = &failure
-                    && let Some(unreadable) = Unreadable::behind(error)
-                {
-                    marker.remove()?;
-                    return Err(StateCacheError::Format(unreadable));
-                }
-                Err(cache.give_up(failure.into())?)
-            }
-        };
-        Ok((cache, found))
-    }
-
-    fn hold(&mut self, head: &StateCacheHead) {
-        self.next = head.chunks.end;
-        self.held = Some(StoredChain {
-            chain: Chain {
-                base: head.base,
-                index: head.meta.index,
-            },
-            chunks: head.chunks.clone(),
-        });
-    }
-
     /// Removes an unusable state cache.
     fn give_up(&mut self, why: Unusable) -> Result<Unusable, StateCacheError> {
         tracing::warn!(
@@ -314,240 +191,13 @@ impl StateCache {
         self.held.as_ref().map(|held| held.chain)
     }
 
-    /// Loads the state that was saved last, and checks it in full. `base` must be the chain's base.
-    /// `None` if there is no chain. A chain that does not yield the state is logged and removed.
-    ///
-    /// Beside the state, memory is needed for the changed rows.
-    ///
-    /// # Errors
-    /// The folder cannot be emptied.
-    pub fn load(
-        &mut self,
-        fs: &dyn FileSystem,
-        base: Option<&SnapshotFile>,
-    ) -> Result<Result<Option<(State, SnapshotMeta)>, Unusable>, StateCacheError> {
-        let Some(StoredChain { chain, chunks }) = self.held.clone() else {
-            return Ok(Ok(None));
-        };
-        match self.load_chain(fs, base, chain, chunks) {
-            Ok(loaded) => Ok(Ok(Some(loaded))),
-            Err(failure) => self.give_up(failure.into()).map(Err),
-        }
-    }
-
-    fn load_chain(
-        &mut self,
-        fs: &dyn FileSystem,
-        base: Option<&SnapshotFile>,
-        chain: Chain,
-        chunks: Range<u64>,
-    ) -> Result<(State, SnapshotMeta), SledFailure> {
-        let base = match (chain.base, base) {
-            (None, _) => None,
-            (Some(named), Some(file)) if named == Base::from(&file.meta) => Some(file),
-            (Some(named), _) => return Err(SledFailure::Failed(TableError::NoBase(named))),
-        };
-        let table = self.table.take().ok_or(TableError::NoHead);
-        let table = table.map_err(SledFailure::Failed)?;
-        let marker = Marker::beside(&self.folder);
-        marker.set().map_err(in_folder)?;
-        let read = contained(self.step_time_max(), &mut || (), move |steps| {
-            let head = table.guarded(SledTable::head)?;
-            let format = head.state.format;
-            let changed = table.guarded(|table| table.changed(chunks, format, steps))?;
-            Ok((table, head, changed))
-        });
-        marker.remove().map_err(in_folder)?;
-        let (table, head, changed) = read?;
-        self.table = Some(table);
-        let meta = head.meta.clone();
-        let rows = base.map(|file| open_rows(fs, file)).transpose();
-        let state = rows
-            .map_err(|kind| TableError::DamagedBase(Box::new(kind)))
-            .and_then(|rows| changed.over(rows, head.state))
-            .map_err(SledFailure::Failed)?;
-        Ok((state, meta))
-    }
-
-    /// Saves `state`. `changes` are those since the state at index `since`, `None` being the fresh
-    /// one, and `base` is the newest snapshot that is kept. Durable when this returns.
-    ///
-    /// If `changes` start at `base`, they begin a chain. If they start at the last save, they continue
-    /// its chain. Otherwise there is no state cache until the next snapshot.
-    ///
-    /// `pace` is called between batches of 768 KiB: a caller that sleeps there leaves processor
-    /// and disk to the log.
-    ///
-    /// # Errors
-    /// Any error ends the chain, except [`StateCacheError::HeadTooLarge`], which leaves it as it was.
-    pub fn save(
-        &mut self,
-        state: &State,
-        meta: &SnapshotMeta,
-        since: Option<u64>,
-        changes: &Changes,
-        base: Option<Base>,
-        pace: &mut dyn FnMut(),
-    ) -> Result<Saved, StateCacheError> {
-        if self.off {
-            return Err(StateCacheError::Off(OffReason::Earlier));
-        }
-        let goes_on = self.chain().filter(|chain| Some(chain.index) == since);
-        let on_base = since == base.map(|base| base.index);
-        let chain_base = match goes_on {
-            Some(chain) if chain.base == base || !on_base => chain.base,
-            Some(_) | None if on_base => base,
-            Some(_) | None => {
-                if self.held.is_some() {
-                    self.remove()?;
-                }
-                return Ok(Saved::Nothing);
-            }
-        };
-        let begins = goes_on.is_none_or(|chain| chain.base != chain_base);
-        let head = HeadBytes::new(chain_base, meta, state).ok_or(StateCacheError::HeadTooLarge)?;
-        let chain = Chain {
-            base: chain_base,
-            index: meta.index,
-        };
-        self.write(state, changes, &head, chain, begins, pace)
-    }
-
-    fn write(
-        &mut self,
-        state: &State,
-        changes: &Changes,
-        head: &HeadBytes,
-        chain: Chain,
-        begins: bool,
-        pace: &mut dyn FnMut(),
-    ) -> Result<Saved, StateCacheError> {
-        let next = self.next;
-        let old_chunks = self.held.take().map_or(next..next, |held| held.chunks);
-        let replaced = begins && (self.inherited || self.is_bloated(&old_chunks));
-        let old = self.table.take();
-        let has_leftovers = std::mem::replace(&mut self.has_leftovers, false);
-        let state = state.clone();
-        let changes = changes.clone();
-        let head = head.clone();
-        let folder = self.folder.clone();
-        let written = contained(self.step_time_max(), pace, move |steps| {
-            let old = old.filter(|_| !replaced);
-            let is_new = old.is_none();
-            let marker = Marker::beside(&folder);
-            let table = match old {
-                Some(table) => table,
-                None => {
-                    marker.set().map_err(Box::new)?;
-                    folder::clear(&folder).map_err(Box::new)?;
-                    SledTable::open(&folder)?
-                }
-            };
-            let written = table.guarded(|table| {
-                if has_leftovers && !is_new {
-                    table.remove_others(&old_chunks, steps)?;
-                }
-                let after = if begins { next..next } else { old_chunks };
-                let written = table.write(&state, &changes, &head, after, steps)?;
-                if begins && !is_new {
-                    table.remove_others(&written.chunks, steps)?;
-                }
-                Ok::<_, TableError>(written)
-            })?;
-            if is_new {
-                folder::sync_names(&folder)?;
-                marker.remove().map_err(Box::new)?;
-            }
-            Ok((table, written))
-        });
-        let (table, written) = written.map_err(|failure| self.stop(failure))?;
-        self.table = Some(table);
-        self.inherited &= !begins;
-        self.next = written.chunks.end;
-        self.held = Some(StoredChain {
-            chain,
-            chunks: written.chunks,
-        });
-        let bytes = written.bytes;
-        Ok(if begins {
-            Saved::Begun { bytes }
-        } else {
-            Saved::Appended { bytes }
-        })
-    }
-
-    /// After a panic or a hang, turns the state cache off for this process. The marker makes the next
-    /// process start with an empty table.
-    fn stop(&mut self, failure: SledFailure) -> StateCacheError {
-        let reason = match failure {
-            SledFailure::Failed(error) => return error.into(),
-            SledFailure::Gone(reason) => reason,
-        };
-        self.off = true;
-        match Marker::beside(&self.folder).set() {
-            Ok(()) => StateCacheError::Off(reason),
-            Err(error) => error,
-        }
-    }
-
-    fn is_bloated(&self, chunks: &Range<u64>) -> bool {
-        let bytes = folder::db_bytes(&self.folder);
-        let held = (chunks.end - chunks.start).saturating_mul(CHUNK_BYTES as u64);
-        bytes > self.rebuild_bytes_min && bytes / REBUILD_FACTOR > held
-    }
-
     fn step_time_max(&self) -> Duration {
         step_time_max(&self.folder)
     }
-}
-
-impl From<SledFailure> for Unusable {
-    fn from(failure: SledFailure) -> Self {
-        match failure {
-            SledFailure::Failed(error) => Self::Table(error),
-            SledFailure::Gone(reason) => Self::Gone(reason),
-        }
-    }
-}
-
-/// The file beside the state cache's folder that exists while a table is opened, read, made or removed.
-/// If a start finds it, the table is incomplete, or reading it may have killed the last process.
-#[must_use]
-pub fn marker_file(folder: &Path) -> PathBuf {
-    Marker::beside(folder).path().to_path_buf()
-}
-
-fn in_folder(error: StateCacheError) -> SledFailure {
-    SledFailure::Failed(TableError::Folder(Box::new(error)))
 }
 
 fn step_time_max(folder: &Path) -> Duration {
     STEP_TIME.saturating_add(Duration::from_secs(
         folder::db_bytes(folder) / STEP_BYTES_PER_S,
     ))
-}
-
-/// The table, its head, and whether there are chunks besides those that the head counts.
-fn open_table(
-    folder: &Path,
-    fresh: &State,
-) -> Result<(SledTable, StateCacheHead, bool), SledFailure> {
-    if folder::has_blobs(folder).map_err(SledFailure::Failed)? {
-        return Err(SledFailure::Failed(TableError::Blobs));
-    }
-    let path = folder.to_path_buf();
-    let fresh = fresh.clone();
-    contained(step_time_max(folder), &mut || (), move |_| {
-        let table = SledTable::open(&path)?;
-        let head = table.guarded(SledTable::head)?;
-        if !head.state.empty.is_of_same_group(&fresh) {
-            return Err(TableError::Foreign);
-        }
-        let has_leftovers = table.guarded(|table| table.has_others(&head.chunks))?;
-        Ok((table, head, has_leftovers))
-    })
-}
-
-fn open_rows(fs: &dyn FileSystem, file: &SnapshotFile) -> Result<RowReader, DamageKind> {
-    RowReader::open(fs.open_to_read(&file.path)?)
 }

@@ -2,8 +2,8 @@
 
 use epoch_machine::RowChange;
 
+use super::bounds::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 use super::error::{ChunkError, TableError};
-use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 
 /// The first byte of an item that holds a row. No key begins with it.
 const ROW: u8 = 0;

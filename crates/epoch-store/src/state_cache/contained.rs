@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use super::error::{OffReason, TableError};
+use super::error::{OffReason, TableError, Unusable};
 
 /// Name of the threads in which the state cache calls sled.
 const THREAD_NAME: &str = "checkpoint";
@@ -47,6 +47,15 @@ pub(super) enum SledFailure {
     Failed(TableError),
     /// With a panic, or not at all. What it had open is left behind.
     Gone(OffReason),
+}
+
+impl From<SledFailure> for Unusable {
+    fn from(failure: SledFailure) -> Self {
+        match failure {
+            SledFailure::Failed(error) => Self::Table(error),
+            SledFailure::Gone(reason) => Self::Gone(reason),
+        }
+    }
 }
 
 /// Lets contained work report progress to its caller.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use epoch_machine::{DecodeError, LoadError, Unreadable};
 
-use super::{Base, CHUNK_BYTES_MAX, HEAD_BYTES_MAX};
+use super::bounds::{CHUNK_BYTES_MAX, HEAD_BYTES_MAX};
+use super::chain::Base;
 use crate::snapshot::DamageKind;
 
 /// Why a state cache was not opened or saved. The state is also stored elsewhere, so the node can continue.

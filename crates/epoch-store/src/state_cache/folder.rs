@@ -20,6 +20,13 @@ const UNFINISHED_SUFFIX: &str = ".generating";
 /// Ends the marker's name.
 const MARKER_SUFFIX: &str = ".opening";
 
+/// The file beside the state cache's folder that exists while a table is opened, read, made or removed.
+/// If a start finds it, the table is incomplete, or reading it may have killed the last process.
+#[must_use]
+pub fn marker_file(folder: &Path) -> PathBuf {
+    Marker::beside(folder).path().to_path_buf()
+}
+
 pub(super) fn db_file(folder: &Path) -> PathBuf {
     folder.join(DB)
 }

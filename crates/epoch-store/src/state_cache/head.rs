@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use epoch_machine::{LoadError, State, StateHeader};
 
+use super::bounds::HEAD_BYTES_MAX;
+use super::chain::Base;
 use super::error::TableError;
-use super::{Base, HEAD_BYTES_MAX};
 use crate::snapshot::header::{begin, put_meta, read_array, read_begin, read_meta};
 use crate::snapshot::{DamageKind, SnapshotMeta};
 

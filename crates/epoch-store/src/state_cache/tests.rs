@@ -15,11 +15,14 @@ use std::fs;
 
 use bytes::Bytes;
 use epoch_core::{ClusterId, Incarnation};
+use epoch_machine::{Changes, State};
 use uuid::Uuid;
 
+use super::bounds::HEAD_BYTES_MAX;
+use super::contained::SledFailure;
 use super::*;
 use crate::RealFs;
-use crate::snapshot::Snapshots;
+use crate::snapshot::{SnapshotMeta, Snapshots};
 use crate::testing::{RandomBatches, copy_folder, fresh_state, memory_folder};
 
 fn meta(index: u64) -> SnapshotMeta {

@@ -1,0 +1,102 @@
+//! Opening the table that an earlier process left.
+//!
+//! Invariant: the marker exists while sled opens the table, and a marked table is removed unread.
+//! Otherwise a file that kills the process would kill it again at every start.
+
+use std::path::Path;
+
+use epoch_machine::{State, Unreadable};
+
+use super::chain::{Chain, StoredChain};
+use super::contained::{SledFailure, contained};
+use super::error::{StateCacheError, TableError, Unusable};
+use super::folder::{self, Marker};
+use super::head::StateCacheHead;
+use super::table::SledTable;
+use super::{StateCache, step_time_max};
+
+impl StateCache {
+    /// Opens the state cache in `folder`, which is created if missing, and reads which chain it
+    /// holds. An unusable one, or one of another group than `fresh`, is logged and removed.
+    ///
+    /// # Errors
+    /// The folder cannot be made or emptied, or is open elsewhere; or the state cache is of a format
+    /// that cannot be read, and is left as it is.
+    pub fn open(
+        folder: &Path,
+        fresh: &State,
+    ) -> Result<(Self, Result<Option<Chain>, Unusable>), StateCacheError> {
+        let mut cache = Self {
+            folder: folder.to_path_buf(),
+            off: false,
+            ..Self::off()
+        };
+        let used = folder::create(folder)?;
+        let marker = Marker::beside(folder);
+        if marker.is_there() {
+            let why = cache.give_up(Unusable::Marked)?;
+            return Ok((cache, Err(why)));
+        }
+        if !used {
+            return Ok((cache, Ok(None)));
+        }
+        folder::remove_unfinished(folder)?;
+        marker.set()?;
+        let found = match open_table(folder, fresh) {
+            Ok((table, head, has_leftovers)) => {
+                cache.table = Some(table);
+                cache.has_leftovers = has_leftovers;
+                cache.inherited = true;
+                cache.hold(&head);
+                marker.remove()?;
+                Ok(cache.chain())
+            }
+            Err(SledFailure::Failed(TableError::InUse)) => {
+                marker.remove()?;
+                return Err(StateCacheError::InUse(folder.to_path_buf()));
+            }
+            Err(failure) => {
+                if let SledFailure::Failed(error) = &failure
+                    && let Some(unreadable) = Unreadable::behind(error)
+                {
+                    marker.remove()?;
+                    return Err(StateCacheError::Format(unreadable));
+                }
+                Err(cache.give_up(failure.into())?)
+            }
+        };
+        Ok((cache, found))
+    }
+
+    fn hold(&mut self, head: &StateCacheHead) {
+        self.next = head.chunks.end;
+        self.held = Some(StoredChain {
+            chain: Chain {
+                base: head.base,
+                index: head.meta.index,
+            },
+            chunks: head.chunks.clone(),
+        });
+    }
+}
+
+/// The table, its head, and whether there are chunks besides those that the head counts.
+fn open_table(
+    folder: &Path,
+    fresh: &State,
+) -> Result<(SledTable, StateCacheHead, bool), SledFailure> {
+    if folder::has_blobs(folder).map_err(SledFailure::Failed)? {
+        return Err(SledFailure::Failed(TableError::Blobs));
+    }
+    let path = folder.to_path_buf();
+    let fresh = fresh.clone();
+    contained(step_time_max(folder), &mut || (), move |_| {
+        let table = SledTable::open(&path)?;
+        let head = table.guarded(SledTable::head)?;
+        if !head.state.empty.is_of_same_group(&fresh) {
+            return Err(TableError::Foreign);
+        }
+        let has_leftovers = table.guarded(|table| table.has_others(&head.chunks))?;
+        Ok((table, head, has_leftovers))
+    })
+}
