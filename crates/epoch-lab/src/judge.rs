@@ -30,8 +30,21 @@ pub(crate) struct Judged {
     pub(crate) result: Result<(), Violation>,
 }
 
+/// How many records were checked, and the result.
 type Checked = (usize, Result<(), Violation>);
 
+impl Recording {
+    /// Checks P1 to P6, as far as the observations allow.
+    ///
+    /// # Errors
+    /// The first broken promise.
+    pub fn check(&self) -> Result<(), Violation> {
+        let judged = promises(self, &lives(self));
+        judged.into_iter().try_for_each(|promise| promise.result)
+    }
+}
+
+/// Splits a recording at its rollbacks.
 pub(crate) fn lives(recording: &Recording) -> Vec<Life<'_>> {
     let is_whole = recording.is_whole();
     let parts = recording

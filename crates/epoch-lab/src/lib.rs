@@ -14,6 +14,7 @@
 //! | P5 no late write | [`no_late_write`] |
 //! | P6 no early loss | [`no_early_loss`] |
 
+mod compared;
 mod figures;
 mod judge;
 mod listing;
@@ -22,12 +23,14 @@ pub mod planted;
 mod promise;
 mod record;
 mod recording;
+mod recording_file;
 mod sample_grant;
 mod seeds;
 mod verdict;
 
+pub use compared::Compared;
 pub use figures::{Figures, Latency};
-pub use listing::{Compared, ListedGrant, RestoredBackup};
+pub use listing::{ListedGrant, RestoredBackup};
 pub use observation::{
     Answer, Call, Event, LoggedKind, NodeState, Observation, Request, Start, seconds,
 };
@@ -39,7 +42,8 @@ pub use record::{
     AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, KeepaliveAck,
     LoggedGrant, ObservedExpiry,
 };
-pub use recording::{CallSpan, Recording, RecordingError};
+pub use recording::{CallSpan, Recording};
+pub use recording_file::{LineError, RecordingError};
 pub use sample_grant::SampleGrant;
 pub use seeds::seeds;
 pub use verdict::{Check, Verdict};

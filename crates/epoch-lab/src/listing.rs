@@ -5,9 +5,6 @@ use std::fmt;
 use epoch_core::{Epoch, Incarnation, Position, Scope};
 use serde::{Deserialize, Serialize};
 
-use crate::observation::Event;
-use crate::recording::Recording;
-
 /// A grant as a node lists it. A drill's acquires carry their session's hash as metadata.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of the API")]
@@ -53,47 +50,4 @@ pub struct RestoredBackup {
     pub sent_us: u64,
     /// When it had arrived.
     pub returned_us: u64,
-}
-
-/// How much of the nodes' history a drill has compared. The JSON names are stable.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Compared {
-    /// How many grants.
-    pub grants: usize,
-    /// On how many nodes.
-    pub nodes: usize,
-    /// What was left out, and why.
-    pub unchecked: Vec<String>,
-}
-
-impl Compared {
-    /// Counts the listings that are complete.
-    #[must_use]
-    pub fn of(recording: &Recording) -> Self {
-        let mut compared = Self::default();
-        let mut listed = 0;
-        for observation in &recording.observations {
-            match &observation.event {
-                Event::Listed { .. } => listed += 1,
-                Event::HistoryRead { nodes, .. } => {
-                    compared.grants = listed;
-                    compared.nodes = nodes.len();
-                }
-                event @ Event::HistoryUnread { .. } => compared.unchecked.push(event.to_string()),
-                _ => {}
-            }
-        }
-        compared
-    }
-}
-
-impl fmt::Display for Compared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.nodes {
-            0 => f.write_str("not checked"),
-            1 => write!(f, "{} grants on 1 node", self.grants),
-            nodes => write!(f, "{} grants on {nodes} nodes", self.grants),
-        }
-    }
 }

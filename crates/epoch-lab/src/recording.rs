@@ -1,41 +1,15 @@
-//! What the clients and resources saw during a run, and its file: one JSON object a line.
+//! What the clients and resources saw during a run.
 
-use std::io::{self, BufRead, Read as _, Write};
+use epoch_core::{Certificate, Epoch, RequestId, SessionId};
 
-use epoch_core::{Certificate, Epoch, RequestId, SessionId, without_bom};
-
-use crate::judge;
-use crate::observation::{Answer, Call, Event, Observation, Request, Start};
-use crate::promise::Violation;
+use crate::observation::{Answer, Call, Event, Observation, Request};
 use crate::record::AdmissionKind;
-
-/// Far above any observation. It keeps a file that is no recording from filling the memory.
-const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// The observations of a run, in the order in which they were recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recording {
     /// The observations.
     pub observations: Vec<Observation>,
-}
-
-/// Why a file is not a recording.
-#[derive(Debug, thiserror::Error)]
-pub enum RecordingError {
-    /// Reading failed.
-    #[error(transparent)]
-    Read(#[from] io::Error),
-    /// The file has no observation.
-    #[error("it is empty")]
-    Empty,
-    /// A line is wrong.
-    #[error("line {line}: {why}")]
-    Line {
-        /// Its number, from 1.
-        line: usize,
-        /// What is wrong with it.
-        why: String,
-    },
 }
 
 /// The start and end of one call, on a monotonic clock that all clients share.
@@ -48,62 +22,6 @@ pub struct CallSpan {
 }
 
 impl Recording {
-    /// Reads a recording. Blank lines, CRLF and a byte-order mark are ignored. So is a last line that
-    /// was cut off, which leaves the recording without its end.
-    ///
-    /// # Errors
-    /// A line is no observation or follows the `end`. The first one is not the only `start`, or is of
-    /// an unknown format.
-    pub fn read(mut from: impl BufRead) -> Result<Self, RecordingError> {
-        let mut observations = Vec::<Observation>::new();
-        let mut cut_line = None;
-        let mut bytes = Vec::new();
-        for line in 1.. {
-            bytes.clear();
-            if from
-                .by_ref()
-                .take(LINE_BYTES_MAX)
-                .read_until(b'\n', &mut bytes)?
-                == 0
-            {
-                break;
-            }
-            if bytes.len() as u64 == LINE_BYTES_MAX {
-                let why = "it is 1 MiB or longer, and no entry is".to_owned();
-                return Err(RecordingError::Line { line, why });
-            }
-            let text = without_bom(&bytes).trim_ascii();
-            if text.is_empty() {
-                continue;
-            }
-            if let Some(line) = cut_line {
-                let why = "it ends in the middle of an entry".to_owned();
-                return Err(RecordingError::Line { line, why });
-            }
-            let before = observations.last().map(|observation| &observation.event);
-            match parse(text, before).map_err(|why| RecordingError::Line { line, why })? {
-                Some(observation) => observations.push(observation),
-                None => cut_line = Some(line),
-            }
-        }
-        match observations.is_empty() && cut_line.is_none() {
-            true => Err(RecordingError::Empty),
-            false => Ok(Self { observations }),
-        }
-    }
-
-    /// Writes the recording.
-    ///
-    /// # Errors
-    /// Those of `to`.
-    pub fn write(&self, mut to: impl Write) -> io::Result<()> {
-        for observation in &self.observations {
-            serde_json::to_writer(&mut to, observation)?;
-            to.write_all(b"\n")?;
-        }
-        to.flush()
-    }
-
     /// Records a successful acquire. The caller has verified the certificate.
     pub fn acquired(
         &mut self,
@@ -147,15 +65,6 @@ impl Recording {
     /// Adds another client's observations.
     pub fn append(&mut self, mut other: Self) {
         self.observations.append(&mut other.observations);
-    }
-
-    /// Checks P1 to P6, as far as the observations allow.
-    ///
-    /// # Errors
-    /// The first broken promise.
-    pub fn check(&self) -> Result<(), Violation> {
-        let judged = judge::promises(self, &judge::lives(self));
-        judged.into_iter().try_for_each(|promise| promise.result)
     }
 
     pub(crate) fn has_end(&self) -> bool {
@@ -238,41 +147,4 @@ pub(crate) fn calls(observations: &[Observation]) -> impl Iterator<Item = (u64, 
             Event::Call(call) => Some((observation.at_us, call)),
             _ => None,
         })
-}
-
-/// The observation after `before`. `None` if the text stops in the middle of it.
-fn parse(text: &[u8], before: Option<&Event>) -> Result<Option<Observation>, String> {
-    let is_over = before == Some(&Event::End);
-    let observation: Observation = match serde_json::from_slice(text) {
-        Ok(observation) => observation,
-        Err(error) if error.is_eof() && text.starts_with(b"{") && !is_over => return Ok(None),
-        // The parser sees one line at a time, so its own line number is always 1.
-        Err(error) => return Err(error.to_string().replace(" at line 1 column", " at column")),
-    };
-    let why = match (&observation.event, before) {
-        (Event::Start(Start { format, .. }), None) if !(1..=Start::FORMAT).contains(format) => {
-            let own = Start::FORMAT;
-            return Err(format!(
-                "the format is {format}, and this version reads formats 1 to {own}"
-            ));
-        }
-        (Event::Start(_), None) => return Ok(Some(observation)),
-        (Event::Start(_), _) => "a second history starts here; each needs a file of its own",
-        (_, None) => "the first event must be \"start\"",
-        _ if is_over => "it follows the \"end\"",
-        (Event::Call(call), _) => match (&call.request, &call.answer) {
-            _ if call.sent_us > observation.at_us => "the call returned before it was sent",
-            (Request::Acquire { .. }, Answer::Ok) => "a successful acquire is \"granted\"",
-            (request, Answer::Granted { .. }) if !matches!(request, Request::Acquire { .. }) => {
-                "only an acquire can be \"granted\""
-            }
-            (Request::Open { .. }, answer) if *answer != Answer::Ok => {
-                return Ok(Some(observation));
-            }
-            _ if call.session.is_none() => "the call names no session",
-            _ => return Ok(Some(observation)),
-        },
-        _ => return Ok(Some(observation)),
-    };
-    Err(why.to_owned())
 }

@@ -9,6 +9,7 @@ mod node;
 mod search;
 #[cfg(test)]
 mod tests;
+mod width;
 
 use std::fmt::{self, Debug};
 

@@ -51,6 +51,7 @@ mod options;
 mod reader;
 mod record;
 mod repair;
+mod report;
 mod scan;
 mod segment;
 mod segment_reader;
@@ -64,10 +65,11 @@ use bytes::Bytes;
 
 pub use self::error::{DiskError, LogWriteError, OpenError, ReadError};
 pub use self::fill::ZeroFiller;
-pub use self::inspect::{LogReport, SegmentReport, TornTail, inspect};
+pub use self::inspect::inspect;
 pub use self::mark::MarkSyncer;
 pub use self::options::LogOptions;
 pub use self::reader::LogReader;
+pub use self::report::{LogReport, SegmentReport, TornTail};
 pub use self::segment::has_log;
 
 use self::error::DiskContext as _;

@@ -6,7 +6,8 @@ use std::ops::Range;
 use epoch_core::{Epoch, Incarnation, NodeId, Position, Reason, Scope, SessionHash};
 
 use super::Judged;
-use crate::listing::{Compared, ListedGrant, RestoredBackup};
+use crate::compared::Compared;
+use crate::listing::{ListedGrant, RestoredBackup};
 use crate::observation::{Answer, Call, Event, LoggedKind, Observation, Request};
 use crate::promise::{Suspect, Violation, broken};
 use crate::recording::Recording;

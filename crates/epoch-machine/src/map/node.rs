@@ -5,16 +5,7 @@ use std::sync::Arc;
 
 use super::MapKey;
 use super::search::{Search as _, count_while};
-
-/// A node with this many entries is split. Wider nodes make a tree lower, but the first change
-/// after a clone copies whole nodes. It is small in tests, so that small states have deep trees.
-const SPLIT_AT: usize = if cfg!(test) { 8 } else { 32 };
-/// A node with fewer entries is merged with a neighbour. At least 2, so that each has a neighbour.
-const MERGE_BELOW: usize = SPLIT_AT / 4;
-/// Most entries that a node ever has: after a merge, before it is split.
-pub(super) const ENTRIES_MAX: usize = SPLIT_AT + MERGE_BELOW;
-/// A full node grows by this many entries. Doubling would leave a third of all memory unused.
-const GROWTH: usize = SPLIT_AT / 8;
+use super::width::{GROWTH, MERGE_BELOW, SPLIT_AT};
 
 /// All leaves have the same depth, and only the root may be empty.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use std::hint::black_box;
 
 use epoch_core::Scope;
 
-use super::node::ENTRIES_MAX;
+use super::width::ENTRIES_MAX;
 
 /// A longer shared start leaves the heads equal, and the names themselves are compared. With this
 /// bound, a node's header takes 256 bytes.

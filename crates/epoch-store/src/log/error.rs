@@ -115,11 +115,11 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    pub(super) fn damaged(file: &Path, offset: u64, expected: impl Into<String>) -> Self {
+    pub(super) fn damaged(file: &Path, offset: u64, expected: impl ToString) -> Self {
         Self::Damaged {
             file: file.to_path_buf(),
             offset,
-            expected: expected.into(),
+            expected: expected.to_string(),
         }
     }
 }

@@ -31,6 +31,29 @@ pub(super) struct ScannedSegment {
     pub(super) last_frame_offset: u64,
 }
 
+/// What an intact frame should have held, given the frames before it.
+#[derive(Debug, thiserror::Error)]
+enum Expected {
+    #[error("the head of segment {segment}")]
+    Head { segment: u64 },
+    #[error("a next entry after the purge point")]
+    NextAfterPurged,
+    #[error("a head with next entry {next}, not {found}")]
+    HeadWithNext { next: u64, found: u64 },
+    #[error("a head that restates vote and purge point")]
+    RestatingHead,
+    #[error("the segment's end")]
+    SegmentEnd,
+    #[error("a frame of whole records")]
+    WholeRecords,
+    #[error("entry {next}, not entry {first}")]
+    NextEntry { next: u64, first: u64 },
+    #[error("a truncation within the log, not from {from}")]
+    TruncationWithin { from: u64 },
+    #[error("a later purge point than {0}")]
+    LaterPurge(u64),
+}
+
 impl LogScan {
     pub(super) fn of(
         fs: &dyn FileSystem,
@@ -163,39 +186,42 @@ impl LogScan {
         Ok(())
     }
 
-    /// The error says what was expected instead.
-    fn apply_head(&mut self, segment: u64, kind: FrameKind, payload: Bytes) -> Result<(), String> {
+    fn apply_head(
+        &mut self,
+        segment: u64,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> Result<(), Expected> {
         let head = SegmentHead::decode(payload)
             .filter(|head| kind == FrameKind::Head && head.segment == segment)
-            .ok_or_else(|| format!("the head of segment {segment}"))?;
+            .ok_or(Expected::Head { segment })?;
         let next = self.index.next();
         let found = head.next_index;
         if self.last.is_none() {
             self.index.begin_at(found, head.purged);
             self.report.vote = head.vote;
             if found < self.index.after_purged() {
-                return Err("a next entry after the purge point".into());
+                return Err(Expected::NextAfterPurged);
             }
         } else if found != next {
-            return Err(format!("a head with next entry {next}, not {found}"));
+            return Err(Expected::HeadWithNext { next, found });
         } else if head.vote != self.report.vote || head.purged.as_ref() != self.index.purged() {
-            return Err("a head that restates vote and purge point".into());
+            return Err(Expected::RestatingHead);
         }
         self.report.committed = head.committed;
         Ok(())
     }
 
-    /// The error says what was expected instead.
     fn apply_records(
         &mut self,
         segment: &mut SegmentReport,
         offset: u64,
         kind: FrameKind,
         payload: Bytes,
-    ) -> Result<(), String> {
-        let offset = u32::try_from(offset).ok().ok_or("the segment's end")?;
+    ) -> Result<(), Expected> {
+        let offset = u32::try_from(offset).ok().ok_or(Expected::SegmentEnd)?;
         let records = decode_records(payload).filter(|_| kind == FrameKind::Records);
-        for record in records.ok_or("a frame of whole records")? {
+        for record in records.ok_or(Expected::WholeRecords)? {
             let after_purged = self.index.after_purged();
             let next = self.index.next();
             match record {
@@ -203,7 +229,7 @@ impl LogScan {
                 LogRecord::Committed(committed) => self.report.committed = Some(committed),
                 LogRecord::Entries { first, entries } => {
                     if first != next || first.checked_add(entries.len() as u64).is_none() {
-                        return Err(format!("entry {next}, not entry {first}"));
+                        return Err(Expected::NextEntry { next, first });
                     }
                     for ((at, payload), index) in entries.into_iter().zip(first..) {
                         segment.first_index = Some(segment.first_index.unwrap_or(index).min(index));
@@ -213,13 +239,13 @@ impl LogScan {
                 }
                 LogRecord::Truncate { from } => {
                     if !(after_purged..=next).contains(&from) {
-                        return Err(format!("a truncation within the log, not from {from}"));
+                        return Err(Expected::TruncationWithin { from });
                     }
                     self.index.truncate(from);
                 }
                 LogRecord::Purge(purged) => {
                     if !(after_purged..u64::MAX).contains(&purged.index) {
-                        return Err(format!("a later purge point than {}", purged.index));
+                        return Err(Expected::LaterPurge(purged.index));
                     }
                     self.index.purge(purged);
                 }

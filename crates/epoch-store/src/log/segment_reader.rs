@@ -14,8 +14,9 @@ use crate::fs::read_exact_at;
 /// The least that one read from the disk fetches.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// A frame's header and payload, or why the bytes are no valid frame.
-type DecodedFrame = Result<(FrameHeader, Bytes), FrameFault>;
+/// A part of a frame, or why the bytes are no valid frame. A fault is no error yet: the zeros after the
+/// last frame and a torn write give one too.
+type Decoded<T> = Result<T, FrameFault>;
 
 pub(super) struct SegmentReader<'a> {
     number: u64,
@@ -36,7 +37,10 @@ impl<'a> SegmentReader<'a> {
         })
     }
 
-    pub(super) fn frame(&mut self, offset: u64) -> Result<DecodedFrame, DiskError> {
+    pub(super) fn frame(
+        &mut self,
+        offset: u64,
+    ) -> Result<Decoded<(FrameHeader, Bytes)>, DiskError> {
         let header = match self.header(offset)? {
             Ok(header) => header,
             Err(fault) => return Ok(Err(fault)),
@@ -122,7 +126,7 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    fn header(&mut self, offset: u64) -> Result<Result<FrameHeader, FrameFault>, DiskError> {
+    fn header(&mut self, offset: u64) -> Result<Decoded<FrameHeader>, DiskError> {
         let number = self.number;
         Ok(FrameHeader::decode(self.bytes(offset, SECTOR)?, number))
     }

@@ -30,8 +30,18 @@ pub struct Incoming {
     loading: JoinHandle<Result<(State, SnapshotMeta), DamageKind>>,
 }
 
+impl Snapshots {
+    /// Starts receiving a peer's snapshot.
+    ///
+    /// # Errors
+    /// What the disk reports.
+    pub fn receive(&self) -> Result<Incoming, WriteSnapshotError> {
+        Incoming::begin(self.clone())
+    }
+}
+
 impl Incoming {
-    pub(super) fn begin(snapshots: Snapshots) -> Result<Self, WriteSnapshotError> {
+    fn begin(snapshots: Snapshots) -> Result<Self, WriteSnapshotError> {
         let fs = Arc::clone(snapshots.fs());
         let temp = TempFile::create(fs, snapshots.folder()).map_err(in_folder(&snapshots))?;
         let (chunks, queued) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::error::{FolderError, ReadSnapshotError, WriteSnapshotError};
 use super::read::verify;
 use super::write::{Written, write};
-use super::{Incoming, SnapshotFile, SnapshotMeta, folder};
+use super::{SnapshotFile, SnapshotMeta, folder};
 use crate::fs::FileSystem;
 
 /// How many snapshots are kept, so that damage to one loses nothing. The log is purged only
@@ -122,14 +122,6 @@ impl Snapshots {
         let written = write(fs, folder, state, meta, pace)?;
         self.tidy()?;
         Ok(written)
-    }
-
-    /// Starts receiving a peer's snapshot.
-    ///
-    /// # Errors
-    /// What the disk reports.
-    pub fn receive(&self) -> Result<Incoming, WriteSnapshotError> {
-        Incoming::begin(self.clone())
     }
 
     /// Reads the newest again, from its file. A damaged one stays the newest until another is
