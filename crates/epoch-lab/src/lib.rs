@@ -13,6 +13,20 @@
 //! | P4 provenance | [`provenance`] |
 //! | P5 no late write | [`no_late_write`] |
 //! | P6 no early loss | [`no_early_loss`] |
+//!
+//! The command line, messages and the manual call a recording a drill's "history", and an observation
+//! its "entry". In the code, "history" is the cluster's history of grants.
+//!
+//! | Subject | File | Holds |
+//! | --- | --- | --- |
+//! | Promises | `promise.rs`, `record.rs` | The checkers; the records that they take. |
+//! | A recording | `observation.rs`, `listing.rs` | One line, with every kind of event; a grant as a node's history lists it. |
+//! | | `recording.rs`, `recording_file.rs` | All observations of a run; reading and writing them. |
+//! | Its judgement | `judge.rs`, `judge/` | From a recording to each promise's records. `judge/listings.rs` compares it with the nodes' history. |
+//! | | `verdict.rs`, `verdict/coverage.rs` | Passed or failed, with the evidence; whether enough happened to pass. |
+//! | | `figures.rs`, `compared.rs` | What the run measured; how much of the nodes' history it compared. |
+//! | Other tools | `planted.rs` | The list of bugs that a test build can switch on. |
+//! | | `seeds.rs` | The seeds of randomized tests. |
 
 mod compared;
 mod figures;

@@ -1,11 +1,52 @@
 //! The pure state machine that issues epochs, and the stored form of all that is replicated.
 //!
-//! [`apply`] is a function of the state, the entry's log position and the batch. It reads no clock,
-//! randomness or unordered map and does no I/O, so all nodes that apply the same log have the same
-//! state. Time arrives as the batch's `wall_ms`.
+//! [`apply`] is a function of the state, the entry's id and the batch.
 //!
-//! This file lists the schema. Each kind of row or command has one file in `rows/` or `commands/`,
-//! one message in `proto/epochd/state/v1/state.proto`, and its entry here.
+//! | Subject | File | Holds |
+//! | --- | --- | --- |
+//! | The schema | `lib.rs` | The lists of all kinds of rows and commands. |
+//! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids. |
+//! | | `commands/` | One file for each kind of command: its type, stored form and effect. |
+//! | | `terms.rs` | The bounds of TTL, wait, lock delay and metadata. |
+//! | | `format.rs` | The versions of all that is replicated and stored. |
+//! | Applying | `batch.rs`, `apply.rs` | The value of one log entry; applying it. |
+//! | | `epoch_rule.rs` | How the next epoch is computed. |
+//! | | `apply/checks.rs`, `apply/grants.rs` | Checks that commands share; shared steps, such as the handover to the next waiter. |
+//! | | `apply/sessions.rs`, `apply/allowance.rs` | Ending a session in as many entries as it takes; how much one entry may end. |
+//! | | `apply/history.rs` | Adding grants and their ends to the history. |
+//! | | `outcome.rs`, `event.rs` | Results and errors of commands; events for timers, watches and metrics. |
+//! | | `quoted.rs`, `quoted/` | Quoting for the audit log, with a Unicode table that no compiler changes. |
+//! | The state | `state.rs`, `queries.rs` | [`State`]; reads and paged lists. |
+//! | | `signing_keys.rs` | Which keys sign, and when a bundle is due. |
+//! | | `load.rs`, `restore.rs` | Rebuilding a state from stored rows; what a restore keeps. |
+//! | What all kinds share | `table.rs`, `command.rs` | The traits of a row and a command, and the macros that join the kinds. |
+//! | | `stored.rs`, `hash.rs` | Conversion to and from protobuf; the running hash of the state. |
+//! | | `map.rs`, `map/` | The ordered map of all tables and indexes: a B+ tree whose nodes are copied on write. |
+//! | Tests | `tests.rs`, `tests/` | Golden bytes, random runs with an oracle, and the runner of the scenario scripts. |
+//!
+//! # Architecture invariants
+//!
+//! - **The state machine is pure.** It reads no clock, randomness, unordered map or `Debug` output,
+//!   and does no I/O. Time arrives as the batch's `wall_ms`. Otherwise nodes that apply the same log
+//!   would have different states.
+//! - **A batch is void under any leadership but the one that stamped it** (`apply.rs`).
+//! - **No epoch without a known time.** Only `Applying::next_epoch` issues epochs.
+//! - **Rows change only through their table** (`table.rs`), so hash, indexes and state cache always
+//!   follow.
+//! - **Stored and hashed bytes never change.** Each kind has a golden test, and a format only adds.
+//! - **A node follows the cluster's format, not its own version** (`format.rs`).
+//!
+//! # Adding something
+//!
+//! Each kind has one message in the repository's proto/epochd/state/v1/state.proto. It also needs:
+//!
+//! - **A row:** a file in `rows/` that implements `RowKind` (`table.rs` says which tags to use), and
+//!   its two lines in `lib.rs`.
+//! - **A command:** a file in `commands/`, and its name in both lists in `lib.rs`. A new result or
+//!   error goes into `outcome.rs`.
+//!
+//! A new row, command or field also needs a new [`Format`]. The kind's `format` method returns it for
+//! each value that uses the new part. Hash a new field only where it is set, as `rows/limits.rs` does.
 #![deny(
     clippy::indexing_slicing,
     clippy::as_conversions,

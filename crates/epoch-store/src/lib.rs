@@ -1,24 +1,22 @@
-//! What is on disk: segment log, vote, snapshots, state cache.
-//!
-//! - [`FileSystem`] and [`File`]: the few file operations everything here is built on, so that a
-//!   simulation can stand in for the disk; [`RealFs`] is the real one. With the feature `sim` there is
-//!   `SimFs`, which loses at a crash what a disk may lose.
-//! - [`FolderLock`]: one process at a time in a data folder.
-//! - [`Log`]: entries, vote and purge point in checksummed segment files; every call that changes
-//!   it returns only once the change is on the disk.
-//!   [`inspect_log`] reads one without changing it.
-//! - [`snapshot`]: the whole state as a file, for starts, lagging peers and purging the log.
-//! - [`BackupFolder`]: copies of snapshots, of which the newest are kept.
-//! - `state_cache`: what has changed since a snapshot, in a table, for fast starts.
-//! - [`history`]: the history of grants, in compressed segments with an index.
-//! - `recovery`: finds the newest state at start, and checks that the log continues it.
-//!   These two need the feature `state_cache`.
-//! - [`readable`]: the formats of all this that can be read.
-//! - [`write_durably`] and [`read_bounded`]: small files that are replaced atomically;
-//!   [`write_sealed`] and [`read_sealed`]: with a hash, so that damage is found.
+//! What is on a node's disk: the Raft log with the vote, snapshots, the state cache and the history.
 //!
 //! Architecture invariant: this crate knows no consensus library and no async runtime. Calls block.
 //! Votes and log ids are opaque bytes, and rows are bytes with keys: their form is `epoch-machine`'s.
+//!
+//! | Subject | File | Holds |
+//! | --- | --- | --- |
+//! | Raft's log | `log.rs`, `log/` | [`Log`]: entries, vote and purge point in checksummed segments. A change is on the disk when its call returns. [`inspect_log`] only reads. |
+//! | The state | `snapshot.rs`, `snapshot/` | The whole state as a file, for starts, lagging peers, backups and purging the log. |
+//! | | `state_cache.rs`, `state_cache/` | What has changed since a snapshot, in sled, for fast starts. On disk it is named "checkpoint". Feature `state-cache`. |
+//! | | `recovery.rs` | Finds the newest state at start, and checks that the log continues it. Feature `state-cache`. |
+//! | | `backup_folder.rs` | [`BackupFolder`]: scheduled backups, of which the newest are kept. |
+//! | | `format.rs` | [`readable`]: the formats that this program reads. |
+//! | The history | `history.rs`, `history/` | This node's leaves of the history of grants, in compressed segments with an index: writing, searching, pruning, and filling gaps. |
+//! | Files | `fs.rs`, `real_fs.rs` | [`FileSystem`] and [`File`]: the few operations that a simulated disk must offer; [`RealFs`]. |
+//! | | `durable_file.rs` | Small files that are replaced atomically ([`write_durably`]), also with a hash that shows damage ([`write_sealed`]). |
+//! | | `folder_lock.rs` | [`FolderLock`]: one process at a time in a data folder. |
+//! | Tests | `sim_fs.rs`, `sim_fs/` | A disk in memory, which loses at a crash what a real one may lose. Feature `sim`. |
+//! | | `testing.rs`, `testing/` | States, random batches and damage for this crate's tests. |
 
 mod backup_folder;
 mod durable_file;
