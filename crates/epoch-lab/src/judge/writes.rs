@@ -12,7 +12,8 @@ use crate::recording::Recording;
 const P5: &str = "P5 no late write";
 
 pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
-    let (mut resources, mut admitted) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    let mut resources = BTreeMap::<_, Vec<_>>::new();
+    let mut admitted = Vec::new();
     for observation in &recording.observations {
         if let Event::Admitted {
             ref resource,

@@ -20,7 +20,8 @@ stored_struct!(RaiseFormat as RaiseFormat { by, to });
 
 impl CommandKind for RaiseFormat {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let (format, target) = (cx.state.format(), format!("format {}", self.to));
+        let format = cx.state.format();
+        let target = format!("format {}", self.to);
         cx.operate(&self.by, AuditAction::FormatRaise, &target, |cx| {
             let changed = self.to != format;
             if changed && Some(self.to) != format.next() {

@@ -34,7 +34,9 @@ fn assert_same<K: MapKey + Debug>(map: &OrdMap<K, u64>, model: &BTreeMap<K, u64>
 fn follows_the_model<K: MapKey + Debug>(seed: u64, key: impl Fn(u64, u64) -> K) {
     let mut random = Random::new(seed);
     let mut clones = Vec::new();
-    let (mut map, mut model, mut height) = (OrdMap::default(), BTreeMap::<K, u64>::new(), 0);
+    let mut map = OrdMap::default();
+    let mut model = BTreeMap::<K, u64>::new();
+    let mut height = 0;
     for step in 0..2 * STEPS {
         let mut key = key(step, random.below(1_000));
         assert_eq!(map.get(&key), model.get(&key), "seed {seed}, {key:?}");

@@ -138,9 +138,8 @@ fn corruptions(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 /// stored field is part of the hash.
 #[track_caller]
 pub(crate) fn assert_row(row: &AnyRow, stored: &str, key: &str, hash: &str) {
-    let (bytes, decode) = (row.encode(), |bytes: &[u8]| {
-        AnyRow::decode(bytes, Format::DRILL)
-    });
+    let bytes = row.encode();
+    let decode = |bytes: &[u8]| AnyRow::decode(bytes, Format::DRILL);
     let found = [
         hex(&bytes),
         hex(&row.key_bytes()),
