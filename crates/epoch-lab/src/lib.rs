@@ -26,6 +26,7 @@
 //! | | `verdict.rs`, `verdict/coverage.rs` | Passed or failed, with the evidence; whether enough happened to pass. |
 //! | | `figures.rs`, `compared.rs` | What the run measured; how much of the nodes' history it compared. |
 //! | Other tools | `planted.rs` | The list of bugs that a test build can switch on. |
+//! | | `sample_grant.rs` | The claims of a certificate, for tests that have no cluster. |
 //! | | `seeds.rs` | The seeds of randomized tests. |
 
 mod compared;
