@@ -48,7 +48,7 @@ repeat_soak() {
     local -x EPOCH_PEER_TRACES=300000   # of a peer that may have lost its log
     local -x EPOCH_CLUSTERS=10000       # simulated whole, under random faults
     local -x EPOCH_CALLS=100000         # through simulated gateways
-    repeat "soak, EPOCH_SEED=$EPOCH_SEED" 'epochd::simulation::!(*::drawn_seeds_find::*)' 'system::@(failover|alive|damage)::*' \
+    repeat "soak, EPOCH_SEED=$EPOCH_SEED" 'epochd_simulation::!(*::drawn_seeds_find::*)' 'system::@(failover|alive|damage)::*' \
         'system::storage::*churned*' 'system::watch::every_watch*' 'epoch_store::*::@(damage|crashes)::*' 'epoch_gateway::simulation::each_*' \
         'epoch_machine::*::promises::*' 'epoch_consensus::*::traces::*' 'system::drills::!(rolled_back_node|large_session|*::*)'
     # Its calls wait while two nodes start, one after the other, and each round adds to what they

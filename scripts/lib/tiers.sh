@@ -9,7 +9,7 @@ TIERS_OF_ALL=(core cluster drills guards clients operations)
 REPEATING_TIERS=(full-size soak versions)
 TIERS_OF_LONG=(slow optimised "${REPEATING_TIERS[@]}" packages)
 # In the long tiers, these crates' tests are bound by their own CPU time.
-OPTIMISED_CRATES=(epoch-machine epoch-store epochd)
+OPTIMISED_CRATES=(epoch-machine epoch-store epochd-simulation)
 
 # A test is named after its program, as in epoch_core::scope::…, system::failover::… or script::wheels.
 # `tests` has them in the order of the table's rows, which is the order in which they start.
@@ -52,7 +52,7 @@ optimise_tests() {
     done
     $is_needed || return 0
     cargo test --no-run --locked --profile long "${OPTIMISED_CRATES[@]/#/--package=}" \
-        --lib --test model --features epochd/planted-bugs \
+        --lib --test model \
         --message-format=json-render-diagnostics >"$scratch/optimised"
     for_built_tests replace_program <"$scratch/optimised"
 }

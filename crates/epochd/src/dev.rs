@@ -11,12 +11,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use epoch_core::RootKey;
+use epochd_net::connections::FileBudget;
+use epochd_offline::ROOT_KEY_FILE;
+use epochd_offline::init::FirstPorts;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::connections::FileBudget;
-use crate::offline::ROOT_KEY_FILE;
-use crate::offline::init::FirstPorts;
 use crate::server::{BoundSockets, Server};
 use crate::settings::{HistoryArgs, NodeArgs, TraceArgs, Tuning};
 

@@ -1,15 +1,11 @@
 //! Hidden switches for drills and tests, which must act inside the server process: a skewed wall
 //! clock, a slow disk, and a made-up next format. Never use them on a cluster that matters.
 
-#[cfg(feature = "planted-bugs")]
-pub(crate) mod planted;
-
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use epoch_consensus::drills::{CLOCK_OFFSET_MS, FLUSH_DELAY_MS};
-use epoch_machine::Format;
 
 /// How often the files of `--bend-clock` and `--slow-disk` are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -51,7 +47,7 @@ impl DrillArgs {
     /// No thread can be started.
     pub fn apply(self) -> std::io::Result<()> {
         #[cfg(feature = "planted-bugs")]
-        planted::announce();
+        announce_planted_bugs();
         if self.die_with_parent {
             crate::platform::die_with_parent()?;
         }
@@ -100,8 +96,10 @@ fn follow(file: PathBuf, value: &'static AtomicI64, message: &'static str) -> st
         .map(drop)
 }
 
-/// The extra field of a principal's limits in the made-up format, so that drills write data that
-/// an older node cannot read.
-pub(crate) fn limits_marker(format: Format) -> Option<u32> {
-    (format >= Format::DRILL).then_some(format.0.into())
+#[cfg(feature = "planted-bugs")]
+fn announce_planted_bugs() {
+    use epoch_lab::planted::{Bug, VARIABLE};
+    for (_, name) in Bug::NAMED.iter().filter(|(bug, _)| bug.is_planted()) {
+        tracing::error!("{VARIABLE} has PLANTED the bug {name}: this node breaks promises");
+    }
 }

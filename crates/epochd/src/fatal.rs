@@ -4,13 +4,27 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic;
 
+use epochd_node::Program;
+
 /// Exit code after a failure that the process must not survive.
 const EXIT_FATAL: i32 = 70;
 
+/// This program, as its nodes see it.
+#[derive(Debug)]
+pub(crate) struct Epochd;
+
+impl Program for Epochd {
+    fn stop(&self, why: &str) -> ! {
+        stop(why)
+    }
+
+    fn dropped_log_lines(&self) -> u64 {
+        crate::log::dropped_lines()
+    }
+}
+
 /// Logs the reason and exits the process.
-pub fn stop(why: &str) -> ! {
-    #[cfg(test)]
-    crate::simulation::panic_if_simulated(why);
+fn stop(why: &str) -> ! {
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!(why, "stopping: restart the node once the cause is fixed");
     } else {

@@ -1,52 +1,36 @@
-//! One node of the cluster, and the commands that create and examine its data folder.
+//! The program `epochd`: its command line and settings, and the wiring of a node to its listeners.
 //!
-//! - [`server`]: the listeners. [`tls`] and [`connections`] guard them.
-//! - [`api`]: the RPCs, over gRPC and JSON, and the page for operators.
-//! - [`node`]: what a node does besides [consensus](epoch_consensus): batching, leases, timers, signing keys.
-//! - [`identity`]: login by the JWTs of outside issuers.
-//! - [`watch`] and [`notices`]: events for watches and for keepalive streams.
-//! - [`metrics`](mod@metrics) and [`traces`]: what monitoring systems get.
-//! - [`offline`]: `init`, `join`, `restore`, `backup` and `inspect`.
-//! - [`dev`]: a cluster in one process.
-//! - [`drills`]: hidden switches for tests.
-#![cfg_attr(test, allow(clippy::indexing_slicing, reason = "tests may panic"))]
-#![allow(
-    rustdoc::private_intra_doc_links,
-    reason = "the map above is for those who read the code"
-)]
+//! | File | Holds |
+//! | --- | --- |
+//! | `main.rs` | The commands, signals and exit codes. |
+//! | `settings.rs`, `settings/` | Flags, variables and the settings file. |
+//! | `server.rs`, `listen_addresses.rs` | The three listeners and the shutdown; which addresses they may use. |
+//! | `dev.rs`, `dev/` | A cluster in one process; its ports; the test fixtures' requests on standard input. |
+//! | `log.rs`, `log/` | The log, which never waits for its reader. |
+//! | `fatal.rs` | Ending the process when continuing would break a promise. |
+//! | `platform.rs`, `platform/` | What differs between Linux and macOS; noticing a virtual machine's rollback. |
+//! | `drills.rs` | Hidden switches for a wrong clock and a slow disk. |
+//! | `../docs/`, `../monitoring/`, `../packaging/` | The manual; the dashboard and alert rules; the Debian package's files and the Kubernetes manifests. |
+//!
+//! The rest of the program is in these crates. Each imports only those further down. A log filter
+//! matches by prefix, so `epochd=debug` covers them all.
+//!
+//! | Crate | Holds |
+//! | --- | --- |
+//! | [`epochd_ui`] | The page for operators. |
+//! | [`epochd_api`] | The RPCs, over gRPC and JSON. |
+//! | [`epochd_offline`] | `init`, `join`, `restore`, `backup` and `inspect`. |
+//! | [`epochd_node`] | What a node does on top of consensus: batching, leases, signing, the history, metrics. |
+//! | [`epochd_login`] | Bearer tokens, and the JWTs of outside issuers. |
+//! | [`epochd_net`] | TLS, connections and their limits. |
+//!
+//! The crate `epochd-simulation` tests whole clusters of them from a seed.
 
-mod addresses;
-mod api;
-mod backup_schedule;
-mod catch_up;
-mod connections;
 pub mod dev;
 pub mod drills;
 pub mod fatal;
-mod identity;
 pub mod listen_addresses;
 pub mod log;
-mod metrics;
-mod node;
-mod notices;
-pub mod offline;
-mod pacer;
 pub mod platform;
-mod quotas;
-mod seed;
 pub mod server;
 pub mod settings;
-#[cfg(test)]
-mod simulation;
-mod tls;
-mod token;
-mod traces;
-mod watch;
-
-pub use epoch_consensus::Addresses;
-use epoch_consensus::clock;
-pub use identity::IssuerCredentials;
-#[doc(hidden)]
-pub use identity::fuzz_identity;
-pub use tls::TlsFiles;
-pub use traces::Collector;

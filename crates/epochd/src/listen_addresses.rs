@@ -1,7 +1,8 @@
 //! Tells a mistyped listen address from one that the host does not have yet. A supervisor restarts
 //! the node only for the second.
 
-use crate::seed::Seed;
+use epochd_node::bootstrap::BootstrapFile;
+
 use crate::settings::{Settings, SettingsError};
 
 /// Trims the listen addresses of the settings, and checks them without touching the network.
@@ -9,8 +10,8 @@ use crate::settings::{Settings, SettingsError};
 /// # Errors
 /// An address is not `host:port`, or two listeners have the same one.
 pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
-    // The start reports a seed that cannot be read.
-    let own = Seed::read(&settings.data_dir).map(|seed| seed.addresses());
+    // The start reports a bootstrap file that cannot be read.
+    let own = BootstrapFile::read(&settings.data_dir).map(|bootstrap| bootstrap.addresses());
     let own = own.unwrap_or_default();
     let mut taken = Vec::new();
     for (name, given, own) in [

@@ -15,6 +15,19 @@ use self::queue::LineQueue;
 /// How long an exit waits for the last lines to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
+/// Modules of earlier releases, which operators' filters may name, and today's targets of their lines.
+/// The first match counts.
+const ALIASES: &[(&str, &str)] = &[
+    ("epochd::api", "epochd_api"),
+    ("epochd::backup_schedule", "epochd_node::backup_schedule"),
+    ("epochd::connections", "epochd_net::connections"),
+    ("epochd::identity", "epochd_node::access::issuer_keys"),
+    ("epochd::node::denials", "epochd_node::access::denials"),
+    ("epochd::node", "epochd_node"),
+    ("epochd::tls", "epochd_net::tls"),
+    ("epochd::traces", "epochd_node::monitoring::traces"),
+];
+
 /// Set once the log has started.
 static QUEUE: OnceLock<LineQueue> = OnceLock::new();
 
@@ -100,6 +113,8 @@ fn directives(given: &str) -> String {
         .collect();
     let of_consensus = parts.iter().filter_map(|part| consensus_directive(part));
     parts.splice(0..0, of_consensus.collect::<Vec<_>>());
+    let of_crates = parts.iter().filter_map(|part| aliased_directive(part));
+    parts.splice(0..0, of_crates.collect::<Vec<_>>());
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
         parts.push(if parts.is_empty() { "info" } else { "warn" }.to_owned());
     }
@@ -115,6 +130,14 @@ fn consensus_directive(part: &str) -> Option<String> {
     let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
     let covers = module == "epochd" || module.starts_with("epochd::raft");
     covers.then(|| format!("epoch_consensus={level}"))
+}
+
+/// The same directive for today's target, if it names one of the [`ALIASES`].
+fn aliased_directive(part: &str) -> Option<String> {
+    ALIASES.iter().find_map(|(alias, target)| {
+        let rest = part.strip_prefix(alias)?;
+        Some(format!("{target}{rest}"))
+    })
 }
 
 /// Translates the level names of syslog and Python, and leaves other words unchanged.
@@ -147,6 +170,10 @@ mod tests {
                 "epoch_consensus=debug,info,epochd::raft=debug,openraft=off",
             ),
             ("info, openraft=warning", "info,openraft=warn"),
+            (
+                "info,epochd::tls::reload=off",
+                "epochd_net::tls::reload=off,info,epochd::tls::reload=off,openraft=off",
+            ),
             ("off", "off,openraft=off"),
         ] {
             assert_eq!(directives(given), filter);

@@ -7,10 +7,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::http::{Request, Response};
-use epoch_consensus::PEER_MESSAGE_BYTES_MAX;
-use epoch_proto::raft::lease_service_server::LeaseServiceServer;
-use epoch_proto::raft::peer_history_service_server::PeerHistoryServiceServer;
-use epoch_proto::raft::vouch_service_server::VouchServiceServer;
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
 use tokio::time::Instant;
@@ -20,13 +16,14 @@ use tonic::body::Body;
 use tonic::service::Routes;
 
 #[doc(hidden)]
-pub use crate::api::ClientService;
-use crate::api::{AdminService, PeerService};
-use crate::connections::{self, Connections, FileBudget, Http2Limits};
-use crate::node::{Cosigner, Foundation, HistoryServer, Node, RenewalServer};
-use crate::seed::Seed;
+pub use epochd_api::ClientService;
+use epochd_api::{AdminService, PeerService};
+use epochd_net::connections::{self, Connections, FileBudget, Http2Limits};
+use epochd_net::tls::{self, ClientTls, ListenerTls, PeerTls};
+use epochd_node::bootstrap::BootstrapFile;
+use epochd_node::{Foundation, Node};
+
 use crate::settings::{Settings, SettingsError};
-use crate::tls::{self, ClientTls, ListenerTls, PeerTls};
 
 /// How long a stopping leader spends on transferring the leadership.
 const DRAIN_WITHIN: Duration = Duration::from_secs(4);
@@ -55,7 +52,7 @@ impl Server {
     /// reloads its certificates on `hangup`, and when they change.
     ///
     /// # Errors
-    /// The folder has no seed, is in use, or does not open; an address cannot be listened on;
+    /// The folder has no bootstrap file, is in use, or does not open; an address cannot be listened on;
     /// certificates are missing or cannot be used.
     pub async fn start(settings: &Settings, hangup: Option<Signal>) -> anyhow::Result<Self> {
         let files = FileBudget::of_process(1);
@@ -71,7 +68,7 @@ impl Server {
     ) -> anyhow::Result<Self> {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
-        let own = Seed::read(&settings.data_dir)?.addresses();
+        let own = BootstrapFile::read(&settings.data_dir)?.addresses();
         let tls = ClientTls::open(settings.tls.as_ref(), &settings.data_dir)?;
         if tls.is_plaintext() {
             let client = settings.client_listen.as_ref().unwrap_or(&own.client);
@@ -81,7 +78,7 @@ impl Server {
             }
         }
         let (foundation, peer_tls) = Foundation::open(&settings.data_dir)?;
-        let node = Node::start(foundation, settings, &tasks, &stop).await?;
+        let node = Node::start(foundation, settings.node_config(), &tasks, &stop).await?;
         // If the caller gives up on the start, the node's tasks must not outlive it.
         let unless_started = stop.clone().drop_guard();
         let mut listen = async |given: &Option<String>, own: &str| {
@@ -136,7 +133,8 @@ impl Server {
             Http2Limits::CLIENT,
             move |client, request| clients.clone().respond_to(Some(client), request),
         );
-        let operators = AdminService::new(&server.node, !tls.is_plaintext(), server.stop.clone());
+        let page = epochd_ui::router(server.node.id, !tls.is_plaintext(), server.stop.clone());
+        let operators = AdminService::new(&server.node, page);
         server.serve(
             Connections::new(metrics.admin_connections.clone(), files.admin),
             admin,
@@ -144,9 +142,11 @@ impl Server {
             Http2Limits::CLIENT,
             move |client, request| operators.clone().respond_to(client, request),
         );
-        server.spawn(crate::identity::refresh::run(Arc::clone(&server.node)));
+        server.spawn(epochd_node::access::issuer_keys::run(Arc::clone(
+            &server.node,
+        )));
         if let Some(backups) = settings.backups.clone() {
-            server.spawn(crate::backup_schedule::run(
+            server.spawn(epochd_node::backup_schedule::run(
                 Arc::clone(&server.node),
                 backups,
             ));
@@ -220,7 +220,7 @@ impl Server {
     }
 
     fn serve_peers(&self, listener: TcpListener, tls: PeerTls, sockets: usize) {
-        let peers = peer_service(&self.node);
+        let peers = PeerService::new(&self.node);
         let respond = move |peer, request| peers.clone().respond_to(peer, request);
         let connections = Connections::new(self.node.metrics.peer_connections.clone(), sockets);
         self.serve(connections, listener, tls, Http2Limits::PEER, respond);
@@ -265,18 +265,6 @@ impl Server {
     }
 }
 
-/// What the peer listener serves.
-pub(crate) fn peer_service(node: &Arc<Node>) -> PeerService {
-    let voucher = VouchServiceServer::new(Cosigner(Arc::clone(node)));
-    let notes = LeaseServiceServer::new(RenewalServer(Arc::clone(node)))
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-    let history = PeerHistoryServiceServer::new(HistoryServer(Arc::clone(node)));
-    PeerService::new(
-        node,
-        Routes::new(voucher).add_service(notes).add_service(history),
-    )
-}
-
 /// Allows plaintext on a loopback address, or if the operator asked for it.
 async fn check_plaintext(address: &str, allowed: bool) -> anyhow::Result<()> {
     let resolved = tokio::net::lookup_host(address).await;
@@ -311,6 +299,9 @@ async fn report_health(node: Arc<Node>, reporter: tonic_health::server::HealthRe
         };
         // The empty name is the server as a whole.
         reporter.set_service_status("", status).await;
-        crate::clock::next_tick(INTERVAL).await;
+        epoch_consensus::clock::next_tick(INTERVAL).await;
     }
 }
+
+#[cfg(test)]
+mod tests;

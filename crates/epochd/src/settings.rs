@@ -11,12 +11,13 @@ use epoch_store::LogOptions;
 use serde::Deserialize;
 
 use self::backups::BackupArgs;
-pub use self::backups::BackupSettings;
 pub(crate) use self::history::HistoryArgs;
-pub use self::history::HistorySettings;
-use crate::identity::IssuerCredentials;
-use crate::tls::TlsFiles;
-use crate::traces::Collector;
+use epochd_login::fetch::IssuerCredentials;
+use epochd_net::tls::TlsFiles;
+use epochd_node::monitoring::traces::Collector;
+use epochd_node::{BackupSettings, HistorySettings, NodeConfig};
+
+use crate::fatal::Epochd;
 pub use epoch_consensus::Storage;
 pub use epoch_consensus::timing::Timing;
 
@@ -153,6 +154,21 @@ pub struct Settings {
     pub history: HistorySettings,
     /// What this node presents to token issuers.
     pub issuer_credentials: Vec<IssuerCredentials>,
+}
+
+impl Settings {
+    /// The part that the node needs. The rest is for its listeners and backups.
+    pub(crate) fn node_config(&self) -> NodeConfig {
+        NodeConfig {
+            timing: self.timing,
+            storage: self.storage,
+            collector: self.collector.clone(),
+            history: self.history.clone(),
+            issuer_credentials: self.issuer_credentials.clone(),
+            timed_calls: epochd_api::timed_calls().collect(),
+            program: &Epochd,
+        }
+    }
 }
 
 impl NodeArgs {

@@ -21,8 +21,8 @@ perf script -i "$work/perf.data" -F ip,sym,dso | awk -v RS= -F '\n' -v total="$t
         if (frame ~ /epoch_store::|storage::log/) return "log"
         if (frame ~ /epoch_consensus::state::(apply|machine)/) return "apply"
         if (frame ~ /openraft::|epoch_consensus::|node::proposer/) return "Raft"
-        if (frame ~ /epochd::(api|node)::/) return "handlers"
-        if (frame ~ /h2::|hyper|tonic|axum|tower|rustls|aes_gcm|epochd::connections/) return "HTTP/2 and gRPC"
+        if (frame ~ /epochd_(api|node)::/) return "handlers"
+        if (frame ~ /h2::|hyper|tonic|axum|tower|rustls|aes_gcm|epochd_net::connections/) return "HTTP/2 and gRPC"
         return ""
     }
     # The load generator, and the entropy that a node gathers at its start.

@@ -50,7 +50,7 @@ pub const TARGETS: [(&str, FuzzTarget); 25] = [
     ("history_segment", history::segment),
     ("http", requests::http),
     ("identity", |input| {
-        str::from_utf8(input).is_ok_and(epochd::fuzz_identity)
+        str::from_utf8(input).is_ok_and(epochd_login::fuzz_identity)
     }),
     ("key_offer", signed::key_offer),
     ("key_set", stored::key_set),

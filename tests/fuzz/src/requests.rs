@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
 use bytes::{BufMut as _, BytesMut};
-use epochd::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
 use epochd::server::{ClientService, Server};
 use epochd::settings::{NodeArgs, Settings, Storage, Timing};
+use epochd_offline::init::{FirstPorts, InitOptions, create_cluster, on_one_host};
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::runtime::{Builder, Runtime};
 
@@ -26,7 +26,7 @@ impl LoneNode {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let folder = tempfile::tempdir()?;
         let nodes = on_one_host("127.0.0.1", 3, FirstPorts::default())?;
-        let mut folders = write_seeds(folder.path(), &nodes, &InitOptions::default())?;
+        let mut folders = create_cluster(folder.path(), &nodes, &InitOptions::default())?;
         let free = Some("127.0.0.1:0".to_owned());
         let defaults: NodeArgs = serde_json::from_str(r#"{"data_dir": "."}"#)?;
         let settings = Settings {

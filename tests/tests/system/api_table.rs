@@ -155,7 +155,7 @@ async fn knows_field(client: &JsonClient, row: &ApiRow, name: &str) -> Result<bo
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_has_exactly_the_routes_methods_and_fields_of_the_table() -> Result<()> {
-    const SOURCE: &str = include_str!("../../../crates/epochd/src/api/rpcs.rs");
+    const SOURCE: &str = include_str!("../../../crates/epochd-api/src/rpcs.rs");
     let routes = SOURCE.split('"').skip(1).step_by(2);
     let routes: BTreeSet<_> = routes.filter(|text| text.starts_with('/')).collect();
     let rows = rows()?;

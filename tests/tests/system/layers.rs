@@ -23,11 +23,18 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-supervisor", 4),
     ("epoch-gateway", 4),
     ("epoch-drill", 4),
-    ("epochd", 5),
     ("epoch-bench", 4),
+    ("epochd-login", 3),
+    ("epochd-net", 5),
+    ("epochd-node", 6),
+    ("epochd-api", 7),
+    ("epochd-offline", 7),
+    ("epochd-ui", 8),
+    ("epochd-simulation", 8),
+    ("epochd", 9),
     ("epochctl", 6),
-    ("epoch-tests", 7),
-    ("epoch-fuzz", 7),
+    ("epoch-tests", 10),
+    ("epoch-fuzz", 10),
 ];
 
 /// The one exception: the state machine's tests, but not its library, use the promise checkers.
@@ -44,6 +51,11 @@ const WALLS: &[(&str, &[&str])] = &[
         &[
             "epoch-consensus",
             "epochd",
+            "epochd-api",
+            "epochd-net",
+            "epochd-node",
+            "epochd-offline",
+            "epochd-simulation",
             "epochctl",
             "epoch-tests",
             "epoch-fuzz",

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use epochd_node::bootstrap::BootstrapFile;
+use epochd_offline::init::{FirstPorts, InitOptions, create_cluster};
 use tokio::net::TcpListener;
 
-use crate::offline::init::{FirstPorts, InitOptions, write_seeds};
-use crate::seed::Seed;
 use crate::server::BoundSockets;
 
 const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";
 
-/// Returns the nodes' folders, and creates them at the first start. New seeds fix their ports for
+/// Returns the nodes' folders, and creates them at the first start. New bootstrap files fix their ports for
 /// good, so those are bound first, and stay in `bound`: no other process can take one meanwhile.
 pub(super) async fn open(
     data_dir: &Path,
@@ -22,22 +22,26 @@ pub(super) async fn open(
     bound: &mut BoundSockets,
 ) -> anyhow::Result<Vec<PathBuf>> {
     let folder = |id: usize| data_dir.join(format!("node{id}"));
-    if !Seed::exists(&folder(1)) {
+    if !BootstrapFile::exists(&folder(1)) {
         let mut nodes = BTreeMap::new();
         for n in 0..count.unwrap_or(NODES) {
             let [client, peer, admin] = ports.of_node(n)?;
-            let addresses = crate::Addresses {
+            let addresses = epoch_consensus::Addresses {
                 client: bind(client, "--client-port", bound).await?,
                 peer: bind(peer, "--peer-port", bound).await?,
                 admin: bind(admin, "--admin-port", bound).await?,
             };
             nodes.insert(u64::from(n) + 1, addresses);
         }
-        // If another folder has a seed, this fails: new seeds would be of another cluster.
-        return write_seeds(data_dir, &nodes, &InitOptions::default());
+        // If another folder has a bootstrap file, this fails: new bootstrap files would be of another cluster.
+        return create_cluster(data_dir, &nodes, &InitOptions::default());
     }
-    let seed = Seed::read(&folder(1))?;
-    let (made, nodes, data_dir) = (seed.addresses(), seed.nodes.len(), data_dir.display());
+    let bootstrap = BootstrapFile::read(&folder(1))?;
+    let (made, nodes, data_dir) = (
+        bootstrap.addresses(),
+        bootstrap.nodes.len(),
+        data_dir.display(),
+    );
     ensure!(
         ports.match_node(&made),
         "{data_dir} was made for {}, {} and {}: omit the port flags, or choose another --data-dir",

@@ -11,12 +11,12 @@ use epoch_machine::commands::{Acquire, Close, EndDelay, Expire, Open, WriteRecor
 use epoch_machine::{
     Command, GrantTerms, INTENTS_KEPT, IntentDigest, Outcome, TTL_MS_MAX, Ttl, Wait,
 };
+use epochd_node::{Node, Urgency};
 use futures::future::try_join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::node::{Node, Urgency};
 use crate::server::Server;
 
 /// One line of JSON.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use epochd_node::BackupSettings;
 use serde::Deserialize;
 
 use super::SettingsError;
@@ -30,16 +31,6 @@ pub(super) struct BackupArgs {
     /// How many backups to keep in the folder [default: 24].
     #[arg(long = "backup-keep", env = "EPOCHD_BACKUP_KEEP", value_name = "COUNT")]
     keep: Option<usize>,
-}
-
-/// Where and how often a node writes backups.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BackupSettings {
-    pub(crate) dir: PathBuf,
-    /// Whole seconds, and at least one.
-    pub(crate) interval: Duration,
-    /// At least one.
-    pub(crate) keep: usize,
 }
 
 impl BackupArgs {

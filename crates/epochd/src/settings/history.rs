@@ -1,15 +1,12 @@
 //! The settings of the history of grants.
 
 use clap::Args;
-use epoch_store::history::Bounds;
+use epochd_node::HistorySettings;
 use reqwest::Url;
 use serde::{Deserialize, Deserializer};
 
 use super::SettingsError;
-use crate::clock;
 
-const AGE_DEFAULT: &str = "30d";
-const BYTES_DEFAULT: &str = "1GiB";
 /// A lagging node must still find the entries of a checkpoint that it is asked to sign.
 const AGE_MS_MIN: u64 = 10_000;
 const BYTES_MIN: u64 = 1 << 20;
@@ -53,14 +50,6 @@ fn number_or_text<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>,
     ))
 }
 
-/// How much history a node keeps, and who witnesses it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HistorySettings {
-    pub(crate) bounds: Bounds,
-    /// Each witness's `add-checkpoint`.
-    pub(crate) witnesses: Vec<Url>,
-}
-
 impl HistoryArgs {
     pub(super) fn or(self, file: Self) -> Self {
         Self {
@@ -72,32 +61,24 @@ impl HistoryArgs {
 
     pub(crate) fn settings(&self) -> Result<HistorySettings, SettingsError> {
         let is_given = |text: &&str| !text.trim().is_empty();
-        let age = self
-            .max_age
-            .as_deref()
+        let mut bounds = HistorySettings::default().bounds;
+        if let Some(age) = self.max_age.as_deref().filter(is_given) {
+            let age_ms = epoch_proto::duration::parse(age).ok().map(epoch_clock::ms);
+            bounds.age_ms = age_ms
+                .filter(|ms| *ms >= AGE_MS_MIN)
+                .ok_or_else(|| invalid("max_age", age, "at least 10s, such as 90d"))?;
+        }
+        if let Some(size) = self.max_bytes.as_deref().filter(is_given) {
+            bounds.bytes = epoch_proto::parse_size(size)
+                .filter(|bytes| *bytes >= BYTES_MIN)
+                .ok_or_else(|| invalid("max_bytes", size, "at least 1MiB, such as 4GiB"))?;
+        }
+        let urls = self.witness.iter().flatten().map(String::as_str);
+        let witnesses = urls
             .filter(is_given)
-            .unwrap_or(AGE_DEFAULT);
-        let age_ms = epoch_proto::duration::parse(age).ok().map(clock::ms);
-        let age_ms = age_ms.filter(|ms| *ms >= AGE_MS_MIN);
-        let size = self
-            .max_bytes
-            .as_deref()
-            .filter(is_given)
-            .unwrap_or(BYTES_DEFAULT);
-        let bytes = epoch_proto::parse_size(size).filter(|bytes| *bytes >= BYTES_MIN);
-        let witnesses = self.witness.iter().flatten().map(String::as_str);
-        Ok(HistorySettings {
-            bounds: Bounds {
-                age_ms: age_ms
-                    .ok_or_else(|| invalid("max_age", age, "at least 10s, such as 90d"))?,
-                bytes: bytes
-                    .ok_or_else(|| invalid("max_bytes", size, "at least 1MiB, such as 4GiB"))?,
-            },
-            witnesses: witnesses
-                .filter(is_given)
-                .map(witness)
-                .collect::<Result<_, _>>()?,
-        })
+            .map(witness)
+            .collect::<Result<_, _>>()?;
+        Ok(HistorySettings { bounds, witnesses })
     }
 }
 

@@ -1,0 +1,5 @@
+//! Who the caller is, and whether it may make a call.
+
+pub(crate) mod access;
+pub(crate) mod credential;
+pub(crate) mod login;

@@ -1,0 +1,249 @@
+//! The API's error: how each internal error maps to it, and its gRPC and JSON forms.
+
+use std::fmt::Display;
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use epoch_consensus::{BackupError, ChangeError, HandOverError, NoSuccessor};
+use epoch_core::Reason;
+use epoch_machine::{CommandError, Outcome};
+use epoch_proto::{http_status, reason_of, refusal};
+use epochd_node::{CheckError, ProposeError, RenewError, Unready};
+use serde_json::json;
+use tonic::Status;
+use tonic_types::StatusExt as _;
+
+/// The longest message, not counting the next step.
+const MESSAGE_BYTES_MAX: usize = 512;
+
+/// Why a call was refused, and what the caller should do next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApiError {
+    /// What programs act on. It decides the gRPC and HTTP codes.
+    pub reason: Reason,
+    /// What people read.
+    pub message: String,
+    /// In order, such as `("epoch", "42")`.
+    details: Vec<(String, String)>,
+    /// For a denial by this node's access check: the newest audit record of the state that decided it.
+    pub(crate) denied_as_of: Option<u64>,
+}
+
+impl ApiError {
+    /// Appends the reason's next step to the message.
+    pub fn new(reason: Reason, message: impl Display) -> Self {
+        let message = format!("{}; {}", truncated(message), reason.next_step());
+        Self::verbatim(reason, message)
+    }
+
+    /// For a message that names its own next step.
+    pub fn verbatim(reason: Reason, message: String) -> Self {
+        Self {
+            reason,
+            message,
+            details: Vec::new(),
+            denied_as_of: None,
+        }
+    }
+
+    pub(crate) fn with_detail(mut self, name: &str, value: impl Display) -> Self {
+        self.details.push((name.to_owned(), value.to_string()));
+        self
+    }
+
+    pub(crate) fn invalid(message: impl Display) -> Self {
+        Self::new(Reason::InvalidArgument, message)
+    }
+
+    /// A field of the request is malformed or out of range.
+    pub fn field(field: &str, message: impl Display) -> Self {
+        // The name of an unknown field comes from the caller, and may be of any length.
+        let field = truncated(field);
+        let message = format!("{field}: {}", truncated(message));
+        Self::verbatim(Reason::InvalidArgument, message).with_detail("field", field)
+    }
+
+    pub(crate) fn not_leader() -> Self {
+        Self::new(Reason::NoLeader, "this node does not lead any more")
+    }
+
+    /// Every client retries this reason, and knows that nothing was done.
+    pub(crate) fn access_changed() -> Self {
+        let why = "the permissions changed while this call was checked; send it again";
+        Self::verbatim(Reason::NoLeader, why.to_owned())
+    }
+
+    pub(crate) fn stopping() -> Self {
+        Self::new(Reason::NoLeader, "this node is stopping")
+    }
+
+    pub(crate) fn unread_replies() -> Self {
+        Self::new(Reason::Overloaded, "too many long answers wait to be read")
+    }
+
+    /// A forwarded request got no reply. It may or may not have reached the leader.
+    pub(crate) fn no_reply() -> Self {
+        Self::new(Reason::NoQuorum, "the leader did not answer")
+    }
+
+    /// The error of a forwarded request.
+    pub(crate) fn from_leader(status: Status) -> Self {
+        let Some(reason) = reason_of(&status) else {
+            return Self::no_reply();
+        };
+        let mut error = Self::verbatim(reason, status.message().to_owned());
+        if let Some(info) = status.get_details_error_info() {
+            error.details.extend(info.metadata);
+            error.details.sort();
+        }
+        error
+    }
+
+    /// A problem document (RFC 9457) with this HTTP status.
+    pub(crate) fn problem(self, code: StatusCode) -> Response {
+        let mut problem = json!({
+            "type": "about:blank",
+            "title": code.canonical_reason().unwrap_or("error"),
+            "status": code.as_u16(),
+            "reason": self.reason.as_str(),
+            "detail": self.message,
+        });
+        if let Some(members) = problem.as_object_mut() {
+            for (name, text) in self.details {
+                // An epoch is a JSON number everywhere. It is below 2^53, so the number is exact.
+                let number = text.parse::<u64>().ok().filter(|_| name == "epoch");
+                let value = number.map_or_else(|| json!(text), |n| json!(n));
+                members.entry(name).or_insert(value);
+            }
+        }
+        let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
+        let mut response = (code, content_type, problem.to_string()).into_response();
+        if self.reason == Reason::Unauthenticated {
+            let headers = response.headers_mut();
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}
+
+/// Parsers quote the input that they could not read, however long it is.
+fn truncated(message: impl Display) -> String {
+    let mut message = message.to_string();
+    if message.len() > MESSAGE_BYTES_MAX {
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        message.push('…');
+    }
+    message
+}
+
+impl From<CommandError> for ApiError {
+    fn from(refusal: CommandError) -> Self {
+        let error = Self::new(refusal.reason(), refusal);
+        match refusal.epoch() {
+            Some(epoch) => error.with_detail("epoch", epoch),
+            None => error,
+        }
+    }
+}
+
+impl From<ProposeError> for ApiError {
+    fn from(error: ProposeError) -> Self {
+        let reason = match error {
+            ProposeError::NotLeader => Reason::NoLeader,
+            ProposeError::Overloaded => Reason::Overloaded,
+            ProposeError::Unknown => Reason::NoQuorum,
+        };
+        Self::new(reason, error)
+    }
+}
+
+impl From<CheckError> for ApiError {
+    fn from(error: CheckError) -> Self {
+        let reason = match error {
+            CheckError::NotLeader => Reason::NoLeader,
+            CheckError::NoQuorum => Reason::NoQuorum,
+            CheckError::Overloaded => Reason::Overloaded,
+        };
+        // A read changes nothing, so the usual advice about an unknown outcome does not apply.
+        Self::verbatim(reason, format!("{error}; try again"))
+    }
+}
+
+impl From<Unready> for ApiError {
+    fn from(unready: Unready) -> Self {
+        Self::new(unready.reason(), unready)
+    }
+}
+
+impl From<BackupError> for ApiError {
+    fn from(error: BackupError) -> Self {
+        // In each case, another node can send one.
+        Self::new(Reason::NoLeader, error)
+    }
+}
+
+impl From<ChangeError> for ApiError {
+    fn from(error: ChangeError) -> Self {
+        let reason = match error {
+            ChangeError::NotLeader => Reason::NoLeader,
+            ChangeError::UnderWay => Reason::NotReady,
+            ChangeError::Refused(_) => Reason::InvalidArgument,
+            ChangeError::Unknown => Reason::NoQuorum,
+        };
+        Self::new(reason, error)
+    }
+}
+
+impl From<NoSuccessor> for ApiError {
+    fn from(error: NoSuccessor) -> Self {
+        Self::field("node", error)
+    }
+}
+
+impl From<HandOverError> for ApiError {
+    fn from(error: HandOverError) -> Self {
+        let reason = match error {
+            HandOverError::NotLeader => Reason::NoLeader,
+            HandOverError::Behind(_) | HandOverError::Busy | HandOverError::NotTaken(..) => {
+                Reason::NoQuorum
+            }
+        };
+        Self::new(reason, error)
+    }
+}
+
+impl From<RenewError> for ApiError {
+    fn from(error: RenewError) -> Self {
+        match error {
+            RenewError::NotLeader => Self::not_leader(),
+            RenewError::Expiring => {
+                Self::new(Reason::NoQuorum, "the session's expiry is under way")
+            }
+            RenewError::Stalled => Self::new(
+                Reason::SessionStalled,
+                "the progress mark has not moved within the session's stall limit",
+            ),
+        }
+    }
+}
+
+impl From<ApiError> for Status {
+    fn from(error: ApiError) -> Self {
+        refusal(error.reason, &error.message, &error.details)
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let code = StatusCode::from_u16(http_status(self.reason));
+        self.problem(code.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR))
+    }
+}
+
+/// A handler's result.
+pub type Result<T> = std::result::Result<T, ApiError>;
+
+pub(crate) fn unexpected(outcome: &Outcome) -> ApiError {
+    tracing::error!(?outcome, "the outcome does not match the command");
+    ApiError::new(Reason::Internal, "the outcome does not match the command")
+}

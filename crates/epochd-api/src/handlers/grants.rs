@@ -1,0 +1,187 @@
+//! Existing grants: releasing, transferring, revoking, certifying and reading them.
+
+use epoch_core::Reason;
+use epoch_machine::commands::{Release, Revoke, Transfer};
+use epoch_machine::{Outcome, ScopeState};
+use epoch_proto::v1;
+use epochd_node::events::watch;
+
+use super::certify;
+use crate::auth::access::AccessTarget;
+use crate::context::Api;
+use crate::error::{ApiError, Result, unexpected};
+use crate::fields::page;
+use crate::fields::parse::{self, InField as _};
+use crate::fields::reply::position;
+use crate::rpcs;
+use crate::transport::forward::forward_unless_leader;
+
+impl Api {
+    pub(crate) async fn release(&self, request: v1::ReleaseRequest) -> Result<v1::ReleaseResponse> {
+        let scope = parse::scope(&request.scope)?;
+        let session = parse::session_id(&request.session_id)?;
+        let epoch = parse::epoch(request.epoch)?;
+        forward_unless_leader!(self, request);
+        self.admit_in(&session, rpcs::RELEASE, AccessTarget::Nothing)?;
+        let release = Release {
+            scope,
+            session,
+            epoch,
+            unclaimed: false,
+        };
+        match self.propose(release).await? {
+            Outcome::Released { released } => Ok(v1::ReleaseResponse { released }),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(crate) async fn transfer(
+        &self,
+        request: v1::TransferRequest,
+    ) -> Result<v1::TransferResponse> {
+        let scope = parse::scope(&request.scope)?;
+        let session = parse::session_id(&request.session_id)?;
+        let epoch = parse::epoch(request.epoch)?;
+        let to = request.to.parse().in_field("to")?;
+        forward_unless_leader!(self, request);
+        self.admit_in(&session, rpcs::TRANSFER, AccessTarget::Nothing)?;
+        let transfer = Transfer {
+            scope,
+            session,
+            epoch,
+            to,
+        };
+        match self.propose(transfer).await? {
+            Outcome::Transferred { epoch, .. } => Ok(v1::TransferResponse {
+                scope: request.scope,
+                epoch: epoch.get(),
+            }),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(crate) async fn revoke(&self, request: v1::RevokeRequest) -> Result<v1::RevokeResponse> {
+        let scope = parse::scope(&request.scope)?;
+        let epoch = request.epoch.map(parse::epoch).transpose()?;
+        let signatures = self.signer_count(request.signatures)?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::REVOKE, AccessTarget::Scope(&scope))?;
+        let mut revoked = self.propose(Revoke { by, scope, epoch }).await;
+        // The usual message advises a worker, and would not help an operator.
+        if let Err(error) = &mut revoked
+            && error.reason == Reason::EpochSuperseded
+        {
+            error.message =
+                "the scope is not at this epoch any more; get the scope, and check whether \
+                             its current grant has to be revoked"
+                    .to_owned();
+        }
+        match revoked? {
+            Outcome::Revoked {
+                scope,
+                epoch,
+                position,
+                ended,
+            } => {
+                tracing::info!(%scope, %epoch, ended, "revoked by an operator");
+                let signed = certify::holderless(&self.node, &scope, epoch, position, signatures);
+                Ok(v1::RevokeResponse {
+                    scope: scope.to_string(),
+                    epoch: epoch.get(),
+                    certificate: signed.await?,
+                })
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(crate) async fn certify(&self, request: v1::CertifyRequest) -> Result<v1::CertifyResponse> {
+        let scope = parse::scope(&request.scope)?;
+        let session = parse::session_id(&request.session_id)?;
+        let epoch = parse::epoch(request.epoch)?;
+        parse::audience(&request.audience)?;
+        let signatures = self.signer_count(request.signatures)?;
+        forward_unless_leader!(self, request);
+        self.admit_in(&session, rpcs::CERTIFY, AccessTarget::Scope(&scope))?;
+        self.confirm_read(rpcs::CERTIFY, AccessTarget::Scope(&scope))
+            .await?;
+        let grant = self
+            .node
+            .state
+            .read()
+            .current_grant(&scope, &session, epoch)?;
+        self.claim(&grant);
+        Ok(v1::CertifyResponse {
+            certificate: certify::grant(&self.node, &grant, &request.audience, signatures).await?,
+        })
+    }
+
+    pub(crate) async fn get(&self, request: v1::GetRequest) -> Result<v1::ScopeState> {
+        let scope = parse::scope(&request.scope)?;
+        let queue_limit = parse::rows("queue_limit", request.queue_limit)?;
+        forward_unless_leader!(self, request);
+        self.admit(rpcs::GET, AccessTarget::Scope(&scope))?;
+        self.confirm_read(rpcs::GET, AccessTarget::Scope(&scope))
+            .await?;
+        let state = self.node.state.read().scope(&scope, queue_limit);
+        Ok(scope_state(state))
+    }
+
+    pub(crate) async fn list(&self, request: v1::ListRequest) -> Result<v1::ListResponse> {
+        let prefix = parse::prefix(&request.prefix)?;
+        let holder = parse::holder_filter(&request.holder)?;
+        if request.delayed && holder.is_some() {
+            return Err(ApiError::field(
+                "holder",
+                "a scope in its lock delay has none: give a prefix",
+            ));
+        }
+        let limit = parse::rows("limit", request.limit)?;
+        let after = page::decode(request.page.as_deref())?;
+        self.reserve_large_reply().await?;
+        forward_unless_leader!(self, request);
+        self.admit(rpcs::LIST, AccessTarget::Prefix(prefix))?;
+        let _turn = self
+            .confirm_scan(rpcs::LIST, AccessTarget::Prefix(prefix))
+            .await?;
+        // Take the cursor before the read: a watch from it may repeat an event, but never misses
+        // one.
+        let index = self.node.consensus.view_now().applied;
+        let state = self.node.state.read();
+        let found = match request.delayed {
+            true => state.list_delayed(prefix, after.as_ref(), limit),
+            false => state.list(prefix, holder.as_ref(), after.as_ref(), limit),
+        };
+        Ok(v1::ListResponse {
+            scopes: found.items.into_iter().map(scope_state).collect(),
+            next_page: found.next.as_ref().map(page::encode),
+            cursor: watch::end_of(index).to_string(),
+            delayed: request.delayed.then_some(true),
+        })
+    }
+}
+
+fn scope_state(state: ScopeState) -> v1::ScopeState {
+    let grant = state.held;
+    v1::ScopeState {
+        scope: state.scope.to_string(),
+        held: grant.is_some(),
+        epoch: grant.as_ref().map(|grant| grant.epoch.get()),
+        holder: grant.as_ref().map(|grant| grant.holder.to_string()),
+        session: grant.as_ref().map(|grant| grant.session.to_string()),
+        position: grant.as_ref().map(|grant| position(grant.position)),
+        metadata: grant
+            .map(|grant| grant.metadata.as_str().to_owned())
+            .filter(|metadata| !metadata.is_empty()),
+        delayed: state.delayed,
+        waiting: u32::try_from(state.waiting).unwrap_or(u32::MAX),
+        queue: state
+            .queue
+            .into_iter()
+            .map(|wait| v1::QueuedWait {
+                holder: wait.holder.to_string(),
+                session: wait.session.to_string(),
+            })
+            .collect(),
+    }
+}

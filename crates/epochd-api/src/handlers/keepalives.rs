@@ -1,0 +1,290 @@
+//! Keepalives: renewing sessions' leases in batches, and the gRPC stream that also reports losses.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use epoch_consensus::clock;
+use epoch_core::{GrantsDigest, Reason, SessionId};
+use epoch_machine::{CommandError, Leadership, SessionKey, State};
+use epoch_proto::{duration, v1};
+use epochd_net::quotas::QuotaPermit;
+use epochd_node::events::notices::Notice;
+use epochd_node::{Leases, RenewError, Renewal};
+use futures::stream::{self, Stream, StreamExt as _};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::notified::Notified;
+use crate::auth::access::{AccessTarget, check_session_owner};
+use crate::context::Api;
+use crate::error::{ApiError, Result};
+use crate::fields::parse;
+use crate::fields::reply::ReplyStream;
+use crate::rpcs;
+
+/// Keepalives of one stream that are handled as one batch, if that many have arrived.
+const BATCH_MAX: usize = 512;
+/// Batches of one stream in flight. Further keepalives wait in the connection.
+const BATCHES_IN_FLIGHT_MAX: usize = 16;
+
+impl Api {
+    pub(crate) async fn keep_alive_stream(
+        &self,
+        requests: tonic::Streaming<v1::KeepAliveRequest>,
+    ) -> Result<ReplyStream<v1::KeepAliveResponse>> {
+        let permit = self.reserve_keepalive_stream()?;
+        // End after the first decoding error, which tonic's stream would repeat forever.
+        let requests = requests.scan(false, |ended, received| {
+            let item = (!*ended).then_some(received);
+            *ended = !matches!(item, Some(Ok(_)));
+            ready(item)
+        });
+        let (subscription, notices) = self.node.notices.subscribe();
+        let (api, notified) = (self.clone(), Arc::new(Notified::new(subscription)));
+        let (receiver, of_receiver) = (self.clone(), Arc::clone(&notified));
+        // Replies keep the order of the requests. A follower that forwards relies on that.
+        let replies = in_batches(requests.map(|received| received.map(Keepalive::try_from)))
+            .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&notified)))
+            .buffered(BATCHES_IN_FLIGHT_MAX)
+            .flat_map(stream::iter);
+        // The next stream has the client's current credential, or is refused.
+        let notices = ReceiverStream::new(notices)
+            .take_while(move |_| ready(of_receiver.may_deliver(&receiver)));
+        let notices = notices.map(|notice| Ok(notice_reply(notice)));
+        let notices = notices.chain(stream::once(async { Err(missed_notice().into()) }));
+        // The stream ends when the requests end, or with that error when the notices do.
+        let replies = replies.map(Some).chain(stream::once(ready(None)));
+        let all = stream::select(replies, notices.map(Some));
+        Ok(Box::pin(all.scan(permit, |_permit, reply| ready(reply))))
+    }
+
+    /// A follower's stream needs no place. Callers without a permission share a few, since this node may lag.
+    fn reserve_keepalive_stream(&self) -> Result<Option<QuotaPermit>> {
+        if self.forwarded {
+            return Ok(None);
+        }
+        let permit = match self.known_caller() {
+            Some(caller) => self
+                .node
+                .quotas
+                .keepalive_streams
+                .try_acquire(caller.as_ref()),
+            None => self.node.quotas.strangers_streams.try_acquire(None),
+        };
+        let why =
+            "this node is at its limit of keepalive streams, or this principal has half of them";
+        permit
+            .map(Some)
+            .ok_or_else(|| ApiError::new(Reason::Overloaded, why))
+    }
+
+    /// Answers one batch of a stream. A refusal is a reply; only a decoding error ends the stream.
+    async fn stream_replies(
+        self,
+        batch: Vec<tonic::Result<Result<Keepalive>>>,
+        notified: Arc<Notified>,
+    ) -> Vec<tonic::Result<v1::KeepAliveResponse>> {
+        let mut keepalives = Vec::with_capacity(batch.len());
+        let mut accept = |keepalive: Keepalive| keepalives.push_mut(keepalive).session;
+        let sessions: Vec<_> = batch
+            .into_iter()
+            .map(|received| received.map(|parsed| parsed.map(&mut accept)))
+            .collect();
+        let wanted = keepalives
+            .iter()
+            .filter(|it| it.notify)
+            .map(|it| it.session);
+        let unsettled = notified.subscribe(&self, wanted);
+        let mut results = self.renew_all(keepalives).await.into_iter();
+        let replies = sessions.into_iter().map(|session| {
+            // A malformed id is not echoed: it may be long, or part of a real one.
+            let (session, result) = match session? {
+                Ok(session) => (Some(session), results.next().unwrap_or_else(missing_reply)),
+                Err(malformed) => (None, Err(malformed)),
+            };
+            if let Some(session) = session.filter(|it| unsettled.contains(it)) {
+                notified.settle(&self, session, result.is_ok());
+            }
+            let result = self.count_refusal(result);
+            Ok(result.unwrap_or_else(|error| refusal_reply(session, error)))
+        });
+        replies.collect()
+    }
+
+    pub(crate) async fn keep_alive(
+        &self,
+        request: v1::KeepAliveRequest,
+    ) -> Result<v1::KeepAliveResponse> {
+        let reply = self.renew_all(vec![request.try_into()?]).await.pop();
+        reply.unwrap_or_else(missing_reply)
+    }
+
+    /// Renews a batch of sessions. Returns one result for each keepalive, in the same order.
+    async fn renew_all(&self, keepalives: Vec<Keepalive>) -> Vec<Result<v1::KeepAliveResponse>> {
+        let _timer = self.node.metrics.time_call(rpcs::KEEP_ALIVE.name);
+        if keepalives.is_empty() {
+            return Vec::new();
+        }
+        let arrived = clock::boot();
+        let refused = |error: ApiError| keepalives.iter().map(|_| Err(error.clone())).collect();
+        match self.remote_leader(Duration::ZERO) {
+            Ok(None) => {}
+            Ok(Some(leader)) => {
+                let requests = keepalives.into_iter().map(|keepalive| keepalive.request);
+                return leader.forward_keepalives(requests).await;
+            }
+            Err(error) => return refused(error),
+        }
+        let sessions = keepalives.iter().map(|keepalive| &keepalive.session);
+        self.look_for_holders_key(sessions).await;
+        let principal = match self.admit(rpcs::KEEP_ALIVE, AccessTarget::Nothing) {
+            Ok(principal) => principal,
+            Err(error) => return refused(Box::pin(self.confirm_denial(error)).await),
+        };
+        let Some(leadership) = self.node.serving() else {
+            return refused(ApiError::not_leader());
+        };
+        // Renew first, so that no session expires while a majority records the renewal. Acknowledge
+        // only after that.
+        let results: Vec<_> = {
+            let state = self.node.state.read();
+            let mut leases = self.node.leases();
+            let renew = |keepalive: &Keepalive| {
+                let (session, progress) = (&keepalive.session, keepalive.request.progress);
+                check_session_owner(&state, principal.as_ref(), session).ok()?;
+                renew(&state, &mut leases, leadership, session, progress, arrived)
+            };
+            keepalives.iter().map(renew).collect()
+        };
+        let renewed = keepalives.iter().zip(&results);
+        let renewed = renewed.filter(|(_, result)| matches!(result, Some(Ok(()))));
+        let renewed = renewed.map(|(keepalive, _)| (SessionKey::from(&keepalive.session), arrived));
+        match self.node.keepalives.confirm(renewed.collect()).await {
+            Ok(confirmed) if confirmed == leadership => {}
+            Ok(_) => return refused(ApiError::not_leader()),
+            Err(error) => return refused(error.into()),
+        }
+        if let Err(error) = self.readmit(rpcs::KEEP_ALIVE, AccessTarget::Nothing) {
+            return refused(error);
+        }
+        let state = self.node.state.read();
+        let mut queues = self.node.queues();
+        let replies = keepalives
+            .into_iter()
+            .zip(results)
+            .map(|(keepalive, result)| {
+                let id = keepalive.session;
+                check_session_owner(&state, principal.as_ref(), &id)?;
+                let session = state.session(&id).ok_or(CommandError::SessionExpired)?;
+                // `None`: the session was unknown here until the leadership was confirmed.
+                result.ok_or_else(ApiError::not_leader)??;
+                let grants_differ = keepalive
+                    .grants
+                    .map(|grants| grants != session.owned.digest);
+                if grants_differ == Some(false) {
+                    queues.claim_all(SessionKey::from(&id), state.index());
+                }
+                Ok(v1::KeepAliveResponse {
+                    session_id: keepalive.request.session_id,
+                    ttl: Some(duration::from_ms(session.ttl.ms())),
+                    grants_differ: grants_differ.unwrap_or(false),
+                    ..v1::KeepAliveResponse::default()
+                })
+            });
+        replies.collect()
+    }
+}
+
+/// Like `ready_chunks`, which allocates a full batch for each lone item.
+fn in_batches<T>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = Vec<T>> {
+    let mut items = items.fuse();
+    stream::poll_fn(move |context| {
+        let mut batch = Vec::from_iter(std::task::ready!(items.poll_next_unpin(context)));
+        while batch.len() < BATCH_MAX
+            && let Poll::Ready(Some(item)) = items.poll_next_unpin(context)
+        {
+            batch.push(item);
+        }
+        Poll::Ready((!batch.is_empty()).then_some(batch))
+    })
+}
+
+/// Every keepalive gets a reply, so this would be a bug.
+fn missing_reply() -> Result<v1::KeepAliveResponse> {
+    Err(ApiError::new(Reason::Internal, "a keepalive got no reply"))
+}
+
+/// Why a stream ends when its notices do.
+pub(crate) fn missed_notice() -> ApiError {
+    let why = "this node may have missed a loss; begin another stream";
+    ApiError::new(Reason::NoLeader, why)
+}
+
+pub(crate) fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::KeepAliveResponse {
+    v1::KeepAliveResponse {
+        session_id: session.map_or_else(String::new, |id| id.to_string()),
+        reason: Some(error.reason.to_string()),
+        message: Some(error.message),
+        ..v1::KeepAliveResponse::default()
+    }
+}
+
+/// An unsolicited reply that reports a loss.
+pub(crate) fn notice_reply(notice: Notice) -> v1::KeepAliveResponse {
+    match notice {
+        Notice::Session(id) => refusal_reply(Some(id), CommandError::SessionExpired.into()),
+        Notice::Grant(id, scope, epoch, kind) => v1::KeepAliveResponse {
+            session_id: id.to_string(),
+            lost: vec![v1::LostGrant {
+                scope: scope.to_string(),
+                epoch: epoch.get(),
+                kind: kind.as_str().to_owned(),
+            }],
+            ..v1::KeepAliveResponse::default()
+        },
+    }
+}
+
+/// A parsed keepalive. A malformed one is never forwarded: it is malformed without a leader too,
+/// and may be long.
+#[derive(Debug)]
+struct Keepalive {
+    session: SessionId,
+    grants: Option<GrantsDigest>,
+    /// Whether the stream wants notices of this session's losses.
+    notify: bool,
+    /// The request to forward. `notify` is cleared in it: each node notifies its own clients.
+    request: v1::KeepAliveRequest,
+}
+
+impl TryFrom<v1::KeepAliveRequest> for Keepalive {
+    type Error = ApiError;
+    fn try_from(mut request: v1::KeepAliveRequest) -> Result<Self> {
+        Ok(Self {
+            notify: std::mem::take(&mut request.notify),
+            session: parse::session_id(&request.session_id)?,
+            grants: parse::optional("grants", request.grants.as_deref())?,
+            request,
+        })
+    }
+}
+
+/// Renews a session's lease. Returns `None` if the session does not exist.
+pub(crate) fn renew(
+    state: &State,
+    leases: &mut Leases,
+    leadership: Leadership,
+    id: &SessionId,
+    progress: Option<u64>,
+    arrived: Duration,
+) -> Option<std::result::Result<(), RenewError>> {
+    let session = state.session(id)?;
+    let renewal = Renewal {
+        ttl: session.ttl,
+        stall_limit: session.stall_limit,
+        progress,
+        arrived,
+    };
+    Some(leases.renew(leadership, SessionKey::from(id), renewal))
+}

@@ -1,0 +1,215 @@
+//! Permissions, tokens and limits of principals.
+
+use std::num::NonZeroU64;
+
+use epoch_core::Principal;
+use epoch_machine::commands::{
+    AddToken, GrantPermission, RemoveToken, RevokePermission, SetLimits,
+};
+use epoch_machine::{Format, Limits, Permission, State, TokenLabel, Verb};
+use epoch_proto::v1;
+
+use super::lockout::AccessChange;
+use crate::auth::access::AccessTarget;
+use crate::context::Api;
+use crate::error::{ApiError, Result};
+use crate::fields::page;
+use crate::fields::parse::{self, InField as _};
+use crate::rpcs;
+use crate::transport::forward::forward_unless_leader;
+
+impl Api {
+    pub(crate) async fn grant_permission(
+        &self,
+        request: v1::GrantPermissionRequest,
+    ) -> Result<v1::GrantPermissionResponse> {
+        let principal = parse::principal(&request.principal)?;
+        let prefix = parse::permission_prefix(request.prefix.as_deref())?;
+        let verbs = parse::verbs(&request.verbs)?;
+        if verbs.has(Verb::Metrics) && !prefix.is_everything() {
+            let why =
+                "the verb metrics applies to the whole cluster: give it with the empty prefix";
+            return Err(ApiError::field("prefix", why));
+        }
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::GRANT_PERMISSION, AccessTarget::Nothing)?;
+        self.require_format(verbs.format(), "verbs", &verbs.to_string())?;
+        let known = self.node.state.read().identity();
+        if verbs.has(Verb::Operate)
+            && let Some(rule) = known.rules().find(|rule| rule.reserves(principal.as_str()))
+        {
+            let why = format!(
+                "the identity rule {} builds this name from claims, so it may not operate; give \
+                 that workload a rule with a fixed principal",
+                rule.name
+            );
+            return Err(ApiError::field("principal", why));
+        }
+        self.prevent_lockout(AccessChange::Permission(&principal, &prefix, Some(verbs)))?;
+        let command = GrantPermission {
+            by,
+            permission: Permission {
+                principal,
+                prefix,
+                verbs,
+            },
+        };
+        self.operate(command).await?;
+        Ok(v1::GrantPermissionResponse {})
+    }
+
+    pub(crate) async fn revoke_permission(
+        &self,
+        request: v1::RevokePermissionRequest,
+    ) -> Result<v1::RevokePermissionResponse> {
+        let principal = parse::principal(&request.principal)?;
+        let prefix = parse::permission_prefix(request.prefix.as_deref())?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::REVOKE_PERMISSION, AccessTarget::Nothing)?;
+        self.prevent_lockout(AccessChange::Permission(&principal, &prefix, None))?;
+        let command = RevokePermission {
+            by,
+            principal,
+            prefix,
+        };
+        let revoked = self.operate(command).await?;
+        Ok(v1::RevokePermissionResponse { revoked })
+    }
+
+    pub(crate) async fn add_token(
+        &self,
+        request: v1::AddTokenRequest,
+    ) -> Result<v1::AddTokenResponse> {
+        let principal = parse::principal(&request.principal)?;
+        let label = TokenLabel::parse(&request.label).in_field("label")?;
+        let form = "it is not a SHA-256 as base64url without padding; send the token's hash, \
+                    never the token";
+        let hash = epochd_login::token_hash::decode_hash(&request.hash)
+            .ok_or(form)
+            .in_field("hash")?;
+        let ttl_ms = parse::token_ttl_ms(request.ttl.as_ref())?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::ADD_TOKEN, AccessTarget::Nothing)?;
+        let expires_ms = ttl_ms.map(|ms| self.node.now_ms().saturating_add(ms));
+        let expires_ms = expires_ms.and_then(NonZeroU64::new);
+        let command = AddToken {
+            by,
+            principal,
+            label,
+            hash,
+            expires_ms,
+        };
+        self.operate(command).await?;
+        Ok(v1::AddTokenResponse {})
+    }
+
+    pub(crate) async fn remove_token(
+        &self,
+        request: v1::RemoveTokenRequest,
+    ) -> Result<v1::RemoveTokenResponse> {
+        let principal = parse::principal(&request.principal)?;
+        let label = TokenLabel::parse(&request.label).in_field("label")?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::REMOVE_TOKEN, AccessTarget::Nothing)?;
+        self.prevent_lockout(AccessChange::Token(&principal, &label))?;
+        let command = RemoveToken {
+            by,
+            principal,
+            label,
+        };
+        let removed = self.operate(command).await?;
+        Ok(v1::RemoveTokenResponse { removed })
+    }
+
+    pub(crate) async fn set_limits(
+        &self,
+        request: v1::SetLimitsRequest,
+    ) -> Result<v1::SetLimitsResponse> {
+        let principal = parse::principal(&request.principal)?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::SET_LIMITS, AccessTarget::Nothing)?;
+        let limits = limits_of(request.limits.as_ref(), self.node.state.read().format());
+        let command = SetLimits {
+            by,
+            principal,
+            limits,
+        };
+        self.operate(command).await?;
+        Ok(v1::SetLimitsResponse {})
+    }
+
+    pub(crate) async fn list_permissions(
+        &self,
+        request: v1::ListPermissionsRequest,
+    ) -> Result<v1::ListPermissionsResponse> {
+        let limit = parse::rows("limit", request.limit)?;
+        let after = page::decode(request.page.as_deref())?;
+        self.reserve_large_reply().await?;
+        forward_unless_leader!(self, request);
+        self.admit(rpcs::LIST_PERMISSIONS, AccessTarget::Nothing)?;
+        self.confirm_read(rpcs::LIST_PERMISSIONS, AccessTarget::Nothing)
+            .await?;
+        let state = self.node.state.read();
+        let mut principals = state.principals(after.as_ref(), limit + 1);
+        let more = principals.len() > limit;
+        principals.truncate(limit);
+        let last = principals.last().filter(|_| more);
+        Ok(v1::ListPermissionsResponse {
+            next_page: last.map(page::encode),
+            principals: principals
+                .iter()
+                .map(|principal| principal_message(&state, principal))
+                .collect(),
+        })
+    }
+}
+
+/// A proposal may use only the fields of the cluster's current format.
+fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
+    let Some(limits) = limits.filter(|limits| **limits != v1::Limits::default()) else {
+        return Limits::default();
+    };
+    Limits {
+        sessions: limits.sessions,
+        grants: limits.grants,
+        waits: limits.waits,
+        requests_per_second: limits.requests_per_second,
+        drill: limits_marker(format),
+    }
+}
+
+pub(crate) fn permission_messages(state: &State, principal: &Principal) -> Vec<v1::Permission> {
+    let message = |Permission { prefix, verbs, .. }: &Permission| v1::Permission {
+        prefix: prefix.to_string(),
+        verbs: verbs.iter().map(|verb| verb.as_str().to_owned()).collect(),
+    };
+    state.permissions_of(principal).map(message).collect()
+}
+
+fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
+    let limits = state.limits(principal);
+    v1::Principal {
+        principal: principal.to_string(),
+        permissions: permission_messages(state, principal),
+        tokens: state
+            .tokens(principal)
+            .map(|token| v1::Token {
+                label: token.label.to_string(),
+                created_ms: token.created_ms,
+                expires_ms: token.expires_ms.map(NonZeroU64::get),
+            })
+            .collect(),
+        limits: (!limits.are_none()).then_some(v1::Limits {
+            sessions: limits.sessions,
+            grants: limits.grants,
+            waits: limits.waits,
+            requests_per_second: limits.requests_per_second,
+        }),
+    }
+}
+
+/// The extra field of a principal's limits in the made-up format, so that drills write data that
+/// an older node cannot read.
+fn limits_marker(format: Format) -> Option<u32> {
+    (format >= Format::DRILL).then_some(format.0.into())
+}

@@ -1,0 +1,226 @@
+//! Trust bundles, the nodes' signing keys, and statements by the root key.
+
+use std::sync::Arc;
+
+use epoch_core::{KeySet, Pin, Reason, SignedBundle, Statement, error_chain};
+use epoch_machine::commands::{PutBundle, PutStatement, RetireKey, RotateKeys};
+use epoch_machine::{KeyStatus, Outcome, State};
+use epoch_proto::{duration, v1};
+
+use crate::auth::access::AccessTarget;
+use crate::context::Api;
+use crate::error::{ApiError, Result, unexpected};
+use crate::fields::parse::InField as _;
+use crate::rpcs;
+use crate::transport::forward::forward_unless_leader;
+
+/// The most bundles in one reply.
+const BUNDLES_MAX: usize = 32;
+
+impl Api {
+    /// Any node answers, because bundles are signed.
+    pub(crate) async fn bundle(&self, request: v1::BundleRequest) -> Result<v1::BundleResponse> {
+        self.admit(rpcs::BUNDLE, AccessTarget::Nothing)?;
+        if let Some(connection) = &self.connection
+            && !self.large_reply.reserve_public(connection)
+        {
+            return Err(ApiError::unread_replies());
+        }
+        let state = self.node.state.read();
+        let current = state.bundle().ok_or_else(no_bundle)?;
+        let chain = state.bundles_after(request.after).take(BUNDLES_MAX);
+        Ok(v1::BundleResponse {
+            bundles: chain.map(SignedBundle::to_text).collect(),
+            statements: state.statements().map(str::to_owned).collect(),
+            sequence: current.bundle().terms().sequence,
+        })
+    }
+
+    /// Any node answers.
+    pub(crate) async fn keys(&self, request: v1::KeysRequest) -> Result<v1::KeysResponse> {
+        self.admit_current(rpcs::KEYS, AccessTarget::Nothing, !request.current)
+            .await?;
+        let state = self.node.state.read();
+        let current = state.bundle().ok_or_else(no_bundle)?;
+        let keys = self
+            .node
+            .mark_lost_keys(&state.signing_keys())
+            .into_iter()
+            .map(|key| v1::NodeSigningKey {
+                node: key.node,
+                kid: key.key.id().to_string(),
+                x: key.key.to_base64url(),
+                state: key_state(key.status).to_owned(),
+                since_s: key.since_s,
+            });
+        let terms = current.bundle().terms();
+        Ok(v1::KeysResponse {
+            keys: keys.collect(),
+            sequence: terms.sequence,
+            expires_s: terms.expires_at_s,
+            max_age: Some(duration::from_ms(terms.max_age_s.saturating_mul(1000))),
+        })
+    }
+
+    pub(crate) async fn rotate(&self, request: v1::RotateRequest) -> Result<v1::RotateResponse> {
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::ROTATE, AccessTarget::Nothing)?;
+        let node = (request.node != 0).then_some(request.node);
+        match self.propose(RotateKeys { by, node }).await? {
+            Outcome::RotationWanted { nodes } => Ok(v1::RotateResponse { nodes }),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(crate) async fn retire(&self, request: v1::RetireRequest) -> Result<v1::RetireResponse> {
+        let kid = request.kid.parse().in_field("kid")?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::RETIRE, AccessTarget::Nothing)?;
+        // Two retirements or removals at once could each count on the other's key.
+        self.exclusively(rpcs::RETIRE, async move |api, _view| {
+            api.retire_key(RetireKey { by, kid }).await
+        })
+        .await
+    }
+
+    async fn retire_key(&self, command: RetireKey) -> Result<v1::RetireResponse> {
+        if self
+            .node
+            .would_leave_only_lost_keys(|key| key.key.id() == command.kid)
+        {
+            return Err(ApiError::invalid(
+                "without this key no node could sign certificates now: wait until a new key is \
+                 signing (epochctl key list)",
+            ));
+        }
+        let retired = self.operate(command).await?;
+        Ok(v1::RetireResponse { retired })
+    }
+
+    pub(crate) async fn put_bundle(
+        &self,
+        request: v1::PutBundleRequest,
+    ) -> Result<v1::PutBundleResponse> {
+        let bundle = SignedBundle::parse(&request.bundle)
+            .map_err(|error| ApiError::field("bundle", error_chain(&error)))?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::PUT_BUNDLE, AccessTarget::Nothing)?;
+        if !bundle.names_signer(bundle.bundle().terms().root.id()) {
+            let why =
+                "it must be signed by the root key; the nodes make all other bundles themselves";
+            return Err(ApiError::field("bundle", why));
+        }
+        let now_s = self.node.now_ms() / 1_000;
+        check_root_bundle(&self.node.state.read(), &bundle, now_s).in_field("bundle")?;
+        let sequence = bundle.bundle().terms().sequence;
+        let bundle = Arc::new(bundle);
+        self.operate(PutBundle { by, bundle }).await?;
+        Ok(v1::PutBundleResponse { sequence })
+    }
+
+    pub(crate) async fn put_statement(
+        &self,
+        request: v1::PutStatementRequest,
+    ) -> Result<v1::PutStatementResponse> {
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::PUT_STATEMENT, AccessTarget::Nothing)?;
+        let root = {
+            let state = self.node.state.read();
+            let current = state.bundle().ok_or_else(no_bundle)?;
+            current.bundle().terms().root.clone()
+        };
+        let pin = Pin {
+            cluster: self.node.bootstrap.cluster_id,
+            root,
+        };
+        Statement::verify(&request.statement, &pin, self.node.now_ms())
+            .map_err(|error| ApiError::field("statement", error_chain(&error)))?;
+        let text = request.statement.into();
+        self.operate(PutStatement { by, text }).await?;
+        Ok(v1::PutStatementResponse {})
+    }
+
+    /// The public keys of the newest bundle.
+    pub(crate) fn jwks(&self) -> serde_json::Value {
+        let state = self.node.state.read();
+        let keys = state.bundle().map(|current| current.bundle().keys());
+        let keys = keys.unwrap_or_default().iter().map(|key| key.key.clone());
+        keys.collect::<KeySet>().to_jwks()
+    }
+
+    /// How long a cache may keep the public keys: half their maximum age, so that a resource behind
+    /// a cache still gets a new key in time.
+    pub(crate) fn key_cache_age_s(&self) -> u64 {
+        let state = self.node.state.read();
+        state
+            .bundle()
+            .map_or(0, |current| current.bundle().terms().max_age_s / 2)
+    }
+}
+
+/// How far the clock of the machine that has the root key may be ahead, in seconds.
+const AHEAD_S_MAX: u64 = 60;
+
+/// Catches an operator's mistakes that the state machine would accept: an old bundle, one from the
+/// future (no bundle could follow it until then), or a key that no node has (later bundles would
+/// lack its signature).
+fn check_root_bundle(
+    state: &State,
+    signed: &SignedBundle,
+    now_s: u64,
+) -> std::result::Result<(), String> {
+    let Some(current) = state.bundle() else {
+        return Ok(());
+    };
+    // A retry.
+    if state.bundles_after(0).any(|known| known == signed) {
+        return Ok(());
+    }
+    let (bundle, current) = (signed.bundle(), current.bundle());
+    let (sequence, newest) = (bundle.terms().sequence, current.terms().sequence);
+    if sequence != newest.saturating_add(1) {
+        return Err(format!(
+            "it is bundle {sequence}, and the newest is {newest}: fetch the chain (epochctl key \
+             bundle) and sign the one that follows it"
+        ));
+    }
+    // If wrong clocks dated the newest bundle in the future, its successor cannot be dated earlier.
+    let now_s = now_s.max(current.terms().issued_at_s);
+    let ahead_s = bundle.terms().issued_at_s.saturating_sub(now_s);
+    if ahead_s > AHEAD_S_MAX {
+        return Err(format!(
+            "it was signed {ahead_s} s from now, and no bundle could follow it until then: correct \
+             the clock of the machine that has the root key, and sign it again"
+        ));
+    }
+    let soon_s = now_s.saturating_add(current.terms().max_age_s + AHEAD_S_MAX);
+    if !bundle.keys().iter().any(|key| key.since_s <= soon_s) {
+        return Err("none of its keys signs soon: there would be no certificates".to_owned());
+    }
+    for key in bundle.keys() {
+        let (kid, node) = (key.key.id(), key.node);
+        let is_known = current.find(kid).is_some_and(|known| known.node == node);
+        if !is_known && state.offered(node) != Some(kid) {
+            return Err(format!(
+                "it has the key {kid} for node {node}, which that node neither has nor offers: \
+                 epochctl key list shows what nodes offer"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn no_bundle() -> ApiError {
+    ApiError::new(Reason::NoLeader, "this node has no trust bundle yet")
+}
+
+fn key_state(status: KeyStatus) -> &'static str {
+    match status {
+        KeyStatus::Offered => "offered",
+        KeyStatus::Unendorsed => "unendorsed",
+        KeyStatus::Aging => "aging",
+        KeyStatus::Signing => "signing",
+        KeyStatus::Verifying => "verifying",
+        KeyStatus::Retiring => "retiring",
+    }
+}

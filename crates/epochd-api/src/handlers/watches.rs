@@ -1,0 +1,183 @@
+//! The Watch RPC: a stream of events from this node's own ring. Any node serves it, because what a
+//! node has applied is committed.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use epoch_core::Reason;
+use epoch_proto::v1;
+use epochd_net::quotas::QuotaPermit;
+use epochd_node::events::watch::{WatchEvent, WatchFilter, WatchReader};
+use futures::{Stream, TryStreamExt as _};
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+use crate::auth::access::AccessTarget;
+use crate::context::Api;
+use crate::error::{ApiError, Result};
+use crate::fields::parse;
+use crate::fields::reply::ReplyStream;
+use crate::rpcs;
+
+/// How often an idle watch reports its cursor.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node without a leader keeps its watches. It may be partitioned, so its clients should
+/// try another node.
+const LEADERLESS_MAX: Duration = Duration::from_secs(2);
+/// How long a cursor may be ahead of this node's log. That is longer than a connected follower
+/// lags, so such a cursor is of another cluster, or from before a restore.
+const AHEAD_MAX: Duration = Duration::from_secs(10);
+
+/// One running watch.
+struct WatchCall {
+    api: Api,
+    reader: WatchReader,
+    /// Whether the next reply waits for no event.
+    is_due: bool,
+    /// These two last as long as the watch: registering them costs more than a reply.
+    progress: Pin<Box<Sleep>>,
+    stopping: Pin<Box<WaitForCancellationFutureOwned>>,
+    leaderless_since: Option<Instant>,
+    ahead_since: Option<Instant>,
+    _permit: QuotaPermit,
+}
+
+impl Api {
+    /// Starts a watch. The stream ends with its first error.
+    pub(crate) async fn watch(
+        &self,
+        request: v1::WatchRequest,
+    ) -> Result<impl Stream<Item = Result<v1::WatchResponse>> + Send + use<>> {
+        let filter = filter(&request.scope, &request.prefix)?;
+        let after = parse::optional("after", request.after.as_deref())?;
+        // On a lagging node, "now" would lie before writes that the caller has seen. A watch that resumes needs
+        // no current state, unless this one would deny it.
+        let is_stale = after.is_some() && self.is_permitted(rpcs::WATCH, target(&filter));
+        let caller = self
+            .admit_current(rpcs::WATCH, target(&filter), is_stale)
+            .await?;
+        self.node.leader()?;
+        let Some(permit) = self.node.quotas.watches.try_acquire(caller.as_ref()) else {
+            let why = "this node is at its limit of watches, or this principal has half of them";
+            return Err(ApiError::new(Reason::WatchLimit, why));
+        };
+        let call = WatchCall {
+            api: self.clone(),
+            reader: self.node.watches.watch(filter, after),
+            is_due: true,
+            progress: Box::pin(sleep(PROGRESS_INTERVAL)),
+            stopping: Box::pin(self.node.stopping.clone().cancelled_owned()),
+            leaderless_since: None,
+            ahead_since: None,
+            _permit: permit,
+        };
+        Ok(futures::stream::unfold(
+            Some(Box::new(call)),
+            |call| async {
+                let mut call = call?;
+                let reply = call.next_reply().await;
+                let reply = call.api.count_refusal(reply);
+                let call = reply.is_ok().then_some(call);
+                Some((reply, call))
+            },
+        ))
+    }
+
+    pub(crate) async fn watch_stream(
+        &self,
+        request: v1::WatchRequest,
+    ) -> Result<ReplyStream<v1::WatchResponse>> {
+        Ok(Box::pin(self.watch(request).await?.err_into()))
+    }
+}
+
+pub(crate) fn filter(scope: &str, prefix: &str) -> Result<WatchFilter> {
+    match (scope, prefix) {
+        ("", prefix) => Ok(WatchFilter::Prefix(parse::prefix(prefix)?.to_owned())),
+        (scope, "") => Ok(WatchFilter::Scope(parse::scope(scope)?)),
+        _ => Err(ApiError::field(
+            "prefix",
+            "give a scope or a prefix, not both",
+        )),
+    }
+}
+
+pub(crate) fn target(filter: &WatchFilter) -> AccessTarget<'_> {
+    match filter {
+        WatchFilter::Scope(scope) => AccessTarget::Scope(scope),
+        WatchFilter::Prefix(prefix) => AccessTarget::Prefix(prefix),
+    }
+}
+
+impl WatchCall {
+    /// The permission may have been revoked meanwhile. If only the token is gone, the client reconnects with
+    /// its current one.
+    fn check_access(&self) -> Result<()> {
+        let target = target(&self.reader.filter);
+        if !self.api.is_permitted(rpcs::WATCH, target) {
+            self.api.check_token_still_valid()?;
+            self.api.readmit(rpcs::WATCH, target)?;
+        }
+        Ok(())
+    }
+
+    /// The first reply waits for no event, and gives the cursor at which the watch begins.
+    async fn next_reply(&mut self) -> Result<v1::WatchResponse> {
+        self.progress
+            .as_mut()
+            .reset(Instant::now() + PROGRESS_INTERVAL);
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut self.stopping => return Err(ApiError::stopping()),
+                () = std::future::ready(()), if self.is_due => {}
+                () = &mut self.progress => self.is_due = true,
+                () = self.reader.changed() => {}
+            }
+            self.reader.take_turn().await;
+            let batch = self.reader.read();
+            let batch = batch.map_err(|gone| ApiError::new(Reason::WatchCompacted, gone))?;
+            self.check_access()?;
+            // New events show that there is a leader.
+            let is_leaderless = batch.events.is_empty() && self.api.node.leader().is_err();
+            if duration_of(is_leaderless, &mut self.leaderless_since) > LEADERLESS_MAX {
+                return Err(ApiError::new(
+                    Reason::NoLeader,
+                    "this node has lost contact with the leader",
+                ));
+            }
+            if duration_of(batch.ahead, &mut self.ahead_since) > AHEAD_MAX {
+                let why = "this cursor is beyond the end of the log";
+                return Err(ApiError::new(Reason::WatchCompacted, why));
+            }
+            if self.is_due || !batch.events.is_empty() {
+                self.is_due = batch.more;
+                return Ok(v1::WatchResponse {
+                    events: batch.events.iter().map(message).collect(),
+                    cursor: batch.cursor.to_string(),
+                });
+            }
+        }
+    }
+}
+
+/// For how long `condition` has held without a break. `since` keeps the start between calls.
+fn duration_of(condition: bool, since: &mut Option<Instant>) -> Duration {
+    *since = condition.then(|| since.unwrap_or_else(Instant::now));
+    since.map_or(Duration::ZERO, |since| since.elapsed())
+}
+
+fn message(event: &WatchEvent) -> v1::Event {
+    let who = event.who.as_deref();
+    v1::Event {
+        kind: event.kind.as_str().to_owned(),
+        scope: event.scope.to_string(),
+        epoch: event.epoch.get(),
+        ended: event.ended.map(u64::from),
+        holder: who.map(|(holder, _)| holder.to_string()),
+        session: who.map(|(_, session)| session.hash().to_string()),
+        cursor: event.cursor.to_string(),
+        time_ms: event.time_ms,
+        cause: event.cause.map(|cause| cause.as_str().to_owned()),
+    }
+}

@@ -1,0 +1,61 @@
+//! The public API: one set of handlers, served over gRPC and JSON on every node.
+//!
+//! Every request enters through `transport/dispatch.rs`, and `rpcs.rs` names its handler. A handler takes
+//! these steps in order:
+//!
+//! 1. parse the request, so that any node refuses a malformed one, even without a leader;
+//! 2. forward it, unless this node is the leader or any node may answer;
+//! 3. check the caller's access;
+//! 4. propose a command, or read the state after a leadership check;
+//! 5. build the reply.
+//!
+//! **Invariant: permissions are checked before any lookup** (`auth/access.rs`), and again at apply and
+//! at each delivery.
+//!
+//! | Subject | File | Holds |
+//! | --- | --- | --- |
+//! | All calls | `rpcs.rs` | One row for each RPC: its gRPC method, JSON route, handler and the permission that it needs. |
+//! | | `context.rs`, `error.rs` | [`Api`], the context of a request, which proposes commands; errors in gRPC and JSON. |
+//! | | `openapi.rs`, `openapi/` | The OpenAPI document, from that table and the proto with its comments. |
+//! | Workers' calls | `handlers/acquire.rs`, `handlers/grants.rs`, `handlers/certify.rs` | Acquiring and waiting; releasing, transferring, revoking and reading grants; signing certificates. |
+//! | | `handlers/sessions.rs`, `handlers/keepalives.rs` | Opening, closing and reading sessions; renewing their leases. |
+//! | | `handlers/losses.rs`, `handlers/notified.rs` | The loss stream over HTTP; who gets a keepalive stream's notices. |
+//! | | `handlers/records.rs`, `handlers/watches.rs`, `handlers/history.rs` | Records; watches; the history of grants. |
+//! | | `handlers/rollback.rs` | The alarm when a caller's certificate proves a rollback. |
+//! | Operators' calls | `handlers/cluster.rs`, `handlers/members.rs` | Status, leader transfer, format, audit and backup; membership. |
+//! | | `handlers/permissions.rs`, `handlers/identity.rs`, `handlers/lockout.rs` | Permissions, tokens and limits; rules for outside JWTs; refusing to lock everyone out. |
+//! | | `handlers/trust.rs` | Trust bundles, signing keys and statements. |
+//! | Callers | `auth/credential.rs`, `auth/login.rs`, `auth/access.rs` | A token or certificate; its principal; the permission check. |
+//! | Transport | `transport/dispatch.rs` | What each of the three listeners serves. |
+//! | | `transport/http.rs`, `transport/body.rs` | The JSON form of the RPCs; reading a body. |
+//! | | `transport/batches.rs`, `transport/forward.rs` | A busy client's stream of calls; forwarding to the leader. |
+//! | | `transport/deadline.rs`, `transport/proxies.rs` | A call's deadline; replies that must begin before a proxy's time-out. |
+//! | Fields | `fields/parse.rs`, `fields/page.rs`, `fields/reply.rs` | Parsing fields; page tokens; shared parts of replies. |
+//! | Monitoring | `monitoring/latency.rs`, `monitoring/spans.rs` | Timing calls; what a span may contain. |
+//!
+//! # Adding an RPC
+//!
+//! Declare it in epochd.proto, add its row to `rpcs.rs`, and write its handler in `handlers/`. Then add
+//! a row to the table of RPCs in `epoch-client`, one to the manual's API reference, and a call to
+//! tests/interop/openapi. A new method would break implementers of a released service's trait, so add
+//! a service.
+
+mod auth;
+mod context;
+mod error;
+pub mod fields;
+mod handlers;
+mod monitoring;
+mod openapi;
+mod rpcs;
+mod transport;
+
+pub use self::auth::access::{AccessTarget, Needs};
+pub use self::auth::credential::Credential;
+pub use self::context::Api;
+pub use self::error::{ApiError, Result};
+pub use self::monitoring::latency::timed_calls;
+pub use self::rpcs::Rpc;
+pub use self::transport::body::JsonBody;
+pub use self::transport::dispatch::{AdminService, ClientService, PeerService};
+pub use self::transport::http::{UNBUFFERED, query};

@@ -1,0 +1,40 @@
+//! Timing calls, for the histogram `epochd_rpc_seconds`.
+
+use std::any::Any;
+
+use epoch_proto::v1;
+use futures::FutureExt as _;
+
+use crate::context::Api;
+use crate::rpcs::{self, Rpc};
+
+/// The series of acquires that may wait in a queue. Their times would hide those of the others.
+const WAITING_ACQUIRE: &str = "EpochService.Acquire/wait";
+
+/// The values of the label `rpc`. Watches and backups last as long as their callers read.
+pub fn timed_calls() -> impl Iterator<Item = &'static str> {
+    let is_timed = |rpc: &&Rpc| ![rpcs::WATCH, rpcs::BACKUP].contains(rpc);
+    let names = rpcs::ALL.iter().filter(is_timed).map(|rpc| rpc.name);
+    names.chain([WAITING_ACQUIRE])
+}
+
+/// The series that a request counts in.
+pub(crate) fn series(rpc: Rpc, request: &impl Any) -> &'static str {
+    let acquire = (request as &dyn Any).downcast_ref::<v1::AcquireRequest>();
+    match acquire.and_then(|acquire| acquire.wait) {
+        Some(wait) if (wait.seconds, wait.nanos) != (0, 0) => WAITING_ACQUIRE,
+        _ => rpc.name,
+    }
+}
+
+impl Api {
+    /// Times a handler until it ends or is dropped.
+    pub(crate) fn timed<F: Future>(
+        &self,
+        series: &str,
+        handler: F,
+    ) -> impl Future<Output = F::Output> {
+        let timer = self.node.metrics.time_call(series);
+        handler.inspect(move |_| drop(timer))
+    }
+}

@@ -1,0 +1,9 @@
+//! How a request reaches its handler: by gRPC, as JSON, in a batch, or forwarded by a follower.
+
+pub(crate) mod batches;
+pub(crate) mod body;
+pub(crate) mod deadline;
+pub(crate) mod dispatch;
+pub(crate) mod forward;
+pub(crate) mod http;
+pub(crate) mod proxies;

@@ -1,0 +1,108 @@
+//! Reading a JSON request's body within limits of size and time, and parsing it.
+
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::extract::{FromRequest, Request};
+use axum::http::header;
+use epoch_core::{Reason, without_bom};
+use futures::StreamExt as _;
+use serde::de::DeserializeOwned;
+
+use crate::error::{ApiError, Result};
+
+/// The largest JSON request: every field fits at its longest, escaped.
+const BODY_BYTES_MAX: usize = 64 << 10;
+/// How much of an oversized body is still read: a caller that is cut off while it sends may never
+/// see the refusal.
+const DRAINED_BYTES_MAX: usize = 4 << 20;
+/// How long a body may take to arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The whole body, or why it could not be read.
+#[derive(Debug)]
+pub struct JsonBody(Result<Bytes>);
+
+impl JsonBody {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.as_ref().is_ok_and(Bytes::is_empty)
+    }
+
+    /// The body as it was sent, or why it could not be read.
+    pub fn bytes(&self) -> Result<&[u8]> {
+        self.0.as_deref().map_err(Clone::clone)
+    }
+
+    pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
+        let body = without_bom(self.bytes()?);
+        match body.trim_ascii_start() {
+            [b'{', ..] => {
+                serde_json::from_slice(body).map_err(|error| field_error::<T>(body, &error))
+            }
+            [0x1f, 0x8b, ..] => Err(invalid("it is compressed with gzip: send it uncompressed")),
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(invalid("it is UTF-16: send UTF-8")),
+            // serde would accept an array as the fields in order, whatever the caller meant by it.
+            _ => Err(invalid("it is not a JSON object")),
+        }
+    }
+}
+
+/// Names the field at fault. That takes a second pass, which good requests do not pay for.
+fn field_error<T: DeserializeOwned>(body: &[u8], error: &serde_json::Error) -> ApiError {
+    let again =
+        serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(body));
+    match again {
+        Err(at) if error.is_data() && at.path().iter().len() > 0 => {
+            ApiError::field(&at.path().to_string(), error)
+        }
+        Ok(_) | Err(_) => invalid(error),
+    }
+}
+
+fn invalid(why: impl std::fmt::Display) -> ApiError {
+    ApiError::invalid(format_args!("the body: {why}"))
+}
+
+impl<S: Sync> FromRequest<S> for JsonBody {
+    type Rejection = std::convert::Infallible;
+
+    async fn from_request(
+        request: Request,
+        _state: &S,
+    ) -> std::result::Result<Self, Self::Rejection> {
+        let reading = tokio::time::timeout(BODY_TIMEOUT, read(request));
+        let late = |_elapsed| {
+            ApiError::invalid(format!("the body has not arrived within {BODY_TIMEOUT:?}"))
+        };
+        Ok(Self(reading.await.map_err(late).flatten()))
+    }
+}
+
+async fn read(request: Request) -> Result<Bytes> {
+    let encoding = request.headers().get(header::CONTENT_ENCODING).cloned();
+    let mut parts = request.into_body().into_data_stream();
+    let mut body = Vec::new();
+    let mut length = 0_usize;
+    while let Some(part) = parts.next().await {
+        let part =
+            part.map_err(|_broken_off| ApiError::invalid("the body did not arrive whole"))?;
+        length = length.saturating_add(part.len());
+        if length <= BODY_BYTES_MAX {
+            body.extend_from_slice(&part);
+        } else if length > DRAINED_BYTES_MAX {
+            break;
+        }
+    }
+    if length > BODY_BYTES_MAX {
+        let message = format!("the body is over {BODY_BYTES_MAX} bytes");
+        return Err(ApiError::new(Reason::TooLarge, message));
+    }
+    // Some clients put a character set into that header, and send plain JSON.
+    let is_plain = body.is_empty() || without_bom(&body).trim_ascii_start().starts_with(b"{");
+    match encoding.filter(|_| !is_plain) {
+        Some(encoding) => Err(invalid(format_args!(
+            "Content-Encoding {encoding:?} is not supported: send uncompressed JSON"
+        ))),
+        None => Ok(body.into()),
+    }
+}

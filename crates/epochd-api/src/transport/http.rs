@@ -1,0 +1,295 @@
+//! The HTTP routers of the client and admin listeners, and the JSON form of the RPCs.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{FromRequestParts, Path, Query, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use epoch_core::Reason;
+use epoch_machine::Verb;
+use epoch_proto::{duration, v1};
+use epochd_node::Node;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tonic::Status;
+use tonic::service::Routes;
+
+use super::body::JsonBody;
+use super::proxies::JsonProxy;
+use crate::auth::access::{AccessTarget, Needs};
+use crate::context::Api;
+use crate::error::{ApiError, Result};
+use crate::rpcs::{self, Rpc, Unary};
+
+const METRICS: Rpc = Rpc {
+    name: "/metrics",
+    needs: Needs::Verb(Verb::Metrics),
+};
+
+/// The media type of a stream with one JSON object a line.
+pub(crate) const NDJSON: &str = "application/x-ndjson";
+
+/// For a stream. Without this header, nginx holds it back until a buffer is full.
+pub const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
+
+/// The JSON routes, and the gRPC services in `others`.
+pub(crate) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
+    rpcs::json_routes()
+        .method_not_allowed_fallback(no_such_method)
+        .with_state(Api::new(node))
+        .merge(others.prepare().into_axum_router())
+        .fallback(no_such_path)
+}
+
+/// Metrics, and the routes of `page`.
+pub(crate) fn admin_router(node: &Arc<Node>, page: Router<Api>) -> Router {
+    Router::new()
+        .route(METRICS.name, axum::routing::get(metrics))
+        .merge(page)
+        .with_state(Api::new(node))
+}
+
+impl FromRequestParts<Self> for Api {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        api: &Self,
+    ) -> std::result::Result<Self, Infallible> {
+        Ok(api.for_caller(&parts.extensions))
+    }
+}
+
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+async fn no_such_path(request: Request) -> Response {
+    let path = request.uri().path();
+    if is_grpc(request.headers()) {
+        let why = format!("the method {path} is not offered by this version");
+        return Status::from(ApiError::new(Reason::Unimplemented, why)).into_http();
+    }
+    if path == "/ui" {
+        let why = "/ui is on the admin port, by default 7620; `epochctl member list` shows it";
+        return ApiError::verbatim(Reason::NotFound, why.to_owned()).into_response();
+    }
+    ApiError::new(Reason::NotFound, format_args!("there is no {path}")).into_response()
+}
+
+async fn no_such_method(method: Method, uri: Uri) -> Response {
+    let path = uri.path();
+    let why = format!("{method} is not a method of {path}; the Allow header lists its methods");
+    ApiError::verbatim(Reason::NotFound, why).problem(StatusCode::METHOD_NOT_ALLOWED)
+}
+
+/// Runs the handler of a parsed request, and replies in JSON.
+async fn reply<R: Unary>(api: &Api, request: Result<R>) -> Response {
+    let reply = async { request?.handle(api).await }.await;
+    api.count_refusal(reply).map(Json).into_response()
+}
+
+pub(crate) async fn from_body<R: Unary>(api: Api, body: JsonBody) -> Response {
+    reply(&api, body.parse::<R>()).await
+}
+
+pub(crate) async fn from_query<R: Unary>(api: Api, uri: Uri) -> Response {
+    reply(&api, query::<R>(&uri)).await
+}
+
+/// Parses a URL's query. Refuses one that is not UTF-8.
+pub fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T> {
+    let invalid = |why: String| ApiError::invalid(format_args!("the query: {why}"));
+    // The parser would replace invalid UTF-8 with U+FFFD, and so merge two distinct names.
+    let decoded = percent_encoding::percent_decode_str(uri.query().unwrap_or_default());
+    let text = decoded.decode_utf8();
+    text.map_err(|error| invalid(error.to_string()))?;
+    let Query(query) = Query::try_from_uri(uri).map_err(|error| invalid(error.body_text()))?;
+    Ok(query)
+}
+
+type SessionPath = std::result::Result<Path<String>, PathRejection>;
+
+fn session_id(path: SessionPath) -> Result<String> {
+    path.map(|Path(id)| id)
+        .map_err(|error| ApiError::invalid(format_args!("the path: {}", error.body_text())))
+}
+
+/// Sets a field that the URL carries. The body may repeat it, but not contradict it.
+fn set_from_url(name: &str, field: &mut String, in_url: String) -> Result<()> {
+    if !field.is_empty() && *field != in_url {
+        let why = "the body and the URL differ: give it in the URL only";
+        return Err(ApiError::field(name, why));
+    }
+    *field = in_url;
+    Ok(())
+}
+
+/// Behind a proxy, a long wait takes several calls.
+pub(crate) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> Response {
+    let request = body.parse::<v1::AcquireRequest>();
+    let wait = request.as_ref().ok().and_then(|it| it.wait.as_ref());
+    let wait = Duration::from_millis(wait.and_then(duration::to_ms).unwrap_or(0));
+    if !proxy.cuts(wait) {
+        return reply(&api, request).await;
+    }
+    api.keeps_wait_deadline = true;
+    let detail = "the wait goes on, but a proxy would now end this call; send the same call again \
+                  at once, to keep the place in the queue";
+    Box::pin(proxy.limit(reply(&api, request), detail)).await
+}
+
+/// The session id is in the path, and the body may be empty.
+pub(crate) async fn keep_alive(api: Api, path: SessionPath, body: JsonBody) -> Response {
+    let reply = async {
+        let id = session_id(path)?;
+        let mut request = match body.is_empty() {
+            true => v1::KeepAliveRequest::default(),
+            false => body.parse()?,
+        };
+        set_from_url("session_id", &mut request.session_id, id)?;
+        api.keep_alive(request).await
+    };
+    api.count_refusal(reply.await).map(Json).into_response()
+}
+
+pub(crate) async fn close(api: Api, path: SessionPath) -> Response {
+    let request = session_id(path).map(|session_id| v1::CloseRequest { session_id });
+    reply(&api, request).await
+}
+
+pub(crate) async fn get_session(api: Api, path: SessionPath, uri: Uri) -> Response {
+    #[derive(Deserialize, Default)]
+    #[serde(default, deny_unknown_fields)]
+    struct SessionQuery {
+        limit: u32,
+        page: Option<String>,
+    }
+    let request = session_id(path).and_then(|session_id| {
+        let SessionQuery { limit, page } = query(&uri)?;
+        Ok(v1::GetSessionRequest {
+            session_id,
+            limit,
+            page,
+        })
+    });
+    reply(&api, request).await
+}
+
+/// The scope is in the query, as for a read; the rest is in the body.
+pub(crate) async fn put_record(api: Api, uri: Uri, body: JsonBody) -> Response {
+    /// Unlike protobuf, JSON can tell a missing value from an empty one. A forgotten value must not
+    /// empty the record.
+    #[derive(Deserialize)]
+    struct HasValue {
+        value: Option<IgnoredAny>,
+    }
+    let request = query(&uri).and_then(|v1::GetRecordRequest { scope }| {
+        let mut request: v1::PutRecordRequest = body.parse()?;
+        set_from_url("scope", &mut request.scope, scope)?;
+        if body.parse::<HasValue>()?.value.is_none() {
+            let why = r#"it is missing; give the value in base64, or "" for an empty one"#;
+            return Err(ApiError::field("value", why));
+        }
+        Ok(request)
+    });
+    reply(&api, request).await
+}
+
+pub(crate) async fn delete_record(api: Api, uri: Uri, body: JsonBody) -> Response {
+    let request = query(&uri).and_then(|v1::GetRecordRequest { scope }| {
+        let mut request: v1::DeleteRecordRequest = body.parse()?;
+        set_from_url("scope", &mut request.scope, scope)?;
+        Ok(request)
+    });
+    reply(&api, request).await
+}
+
+/// Streams one JSON object a line. A refusal is the last line, as `{"error": …}`.
+pub(crate) async fn watch(api: Api, uri: Uri) -> Result<impl IntoResponse> {
+    let replies = api.count_refusal(async { api.watch(query(&uri)?).await }.await)?;
+    Ok(ndjson(replies.map(|reply| match reply {
+        Ok(reply) => serde_json::to_string(&reply),
+        Err(error) => serde_json::to_string(&serde_json::json!({"error": {
+            "reason": error.reason.as_str(),
+            "detail": error.message,
+        }})),
+    })))
+}
+
+pub(crate) async fn losses(api: Api, path: SessionPath) -> Result<impl IntoResponse> {
+    let lines = api.count_refusal(async { api.losses(&session_id(path)?).await }.await)?;
+    Ok(ndjson(lines.map(|line| serde_json::to_string(&line))))
+}
+
+fn ndjson(lines: impl Stream<Item = serde_json::Result<String>> + Send + 'static) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, NDJSON),
+        // A proxy that compresses or caches the stream would hold its lines back.
+        (header::CACHE_CONTROL, "no-store, no-transform"),
+    ];
+    let body = Body::from_stream(lines.map_ok(|line| line + "\n"));
+    (headers, UNBUFFERED, body).into_response()
+}
+
+pub(crate) async fn openapi() -> Result<impl IntoResponse> {
+    let content_type = [(header::CONTENT_TYPE, "application/json")];
+    Ok((content_type, crate::openapi::document()?))
+}
+
+pub(crate) async fn backup(api: Api, proxy: JsonProxy, uri: Uri) -> Response {
+    let detail = "the snapshot takes longer than a proxy waits; use `epochctl backup save`, or \
+                  call a node directly";
+    let file = async { backup_file(api, uri).await.into_response() };
+    proxy.limit(file, detail).await
+}
+
+/// Streams the snapshot file. A read error cuts the body short of its `Content-Length`.
+async fn backup_file(api: Api, uri: Uri) -> Result<impl IntoResponse> {
+    let backup = async { api.backup(query(&uri)?).await };
+    let (total_bytes, chunks) = api.count_refusal(backup.await)?;
+    let content_type = [(header::CONTENT_TYPE, "application/octet-stream")];
+    let length = [(header::CONTENT_LENGTH, total_bytes)];
+    let chunks = futures::TryStreamExt::map_err(chunks, |error| error.message);
+    Ok((content_type, length, Body::from_stream(chunks)))
+}
+
+/// Ignores the query.
+pub(crate) async fn status(api: Api) -> Response {
+    reply(&api, Ok(v1::StatusRequest {})).await
+}
+
+pub(crate) async fn bundle(api: Api, uri: Uri) -> Response {
+    cacheable(&api, reply(&api, query::<v1::BundleRequest>(&uri)).await)
+}
+
+pub(crate) async fn jwks(api: Api) -> Response {
+    cacheable(&api, Json(api.jwks()).into_response())
+}
+
+/// Lets caches keep a reply that contains public keys, but not a refusal.
+fn cacheable(api: &Api, response: Response) -> Response {
+    let policy = match response.status().is_success() {
+        true => format!("public, max-age={}", api.key_cache_age_s()),
+        false => "no-store".to_owned(),
+    };
+    ([(header::CACHE_CONTROL, policy)], response).into_response()
+}
+
+pub(crate) async fn ready(api: Api) -> Result<&'static str> {
+    api.node.readiness()?;
+    Ok("ok")
+}
+
+async fn metrics(api: Api) -> Result<String> {
+    let caller = api.count_refusal(api.admit(METRICS, AccessTarget::Nothing))?;
+    Ok(api.node.render_metrics(caller.as_ref()))
+}

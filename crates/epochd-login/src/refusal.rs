@@ -1,0 +1,88 @@
+//! Why a JWT is refused.
+//!
+//! A message repeats only values of the token itself, never those of a rule: anyone can get a validly
+//! signed token from a public issuer.
+
+use epoch_core::Principal;
+use epoch_machine::IdentityText;
+use serde_json::Value;
+
+/// Each message ends with the next step.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum LoginRefusal {
+    #[error("the token is not a valid JWT: {0}; send it exactly as its issuer made it")]
+    Malformed(&'static str),
+    #[error(
+        "this is an epoch certificate, which is for resources and logs nobody in; send your platform's token"
+    )]
+    Certificate,
+    #[error("the token's typ is {0}; send an identity token, whose typ is JWT")]
+    Type(String),
+    #[error("the token's alg is {0}; send one signed with RSA, ECDSA or Ed25519, such as RS256")]
+    Algorithm(String),
+    #[error(
+        "no identity rule names the token's issuer, {0}; ask an operator to add one (epochctl identity put)"
+    )]
+    Issuer(String),
+    #[error(
+        "the token's key {id} is not among the known keys of {issuer}; get a new token, or ask an operator to check the issuer (epochctl identity list)"
+    )]
+    UnknownKey { issuer: IdentityText, id: String },
+    #[error("the token's signature does not verify with the keys of {issuer}; get a new token")]
+    Signature {
+        issuer: IdentityText,
+        /// The signature's first bytes. An issuer may have replaced a key and kept its id.
+        id: String,
+    },
+    #[error(
+        "the token expired {0} s ago; get a new one, and keep it in a token file, which clients read again for each call"
+    )]
+    Expired(u64),
+    #[error(
+        "the token is not valid for another {0} s; check the clocks of its issuer and the nodes"
+    )]
+    Early(u64),
+    #[error(
+        "no rule of this issuer accepts the token's audience, {0}; request a token for the rule's audience"
+    )]
+    Audience(String),
+    #[error(
+        "no rule of this issuer and audience accepts the token's subject, {0}; ask an operator to add one (epochctl identity put)"
+    )]
+    Subject(String),
+    #[error(
+        "the token's claim {claim} is {value}, which the rule for its subject does not accept; ask an operator to check the rule (a nested claim is written /outer/inner)"
+    )]
+    Claim { claim: String, value: String },
+    #[error("the token gives no principal: {0}; ask an operator to change the rule's principal")]
+    Principal(String),
+    #[error(
+        "the token's claims give the principal {0}, which is an operator; ask for a rule with a fixed principal, or to have operate revoked"
+    )]
+    Operator(Principal),
+}
+
+impl LoginRefusal {
+    /// The issuer whose newer keys might verify the token, and an id of what is looked for.
+    pub fn issuer_to_ask(&self) -> Option<(&IdentityText, &String)> {
+        match self {
+            Self::UnknownKey { issuer, id } | Self::Signature { issuer, id } => Some((issuer, id)),
+            _ => None,
+        }
+    }
+}
+
+/// An untrusted value as JSON, cut to a length that suits a message.
+pub(crate) fn shown(value: &Value) -> String {
+    const BYTES_MAX: usize = 260;
+    if value.is_null() {
+        return "missing".to_owned();
+    }
+    let mut text = value.to_string();
+    if text.len() > BYTES_MAX {
+        text.truncate(text.floor_char_boundary(BYTES_MAX));
+        text.push('…');
+    }
+    text
+}

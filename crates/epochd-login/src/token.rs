@@ -1,0 +1,163 @@
+//! A presented JWT with what the rules say of it, and the cache of accepted ones.
+//!
+//! A result counts only for the rules and keys that gave it, and the time is checked at each use. So
+//! neither the cache nor an open stream outlives a rule, a key or the token.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use arc_swap::ArcSwap;
+use epoch_core::Principal;
+use epoch_machine::{IdentityRule, IdentityView, State, TokenHash};
+
+use crate::jwt::{Jwt, TokenLifetime};
+use crate::refusal::LoginRefusal;
+use crate::rule;
+use crate::token_hash::hash_of_token;
+
+/// The longest JWT: half of what HTTP/2 allows for all headers here.
+pub const JWT_BYTES_MAX: usize = 8_192;
+/// The tokens in each of the cache's two generations: about 16,000 of Kubernetes'.
+const GENERATION_BYTES_MAX: usize = 16 << 20;
+
+/// Who a token stands for, and why.
+#[derive(Debug)]
+pub struct WorkloadLogin {
+    /// The principal that the rule gives.
+    pub principal: Principal,
+    /// The rule that accepted the token.
+    pub rule: IdentityRule,
+    /// Its claim `sub`.
+    pub subject: String,
+    /// When it is valid.
+    pub lifetime: TokenLifetime,
+}
+
+type LoginResult = Result<Arc<WorkloadLogin>, LoginRefusal>;
+
+/// A bearer token that looks like a JWT.
+pub struct WorkloadToken {
+    /// The token as it was presented. It is a secret.
+    pub text: Arc<str>,
+    /// The SHA-256 of the text.
+    pub hash: TokenHash,
+    /// With the [version](State::identity_version) that it is for.
+    result: ArcSwap<(u128, LoginResult)>,
+}
+
+impl WorkloadToken {
+    /// A JSON object begins like this in base64url.
+    pub fn is_jwt(text: &str) -> bool {
+        (text.starts_with("ey") || text.starts_with("ew")) && text.contains('.')
+    }
+
+    /// Who the token stands for at `now_ms`, by the state's rules and keys.
+    pub fn login(&self, state: &State, now_ms: u64) -> LoginResult {
+        let login = self.result(state)?;
+        login.lifetime.check(now_ms)?;
+        let who = &login.principal;
+        if login.rule.builds_principals() && !state.is_open() && state.may_operate(Some(who)) {
+            return Err(LoginRefusal::Operator(who.clone()));
+        }
+        Ok(login)
+    }
+
+    /// What the state's rules and keys say, whatever the time is.
+    pub fn result(&self, state: &State) -> LoginResult {
+        let (last, version) = (self.result.load(), state.identity_version());
+        if last.0 == version {
+            return last.1.clone();
+        }
+        let result = evaluate(&self.text, &state.identity());
+        self.result.store(Arc::new((version, result.clone())));
+        result
+    }
+}
+
+impl fmt::Debug for WorkloadToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WorkloadToken").finish_non_exhaustive()
+    }
+}
+
+impl PartialEq for WorkloadToken {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash == other.hash
+    }
+}
+
+impl Eq for WorkloadToken {}
+
+fn evaluate(text: &str, known: &IdentityView) -> LoginResult {
+    let jwt = Jwt::parse(text)?;
+    let issuer = jwt.verify(known)?;
+    let lifetime = jwt.lifetime()?;
+    let rules = known.rules().filter(|rule| rule.issuer == issuer);
+    let (rule, principal) = rule::choose(rules.collect(), &jwt.claims)?;
+    Ok(Arc::new(WorkloadLogin {
+        principal,
+        rule: rule.clone(),
+        subject: jwt.claims["sub"].as_str().unwrap_or_default().to_owned(),
+        lifetime,
+    }))
+}
+
+/// Tokens that a rule has accepted. Refused ones are not kept, so strangers displace nothing.
+#[derive(Default)]
+pub struct WorkloadTokens(Mutex<TokenGenerations>);
+
+#[derive(Default)]
+struct TokenGenerations {
+    young: HashMap<Arc<str>, Arc<WorkloadToken>>,
+    young_bytes: usize,
+    old: HashMap<Arc<str>, Arc<WorkloadToken>>,
+}
+
+impl WorkloadTokens {
+    fn lock(&self) -> MutexGuard<'_, TokenGenerations> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks a token while holding no lock, and caches it if a rule accepts it. Also returns whether one did.
+    pub fn check(&self, text: &str, known: &IdentityView) -> (Arc<WorkloadToken>, bool) {
+        let result = evaluate(text, known);
+        let is_accepted = result.is_ok();
+        let token = Arc::new(WorkloadToken {
+            text: text.into(),
+            hash: hash_of_token(text),
+            result: ArcSwap::from_pointee((known.version, result)),
+        });
+        if is_accepted {
+            self.insert(&token);
+        }
+        (token, is_accepted)
+    }
+
+    /// The cached token with this text.
+    pub fn get(&self, text: &str) -> Option<Arc<WorkloadToken>> {
+        let cache = self.lock();
+        cache
+            .young
+            .get(text)
+            .or_else(|| cache.old.get(text))
+            .cloned()
+    }
+
+    fn insert(&self, token: &Arc<WorkloadToken>) {
+        let mut cache = self.lock();
+        if cache.young_bytes >= GENERATION_BYTES_MAX {
+            (cache.old, cache.young_bytes) = (std::mem::take(&mut cache.young), 0);
+        }
+        cache.young_bytes += token.text.len();
+        cache
+            .young
+            .insert(Arc::clone(&token.text), Arc::clone(token));
+    }
+}
+
+impl fmt::Debug for WorkloadTokens {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WorkloadTokens").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,84 @@
+//! Limits on replies of many rows. A client that requests them and does not read them would fill
+//! the node's memory. So only a few may be unread, and none for long.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use epoch_core::Principal;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::ConnectionHandle;
+use crate::quotas::QuotaPermit;
+
+/// Large replies of one connection that are being built or are unread.
+pub(super) const PER_CONNECTION_MAX: usize = 4;
+/// The same for a listener, not counting public replies. The largest take about 2 MiB each.
+pub(super) const PER_LISTENER_MAX: usize = 128;
+/// A connection that has not read a large reply after this time is closed.
+const READ_WITHIN: Duration = Duration::from_secs(30);
+
+/// Each request has one. A handler makes a reservation here before it builds a large
+/// reply, and the reservation lasts until the reply is sent.
+#[derive(Debug, Clone, Default)]
+pub struct LargeReply(Arc<OnceLock<Reservation>>);
+
+#[derive(Debug)]
+struct Reservation {
+    _permits: (OwnedSemaphorePermit, Option<QuotaPermit>),
+    closing: CancellationToken,
+    /// Cancels its token when the reply has been sent.
+    sent: DropGuard,
+}
+
+impl LargeReply {
+    /// Waits for the connection's other large replies. Returns false if the listener or the caller
+    /// is at its limit.
+    pub async fn reserve(&self, on: &ConnectionHandle, caller: Option<&Principal>) -> bool {
+        // In this order, a request that waits takes nothing from other connections.
+        if let Ok(of_connection) = Arc::clone(&on.large_replies).acquire_owned().await
+            && let Some(of_listener) = on.connections.large_replies.try_acquire(caller)
+        {
+            self.set(on, (of_connection, Some(of_listener)));
+        }
+        self.is_reserved()
+    }
+
+    /// For a reply that needs no credential. Returns false if the connection is at its limit,
+    /// because a request that waited would itself take memory.
+    pub fn reserve_public(&self, on: &ConnectionHandle) -> bool {
+        if let Ok(of_connection) = Arc::clone(&on.large_replies).try_acquire_owned() {
+            self.set(on, (of_connection, None));
+        }
+        self.is_reserved()
+    }
+
+    fn set(&self, on: &ConnectionHandle, permits: (OwnedSemaphorePermit, Option<QuotaPermit>)) {
+        self.0.get_or_init(|| Reservation {
+            _permits: permits,
+            closing: on.closing.clone(),
+            sent: CancellationToken::new().drop_guard(),
+        });
+    }
+
+    pub(super) fn is_reserved(&self) -> bool {
+        self.0.get().is_some()
+    }
+
+    /// Closes the connection unless the reply is sent within [`READ_WITHIN`] from now.
+    pub(super) fn start_read_timer(&self) {
+        let Some(reservation) = self.0.get() else {
+            return;
+        };
+        let (sent, closing) = (
+            reservation.sent.token().clone(),
+            reservation.closing.clone(),
+        );
+        tokio::spawn(async move {
+            let read = tokio::time::timeout(READ_WITHIN, sent.cancelled());
+            if read.await.is_err() {
+                closing.cancel();
+            }
+        });
+    }
+}

@@ -1,0 +1,18 @@
+//! A node's sockets: who is at the other end, and how much each caller may take. It knows no RPC.
+//!
+//! | File | Holds |
+//! | --- | --- |
+//! | `tls/listener.rs`, `tls/connector.rs` | Accepting a connection and completing its handshake; dialling a peer. |
+//! | `tls/` | The certificates of listeners: reading, verifying, reloading and issuing them. [`tls`] lists its files. |
+//! | `connections/serve.rs`, `connections/coalesce.rs` | HTTP on each connection; one write for the replies that are ready together. |
+//! | `connections/` | The limits: open files, idle strangers, a connection's tasks, floods of batched calls, large replies. [`connections`] lists its files. |
+//! | `quotas.rs` | Fair shares of a resource that all callers use. |
+//! | `addresses.rs` | Parsing and checking a node's three addresses. |
+//!
+//! **Invariant: nodes never exchange plaintext.** A message's sender is the node in the connection's
+//! certificate (`tls/peer.rs`).
+
+pub mod addresses;
+pub mod connections;
+pub mod quotas;
+pub mod tls;

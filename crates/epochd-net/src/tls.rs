@@ -1,0 +1,70 @@
+//! TLS: who is at the other end of a connection.
+//!
+//! - `peer.rs`: between nodes it is always mutual. Each presents a certificate of the peer CA whose
+//!   URI names its cluster and node (`name.rs`), and checks the other's (`verify.rs`).
+//! - `client.rs`: on the client and admin listeners, a client certificate is optional.
+//! - `listener.rs` accepts connections, and `connector.rs` dials peers.
+//! - `files.rs` reads the certificates, and `reload.rs` picks up new ones without a restart.
+//!   `validity.rs` says when they expire.
+//! - `issue.rs` makes certificates, and `provision.rs` writes those of new nodes.
+
+mod client;
+mod connector;
+mod files;
+mod issue;
+mod listener;
+mod name;
+mod peer;
+mod provision;
+mod reload;
+mod validity;
+mod verify;
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{ServerConfig, version};
+
+pub use client::{ClientIdentity, ClientTls};
+pub use files::TlsError;
+pub use files::TlsFiles;
+pub use listener::{ListenerTls, incoming};
+pub use name::PeerName;
+pub use peer::PeerTls;
+pub use provision::{DevCertificates, PeerCa, PeerCertificates, write_private};
+pub use reload::reload_on_change;
+
+/// The folder of a node's certificates, in its data folder.
+pub const FOLDER: &str = "tls";
+
+/// A certificate with its chain, and its key.
+type KeyedChain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
+/// For gRPC.
+const ALPN_H2: &[u8] = b"h2";
+/// For JSON clients without HTTP/2.
+const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// Named wherever TLS is set up, so that nothing depends on a process-wide default.
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+/// A TLS 1.3 server that presents the certificate in `files`.
+fn server_config(
+    files: &TlsFiles,
+    (chain, key): KeyedChain,
+    verifier: Arc<dyn ClientCertVerifier>,
+    protocols: &[&[u8]],
+) -> Result<ServerConfig, TlsError> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&version::TLS13])
+        .map_err(TlsError::Protocol)?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, key)
+        .map_err(|source| files.mismatch(source))?;
+    config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+    Ok(config)
+}

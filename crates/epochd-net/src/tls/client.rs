@@ -1,0 +1,80 @@
+//! TLS on the client and admin listeners. The server presents a certificate, and a client may.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::server::WebPkiClientVerifier;
+
+use super::listener::ListenerTls;
+use super::name::uris;
+use super::reload::{Reload, Reloading};
+use super::verify::CallerVerifier;
+use super::{ALPN_H2, ALPN_HTTP1, FOLDER, KeyedChain, TlsError, TlsFiles, server_config};
+use crate::connections::ConnectionHandle;
+
+/// The certificate, key and client CA in [`FOLDER`], which are used if the settings name none.
+pub(super) const FILES: [&str; 3] = ["server.pem", "server-key.pem", "client-ca.pem"];
+
+/// The caller of a client connection.
+#[derive(Debug, Clone)]
+pub struct ClientIdentity {
+    /// The URIs of the client's verified certificate, if it presented one.
+    pub uris: Arc<[String]>,
+    /// A certificate alone does not prove the connection: only an admitted call does.
+    pub connection: Arc<ConnectionHandle>,
+}
+
+/// How clients connect: over TLS, or in plaintext.
+#[derive(Debug, Clone)]
+pub struct ClientTls(Option<Arc<Reloading<ServerConfig>>>);
+
+impl ClientTls {
+    /// Uses the given files, or else those in the data folder, or else plaintext.
+    pub fn open(given: Option<&TlsFiles>, data_dir: &Path) -> Result<Self, TlsError> {
+        let [cert, key, ca] = FILES.map(|file| data_dir.join(FOLDER).join(file));
+        let ca = ca.exists().then_some(ca);
+        let in_folder = cert.exists().then_some(TlsFiles { cert, key, ca });
+        let files = given.cloned().or(in_folder);
+        let tls = files.map(|files| Reloading::open("client", files, config));
+        Ok(Self(tls.transpose()?))
+    }
+
+    /// Whether there is no certificate to serve with.
+    pub fn is_plaintext(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// What [`reload_on_change`](super::reload_on_change) watches.
+    pub fn reloadable(&self) -> Option<Arc<dyn Reload>> {
+        Some(self.0.clone()?)
+    }
+}
+
+impl ListenerTls for ClientTls {
+    type Identity = ClientIdentity;
+
+    fn server_config(&self) -> Option<Arc<ServerConfig>> {
+        self.0.as_ref().map(|tls| tls.current())
+    }
+
+    fn identify(
+        certificate: Option<&CertificateDer<'_>>,
+        connection: &Arc<ConnectionHandle>,
+    ) -> Option<ClientIdentity> {
+        let uris = certificate.map(uris).transpose().ok()?;
+        Some(ClientIdentity {
+            uris: uris.unwrap_or_default().into(),
+            connection: Arc::clone(connection),
+        })
+    }
+}
+
+fn config(files: &TlsFiles, pair: KeyedChain) -> Result<ServerConfig, TlsError> {
+    let verifier = match &files.ca {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(ca) => Arc::new(CallerVerifier::new(ca, super::files::roots(ca)?, None)?),
+    };
+    server_config(files, pair, verifier, &[ALPN_H2, ALPN_HTTP1])
+}

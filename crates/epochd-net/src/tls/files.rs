@@ -1,0 +1,112 @@
+//! Certificates and keys as PEM files, and why they may be unusable.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use epoch_store::{RealFs, read_bounded};
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+/// Larger than any chain or set of CAs.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// Why certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum TlsError {
+    #[error(
+        "{0} is missing: nodes speak to each other over TLS only. Put the file back, or issue the \
+         node a certificate with the cluster's peer CA (docs/operate/tls.md says how). If an earlier \
+         version's `epochd dev` made this folder, use another --data-dir"
+    )]
+    Missing(PathBuf),
+    #[error("{0} cannot be read: check the path and the file's owner")]
+    Unreadable(PathBuf, #[source] io::Error),
+    #[error("{0} cannot be read")]
+    Encoding(PathBuf, #[source] epoch_core::EncodingError),
+    #[error("{0} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one")]
+    NoCertificate(PathBuf),
+    #[error("{0} has no unencrypted private key in PEM (BEGIN PRIVATE KEY)")]
+    NoKey(PathBuf),
+    #[error("{0} has a certificate that cannot be trusted as a CA's")]
+    Root(PathBuf, #[source] rustls::Error),
+    #[error("{0} cannot be used with {1}: are both of the same pair?")]
+    Pair(PathBuf, PathBuf, #[source] rustls::Error),
+    #[error(
+        "the other nodes would refuse {path}: {why}, by the CA in {ca}. If it is about time, check \
+         this machine's clock. Otherwise put the right files back, or issue the node another \
+         certificate"
+    )]
+    Refused {
+        path: PathBuf,
+        ca: PathBuf,
+        why: String,
+    },
+    #[error(
+        "{0} has expired, or is not valid yet and will be used once it is; check its dates and this \
+         machine's clock"
+    )]
+    OutOfDate(PathBuf),
+    #[error("{0} cannot be used to verify clients")]
+    Verifier(PathBuf, #[source] rustls::server::VerifierBuilderError),
+    #[error("TLS 1.3 cannot be set up")]
+    Protocol(#[source] rustls::Error),
+}
+
+/// The files of one end of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// Its certificate, with the chain.
+    pub cert: PathBuf,
+    /// The certificate's key, unencrypted.
+    pub key: PathBuf,
+    /// The CAs of the other end's certificates. Without them, none is requested.
+    pub ca: Option<PathBuf>,
+}
+
+impl TlsFiles {
+    pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.cert, &self.key].into_iter().chain(&self.ca)
+    }
+
+    pub(super) fn read_pair(
+        &self,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+        let chain = certificates(&self.cert)?;
+        // The parser's error could reveal parts of the key.
+        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
+            .map_err(|_not_a_key| TlsError::NoKey(self.key.clone()))?;
+        Ok((chain, key))
+    }
+
+    pub(super) fn mismatch(&self, source: rustls::Error) -> TlsError {
+        TlsError::Pair(self.cert.clone(), self.key.clone(), source)
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let bytes = read_bounded(&RealFs, path, FILE_BYTES_MAX)
+        .map_err(|source| TlsError::Unreadable(path.into(), source))?;
+    let text = epoch_core::to_utf8(&bytes);
+    Ok(text
+        .map_err(|source| TlsError::Encoding(path.into(), source))?
+        .into_owned())
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(_) | Err(_) => Err(TlsError::NoCertificate(path.into())),
+    }
+}
+
+/// Trusts every CA in the file equally, so that a new CA can overlap with the old one.
+pub(super) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(path)? {
+        let added = roots.add(certificate);
+        added.map_err(|source| TlsError::Root(path.into(), source))?;
+    }
+    Ok(roots)
+}

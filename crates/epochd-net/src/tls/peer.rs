@@ -1,0 +1,194 @@
+//! TLS between nodes: always mutual.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::version::TLS13;
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
+
+use super::listener::ListenerTls;
+use super::reload::{Reload, Reloading};
+use super::verify::{CallerVerifier, PeerVerifier, describe, dial_name};
+use super::{
+    ALPN_H2, FOLDER, KeyedChain, PeerName, TlsError, TlsFiles, files, provider, server_config,
+};
+use crate::connections::ConnectionHandle;
+
+/// A node's certificate and key, and the CAs of all nodes, in [`FOLDER`].
+pub(super) const FILES: [&str; 3] = ["peer.pem", "peer-key.pem", "peer-ca.pem"];
+
+/// Both ends of the connections between nodes.
+#[derive(Debug, Clone)]
+pub struct PeerTls(Arc<Reloading<PeerConfigs>>);
+
+#[derive(Debug)]
+struct PeerConfigs {
+    server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+}
+
+impl PeerTls {
+    /// Reads the certificates of the node `name` from its data folder. Fails if the other nodes
+    /// would refuse them.
+    pub fn open(data_dir: &Path, name: PeerName) -> Result<Self, TlsError> {
+        let [cert, key, ca] = FILES.map(|file| data_dir.join(FOLDER).join(file));
+        let files = TlsFiles {
+            cert,
+            key,
+            ca: Some(ca.clone()),
+        };
+        if let Some(missing) = files.paths().find(|file| !file.exists()) {
+            return Err(TlsError::Missing(missing.clone()));
+        }
+        Reloading::open("peer", files, move |files, pair| {
+            configs(name, files, pair, &ca)
+        })
+        .map(Self)
+    }
+
+    pub(super) fn client_config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.0.current().client)
+    }
+
+    /// What [`reload_on_change`](super::reload_on_change) watches.
+    pub fn reloadable(&self) -> Arc<dyn Reload> {
+        self.0.clone()
+    }
+}
+
+impl ListenerTls for PeerTls {
+    type Identity = PeerName;
+
+    fn server_config(&self) -> Option<Arc<ServerConfig>> {
+        Some(Arc::clone(&self.0.current().server))
+    }
+
+    fn identify(
+        certificate: Option<&CertificateDer<'_>>,
+        connection: &Arc<ConnectionHandle>,
+    ) -> Option<PeerName> {
+        // The handshake has required and verified the certificate.
+        let name = PeerName::of(certificate?).ok()?;
+        connection.prove(None);
+        Some(name)
+    }
+}
+
+fn configs(
+    name: PeerName,
+    files: &TlsFiles,
+    (chain, key): KeyedChain,
+    ca: &Path,
+) -> Result<PeerConfigs, TlsError> {
+    // Each file is read once, so that both sides use exactly what is checked here.
+    let roots = files::roots(ca)?;
+    let peers = PeerVerifier::new(name.cluster_id, roots.clone());
+    would_be_accepted(name, &chain, &peers).map_err(|error| TlsError::Refused {
+        path: files.cert.clone(),
+        ca: ca.into(),
+        why: describe(&error),
+    })?;
+    let mut client = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(TlsError::Protocol)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(peers))
+        .with_client_auth_cert(chain.clone(), key.clone_key())
+        .map_err(|source| files.mismatch(source))?;
+    client.alpn_protocols = vec![ALPN_H2.to_vec()];
+    client.enable_sni = false;
+    let callers = Arc::new(CallerVerifier::new(ca, roots, Some(name.cluster_id))?);
+    Ok(PeerConfigs {
+        server: Arc::new(server_config(files, (chain, key), callers, &[ALPN_H2])?),
+        client: Arc::new(client),
+    })
+}
+
+/// Checks that nodes that trust `ca` would accept `certificate` for `name`. Both are PEM.
+pub(super) fn check(name: PeerName, certificate: &str, ca: &str) -> anyhow::Result<()> {
+    let chain = CertificateDer::pem_slice_iter(certificate.as_bytes());
+    let chain = chain.collect::<Result<Vec<_>, _>>()?;
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
+        roots.add(certificate?)?;
+    }
+    let others = PeerVerifier::new(name.cluster_id, roots);
+    Ok(would_be_accepted(name, &chain, &others)?)
+}
+
+/// Verifies this node's certificate as its peers will, so that the error appears here, with the
+/// file's name.
+fn would_be_accepted(
+    name: PeerName,
+    chain: &[CertificateDer<'_>],
+    others: &PeerVerifier,
+) -> Result<(), rustls::Error> {
+    let (end_entity, intermediates) = chain
+        .split_first()
+        .ok_or(rustls::Error::NoCertificatesPresented)?;
+    let wanted = ServerName::try_from(dial_name(name.node))
+        .map_err(|_not_a_name| CertificateError::NotValidForName)?;
+    others
+        .verify_server_cert(end_entity, intermediates, &wanted, &[], UnixTime::now())
+        .map(|_verified| ())
+}
+
+#[cfg(test)]
+mod tests {
+    use epoch_core::ClusterId;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::tls::{PeerCa, PeerCertificates};
+
+    const NAME: PeerName = PeerName {
+        cluster_id: ClusterId(Uuid::from_u128(1)),
+        node: 2,
+    };
+
+    /// A new CA, and a folder with the CA's own files and with the certificate of [`NAME`].
+    fn provisioned() -> (PeerCertificates, tempfile::TempDir) {
+        let folder = tempfile::tempdir().unwrap();
+        let ca =
+            PeerCertificates::begin(folder.path(), NAME.cluster_id, &PeerCa::default()).unwrap();
+        ca.write(NAME.node, folder.path()).unwrap();
+        (ca, folder)
+    }
+
+    #[test]
+    fn changed_files_are_loaded_unless_they_are_unusable() {
+        let (ca, folder) = provisioned();
+        let tls = PeerTls::open(folder.path(), NAME).unwrap();
+        let reloads = |force| {
+            let before = tls.client_config();
+            tls.reloadable().reload(force);
+            !Arc::ptr_eq(&before, &tls.client_config())
+        };
+        assert!(!reloads(false) && reloads(true), "nothing has changed");
+        std::fs::write(folder.path().join("tls/peer-key.pem"), "broken").unwrap();
+        assert!(!reloads(false));
+        for node in [NAME.node, NAME.node + 1, NAME.node] {
+            ca.write(node, folder.path()).unwrap();
+            assert_eq!(reloads(false), node == NAME.node);
+        }
+    }
+
+    #[test]
+    fn a_certificate_of_another_node_cluster_or_ca_is_refused() {
+        let [(_, folder), (_, other)] = [(); 2].map(|()| provisioned());
+        let assert_refused = |name, cause| match PeerTls::open(folder.path(), name) {
+            Err(TlsError::Refused { why, .. }) => assert!(why.contains(cause), "{why}"),
+            opened => panic!("{opened:?}"),
+        };
+        assert_refused(PeerName { node: 3, ..NAME }, "not of node 3");
+        let cluster_id = ClusterId(Uuid::from_u128(9));
+        assert_refused(PeerName { cluster_id, ..NAME }, "another cluster");
+        let ca = "tls/peer-ca.pem";
+        std::fs::copy(other.path().join(ca), folder.path().join(ca)).unwrap();
+        // The two CAs have the same name, and different keys.
+        assert_refused(NAME, "BadSignature");
+    }
+}

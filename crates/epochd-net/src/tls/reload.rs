@@ -1,0 +1,154 @@
+//! Reloading certificates when their files change, or on SIGHUP.
+//!
+//! The files are polled every second. File-system notifications would be no simpler, and would miss
+//! folders that are swapped by a symbolic link, as in Kubernetes, and network file systems.
+
+use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use arc_swap::ArcSwap;
+use epoch_core::error_chain;
+use epoch_proto::raft::TlsValidity;
+use parking_lot::Mutex;
+use tokio::signal::unix::Signal;
+
+use super::{KeyedChain, TlsError, TlsFiles, validity};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A file's modification time, size and inode.
+type FileStamp = Option<(SystemTime, u64, u64)>;
+
+type ConfigLoader<T> = Box<dyn Fn(&TlsFiles, KeyedChain) -> Result<T, TlsError> + Send + Sync>;
+
+/// A configuration that is built from files, and rebuilt when they change.
+pub(super) struct Reloading<T> {
+    what: &'static str,
+    files: TlsFiles,
+    load: ConfigLoader<T>,
+    current: ArcSwap<T>,
+    /// Of the chain in `current`.
+    validity: Mutex<Option<TlsValidity>>,
+    /// Taken just before the last load, so that a write during that load counts as a change.
+    stamps: Mutex<Vec<FileStamp>>,
+    /// Set while the files are unusable. They are then tried at every poll: a new owner or the time
+    /// may mend them without changing their stamps.
+    has_failed: AtomicBool,
+}
+
+impl<T> fmt::Debug for Reloading<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Reloading").field(&self.files).finish()
+    }
+}
+
+impl<T> Reloading<T> {
+    pub(super) fn open(
+        what: &'static str,
+        files: TlsFiles,
+        load: impl Fn(&TlsFiles, KeyedChain) -> Result<T, TlsError> + Send + Sync + 'static,
+    ) -> Result<Arc<Self>, TlsError> {
+        let stamps = Mutex::new(stamps(&files));
+        let pair = files.read_pair()?;
+        Ok(Arc::new(Self {
+            what,
+            stamps,
+            has_failed: AtomicBool::new(false),
+            validity: Mutex::new(validity::of_chain(what, &pair.0)),
+            current: ArcSwap::from_pointee(load(&files, pair)?),
+            files,
+            load: Box::new(load),
+        }))
+    }
+
+    /// The configuration for new connections.
+    pub(super) fn current(&self) -> Arc<T> {
+        self.current.load_full()
+    }
+
+    fn load_again(&self) -> Result<(), TlsError> {
+        let pair = self.files.read_pair()?;
+        let validity = validity::of_chain(self.what, &pair.0);
+        let config = (self.load)(&self.files, pair)?;
+        let mut in_use = self.validity.lock();
+        if !validity::holds_now(validity.as_ref()) && validity::holds_now(in_use.as_ref()) {
+            return Err(TlsError::OutOfDate(self.files.cert.clone()));
+        }
+        self.current.store(Arc::new(config));
+        *in_use = validity;
+        Ok(())
+    }
+}
+
+/// A listener's certificates, which can be read again while it serves.
+pub trait Reload: Send + Sync {
+    /// Reads the files again if they have changed, or if forced. If they are unusable, logs why and
+    /// keeps the previous configuration.
+    fn reload(&self, force: bool);
+
+    /// The dates of the chain that new connections get.
+    fn validity(&self) -> Option<TlsValidity>;
+}
+
+impl<T: Send + Sync> Reload for Reloading<T> {
+    fn reload(&self, force: bool) {
+        let mut loaded = self.stamps.lock();
+        let stamps = stamps(&self.files);
+        let is_news = *loaded != stamps || force;
+        if !is_news && !self.has_failed.load(Ordering::Relaxed) {
+            return;
+        }
+        *loaded = stamps;
+        let result = self.load_again();
+        self.has_failed.store(result.is_err(), Ordering::Relaxed);
+        match result {
+            Ok(()) => {
+                tracing::info!(
+                    what = self.what,
+                    "new certificates: new connections use them"
+                );
+            }
+            Err(_as_logged_before) if !is_news => {}
+            Err(error) => tracing::error!(
+                what = self.what,
+                why = error_chain(&error),
+                "new certificates cannot be used: the old ones stay in use"
+            ),
+        }
+    }
+
+    fn validity(&self) -> Option<TlsValidity> {
+        self.validity.lock().clone()
+    }
+}
+
+fn stamps(files: &TlsFiles) -> Vec<FileStamp> {
+    let stamp = |file| {
+        let metadata = std::fs::metadata(file).ok()?;
+        Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
+    };
+    files.paths().map(stamp).collect()
+}
+
+/// Keeps `report` informed of the certificates in use. Never returns.
+pub async fn reload_on_change(
+    all: Vec<Arc<dyn Reload>>,
+    mut hangup: Option<Signal>,
+    report: impl Fn(Vec<TlsValidity>),
+) {
+    loop {
+        report(all.iter().filter_map(|config| config.validity()).collect());
+        let force = tokio::select! {
+            () = epoch_consensus::clock::next_tick(POLL_INTERVAL) => false,
+            Some(()) = async { hangup.as_mut()?.recv().await } => true,
+        };
+        let all = all.clone();
+        let reload = move || all.iter().for_each(|config| config.reload(force));
+        if let Err(error) = tokio::task::spawn_blocking(reload).await {
+            tracing::warn!(%error, "the certificates were not checked for changes");
+        }
+    }
+}

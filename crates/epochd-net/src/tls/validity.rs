@@ -1,0 +1,51 @@
+//! When the certificates that a listener presents expire.
+//!
+//! The CAs that a node trusts are left out: rustls does not check the dates of a trust anchor.
+
+use epoch_proto::raft::TlsValidity;
+use rustls::pki_types::CertificateDer;
+
+/// The dates of the certificate that expires first. `None` if no certificate parses.
+pub(super) fn of_chain(listener: &str, chain: &[CertificateDer<'_>]) -> Option<TlsValidity> {
+    let dates = |der: &CertificateDer<'_>| {
+        let (_rest, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let validity = certificate.validity();
+        let [not_before_s, not_after_s] = [validity.not_before, validity.not_after]
+            .map(|time| u64::try_from(time.timestamp()).unwrap_or(0));
+        Some(TlsValidity {
+            listener: listener.to_owned(),
+            not_before_s,
+            not_after_s,
+        })
+    };
+    chain
+        .iter()
+        .filter_map(dates)
+        .min_by_key(|it| it.not_after_s)
+}
+
+/// Whether this host's time is within the dates, if they are known.
+pub(super) fn holds_now(dates: Option<&TlsValidity>) -> bool {
+    let now_s = epoch_consensus::clock::wall_ms() / 1_000;
+    dates.is_none_or(|it| (it.not_before_s..=it.not_after_s).contains(&now_s))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn an_intermediate_that_expires_before_its_leaf_counts() {
+        let until = |year| {
+            let mut params = CertificateParams::default();
+            params.not_before = date_time_ymd(1960, 1, 1);
+            params.not_after = date_time_ymd(year, 1, 1);
+            let signed = params.self_signed(&KeyPair::generate().unwrap());
+            signed.unwrap().der().clone()
+        };
+        let found = of_chain("client", &[until(2060), until(2030)]).unwrap();
+        assert_eq!((found.not_before_s, found.not_after_s), (0, 1_893_456_000));
+    }
+}

@@ -1,0 +1,247 @@
+//! When the leader fetches an issuer's keys: at intervals, and sooner for a token that none of them
+//! verifies. A failed fetch changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_consensus::clock::ticks;
+use epoch_machine::commands::PutIssuerKeys;
+use epoch_machine::{IdentityText, IssuerKey, IssuerKeys, TokenIssuer};
+use epochd_login::LoginRefusal;
+use epochd_login::fetch::{self, IssuerCredentials};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::node::Node;
+use crate::proposer::Urgency;
+
+/// Bounds how long a withdrawn key still works.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// The least time between two fetches that strangers or failures cause. Clients retry for longer.
+pub const COOL_DOWN: Duration = Duration::from_secs(5);
+/// The least time between two fetches for keepalives of live sessions. Strangers' fetches do not
+/// count for it, so they cannot delay a holder's new key.
+const HOLDER_COOL_DOWN: Duration = Duration::from_secs(1);
+/// For how long after a fetch's start strangers wait for it. Later ones are told to retry.
+const AWAITED_FOR: Duration = Duration::from_secs(1);
+/// Unknown key ids remembered for each fetch. Callers with further ones are told to retry.
+const UNKNOWN_IDS_MAX: usize = 1_024;
+/// Nobody waits for the whole of a background fetch, so it can outlast a lost DNS packet.
+const BACKGROUND_FETCH_WITHIN: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Who presents a token that the known keys do not verify.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyAsker {
+    /// It has proved nothing.
+    Stranger,
+    /// It knows the secret id of a live session.
+    Holder,
+}
+
+/// How this leader's fetches from an issuer went.
+#[derive(Debug, Clone, Default)]
+pub struct FetchReport {
+    /// The last success, in milliseconds since 1970.
+    pub fetched_ms: Option<u64>,
+    /// Why the latest fetch failed.
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct FetchState {
+    begun: Option<Instant>,
+    begun_for_holder: Option<Instant>,
+    /// Cancelled when the running fetch ends.
+    running: Option<CancellationToken>,
+    /// Ids of keys and signatures that were presented since the latest fetch began.
+    wanted: BTreeSet<String>,
+    /// Those that were presented before the last successful fetch began.
+    looked_for: BTreeSet<String>,
+    /// The keys that fetches have added lately, and when.
+    new_keys: BTreeMap<IssuerKey, Instant>,
+    report: FetchReport,
+}
+
+impl FetchState {
+    /// A replica or a cache of the issuer may lack a new key for a while, which does not withdraw it.
+    fn with_new_keys(&mut self, known: &[IssuerKey], fetched: IssuerKeys) -> IssuerKeys {
+        self.new_keys
+            .retain(|key, added| known.contains(key) && added.elapsed() < REFRESH_INTERVAL);
+        let added = fetched.iter().filter(|key| !known.contains(key));
+        self.new_keys
+            .extend(added.map(|key| (key.clone(), Instant::now())));
+        let all = BTreeSet::from_iter(fetched.iter().chain(self.new_keys.keys()).cloned());
+        IssuerKeys::new(Vec::from_iter(all)).unwrap_or(fetched)
+    }
+}
+
+/// The fetches of one node.
+#[derive(Debug)]
+pub struct KeyFetches {
+    credentials: Vec<IssuerCredentials>,
+    issuers: Mutex<BTreeMap<IdentityText, FetchState>>,
+}
+
+impl KeyFetches {
+    pub(crate) fn new(credentials: Vec<IssuerCredentials>) -> Self {
+        Self {
+            credentials,
+            issuers: Mutex::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<IdentityText, FetchState>> {
+        self.issuers.lock()
+    }
+
+    fn with<T>(&self, issuer: &IdentityText, f: impl FnOnce(&mut FetchState) -> T) -> T {
+        f(self.lock().entry(issuer.clone()).or_default())
+    }
+
+    /// How the fetches from `issuer` went.
+    pub fn report(&self, issuer: &IdentityText) -> FetchReport {
+        self.with(issuer, |state| state.report.clone())
+    }
+
+    /// Records a fetch that an operator's call has made and stored.
+    pub fn note_success(&self, issuer: &IdentityText, now_ms: u64) {
+        self.with(issuer, |state| {
+            state.begun = Some(Instant::now());
+            state.report = FetchReport {
+                fetched_ms: Some(now_ms),
+                error: None,
+            };
+        });
+    }
+}
+
+fn is_over(pause: Duration, since: Option<Instant>) -> bool {
+    since.is_none_or(|since| since.elapsed() >= pause)
+}
+
+/// Never returns.
+pub async fn run(node: Arc<Node>) {
+    let mut tick = ticks(POLL_INTERVAL);
+    loop {
+        tick.tick().await;
+        let (known, leads) = (node.state.read().identity(), node.serving().is_some());
+        let is_fetched = |issuer: &TokenIssuer| leads && !issuer.source.is_fixed;
+        let mut states = node.key_fetches.lock();
+        states
+            .retain(|name, it| it.running.is_some() || known.issuer(name).is_some_and(is_fetched));
+        let mut failing = 0_u32;
+        for issuer in known.issuers().filter(|it| is_fetched(it)) {
+            let state = states.entry(issuer.name.clone()).or_default();
+            let has_failed = state.report.error.is_some();
+            failing += u32::from(has_failed);
+            let is_urgent = has_failed || !state.wanted.is_empty();
+            let pause = if is_urgent {
+                COOL_DOWN
+            } else {
+                REFRESH_INTERVAL
+            };
+            if state.running.is_none() && is_over(pause, state.begun) {
+                node.begin_fetch(issuer.clone(), state);
+            }
+        }
+        node.metrics.issuers_failing.set(failing);
+    }
+}
+
+impl Node {
+    /// On the leader: looks for a refused token's key, if a cool-down allows it. Returns whether a
+    /// fetch that has not ended yet may still find it.
+    pub async fn look_for_key(self: &Arc<Self>, refusal: &LoginRefusal, asker: KeyAsker) -> bool {
+        let known = self.state.read().identity();
+        let Some((name, id)) = refusal.issuer_to_ask() else {
+            return false;
+        };
+        let Some(issuer) = known.issuer(name).filter(|issuer| !issuer.source.is_fixed) else {
+            return false;
+        };
+        let running = self.key_fetches.with(&issuer.name, |state| {
+            if state.wanted.len() < UNKNOWN_IDS_MAX {
+                state.wanted.insert(id.clone());
+            }
+            let is_due = match asker {
+                KeyAsker::Stranger => is_over(COOL_DOWN, state.begun),
+                KeyAsker::Holder => is_over(HOLDER_COOL_DOWN, state.begun_for_holder),
+            };
+            if is_due && state.running.is_none() {
+                self.begin_fetch(issuer.clone(), state);
+                if asker == KeyAsker::Holder {
+                    state.begun_for_holder = state.begun;
+                }
+            }
+            state.running.clone().zip(state.begun)
+        });
+        if let Some((ended, begun)) = running {
+            let patience = match asker {
+                KeyAsker::Stranger => AWAITED_FOR,
+                KeyAsker::Holder => fetch::FETCH_WITHIN,
+            };
+            let _late = timeout_at(begun + patience, ended.cancelled()).await;
+        }
+        !self.key_fetches.with(name, |it| it.looked_for.contains(id))
+    }
+
+    /// The fetch has its own task, so it ends even if its caller goes away.
+    fn begin_fetch(self: &Arc<Self>, issuer: TokenIssuer, state: &mut FetchState) {
+        let (node, wanted) = (Arc::clone(self), std::mem::take(&mut state.wanted));
+        let ended = state.running.insert(CancellationToken::new()).clone();
+        state.begun = Some(Instant::now());
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(async move {
+            let error = node.refresh_keys(&issuer).await.err().map(|it| format!("{it:#}"));
+            let (name, fetched_ms) = (&issuer.name, error.is_none().then(|| node.now_ms()));
+            node.key_fetches.with(name, |state| {
+                match (&error, &state.report.error) {
+                    (Some(why), None) => tracing::warn!(%name, why, "an issuer's keys cannot be fetched; the last ones stay in use"),
+                    (None, Some(_)) => tracing::info!(%name, "an issuer's keys were fetched again"),
+                    _ => {}
+                }
+                if error.is_none() {
+                    state.looked_for = wanted;
+                }
+                let fetched_ms = fetched_ms.or(state.report.fetched_ms);
+                state.report = FetchReport { fetched_ms, error };
+                state.running = None;
+            });
+            ended.cancel();
+        }));
+    }
+
+    async fn refresh_keys(&self, issuer: &TokenIssuer) -> anyhow::Result<()> {
+        let stored = || Vec::from_iter(self.state.read().identity().keys(&issuer.name).cloned());
+        let known = stored();
+        let fetched = self.fetch_keys(issuer, BACKGROUND_FETCH_WITHIN).await?;
+        if stored() != known {
+            // An operator has had them fetched meanwhile, perhaps to withdraw one.
+            return Ok(());
+        }
+        let keys = self
+            .key_fetches
+            .with(&issuer.name, |it| it.with_new_keys(&known, fetched));
+        if *keys != *known {
+            let command = PutIssuerKeys {
+                issuer: issuer.clone(),
+                keys,
+            };
+            self.proposer.propose(command.into(), Urgency::Now).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks the issuer now, and stores nothing.
+    pub async fn fetch_keys(
+        &self,
+        issuer: &TokenIssuer,
+        within: Duration,
+    ) -> anyhow::Result<IssuerKeys> {
+        self.metrics.issuer_fetches.increment(1);
+        let fetched = Box::pin(fetch::fetch(issuer, &self.key_fetches.credentials, within)).await;
+        fetched.inspect_err(|_| self.metrics.issuer_fetches_failed.increment(1))
+    }
+}

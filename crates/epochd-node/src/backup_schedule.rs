@@ -1,0 +1,171 @@
+//! Scheduled backups: one in each interval, counted from 1970 in UTC, so hourly ones fall on the hour.
+//!
+//! The folder is the schedule's only memory. A backup is due while the folder has none of this
+//! interval, so restarts change nothing, and nodes that share a folder share the work.
+//!
+//! Architecture invariant: only threads of its own touch the folder, one at a time, and nothing
+//! else waits for them. A mount that hangs holds up neither service nor a stop.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use epoch_proto::v1::StatusRequest;
+use epoch_store::{AddBackupError, BackupFolder, RealFs};
+use tokio::sync::oneshot;
+use tonic::Request;
+
+use crate::config::BackupSettings;
+use crate::node::Node;
+use crate::reads::catch_up::NotCurrent;
+
+// Each of these times is at most a tenth of the interval.
+/// Between two looks at the folder.
+const LOOK_AFTER: Duration = Duration::from_secs(10);
+/// After the node was not current. An election takes about this long.
+const CATCH_UP_AFTER: Duration = Duration::from_secs(1);
+/// After a failure. Each attempt may cost a snapshot.
+const RETRY_AFTER: Duration = Duration::from_secs(300);
+/// Between the turns of two nodes, so that they do not all write a snapshot at once.
+const TURN: Duration = Duration::from_secs(30);
+/// Later members share the last turn, which is then still within the interval.
+const TURNS_MAX: usize = 8;
+
+/// Writes the backups, and keeps their metrics. Never returns.
+pub async fn run(node: Arc<Node>, settings: BackupSettings) {
+    let incarnation = node.bootstrap.incarnation;
+    let schedule = Schedule {
+        folder: BackupFolder::new(RealFs::shared(), &settings.dir, incarnation, node.id),
+        node,
+        settings,
+        newest_s: AtomicU64::default(),
+    };
+    tokio::join!(schedule.report_age(), schedule.keep());
+}
+
+struct Schedule {
+    node: Arc<Node>,
+    settings: BackupSettings,
+    folder: BackupFolder,
+    /// The time of the newest backup at the last look, in seconds since 1970; 0 if there was none.
+    newest_s: AtomicU64,
+}
+
+impl Schedule {
+    /// Apart from the writing, so that the age rises while the disk hangs.
+    async fn report_age(&self) {
+        let metrics = &self.node.metrics;
+        metrics.backup_interval.set(self.settings.interval);
+        loop {
+            let age_s = self.now_s().saturating_sub(self.newest_s.load(Relaxed));
+            metrics.backup_age.set(Duration::from_secs(age_s));
+            tokio::time::sleep(self.scaled(Duration::from_secs(1))).await;
+        }
+    }
+
+    async fn keep(&self) {
+        let mut was_current = true;
+        loop {
+            let result = self.back_up_if_due().await;
+            let dir = self.settings.dir.display();
+            let not_current = result.as_ref().err();
+            let not_current = not_current.and_then(|error| error.downcast_ref::<NotCurrent>());
+            let pause = match (&result, not_current) {
+                (Ok(()), _) => LOOK_AFTER,
+                (Err(_), Some(why)) => {
+                    if was_current {
+                        tracing::info!(%why, "a backup is due, and waits until this node is current");
+                    }
+                    CATCH_UP_AFTER
+                }
+                (Err(error), None) => {
+                    self.node.metrics.backups_failed.increment(1);
+                    let error = format!("{error:#}");
+                    tracing::error!(%dir, error, "a backup failed: check the folder's space and permissions");
+                    RETRY_AFTER
+                }
+            };
+            was_current = not_current.is_none();
+            tokio::time::sleep(self.scaled(pause)).await;
+        }
+    }
+
+    async fn back_up_if_due(&self) -> anyhow::Result<()> {
+        let now_s = self.now_s();
+        let times = self.on_disk(move |folder| folder.times(now_s)).await?;
+        let newest_s = times.context("the folder cannot be read")?.pop();
+        self.newest_s.store(newest_s.unwrap_or(0), Relaxed);
+        let interval_s = self.settings.interval.as_secs();
+        let Some(since_s) = due_since(now_s, interval_s, self.turn().as_secs(), newest_s) else {
+            return Ok(());
+        };
+        // The backup has all that was acknowledged before `now_s`.
+        self.node.catch_up(Request::new(StatusRequest {})).await?;
+        let snapshot = self.node.consensus.backup().await?;
+        let adding = self.on_disk(move |folder| folder.add(snapshot.chunks()?, now_s, since_s));
+        let added = adding.await?;
+        if matches!(added, Err(AddBackupError::Damaged(_))) {
+            self.node.consensus.doubt_snapshot();
+        }
+        let Some(file) = added.context("it cannot be written")? else {
+            return Ok(());
+        };
+        self.newest_s.store(now_s, Relaxed);
+        tracing::info!(file = %file.display(), "backup written");
+        let keep = self.settings.keep;
+        let pruned = self.on_disk(move |folder| folder.prune(keep, now_s));
+        pruned.await?.context("old backups cannot be deleted")
+    }
+
+    /// How long after an interval's start this node's turn comes.
+    fn turn(&self) -> Duration {
+        let members = self.node.consensus.view_now().members;
+        let before = members.range(..self.node.id).take(TURNS_MAX);
+        before.map(|_| self.scaled(TURN)).sum()
+    }
+
+    /// Not in tokio's blocking pool: the process waits for that when it stops.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(BackupFolder) -> T + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let (folder, (done, result)) = (self.folder.clone(), oneshot::channel());
+        std::thread::Builder::new().spawn(move || drop(done.send(work(folder))))?;
+        Ok(result.await?)
+    }
+
+    fn scaled(&self, time: Duration) -> Duration {
+        time.min(self.settings.interval / 10)
+    }
+
+    fn now_s(&self) -> u64 {
+        self.node.now_ms() / 1_000
+    }
+}
+
+/// The start of the current interval, if it has no backup yet and this node's turn has come.
+fn due_since(now_s: u64, interval_s: u64, turn_s: u64, newest_s: Option<u64>) -> Option<u64> {
+    let start_s = now_s - now_s % interval_s;
+    (newest_s < Some(start_s) && now_s >= start_s + turn_s).then_some(start_s)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_due_once_in_each_interval_from_the_nodes_turn_on() {
+        for (now_s, newest_s, due) in [
+            (7_300, None, Some(7_200)),
+            (7_300, Some(7_200), None),
+            (10_799, Some(7_230), None),
+            (10_829, Some(7_230), None),
+            (10_830, Some(10_799), Some(10_800)),
+            (90_100, Some(7_230), Some(90_000)),
+        ] {
+            assert_eq!(due_since(now_s, 3_600, 30, newest_s), due, "{now_s}");
+        }
+    }
+}

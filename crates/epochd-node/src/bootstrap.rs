@@ -1,0 +1,331 @@
+//! A node's bootstrap file: its cluster, its id and the first voters. Also the join token, from which a new
+//! member's bootstrap file is made.
+//!
+//! Only a folder with a bootstrap file may start a node, so that a mistyped path is an error and not a new,
+//! empty member.
+//!
+//! On disk it is `seed.json`, and messages and the command line call it a seed.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use epoch_consensus::Addresses;
+use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
+use epoch_machine::commands::{AddToken, BeginHistory, GrantPermission, PutBundle, RaiseFormat};
+use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verb, Verbs};
+use epoch_store::{RealFs, read_bounded};
+use epochd_net::tls::PeerName;
+use serde::{Deserialize, Serialize};
+
+const FILE_NAME: &str = "seed.json";
+const FILE_BYTES_MAX: usize = 64 << 10;
+const FORMAT: u32 = 2;
+/// The label of the first operator's token.
+const FIRST_LABEL: &str = "init";
+
+/// The contents of a bootstrap file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "struct Seed")]
+pub struct BootstrapFile {
+    format: u32,
+    /// The node's cluster.
+    pub cluster_id: ClusterId,
+    /// The cluster's incarnation. Each restore begins a new one.
+    pub incarnation: Incarnation,
+    /// This node.
+    pub node: NodeId,
+    /// The first voters, or the members when this node joined; it is among them.
+    pub nodes: BTreeMap<NodeId, Addresses>,
+    /// The text of the first trust bundle, signed by the root key. `None` for a node that joined:
+    /// it never begins the cluster's log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bundle: Option<String>,
+    /// The operator that the cluster starts with, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<FirstOperator>,
+    /// The format that a new cluster's first commands raise it to, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raise_to: Option<u8>,
+}
+
+/// A cluster's first operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FirstOperator {
+    /// The operator's name.
+    pub principal: Principal,
+    /// The SHA-256 of its token, in base64url.
+    #[serde(with = "token_hash")]
+    pub token: TokenHash,
+}
+
+/// The trust that a new incarnation begins with.
+#[derive(Debug)]
+pub struct FirstTrust {
+    /// The first trust bundle, signed by the root key.
+    pub bundle: SignedBundle,
+    /// The operator to add with the first commands, if any.
+    pub operator: Option<FirstOperator>,
+}
+
+mod token_hash {
+    use epoch_machine::TokenHash;
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(hash: &TokenHash, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&epochd_login::token_hash::encode_hash(hash))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TokenHash, D::Error> {
+        epochd_login::token_hash::decode_hash(String::deserialize(from)?)
+            .ok_or_else(|| D::Error::custom("the operator's token is not a SHA-256 in base64url"))
+    }
+}
+
+impl BootstrapFile {
+    /// A bootstrap file for `node`, one of `nodes`.
+    pub fn new(node: NodeId, nodes: BTreeMap<NodeId, Addresses>, trust: &FirstTrust) -> Self {
+        let terms = trust.bundle.bundle().terms();
+        Self {
+            format: FORMAT,
+            cluster_id: terms.cluster,
+            incarnation: terms.incarnation,
+            node,
+            nodes,
+            bundle: Some(trust.bundle.to_text()),
+            operator: trust.operator.clone(),
+            raise_to: None,
+        }
+    }
+
+    /// A bootstrap file for a node that joins.
+    pub fn joining(token: &JoinToken) -> Self {
+        Self {
+            format: FORMAT,
+            cluster_id: token.cluster_id,
+            incarnation: token.incarnation,
+            node: token.node,
+            nodes: token.nodes.clone(),
+            bundle: None,
+            operator: None,
+            raise_to: None,
+        }
+    }
+
+    /// What consensus needs of it.
+    pub fn for_consensus(&self) -> epoch_consensus::Bootstrap {
+        epoch_consensus::Bootstrap {
+            cluster_id: self.cluster_id,
+            incarnation: self.incarnation,
+            node: self.node,
+            nodes: self.nodes.clone(),
+            may_begin: self.bundle.is_some(),
+        }
+    }
+
+    /// The name in this node's certificate.
+    pub fn peer_name(&self) -> PeerName {
+        PeerName {
+            cluster_id: self.cluster_id,
+            node: self.node,
+        }
+    }
+
+    /// The first trust bundle, if there is one. [`read`](Self::read) has checked it.
+    pub fn bundle(&self) -> Result<Option<SignedBundle>, BundleError> {
+        self.bundle.as_deref().map(SignedBundle::parse).transpose()
+    }
+
+    /// The first commands of a new cluster's log.
+    pub(crate) fn first_commands(&self) -> Vec<Command> {
+        let Ok(Some(bundle)) = self.bundle() else {
+            return Vec::new();
+        };
+        let mut commands = vec![Command::PutBundle(PutBundle {
+            by: None,
+            bundle: Arc::new(bundle),
+        })];
+        let formats = (Format::SECOND.0..=self.raise_to.unwrap_or(0)).map(Format);
+        commands.extend(formats.map(|to| Command::RaiseFormat(RaiseFormat { by: None, to })));
+        if self.raise_to >= Some(Format::THIRD.0) {
+            commands.push(BeginHistory.into());
+        }
+        if let Some(operator) = &self.operator {
+            let principal = || operator.principal.clone();
+            let verbs = Verbs::new([Verb::Operate, Verb::Read, Verb::Revoke]).ok();
+            // Add the token first: the first permission closes the cluster, and must leave a way
+            // in.
+            let label = TokenLabel::parse(FIRST_LABEL).ok();
+            commands.extend(label.map(|label| {
+                Command::AddToken(AddToken {
+                    by: None,
+                    principal: principal(),
+                    label,
+                    hash: operator.token,
+                    expires_ms: None,
+                })
+            }));
+            commands.extend(verbs.map(|verbs| {
+                Command::GrantPermission(GrantPermission {
+                    by: None,
+                    permission: Permission {
+                        principal: principal(),
+                        prefix: Prefix::default(),
+                        verbs,
+                    },
+                })
+            }));
+        }
+        commands
+    }
+
+    /// Whether `folder` has a bootstrap file.
+    pub fn exists(folder: &Path) -> bool {
+        folder.join(FILE_NAME).exists()
+    }
+
+    /// Reads and checks the bootstrap file of `folder`.
+    pub fn read(folder: &Path) -> anyhow::Result<Self> {
+        /// The field that every format has.
+        #[derive(Deserialize)]
+        struct Header {
+            format: u32,
+        }
+        const REPAIR: &str = "or copy another node's and change its \"node\"";
+        let path = folder.join(FILE_NAME);
+        let (file, dir) = (path.display(), folder.display());
+        let bytes = match read_bounded(&RealFs, &path, FILE_BYTES_MAX) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(error).context(format!("{file} cannot be read"));
+            }
+            Err(_) if epoch_consensus::offline::has_been_served(folder) => bail!(
+                "{dir} has been a node's folder, but its {FILE_NAME} is gone: put it back, {REPAIR}"
+            ),
+            Err(_) => bail!(
+                "{dir} has no {FILE_NAME}: it is not a node's data folder. Check the path, and that \
+                 its disk is mounted. If a member has lost its data, replace that member: `epochctl \
+                 member replace --help`. (`epochd init` would make another cluster: use it only if \
+                 you have none yet.)"
+            ),
+        };
+        // An operator's editor may have added a byte-order mark, or saved it as UTF-16.
+        let bytes =
+            &*epoch_core::to_utf8(&bytes).with_context(|| format!("{file} cannot be read"))?;
+        ensure!(
+            !matches!(serde_json::from_slice(bytes), Ok(Header { format: 1 })),
+            "{file} was made by a version without trust bundles, and its cluster cannot be taken \
+             over: make a new one with `epochd init`, in another folder"
+        );
+        Self::parse(bytes).map_err(|why| anyhow!("{file}: {why:#}; put the file back, {REPAIR}"))
+    }
+
+    fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
+        let bootstrap: Self = serde_json::from_slice(bytes)?;
+        let Self { format, node, .. } = bootstrap;
+        ensure!(format == FORMAT, "format {format} is not {FORMAT}");
+        if let Some(format) = bootstrap.raise_to {
+            epoch_store::readable().check(Format(format))?;
+        }
+        let is_member = node != 0 && bootstrap.nodes.contains_key(&node);
+        ensure!(is_member, "node {node} is not among the nodes");
+        for addresses in bootstrap.nodes.values() {
+            epochd_net::addresses::check_stored(addresses).map_err(anyhow::Error::msg)?;
+        }
+        if let Some(signed) = bootstrap.bundle()? {
+            let terms = signed.bundle().terms();
+            let is_own =
+                (terms.cluster, terms.incarnation) == (bootstrap.cluster_id, bootstrap.incarnation);
+            ensure!(is_own, "its trust bundle is of another cluster");
+            signed.check_first(&terms.root)?;
+        }
+        Ok(bootstrap)
+    }
+
+    /// Fails if `folder` has a bootstrap file.
+    pub fn check_absent(folder: &Path) -> anyhow::Result<()> {
+        let dir = folder.display();
+        ensure!(
+            !Self::exists(folder),
+            "{dir} has a seed already; init never overwrites one"
+        );
+        Ok(())
+    }
+
+    /// Writes the bootstrap file into `folder`, unless that has one.
+    pub fn write(&self, folder: &Path) -> anyhow::Result<()> {
+        Self::check_absent(folder)?;
+        epochd_net::tls::write_private(
+            &folder.join(FILE_NAME),
+            &serde_json::to_string_pretty(self)?,
+        )
+    }
+
+    /// This node's own addresses.
+    pub fn addresses(&self) -> Addresses {
+        self.nodes.get(&self.node).cloned().unwrap_or_default()
+    }
+}
+
+const JOIN_PREFIX: &str = "epochd-join-";
+
+/// What a new member needs to know of its cluster. It is no secret: a node is admitted by a
+/// certificate of the peer CA, and then by an operator who promotes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JoinToken {
+    /// The cluster to join.
+    pub cluster_id: ClusterId,
+    /// The cluster's incarnation. Each restore begins a new one.
+    pub incarnation: Incarnation,
+    /// The new member's id.
+    pub node: NodeId,
+    /// All members, the new one included.
+    pub nodes: BTreeMap<NodeId, Addresses>,
+}
+
+impl JoinToken {
+    /// As text without spaces.
+    pub fn to_text(&self) -> String {
+        // Strings and numbers always serialise. The fallback would not parse.
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        format!("{JOIN_PREFIX}{}", URL_SAFE_NO_PAD.encode(json))
+    }
+
+    /// The inverse of [`to_text`](Self::to_text). Ignores white space around it.
+    pub fn parse(text: &str) -> anyhow::Result<Self> {
+        let wrong = "the join token is incomplete: copy all of what `epochctl member add` printed";
+        let encoded = text.trim().strip_prefix(JOIN_PREFIX).context(wrong)?;
+        let json = URL_SAFE_NO_PAD.decode(encoded).context(wrong)?;
+        serde_json::from_slice(&json).context(wrong)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_join_token_round_trips_and_a_partial_one_is_refused() {
+        let token = JoinToken {
+            cluster_id: ClusterId(Uuid::from_u128(1)),
+            incarnation: Incarnation(Uuid::from_u128(2)),
+            node: 4,
+            nodes: BTreeMap::from([(4, Addresses::default())]),
+        };
+        let text = token.to_text();
+        assert_eq!(JoinToken::parse(&format!(" {text}\n")).unwrap(), token);
+        for bad in ["", "x", JOIN_PREFIX, &text[..text.len() - 4]] {
+            let refused = JoinToken::parse(bad).unwrap_err().to_string();
+            assert!(refused.contains("incomplete"), "{refused}");
+        }
+    }
+}

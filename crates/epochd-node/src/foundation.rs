@@ -1,0 +1,59 @@
+//! What a node takes from its machine before it starts.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use epoch_consensus::offline::check_owner;
+use epoch_consensus::{Dialer, clock};
+use epoch_store::recovery::StorePaths;
+use epoch_store::{FolderLock, RealFs};
+use epochd_net::tls::PeerTls;
+
+use crate::bootstrap::BootstrapFile;
+use crate::signing::keys::Keys;
+
+/// A locked data folder, and a way to reach the peers. The simulation supplies its own.
+#[derive(Debug)]
+pub struct Foundation {
+    /// Which node of which cluster this is.
+    pub bootstrap: BootstrapFile,
+    /// The node's private signing keys.
+    pub keys: Keys,
+    /// The disk, and the data folder on it.
+    pub paths: StorePaths,
+    /// Keeps other processes out of the folder.
+    pub lock: FolderLock,
+    /// When it got the lock. The previous process had ended by then.
+    pub begun: Duration,
+    /// Opens connections to peers.
+    pub dialer: Arc<dyn Dialer>,
+}
+
+impl Foundation {
+    /// Locks a data folder, and reads its bootstrap file, keys and certificate.
+    pub fn open(folder: &Path) -> anyhow::Result<(Self, PeerTls)> {
+        let (bootstrap, lock) = (
+            BootstrapFile::read(folder)?,
+            FolderLock::acquire(&RealFs, folder)?,
+        );
+        let begun = clock::boot();
+        let keys = Keys::open(folder, bootstrap.node)?;
+        let place = || format!("node {} in {}", bootstrap.node, folder.display());
+        // A swapped bootstrap file does not match the certificate either, but this error names the cause.
+        check_owner(folder, &bootstrap.for_consensus(), true).with_context(place)?;
+        let tls = PeerTls::open(folder, bootstrap.peer_name())
+            .context("TLS to the other nodes cannot be set up")
+            .with_context(place)?;
+        let foundation = Self {
+            bootstrap,
+            keys,
+            paths: StorePaths::real(folder),
+            lock,
+            begun,
+            dialer: Arc::new(tls.clone()),
+        };
+        Ok((foundation, tls))
+    }
+}

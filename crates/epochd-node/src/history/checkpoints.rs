@@ -1,0 +1,226 @@
+//! The leader has a majority sign the history's root. A node signs only a root of its own tree.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use epoch_consensus::{Member, Traffic};
+use epoch_core::NodeId;
+use epoch_history::{Checkpoint, Edge};
+use epoch_proto::raft::peer_history_service_client::PeerHistoryServiceClient;
+use epoch_proto::raft::{SignCheckpointRequest, Vouched};
+use epoch_proto::v1;
+use futures::stream::{self, FuturesUnordered, StreamExt as _};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::node::Node;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Callers can hurry the next round, but not more often than this.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long a peer has to apply the entries and sign.
+const SIGN_WITHIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a caller waits for the witnesses.
+const COSIGN_WITHIN: Duration = Duration::from_millis(1_500);
+/// A shorter failure is part of an election or a restart.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+const UNSIGNED: (&str, usize) = ("history_unsigned", 0);
+
+/// A checkpoint with a majority's signatures.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Signed {
+    pub(super) size: u64,
+    pub(super) note: String,
+    bundle_sequence: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Checkpoints {
+    pub(super) latest: watch::Sender<Signed>,
+    /// The latest note that each witness has cosigned, by its number.
+    pub(super) witnessed: watch::Sender<BTreeMap<usize, Signed>>,
+    wanted: Notify,
+}
+
+impl Node {
+    /// Why checkpoints keep failing, and what to do.
+    pub fn why_unsigned(&self) -> Option<String> {
+        let findings = self.consensus.history_findings(self.id);
+        let finding = findings.iter().find(|it| it.kind == UNSIGNED.0)?;
+        Some(format!("{}; {}", finding.problem, finding.action))
+    }
+
+    /// On the leader: a checkpoint of at least this node's state, if a majority signs in time.
+    pub async fn current_checkpoint(&self) -> Option<v1::HistoryCheckpointResponse> {
+        let (checkpoints, (size, sequence)) = (&self.history.checkpoints, current(self)?);
+        checkpoints.wanted.notify_one();
+        let mut latest = checkpoints.latest.subscribe();
+        let signing = latest.wait_for(|it| it.size >= size && it.bundle_sequence >= sequence);
+        let signed = timeout(self.consensus.stretch(SIGN_WITHIN), signing)
+            .await
+            .ok()?
+            .ok()?
+            .clone();
+        let mut witnessed = checkpoints.witnessed.subscribe();
+        let cosigning = witnessed.wait_for(|notes| {
+            let current = notes.values().filter(|it| it.size >= signed.size);
+            current.count() == self.history.settings.witnesses.len()
+        });
+        drop(timeout(COSIGN_WITHIN, cosigning).await);
+        Some(v1::HistoryCheckpointResponse {
+            checkpoint: signed.note,
+            bundle_sequence: signed.bundle_sequence,
+            witnessed: witnessed
+                .borrow()
+                .values()
+                .map(|it| it.note.clone())
+                .collect(),
+        })
+    }
+}
+
+/// The log's size, and the newest bundle's sequence number.
+fn current(node: &Node) -> Option<(u64, u64)> {
+    let state = node.state.read();
+    Some((
+        state.history()?.size(),
+        state.bundle()?.bundle().terms().sequence,
+    ))
+}
+
+/// Never returns.
+pub(super) async fn run(node: &Node) {
+    let (checkpoints, mut succeeded) = (&node.history.checkpoints, Instant::now());
+    loop {
+        sleep(PAUSE).await;
+        let _ = timeout(INTERVAL, checkpoints.wanted.notified()).await;
+        node.begin_history().await;
+        let Signed {
+            size,
+            bundle_sequence,
+            ..
+        } = *checkpoints.latest.borrow();
+        let is_due = node.serving().is_some()
+            && current(node).is_some_and(|it| it != (size, bundle_sequence));
+        let failure = match is_due {
+            true => collect(node)
+                .await
+                .map(|it| checkpoints.latest.send_replace(it))
+                .err(),
+            false => None,
+        };
+        if failure.is_none() {
+            succeeded = Instant::now();
+        }
+        let lasting = failure.filter(|_| succeeded.elapsed() > REPORT_AFTER);
+        node.report_history(
+UNSIGNED,
+            lasting.map(|why| format!("has no current checkpoint: {why}")),
+            "start the nodes that are down. A removed node counts towards the majority while its key is \
+             in `epochctl key list`: retire that key",
+        );
+    }
+}
+
+async fn collect(node: &Node) -> Result<Signed> {
+    let (checkpoint, bundle) = {
+        let state = node.state.read();
+        let (edge, bundle) = state
+            .history()
+            .zip(state.bundle())
+            .context("it has not begun")?;
+        (&checkpoint_of(node, edge), bundle.bundle().clone())
+    };
+    let mut peers = node.consensus.other_members();
+    peers.retain(|peer, _| bundle.nodes().contains(peer));
+    let asked = FuturesUnordered::new();
+    for (peer, member) in peers {
+        asked.push(async move { (peer, ask(node, peer, &member, checkpoint).await) });
+    }
+    let mut answers = stream::iter([(node.id, sign(node, checkpoint))]).chain(asked);
+    let (mut lines, mut refusals) = (Vec::new(), Vec::new());
+    while lines.len() < bundle.majority() {
+        let Some((signer, answer)) = answers.next().await else {
+            let (count, needed) = (lines.len(), bundle.majority());
+            bail!(
+                "{count} of the {needed} nodes needed have signed{}",
+                refusals.concat()
+            );
+        };
+        let line = answer.and_then(|vouched| {
+            let mut keys = bundle.keys_of(signer);
+            let line = keys.find_map(|it| checkpoint.signature_line(&it.key, &vouched.signature));
+            line.context("its signature is invalid")
+        });
+        match line {
+            Ok(line) => lines.push(line),
+            Err(why) => refusals.push(format!("; node {signer}: {why}")),
+        }
+    }
+    Ok(Signed {
+        size: checkpoint.size,
+        note: format!("{checkpoint}\n{}", lines.concat()),
+        bundle_sequence: bundle.terms().sequence,
+    })
+}
+
+async fn ask(
+    node: &Node,
+    peer: NodeId,
+    member: &Member,
+    checkpoint: &Checkpoint,
+) -> Result<Vouched> {
+    let channel = node
+        .consensus
+        .channel(peer, &member.addresses.peer, Traffic::Calls)?;
+    let request = SignCheckpointRequest {
+        envelope: Some(node.consensus.envelope(peer)),
+        size: checkpoint.size,
+        root: checkpoint.root.0.to_vec().into(),
+    };
+    let mut client = PeerHistoryServiceClient::new(channel);
+    let answer = timeout(node.consensus.stretch(SIGN_WITHIN), client.sign(request)).await;
+    match answer.context("it does not answer")? {
+        Ok(vouched) => Ok(vouched.into_inner()),
+        Err(status) => bail!("{}", status.message()),
+    }
+}
+
+pub(super) async fn sign_for_peer(node: &Node, size: u64, root: &[u8]) -> Result<Vouched> {
+    let until = Instant::now() + node.consensus.stretch(SIGN_WITHIN);
+    while node.state.read().history().map(Edge::size) < Some(size) {
+        ensure!(Instant::now() < until, "it has not applied these entries");
+        sleep(POLL_INTERVAL).await;
+    }
+    let reading = node
+        .history
+        .with_store(move |store| store.read(|view| view.edge_at(size)));
+    let own = checkpoint_of(node, &reading.await?.context("it lacks these entries")?);
+    ensure!(own.root.0 == root, "its tree has another root");
+    sign(node, &own)
+}
+
+fn checkpoint_of(node: &Node, edge: &Edge) -> Checkpoint {
+    Checkpoint {
+        origin: node.history.origin.clone(),
+        size: edge.size(),
+        root: edge.root(),
+    }
+}
+
+fn sign(node: &Node, checkpoint: &Checkpoint) -> Result<Vouched> {
+    let state = node.state.read();
+    // A rotated key signs as late as it can, because witnesses must be given it first.
+    let key = node.keys.signer(&state).or_else(|| node.keys.voter(&state));
+    drop(state);
+    let key = key.context("it has no signing key")?;
+    Ok(Vouched {
+        kid: key.id().to_string(),
+        signature: key
+            .sign_bytes(checkpoint.to_string().as_bytes())
+            .to_vec()
+            .into(),
+    })
+}

@@ -1,0 +1,172 @@
+//! The periods in which a known rollback of the cluster's disks has erased history.
+//!
+//! The log that is left has no hole, so without them it would name wrong holders with confidence. Only
+//! the leader sees the proof, but any node answers, also after a restart. So pings spread the periods,
+//! and each node stores them. They only grow, so they need no consensus, and work at every format.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use epoch_consensus::{blocking, clock};
+use epoch_proto::raft::LostPeriod;
+use epoch_store::recovery::StorePaths;
+use epoch_store::{FileSystem, RealFs, read_sealed, write_sealed};
+use parking_lot::Mutex;
+
+use crate::node::Node;
+
+/// Exists only after a rollback. It is not in `history/`, whose files an operator may delete.
+const FILE: &str = "rollbacks.json";
+const FILE_BYTES_MAX: usize = 4 << 10;
+/// Every answer to a ping carries them. Beyond this, the oldest are joined.
+const PERIODS_MAX: usize = 16;
+
+#[derive(Debug)]
+pub(super) struct Rollbacks {
+    fs: Arc<dyn FileSystem>,
+    path: PathBuf,
+    known: Mutex<Vec<LostPeriod>>,
+    /// What the file has. Locked during a write.
+    stored: Arc<tokio::sync::Mutex<Vec<LostPeriod>>>,
+}
+
+impl Rollbacks {
+    pub(super) fn load(paths: &StorePaths) -> Self {
+        let path = paths.folder.join(FILE);
+        let read = read_periods(&*paths.fs, &path);
+        let known = match &read {
+            Ok(periods) => periods.clone(),
+            Err(error) => {
+                tracing::error!(%error, "{FILE} is unreadable: all history until now is in doubt");
+                vec![LostPeriod {
+                    since_ms: 0,
+                    until_ms: clock::wall_ms(),
+                }]
+            }
+        };
+        Self {
+            fs: Arc::clone(&paths.fs),
+            path,
+            known: Mutex::new(known),
+            stored: Arc::new(read.unwrap_or_default().into()),
+        }
+    }
+}
+
+impl Node {
+    /// The periods that this node or a peer knows of, oldest first.
+    pub fn lost_periods(&self) -> Vec<LostPeriod> {
+        self.add_lost_periods(self.consensus.lost_periods_of_peers())
+    }
+
+    /// Records that a rollback has erased history at some time between `since_ms` and now.
+    pub async fn record_lost_history(&self, since_ms: u64) {
+        let applied_ms = self.state.read().now_ms();
+        let until_ms = self.now_ms().max(applied_ms);
+        self.add_lost_periods(vec![LostPeriod { since_ms, until_ms }]);
+        self.store_lost_periods().await;
+    }
+
+    /// Returns all that are known now.
+    fn add_lost_periods(&self, mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
+        let mut known = self.history.rollbacks.known.lock();
+        periods.extend_from_slice(&known);
+        *known = joined(periods);
+        self.consensus.set_lost_periods(known.clone());
+        known.clone()
+    }
+
+    /// Writes the file if it lacks a period. A failure is a finding until a later call succeeds.
+    pub(super) async fn store_lost_periods(&self) {
+        let rollbacks = &self.history.rollbacks;
+        let mut stored = Arc::clone(&rollbacks.stored).lock_owned().await;
+        let periods = self.lost_periods();
+        let mut failure = None;
+        if periods != *stored {
+            let fs = Arc::clone(&rollbacks.fs);
+            let path = rollbacks.path.clone();
+            // The write owns the lock, so that no second one begins if this call is cancelled.
+            let writing = blocking(move || {
+                write_sealed(&*fs, &path, &encode(&periods))?;
+                *stored = periods;
+                io::Result::Ok(())
+            });
+            failure = writing
+                .await
+                .unwrap_or_else(|error| Err(error.into()))
+                .err();
+        }
+        self.report_history(
+            ("history_unwritable", 1),
+            failure.map(|why| format!("cannot record a rollback in {FILE}: {why}")),
+            "grants go on; check that node's disk, and the owner and mode of its data folder",
+        );
+    }
+}
+
+/// Fails if a data folder has the file, and a node could not read it.
+pub fn check_rollbacks_file(folder: &Path) -> anyhow::Result<()> {
+    let path = folder.join(FILE);
+    read_periods(&RealFs, &path)
+        .with_context(|| format!("{} is unusable; copy another node's", path.display()))?;
+    Ok(())
+}
+
+fn read_periods(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<LostPeriod>> {
+    match read_sealed(fs, path, FILE_BYTES_MAX) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        text => decode(&text?),
+    }
+}
+
+/// Sorted and disjoint. The result covers every given period.
+fn joined(mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
+    periods.sort_by_key(|period| period.since_ms);
+    let mut joined: Vec<LostPeriod> = Vec::new();
+    for period in periods {
+        match joined.last_mut() {
+            Some(last) if period.since_ms <= last.until_ms => {
+                last.until_ms = last.until_ms.max(period.until_ms);
+            }
+            _ => joined.push(period),
+        }
+    }
+    while joined.len() > PERIODS_MAX {
+        let oldest = joined.remove(0);
+        joined[0].since_ms = oldest.since_ms;
+    }
+    joined
+}
+
+fn encode(periods: &[LostPeriod]) -> String {
+    let pairs = periods
+        .iter()
+        .map(|period| [period.since_ms, period.until_ms]);
+    serde_json::Value::from_iter(pairs).to_string()
+}
+
+fn decode(text: &str) -> io::Result<Vec<LostPeriod>> {
+    let pairs: Vec<[u64; 2]> = serde_json::from_str(text)?;
+    let period = |[since_ms, until_ms]: [u64; 2]| LostPeriod { since_ms, until_ms };
+    Ok(pairs.into_iter().map(period).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_periods_are_joined_and_the_oldest_of_too_many() {
+        let periods = decode("[[20,30],[1,9],[2,3],[9,12],[20,30]]").unwrap();
+        assert_eq!(encode(&joined(periods)), "[[1,12],[20,30]]");
+        let many = (1..=18).map(|ms| LostPeriod {
+            since_ms: ms,
+            until_ms: ms,
+        });
+        let kept = joined(many.collect());
+        assert_eq!(kept.len(), PERIODS_MAX);
+        assert_eq!(encode(&kept[..2]), "[[1,3],[4,4]]");
+    }
+}

@@ -1,0 +1,140 @@
+//! Keeps the history within its bounds, looks for damage, and reports what is wrong.
+
+use std::path::Path;
+use std::time::Duration;
+
+use epoch_consensus::clock;
+use epoch_store::history::History;
+use tokio::time::{sleep, timeout};
+
+use super::HANGS_AFTER;
+use crate::node::Node;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A larger step of the clocks may be a mistake.
+const JUMP_MS: u64 = 60_000;
+/// How long an operator has to correct that, or a thirtieth of a short age limit.
+const STEADY_MS_MAX: u64 = 3_600_000;
+/// What the history leaves free, or half of a smaller disk. A node stops if its Raft log has no room.
+const RESERVE_BYTES: u64 = 512 << 20;
+/// So 1 GiB is checked in about an hour.
+const SCRUBBED_BYTES_PER_S: u64 = 256 << 10;
+const REPAIR_DISK: &str =
+    "grants go on; check that node's disk, and the owner and mode of its folder `history`";
+
+/// Never returns.
+pub(super) async fn tend(node: &Node) {
+    let (history, mut is_low) = (&node.history, false);
+    let unwritable = |why: Option<String>| {
+        let problem = why.map(|why| format!("cannot be written: {why}"));
+        node.report_history(("history_unwritable", 0), problem, REPAIR_DISK);
+    };
+    let mut time = SteadyTime::default();
+    let steady_ms = STEADY_MS_MAX.min(history.settings.bounds.age_ms / 30);
+    loop {
+        node.store_lost_periods().await;
+        let boot_ms = clock::ms(clock::boot());
+        let now_ms = node
+            .known_ms()
+            .filter(|now_ms| time.steady_for_ms(*now_ms, boot_ms) >= steady_ms);
+        let data_dir = history.data_dir.clone();
+        let mut tending = std::pin::pin!(history.with_store(move |store| {
+            let is_low = is_low_on_space(&data_dir, is_low);
+            store.tend(now_ms, is_low);
+            Ok(is_low)
+        }));
+        is_low = loop {
+            match timeout(HANGS_AFTER, &mut tending).await {
+                Ok(is_low) => break is_low.unwrap_or(false),
+                Err(_elapsed) => unwritable(Some("its disk does not answer".to_owned())),
+            }
+        };
+        let report = history.store.report();
+        node.metrics.history_bytes.set(report.bytes as f64);
+        unwritable(report.failure);
+        let is_cut = is_low && report.is_full;
+        node.report_history(
+            ("history_disk_full", 0),
+            is_cut.then(|| "has stopped growing, because its disk is nearly full".to_owned()),
+            "free some space or enlarge the disk; until then, new entries replace the oldest",
+        );
+        let has_gap = report.missing > 0 && !history.is_fetching();
+        let gap = has_gap.then(|| format!("lacks {} entries", report.missing));
+        node.report_history(
+            ("history_damaged", 0),
+            report.damage.map(|why| format!("is damaged: {why}")).or(gap),
+            "grants go on; start the nodes that are down, so that it can fetch their copy. If none has \
+             one, the gap stays until it is pruned",
+        );
+        clock::next_tick(INTERVAL).await;
+    }
+}
+
+/// Pruning cannot be undone, so it goes only by a time that has kept pace with the boot clock.
+#[derive(Default)]
+struct SteadyTime {
+    /// When the machine booted, by the last reading.
+    booted_ms: u64,
+    /// The boot time of the last jump, or of the first reading.
+    jumped_ms: u64,
+}
+
+impl SteadyTime {
+    fn steady_for_ms(&mut self, now_ms: u64, boot_ms: u64) -> u64 {
+        let booted_ms = now_ms.saturating_sub(boot_ms);
+        if std::mem::replace(&mut self.booted_ms, booted_ms).abs_diff(booted_ms) > JUMP_MS {
+            self.jumped_ms = boot_ms;
+        }
+        boot_ms.saturating_sub(self.jumped_ms)
+    }
+}
+
+fn is_low_on_space(data_dir: &Path, was_low: bool) -> bool {
+    rustix::fs::statvfs(data_dir.join(History::FOLDER)).is_ok_and(|disk| {
+        let [free, all] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
+        let reserve = RESERVE_BYTES.min(all / 2);
+        // The margin keeps a pruned segment from ending the condition.
+        free < reserve + u64::from(was_low) * reserve / 4
+    })
+}
+
+/// Reads all segments, again and again. Never returns.
+pub(super) async fn scrub(node: &Node) {
+    let mut next = 0;
+    loop {
+        let reading = node
+            .history
+            .with_store(move |store| store.read(|view| view.scrub(next)));
+        let read = reading.await;
+        let problem = read
+            .as_ref()
+            .err()
+            .map(|why| format!("cannot be read: {why}"));
+        let action =
+            format!("{REPAIR_DISK}. If you delete the file, the node fetches a peer's copy");
+        node.report_history(("history_unreadable", 0), problem, &action);
+        let (after, bytes) = read.unwrap_or((next, 0));
+        next = after;
+        sleep(INTERVAL.max(Duration::from_secs(bytes / SCRUBBED_BYTES_PER_S))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_or_a_jump_of_the_clocks_restarts_the_wait() {
+        let mut time = SteadyTime::default();
+        let readings = [
+            (0, 5),
+            (400, 9),
+            (86_400_000, 10),
+            (86_400_000, 12),
+            (0, 13),
+        ];
+        let steady =
+            readings.map(|(off_ms, boot_ms)| time.steady_for_ms((1 << 40) + off_ms, boot_ms));
+        assert_eq!(steady, [0, 4, 0, 2, 0]);
+    }
+}

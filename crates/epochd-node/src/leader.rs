@@ -1,0 +1,180 @@
+//! Starts and ends this node's service as leader.
+//!
+//! A leadership serves only once an empty batch of its own is applied and the state has a trust
+//! bundle. Leaderships are compared by the whole leader id, never by role or term alone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_consensus::{clock, plant};
+use epoch_machine::{Leadership, Outcome};
+
+use crate::leases::recall::{Recall, Recalled};
+use crate::leases::takeover::Takeover;
+use crate::node::Node;
+
+/// A leader that cannot serve yet steps down once no voter has made progress for this long, plus
+/// what slow disks and links take.
+const SERVE_WITHIN: Duration = Duration::from_secs(5);
+const TICK: Duration = Duration::from_millis(100);
+/// A change may be signalled just before the view shows it.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
+const RETRY: Duration = Duration::from_millis(50);
+
+/// Never returns.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut changes = node.consensus.changes();
+    let mut current: Option<Leadership> = None;
+    let mut was_served = false;
+    let mut pause = LOOK_AGAIN_AFTER;
+    loop {
+        pause = tokio::select! {
+            () = changes.wait() => LOOK_AGAIN_AFTER,
+            () = clock::next_tick(pause) => TICK,
+        };
+        let view = node.consensus.view_now();
+        if let Some(why) = view.fatal {
+            let id = node.id;
+            node.program
+                .stop(&format!("Raft has failed on node {id}: {why}"));
+        }
+        node.metrics.term.set(view.term as f64);
+        let is_served = node.leader().is_ok();
+        if was_served && !is_served {
+            // This node may be partitioned from the others, and then misses their events.
+            node.notices.end_all();
+        }
+        was_served = is_served;
+        if view.leading != current {
+            if let Some(ended) = current {
+                tracing::info!(node = node.id, term = ended.term, "no longer leading");
+                stop_serving(&node);
+            }
+            if let Some(begun) = view.leading {
+                tracing::info!(node = node.id, term = begun.term, "leading");
+                node.renewals().elected(begun);
+                tokio::spawn(start_serving(Arc::clone(&node), begun));
+            }
+            current = view.leading;
+        }
+        plant!(LeaderWithoutElection => if node.consensus.is_quiet() { continue });
+        plant!(SilentLeaderCounts => continue);
+        if let Some(leadership) = current
+            && !node.consensus.may_lead(leadership)
+        {
+            stop_serving(&node);
+            node.consensus.step_down(leadership).await;
+        }
+    }
+}
+
+fn stop_serving(node: &Node) {
+    let _not_starting = node.renewals();
+    node.serving.send_replace(None);
+    node.leases().end();
+    node.queues().end();
+    node.delays().end();
+    node.metrics.is_leader.set(0.0);
+}
+
+/// Prepares a new leadership and starts serving, or steps down.
+async fn start_serving(node: Arc<Node>, leadership: Leadership) {
+    let recall = Recall::begin(&node, leadership);
+    tokio::select! {
+        () = establish(&node, leadership) => {}
+        () = wait_for_standstill(&node) => {
+            tracing::warn!(
+                node = node.id,
+                term = leadership.term,
+                "cannot serve, and no follower has caught up any further for {SERVE_WITHIN:?}: \
+                 stepping down"
+            );
+            while still_leads(&node, leadership) {
+                node.consensus.step_down(leadership).await;
+                tokio::time::sleep(RETRY).await;
+            }
+            return;
+        }
+    }
+    if !still_leads(&node, leadership) {
+        return;
+    }
+    let recalled = plant!(ForgetfulLeader, recall.finish(&node).await => None);
+    if let Some(takeover) = serve(&node, leadership, recalled) {
+        tokio::join!(takeover.finish(&node), finish_change(&node, leadership));
+    }
+}
+
+/// Starts the timers and serves, unless the leadership has ended.
+fn serve(node: &Node, leadership: Leadership, recalled: Option<Recalled>) -> Option<Takeover> {
+    // `stop_serving` takes this lock too, so it cannot come between the check and the start.
+    let mut renewals = node.renewals();
+    if !still_leads(node, leadership) {
+        return None;
+    }
+    let takeover = Takeover::begin(node, &mut renewals, leadership, recalled);
+    node.serving.send_replace(Some(leadership));
+    node.metrics.is_leader.set(1.0);
+    tracing::info!(node = node.id, term = leadership.term, "serving");
+    Some(takeover)
+}
+
+/// Completes a change of voters that the previous leader left half done. Until then, majorities of
+/// both the old and the new voters are needed.
+async fn finish_change(node: &Node, leadership: Leadership) {
+    while still_leads(node, leadership) {
+        let finished = {
+            let _alone = node.members.lock().await;
+            node.consensus.finish_change().await
+        };
+        match finished {
+            Ok(()) => return,
+            Err(error) => tracing::debug!(%error, "the change of voters is not finished yet"),
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Returns once no voter has accepted entries or a snapshot chunk for [`SERVE_WITHIN`]. The quorum
+/// may depend on a follower that is catching up, and another leader would have to start that over.
+async fn wait_for_standstill(node: &Node) {
+    let mut since = clock::boot();
+    let within = || node.consensus.stretch(SERVE_WITHIN);
+    while let Some(left) = (since + within()).checked_sub(clock::boot()) {
+        tokio::time::sleep(left.max(TICK)).await;
+        since = since.max(node.consensus.last_progress().unwrap_or_default());
+    }
+}
+
+fn still_leads(node: &Node, leadership: Leadership) -> bool {
+    node.consensus.leading() == Some(leadership)
+}
+
+/// Commits an empty batch, and then the bootstrap file's first commands if the state has no trust bundle.
+/// Returns early if the leadership ends.
+async fn establish(node: &Node, leadership: Leadership) {
+    let mut commands = Vec::new();
+    while still_leads(node, leadership) {
+        match node.commit(leadership, commands.clone()).await {
+            Ok(Ok(outcomes)) => {
+                if node.state.read().bundle().is_some() {
+                    return;
+                }
+                for outcome in &outcomes {
+                    if let Outcome::Refused(refusal) = outcome {
+                        tracing::error!(%refusal, "one of the seed's first commands was refused");
+                    }
+                }
+                commands = node.bootstrap.first_commands();
+            }
+            Ok(Err(_)) | Err(_) => tokio::time::sleep(RETRY).await,
+        }
+    }
+}
+
+/// Acts as if the recovery of renewals for `leadership` had just ended without a result. Returns
+/// whether a takeover begins.
+#[cfg(feature = "test-util")]
+pub fn try_to_serve(node: &Node, leadership: Leadership) -> bool {
+    serve(node, leadership, None).is_some()
+}

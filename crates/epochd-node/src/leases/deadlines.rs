@@ -1,0 +1,217 @@
+//! A set of deadlines by the leader's `CLOCK_BOOTTIME`. Kept in memory only: each leader builds its
+//! own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::pieces::discard;
+
+/// Keys whose ends are being proposed at most. They fit into one batch.
+pub(crate) const DUE_MAX: usize = 1_024;
+
+#[derive(Debug, Clone, Copy)]
+struct KeyDeadline {
+    /// Without the pauses.
+    at: Duration,
+    /// Its end has been proposed, and cannot be withdrawn.
+    ending: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Deadlines<K> {
+    all: BTreeMap<K, KeyDeadline>,
+    /// Ordered by time, without those that are ending.
+    due: BTreeSet<(Duration, K)>,
+    last_tick: Duration,
+    /// All pauses since the beginning. They are added to every deadline.
+    paused: Duration,
+    /// How many keys were returned by a tick, and are not settled yet.
+    unsettled: usize,
+}
+
+impl<K> Default for Deadlines<K> {
+    fn default() -> Self {
+        Self {
+            all: BTreeMap::new(),
+            due: BTreeSet::new(),
+            last_tick: Duration::ZERO,
+            paused: Duration::ZERO,
+            unsettled: 0,
+        }
+    }
+}
+
+impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
+    /// Clears all deadlines, and counts pauses from `now`.
+    pub(crate) fn begin(&mut self, now: Duration) {
+        let rows = self.all.len();
+        discard(std::mem::take(self), rows);
+        self.last_tick = now;
+    }
+
+    /// The key's deadline, and whether it is ending.
+    pub(crate) fn get(&self, key: &K) -> Option<(Duration, bool)> {
+        let deadline = self.all.get(key)?;
+        Some((deadline.at + self.paused, deadline.ending))
+    }
+
+    /// Sets the key's deadline, replacing any earlier one.
+    pub(crate) fn set(&mut self, key: K, at: Duration) {
+        let (at, ending) = (at.saturating_sub(self.paused), false);
+        if let Some(old) = self.all.insert(key.clone(), KeyDeadline { at, ending }) {
+            self.due.remove(&(old.at, key.clone()));
+        }
+        self.due.insert((at, key));
+    }
+
+    /// Sets a deadline as it was at the beginning, so that all pauses since are added to it. One that is
+    /// later, or ending, stays.
+    pub(crate) fn load(&mut self, key: K, at: Duration) {
+        let at = at + self.paused;
+        if self
+            .get(&key)
+            .is_none_or(|(known, ending)| known < at && !ending)
+        {
+            self.set(key, at);
+        }
+    }
+
+    /// The keys from `first` on, in order.
+    pub(crate) fn from(&self, first: &K) -> impl Iterator<Item = &K> {
+        self.all.range(first..).map(|(key, _)| key)
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) {
+        if let Some((key, deadline)) = self.all.remove_entry(key) {
+            self.due.remove(&(deadline.at, key));
+        }
+    }
+
+    /// Returns the keys that are due at `now`, and marks them as ending. Also returns the length of
+    /// a pause, if there was one.
+    ///
+    /// A gap of more than `gap_max` since the last call means that this process was paused. Nobody
+    /// could renew anything meanwhile, so the gap is first added to every deadline.
+    pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> (Vec<K>, Option<Duration>) {
+        let gap = now.saturating_sub(self.last_tick);
+        self.last_tick = now;
+        let paused = (gap > gap_max).then_some(gap);
+        self.paused += paused.unwrap_or_default();
+        let mut due = Vec::new();
+        while self.unsettled + due.len() < DUE_MAX
+            && let Some((at, key)) = self.due.pop_first()
+        {
+            if at + self.paused > now {
+                self.due.insert((at, key));
+                break;
+            }
+            if let Some(deadline) = self.all.get_mut(&key) {
+                deadline.ending = true;
+            }
+            due.push(key);
+        }
+        self.unsettled += due.len();
+        (due, paused)
+    }
+
+    /// Records the result of proposing these keys' ends. If they took effect, the keys are removed,
+    /// unless they have a new deadline by now. If not, they are due again at once, and stay marked
+    /// as ending, because the proposal may still take effect.
+    pub(crate) fn settle(&mut self, keys: &[K], took_effect: bool) {
+        self.unsettled = self.unsettled.saturating_sub(keys.len());
+        for key in keys {
+            match self.all.get(key) {
+                Some(deadline) if !took_effect => drop(self.due.insert((deadline.at, key.clone()))),
+                Some(deadline) if deadline.ending => self.remove(key),
+                Some(_) | None => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leases::test_values::ms;
+
+    const GAP_MAX: Duration = Duration::from_millis(500);
+
+    fn two() -> Deadlines<&'static str> {
+        let mut deadlines = Deadlines::default();
+        deadlines.begin(ms(0));
+        deadlines.set("late", ms(300));
+        deadlines.set("early", ms(100));
+        deadlines
+    }
+
+    #[test]
+    fn due_keys_are_returned_once_and_in_order() {
+        let mut deadlines = two();
+        assert_eq!(deadlines.tick(ms(99), GAP_MAX).0, [""; 0]);
+        assert_eq!(deadlines.tick(ms(400), GAP_MAX).0, ["early", "late"]);
+        assert_eq!(deadlines.get(&"early"), Some((ms(100), true)));
+        assert_eq!(deadlines.tick(ms(500), GAP_MAX).0, [""; 0]);
+        deadlines.settle(&["early"], false);
+        assert_eq!(deadlines.tick(ms(600), GAP_MAX).0, ["early"]);
+    }
+
+    #[test]
+    fn no_more_keys_are_due_while_a_full_batch_is_unsettled() {
+        let mut deadlines = Deadlines::default();
+        (0..=DUE_MAX).for_each(|key| deadlines.set(key, ms(0)));
+        let (first, _) = deadlines.tick(ms(0), ms(1));
+        assert_eq!(
+            (first.len(), deadlines.tick(ms(0), ms(1)).0.len()),
+            (DUE_MAX, 0)
+        );
+        deadlines.settle(&first, true);
+        assert_eq!(deadlines.tick(ms(0), ms(1)).0, [DUE_MAX]);
+    }
+
+    #[test]
+    fn a_deadline_that_is_loaded_late_gets_the_pauses_and_shortens_none() {
+        let mut deadlines = Deadlines::default();
+        deadlines.tick(ms(500), ms(1));
+        deadlines.set("renewed", ms(900));
+        for key in ["renewed", "loaded"] {
+            deadlines.load(key, ms(100));
+        }
+        let found = ["renewed", "loaded"].map(|key| deadlines.get(&key).unwrap().0);
+        assert_eq!(found, [ms(900), ms(600)]);
+    }
+
+    #[test]
+    fn a_new_deadline_replaces_the_old_one() {
+        let mut deadlines = two();
+        deadlines.set("early", ms(350));
+        assert_eq!(deadlines.tick(ms(300), GAP_MAX).0, ["late"]);
+        deadlines.remove(&"early");
+        assert_eq!(deadlines.tick(ms(400), GAP_MAX).0, [""; 0]);
+    }
+
+    #[test]
+    fn a_deadline_set_while_the_key_is_ending_survives_that_end() {
+        let mut deadlines = two();
+        assert_eq!(deadlines.tick(ms(400), GAP_MAX).0, ["early", "late"]);
+        deadlines.set("early", ms(600));
+        deadlines.settle(&["early", "late"], true);
+        assert_eq!(deadlines.get(&"late"), None);
+        assert_eq!(deadlines.tick(ms(600), GAP_MAX).0, ["early"]);
+    }
+
+    #[test]
+    fn a_pause_is_added_to_every_deadline() {
+        let mut deadlines = two();
+        let pause = ms(10_000);
+        assert_eq!(deadlines.tick(pause, GAP_MAX), (vec![], Some(pause)));
+        assert_eq!(deadlines.tick(ms(10_100), GAP_MAX).0, ["early"]);
+    }
+
+    #[test]
+    fn an_end_that_failed_is_tried_again_after_a_pause() {
+        let mut deadlines = two();
+        assert_eq!(deadlines.tick(ms(100), GAP_MAX).0, ["early"]);
+        deadlines.settle(&["early"], false);
+        assert_eq!(deadlines.tick(ms(10_000), GAP_MAX).0, ["early"]);
+    }
+}

@@ -1,0 +1,236 @@
+//! When each lock delay ends. Every node tracks this as it applies the log, so that a new leader
+//! continues its predecessor's delays. Only the leader ends them.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+use epoch_core::{Epoch, Scope};
+use epoch_machine::{LockDelay, StateEvent};
+
+use super::deadlines::Deadlines;
+use super::pieces::piece_rows;
+
+/// A lock delay: its scope, and the epoch that was lost.
+pub(crate) type DelayId = (Scope, Epoch);
+
+#[derive(Debug, Default)]
+pub(crate) struct LockDelays {
+    /// The lost epoch and the end of each delay whose start this process knows. The end is never
+    /// earlier than the true one.
+    until: BTreeMap<Scope, (Epoch, Duration)>,
+    /// The last scope whose delay a leader has reported to this process.
+    reported_to: Option<Scope>,
+    /// Whether `until` has had all delays at one time.
+    is_whole: bool,
+    /// `Some` while this node leads.
+    led: Option<LedDelays>,
+}
+
+#[derive(Debug)]
+struct LedDelays {
+    deadlines: Deadlines<DelayId>,
+    is_loaded: bool,
+}
+
+impl LockDelays {
+    /// Starts a leadership at `now`. Its delays follow by [`Self::load`].
+    pub(crate) fn begin(&mut self, now: Duration) {
+        self.end();
+        let mut deadlines = Deadlines::default();
+        deadlines.begin(now);
+        self.led = Some(LedDelays {
+            deadlines,
+            is_loaded: false,
+        });
+    }
+
+    /// Adds the state's next delays after the scope `after`, or learns that there are none. One with an
+    /// unknown start begins again.
+    pub(crate) fn load(
+        &mut self,
+        after: &str,
+        delays: &[(Scope, Epoch, LockDelay)],
+        now: Duration,
+    ) {
+        let Some(led) = &mut self.led else { return };
+        for (scope, epoch, delay) in delays {
+            let known = self.until.get(scope).filter(|(lost, _)| lost == epoch);
+            let until = known.map_or(now + time_of(*delay), |(_, until)| *until);
+            self.until.insert(scope.clone(), (*epoch, until));
+            led.deadlines.load((scope.clone(), *epoch), until);
+        }
+        led.is_loaded = delays.is_empty();
+        self.is_whole |= led.is_loaded;
+        // Delays that ended in a part of the log that this node has skipped.
+        let last = delays.last().map(|(scope, ..)| scope);
+        let known = self.after(after).map(|(scope, ..)| scope);
+        let known = known.take_while(|scope| last.is_none_or(|last| *scope <= last));
+        let known = known
+            .take(2 * piece_rows())
+            .filter(|scope| delays.binary_search_by(|it| it.0.cmp(scope)).is_err());
+        for ended in Vec::from_iter(known.cloned()) {
+            self.until.remove(&ended);
+        }
+    }
+
+    /// Whether this node leads, and knows the end of every delay.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.led.as_ref().is_some_and(|led| led.is_loaded)
+    }
+
+    pub(crate) fn end(&mut self) {
+        if let Some(mut led) = self.led.take() {
+            led.deadlines.begin(Duration::ZERO);
+        }
+    }
+
+    pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
+        let (scope, begun) = match event {
+            StateEvent::DelayBegun {
+                scope,
+                epoch,
+                delay,
+            } => (scope, Some((*epoch, now + time_of(*delay)))),
+            StateEvent::DelayEnded { scope } => (scope, None),
+            _ => return,
+        };
+        let ended = match begun {
+            Some(begun) => self.until.insert(scope.clone(), begun),
+            None => self.until.remove(scope),
+        };
+        let Some(led) = &mut self.led else { return };
+        if let Some((epoch, _)) = ended {
+            led.deadlines.remove(&(scope.clone(), epoch));
+        }
+        if let Some((epoch, until)) = begun {
+            led.deadlines.set((scope.clone(), epoch), until);
+        }
+    }
+
+    /// The scope, lost epoch and end of each delay after the scope `after`.
+    pub(crate) fn after(
+        &self,
+        after: &str,
+    ) -> impl Iterator<Item = (&Scope, Epoch, Duration)> + use<'_> {
+        let after = Scope::parse(after).map_or(Bound::Unbounded, Bound::Excluded);
+        let until = self.until.range((after, Bound::Unbounded));
+        until.map(|(scope, (epoch, until))| (scope, *epoch, *until))
+    }
+
+    /// The scope after which this process still needs a leader's report of the delays.
+    pub(crate) fn lacks_after(&self) -> Option<&str> {
+        (!self.is_whole).then(|| self.reported_to.as_ref().map_or("", Scope::as_str))
+    }
+
+    /// Records the next piece of that report.
+    pub(crate) fn fill(&mut self, after: &str, ends: Vec<(Scope, Epoch, Duration)>, is_last: bool) {
+        if self.lacks_after() == Some(after) {
+            self.reported_to = ends.last().map(|(scope, ..)| scope.clone());
+            self.is_whole = is_last;
+            self.record_ends(ends);
+        }
+    }
+
+    /// Records the ends of delays as the leader reports them. They may predate this process.
+    pub(crate) fn record_ends(&mut self, ends: Vec<(Scope, Epoch, Duration)>) {
+        for (scope, epoch, until) in ends {
+            let known = self.until.entry(scope).or_insert((epoch, until));
+            // If the epochs differ, it is another delay, which the log will bring.
+            if known.0 == epoch {
+                known.1 = until.min(known.1);
+            }
+        }
+    }
+
+    /// This node has skipped a part of the log, and may have missed delays.
+    pub(crate) fn on_skip(&mut self) {
+        (self.reported_to, self.is_whole) = (None, false);
+    }
+
+    /// The delays that are over.
+    pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> Vec<DelayId> {
+        let led = self.led.as_mut();
+        led.map_or_else(Vec::new, |led| led.deadlines.tick(now, gap_max).0)
+    }
+
+    /// See [`Deadlines::settle`].
+    pub(crate) fn settle(&mut self, delays: &[DelayId], took_effect: bool) {
+        if let Some(led) = &mut self.led {
+            led.deadlines.settle(delays, took_effect);
+        }
+    }
+}
+
+fn time_of(delay: LockDelay) -> Duration {
+    Duration::from_millis(delay.ms())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leases::test_values::s;
+
+    const GAP_MAX: Duration = Duration::from_secs(3_600);
+
+    fn name() -> Scope {
+        Scope::parse("a").unwrap()
+    }
+
+    fn lead(delays: &mut LockDelays, at: u64) {
+        delays.begin(s(at));
+        delays.load("", &[(name(), Epoch::FIRST, ten_seconds())], s(at));
+        delays.load("a", &[], s(at));
+    }
+
+    fn ten_seconds() -> LockDelay {
+        LockDelay::from_ms(10_000).unwrap()
+    }
+
+    fn begun(epoch: Epoch) -> StateEvent {
+        let (scope, delay) = (name(), ten_seconds());
+        StateEvent::DelayBegun {
+            scope,
+            epoch,
+            delay,
+        }
+    }
+
+    #[test]
+    fn a_new_leader_continues_an_earlier_delay() {
+        let mut delays = LockDelays::default();
+        delays.on_event(&begun(Epoch::FIRST), s(100));
+        lead(&mut delays, 106);
+        delays.end();
+        lead(&mut delays, 109);
+        assert_eq!(delays.tick(s(109), GAP_MAX), []);
+        assert_eq!(delays.tick(s(110), GAP_MAX), [(name(), Epoch::FIRST)]);
+    }
+
+    #[test]
+    fn a_restarted_node_begins_a_delay_again_unless_a_leader_reported_its_end() {
+        for reported in [false, true] {
+            let mut delays = LockDelays::default();
+            if reported {
+                delays.fill("", vec![(name(), Epoch::FIRST, s(110))], true);
+            }
+            assert_eq!(delays.lacks_after().is_none(), reported);
+            lead(&mut delays, 107);
+            let until = if reported { 110 } else { 117 };
+            assert_eq!(delays.tick(s(until - 1), GAP_MAX), []);
+            assert_eq!(delays.tick(s(until), GAP_MAX), [(name(), Epoch::FIRST)]);
+        }
+    }
+
+    #[test]
+    fn a_timer_ends_only_its_own_delay_and_not_a_later_one_of_the_scope() {
+        let (mut delays, later) = (LockDelays::default(), Epoch::new(9).unwrap());
+        lead(&mut delays, 100);
+        let due = delays.tick(s(110), GAP_MAX);
+        delays.on_event(&begun(later), s(110));
+        delays.settle(&due, true);
+        assert_eq!(due, [(name(), Epoch::FIRST)]);
+        assert_eq!(delays.tick(s(119), GAP_MAX), []);
+        assert_eq!(delays.tick(s(120), GAP_MAX), [(name(), later)]);
+    }
+}

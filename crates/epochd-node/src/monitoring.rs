@@ -1,0 +1,7 @@
+//! What a node reports of itself: status, readiness, metrics and traces.
+
+pub(crate) mod clock_status;
+pub(crate) mod metrics;
+pub(crate) mod readiness;
+pub(crate) mod status;
+pub mod traces;

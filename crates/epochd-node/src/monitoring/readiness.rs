@@ -1,0 +1,127 @@
+//! Whether an acquire through this node would succeed now. Load balancers, operators and the
+//! acquire itself all use this.
+
+use std::time::Duration;
+
+use epoch_consensus::{CannotLead, clock};
+use epoch_core::{NodeId, Reason};
+
+use super::clock_status::real_ms;
+use crate::node::Node;
+
+/// A node counts as unreachable after this long without answering a ping. Pings go out ten times a
+/// second; a busy node misses some, and readiness must not flap with that.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Why an acquire through a node would fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum Unready {
+    #[error("this node has just started, or its clock has jumped")]
+    Quiet,
+    #[error("this node's disk was wiped or rolled back")]
+    Lost,
+    #[error("no leader is known")]
+    NoLeader,
+    #[error("no leader can be elected, because a majority of the voters is down or out of reach")]
+    NoMajority,
+    /// This node cannot forward calls.
+    #[error("the leader, node {0}, does not answer this node")]
+    Unreachable(NodeId),
+    #[error(
+        "the leader, node {0}, cannot get its writes or renewals to a majority: check its network"
+    )]
+    Stuck(NodeId),
+    /// A certificate needs its issue time.
+    #[error("the leader does not know the time: no majority of the clocks agrees")]
+    TimeUnknown,
+    /// No epoch is issued until real time has caught up.
+    #[error("the cluster's time is far ahead of real time")]
+    TimeAhead,
+    /// A grant without a certificate would be useless.
+    #[error(
+        "no node that can be reached has a key that signs certificates, or each of them is stalled: start \
+         or mend those that have one, or wait until a new key is old enough (epochctl key list)"
+    )]
+    NobodySigns,
+}
+
+impl Unready {
+    /// The reason that the acquire would be refused with.
+    pub fn reason(self) -> Reason {
+        match self {
+            Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority => Reason::NoLeader,
+            Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
+            Self::TimeUnknown => Reason::ClockUntrusted,
+            Self::TimeAhead => Reason::ClockPoisoned,
+        }
+    }
+}
+
+impl Node {
+    /// Whether an acquire through this node would succeed now, judged without contacting a peer.
+    pub fn readiness(&self) -> Result<(), Unready> {
+        let leader = self.leader()?;
+        let time = self.consensus.time();
+        if leader != self.id {
+            let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
+            match self.consensus.could_lead(leader, answered) {
+                Ok(()) | Err(CannotLead::SlowDisk) => {}
+                Err(CannotLead::Stuck) => return Err(Unready::Stuck(leader)),
+                Err(CannotLead::Clock) => return Err(Unready::TimeUnknown),
+                Err(CannotLead::Silent | CannotLead::Quiet | CannotLead::Lost) => {
+                    return Err(Unready::Unreachable(leader));
+                }
+            }
+        } else if self.consensus.is_stuck() {
+            return Err(Unready::Stuck(leader));
+        } else if time.known.is_none() {
+            return Err(Unready::TimeUnknown);
+        }
+        if real_ms(&time).is_some_and(|real_ms| self.state.read().is_poisoned(real_ms)) {
+            return Err(Unready::TimeAhead);
+        }
+        self.check_signer_reachable()
+    }
+
+    /// The node that answers calls arriving here: this one if it serves, or else the live leader.
+    pub fn leader(&self) -> Result<NodeId, Unready> {
+        self.check_active()?;
+        if self.serving().is_some() {
+            return Ok(self.id);
+        }
+        let leader = self.consensus.leader().map(|(leader, _)| leader);
+        leader
+            .filter(|leader| *leader != self.id)
+            .ok_or_else(|| self.why_no_leader())
+    }
+
+    /// Why this node knows no leader.
+    pub fn why_no_leader(&self) -> Unready {
+        match self.check_active() {
+            Err(why) => why,
+            Ok(()) if self.consensus.reaches_quorum() => Unready::NoLeader,
+            Ok(()) => Unready::NoMajority,
+        }
+    }
+
+    fn check_active(&self) -> Result<(), Unready> {
+        if self.consensus.is_quiet() {
+            return Err(Unready::Quiet);
+        }
+        self.consensus
+            .own_loss()
+            .map_or(Ok(()), |_why| Err(Unready::Lost))
+    }
+
+    /// Whether this node, or one that it can reach, could sign a new grant's certificate now.
+    pub fn check_signer_reachable(&self) -> Result<(), Unready> {
+        let has_key = self.keys.signer(&self.state.read()).is_some();
+        if has_key && (self.serving().is_some() || !self.consensus.is_left_behind(self.id)) {
+            return Ok(());
+        }
+        let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
+        let signs = self.consensus.a_peer_signs(answered);
+        signs.then_some(()).ok_or(Unready::NobodySigns)
+    }
+}

@@ -1,0 +1,160 @@
+//! This node's view of the cluster, for the Status call, the page and the metrics.
+
+use epoch_consensus::clock;
+use epoch_core::{NodeId, Principal};
+use epoch_machine::KeyStatus;
+use epoch_proto::raft::{HistoryFinding, TlsValidity};
+use epoch_proto::{health, v1};
+
+use crate::node::Node;
+
+impl Node {
+    /// All metrics in Prometheus' text format. First sets those that are read only for a scrape.
+    pub fn render_metrics(&self, caller: Option<&Principal>) -> String {
+        self.metrics.set_status(&self.status(caller));
+        let dropped = self.program.dropped_log_lines();
+        self.metrics.log_lines_dropped.absolute(dropped);
+        self.metrics.set_consensus(&self.consensus);
+        self.metrics.render()
+    }
+
+    /// The status as `caller` may see it. Contacts no peer. Takes the state's lock.
+    pub fn status(&self, caller: Option<&Principal>) -> v1::StatusResponse {
+        let consensus = &self.consensus;
+        let view = consensus.view_now();
+        let keyless = self.voters_without_keys();
+        let nodes = view.members.iter().map(|(id, member)| v1::Node {
+            id: *id,
+            client: member.addresses.client.clone(),
+            peer: member.addresses.peer.clone(),
+            admin: member.addresses.admin.clone(),
+            role: role(view.leader == Some(*id), member.voter),
+            stalled: consensus.is_stalled(*id),
+            state: consensus.state_of(*id).to_owned(),
+            formats: consensus.readable_by(*id).map(|readable| v1::FormatRange {
+                lowest: readable.lowest.0.into(),
+                highest: readable.highest.0.into(),
+            }),
+            tls_certificates: self.tls_certificates(*id),
+            round_trip_us: consensus.round_trip_to(*id).map(clock::us),
+            flush_us: consensus.usual_flush_of(*id).map(clock::us),
+            cannot_connect: consensus.cannot_connect(*id),
+            cannot_sign: consensus.key_report(*id).is_some_and(|keys| !keys.signs),
+            key_missing: keyless.contains(id),
+            keys_unwritable: consensus
+                .key_report(*id)
+                .is_some_and(|keys| keys.is_unwritable),
+            version: consensus.version_of(*id),
+            history_findings: consensus
+                .history_findings(*id)
+                .into_iter()
+                .map(finding)
+                .collect(),
+        });
+        // Release the state's lock before `readiness` takes it again: with an apply queued between
+        // two read locks, the node would deadlock.
+        let format = self.state.read().format();
+        // The evidence names a scope, which may be another tenant's.
+        let rollback =
+            self.rollback()
+                .map(|evidence| match self.state.read().may_operate(caller) {
+                    true => evidence,
+                    false => "an operator can see the evidence".to_owned(),
+                });
+        let mut status = v1::StatusResponse {
+            cluster_id: self.bootstrap.cluster_id.to_string(),
+            incarnation: self.bootstrap.incarnation.to_string(),
+            term: view.term,
+            leader: view.leader,
+            applied: view.applied,
+            nodes: nodes.collect(),
+            node: self.id,
+            clock: Some(self.clock_status()),
+            rollback,
+            format: format.0.into(),
+            not_ready: self.readiness().err().map(|why| why.to_string()),
+            bundle: self.bundle_status(),
+            health: None,
+            history: self.history_status(),
+            half_removed: self.half_removed(),
+        };
+        status.health = Some(health::assess(&status));
+        status
+    }
+
+    /// Voters and keys come from one state: a promotion endorses the key before the node votes.
+    fn voters_without_keys(&self) -> Vec<NodeId> {
+        let state = self.state.read();
+        if state.bundle().is_none() {
+            return Vec::new();
+        }
+        let mut keys = state.signing_keys();
+        keys.retain(|key| {
+            let will_sign = matches!(
+                key.status,
+                KeyStatus::Offered | KeyStatus::Aging | KeyStatus::Signing
+            );
+            will_sign && !state.has_lost_keys(key.node)
+        });
+        let mut members = state.members();
+        members.retain(|id, member| member.voter && keys.iter().all(|key| key.node != *id));
+        members.into_keys().collect()
+    }
+
+    /// A removal first changes Raft's membership, and then the state. If the leader fails in between,
+    /// only an operator's repeat can finish it.
+    fn half_removed(&self) -> Vec<NodeId> {
+        let state = self.state.read();
+        let members = state.members();
+        let trusted = state
+            .bundle()
+            .into_iter()
+            .flat_map(|signed| signed.bundle().nodes());
+        // A removed node never gets the last step of its own removal.
+        let others = trusted.filter(|node| *node != self.id);
+        others
+            .filter(|node| !members.contains_key(node) && !state.is_removed(*node))
+            .collect()
+    }
+
+    fn tls_certificates(&self, node: NodeId) -> Vec<v1::TlsCertificate> {
+        // TLS goes by the host's clock, not by the cluster's time.
+        let now_s = clock::wall_ms() / 1_000;
+        let reported = self.consensus.tls_certificates(node).into_iter();
+        let status = |it: TlsValidity| v1::TlsCertificate {
+            listener: it.listener,
+            left_s: it.not_after_s.saturating_sub(now_s),
+            lifetime_s: it.not_after_s.saturating_sub(it.not_before_s),
+        };
+        reported.map(status).collect()
+    }
+
+    fn bundle_status(&self) -> Option<v1::BundleStatus> {
+        let now_s = self.now_ms() / 1_000;
+        let state = self.state.read();
+        let terms = state.bundle()?.bundle().terms();
+        Some(v1::BundleStatus {
+            left_s: terms.expires_at_s.saturating_sub(now_s),
+            lifetime_s: terms.expires_at_s.saturating_sub(terms.issued_at_s),
+            needs_root: !state.can_renew_bundle(),
+        })
+    }
+}
+
+fn finding(reported: HistoryFinding) -> v1::Finding {
+    v1::Finding {
+        kind: reported.kind,
+        problem: reported.problem,
+        action: reported.action,
+    }
+}
+
+/// A member's role, as the API names it.
+pub fn role(is_leader: bool, is_voter: bool) -> String {
+    let role = match (is_leader, is_voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    };
+    role.to_owned()
+}

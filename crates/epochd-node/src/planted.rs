@@ -1,0 +1,81 @@
+//! The node's planted bugs: see [`epoch_lab::planted`]. Only test builds have this module.
+
+use std::time::Duration;
+
+use epoch_consensus::{CommitError, Consensus};
+use epoch_core::RequestId;
+use epoch_machine::commands::Acquire;
+use epoch_machine::{
+    Batch, EncodedCommand, EntryId, ForeignLeadership, Outcome, RequestStatus, State,
+};
+use tokio::sync::oneshot;
+
+use crate::node::Node;
+use crate::proposer::ProposeError;
+
+type Written = Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError>;
+
+/// The outcomes that the batch would have as the next entry.
+fn foreseen(consensus: &Consensus, batch: &Batch<EncodedCommand>) -> Vec<Outcome> {
+    let foresee = || {
+        let (mut state, index) = {
+            let state = consensus.state.read();
+            (State::clone(&state), state.index() + 1)
+        };
+        let batch = Batch::decode(&batch.encode(state.format()), epoch_store::readable()).ok()?;
+        let leadership = batch.leadership;
+        let applied = epoch_machine::apply(&mut state, EntryId { leadership, index }, &batch);
+        Some(applied.ok()?.outcomes)
+    };
+    foresee().unwrap_or_default()
+}
+
+/// Writes a batch, and does not wait long for its commit.
+async fn write_impatiently(consensus: &Consensus, batch: &Batch<EncodedCommand>) -> Written {
+    let write = consensus.write(batch);
+    let written = tokio::time::timeout(Duration::from_millis(200), write).await;
+    written.unwrap_or(Err(CommitError::Unknown))
+}
+
+/// `Bug::UnknownAsGranted`.
+pub(crate) async fn write_or_pretend(
+    consensus: &Consensus,
+    batch: &Batch<EncodedCommand>,
+) -> Written {
+    let written = write_impatiently(consensus, batch).await;
+    written.or_else(|_unknown| Ok(Ok(foreseen(consensus, batch))))
+}
+
+/// `Bug::GrantBeforeApply`: answers the callers whose commands will be granted, and then writes.
+pub(crate) async fn answer_and_write(
+    consensus: &Consensus,
+    batch: &Batch<EncodedCommand>,
+    callers: &mut [oneshot::Sender<Result<Outcome, ProposeError>>],
+) -> Written {
+    for (caller, outcome) in callers.iter_mut().zip(foreseen(consensus, batch)) {
+        if matches!(outcome, Outcome::Granted { .. }) {
+            drop(std::mem::replace(caller, oneshot::channel().0).send(Ok(outcome)));
+        }
+    }
+    write_impatiently(consensus, batch).await
+}
+
+/// `Bug::RetryReissues`.
+pub fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
+    let Acquire {
+        scope,
+        session,
+        request_id,
+        terms,
+        ..
+    } = &acquire;
+    if let Ok(RequestStatus::Granted(_)) =
+        node.state
+            .read()
+            .request(scope, session, *request_id, terms)
+        && let Ok(unused) = RequestId::new(request_id.get() + 1_000_000)
+    {
+        (acquire.request_id, acquire.reissue) = (unused, true);
+    }
+    acquire
+}

@@ -1,0 +1,44 @@
+//! Which keys really sign certificates.
+//!
+//! Once the root key has added a key for a node that lost its own, the state looks as after a rotation:
+//! the old key seems to sign until the new one is old enough. Only that node's report shows otherwise.
+//! Without it, an operator could retire or remove the last real signer.
+
+use epoch_machine::{KeyStatus, SigningKeyInfo};
+
+use crate::node::Node;
+
+impl Node {
+    /// The state's `keys`, with the lost ones as only verifying.
+    pub fn mark_lost_keys(&self, keys: &[SigningKeyInfo]) -> Vec<SigningKeyInfo> {
+        let mut marked = keys.to_vec();
+        for key in marked
+            .iter_mut()
+            .filter(|key| self.is_lost(key, keys) == Some(true))
+        {
+            key.status = KeyStatus::Verifying;
+        }
+        marked
+    }
+
+    /// Whether `leaves` selects every real signer, while other keys only seem to sign. Takes the
+    /// state's lock.
+    pub fn would_leave_only_lost_keys(&self, leaves: impl Fn(&SigningKeyInfo) -> bool) -> bool {
+        let keys = self.state.read().signing_keys();
+        let signing = keys.iter().filter(|key| key.status == KeyStatus::Signing);
+        let (lost, real): (Vec<_>, Vec<_>) =
+            signing.partition(|key| self.is_lost(key, &keys) != Some(false));
+        !lost.is_empty() && !real.is_empty() && real.into_iter().all(leaves)
+    }
+
+    /// `None` if only its node could tell, and that has not reported yet.
+    fn is_lost(&self, key: &SigningKeyInfo, all: &[SigningKeyInfo]) -> Option<bool> {
+        // Without a successor, the key may have begun to sign since the last report.
+        let is_successor =
+            |next: &SigningKeyInfo| next.node == key.node && next.status == KeyStatus::Aging;
+        if key.status != KeyStatus::Signing || !all.iter().any(is_successor) {
+            return Some(false);
+        }
+        Some(!self.consensus.key_report(key.node)?.signs)
+    }
+}

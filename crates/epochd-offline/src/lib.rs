@@ -1,0 +1,23 @@
+//! The commands of `epochd` that work on data folders while no node runs in them.
+//!
+//! | File | Holds |
+//! | --- | --- |
+//! | `init.rs`, `join.rs`, `restore.rs` | Creating the folders of a new cluster, of a new member, and of a new incarnation from a backup. |
+//! | `backup.rs` | A backup from a stopped node's folder. |
+//! | `inspect/` | Verifying a folder, and the report. |
+//! | `folders.rs`, `created.rs` | What the creating commands share: the first nodes' folders; what they print. |
+//! | `first_trust.rs` | An incarnation's root key, signing keys, first bundle and first operator. |
+//! | `rewrite.rs` | Changing a user's file in place. |
+
+pub mod backup;
+mod created;
+mod first_trust;
+mod folders;
+pub mod init;
+pub mod inspect;
+pub mod join;
+pub mod restore;
+mod rewrite;
+
+pub use self::created::CreatedFolders;
+pub use self::first_trust::ROOT_KEY_FILE;

@@ -1,0 +1,246 @@
+//! The scenario of a seed.
+//!
+//! Each seed draws its own few kinds of faults, and uses only those. An even mix of all kinds would
+//! almost never give the same two or three in a row.
+
+use std::ops::Range;
+
+use epoch_core::NodeId;
+use epoch_store::DiskFault;
+use fastrand::Rng;
+
+use crate::Millis;
+use crate::scenario::{Fault, FaultKind, Moment, NEVER, Pace, Scenario, Target};
+
+/// Passing faults begin and end between these times.
+const FAULTS: Range<Millis> = 2_000..10_000;
+/// A run of this length sees the end of grants that nobody has claimed.
+const UNCLAIMED_END_BY: Millis = 22_000;
+const ROUND_TRIPS: &[Millis] = &[0, 0, 0, 0, 2, 2, 20, 80, 150, 250];
+const FLUSHES: &[Millis] = &[0, 0, 2, 2, 2, 10, 10, 100, 400, 1_200];
+/// Several round trips fit into it.
+const LONG_JITTER: Millis = 300;
+
+impl Scenario {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let random = &mut Rng::with_seed(seed);
+        let mut scenario = Self {
+            seed,
+            nodes: pick(random, &[3, 3, 3, 5]),
+            flush_jitter: pick(random, &[0, 0, 10, 40, LONG_JITTER]),
+            workers: random.u64(1..=3),
+            tenants: pick(random, &[0, 2, 3, 4]),
+            is_probed: true,
+            slack: pick(random, &[4, 16, 16, 16]),
+            ..Self::steady(pace(random), FAULTS.end)
+        };
+        scenario.has_hoarder = scenario.tenants == 0 && random.u8(0..3) == 0;
+        scenario.faults = passing_faults(random, &scenario);
+        if random.u8(0..4) == 0 {
+            begin_with_elections(random, &mut scenario);
+        }
+        add_rare_fault(random, &mut scenario);
+        let of_3 = if scenario.changes_members() { 2 } else { 1 };
+        if random.u8(0..3) < of_3 && !scenario.has_rollback() {
+            add_lasting_faults(random, &mut scenario);
+        }
+        // A shorter session could not even be opened and used.
+        let ttl = pick(random, &[2_000, 4_000, 10_000]).max(scenario.commit_time() * 8);
+        let work = &mut scenario.work;
+        (work.ttl, work.hold) = (ttl, pick(random, &[100, 300, 600]));
+        (work.scopes, work.reads) = (random.u64(1..=4), pick(random, &[0, 0, 4]));
+        match random.u8(0..12) {
+            0 | 1 if scenario.commit_time() < 50 => add_laggard(random, &mut scenario),
+            2 if scenario.tenants > 0 => scenario.ends = UNCLAIMED_END_BY,
+            _ => {}
+        }
+        scenario
+    }
+}
+
+fn pick<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
+    choices[random.usize(0..choices.len())]
+}
+
+fn pace(random: &mut Rng) -> Pace {
+    Pace {
+        round_trip: pick(random, ROUND_TRIPS),
+        jitter: pick(random, &[0, 1, 10]),
+        flush: pick(random, FLUSHES),
+    }
+}
+
+fn node(random: &mut Rng, nodes: NodeId) -> Target {
+    match random.bool() {
+        true => Target::Leader,
+        false => Target::Node(random.u64(1..=nodes)),
+    }
+}
+
+/// A node to remove, or one that is broken meanwhile. Mostly a follower, as in real clusters: [`node`]
+/// would mostly pick the leader for both, and so remove the broken node.
+fn member(random: &mut Rng) -> Target {
+    match random.u8(0..5) {
+        0 => Target::Leader,
+        _ => Target::Follower,
+    }
+}
+
+fn during(random: &mut Rng) -> Range<Millis> {
+    let longest = pick(random, &[100, 1_000, 3_000, 3_000, 6_000]);
+    let lasts = random.u64(1..longest);
+    let at = random.u64(FAULTS.start..FAULTS.end - lasts);
+    at..at + lasts
+}
+
+/// A fault of one machine, which may pass or stay.
+fn machine_fault(random: &mut Rng, nodes: NodeId) -> FaultKind {
+    let kinds = [
+        FaultKind::Kill,
+        FaultKind::PowerCut,
+        FaultKind::Pause,
+        FaultKind::Isolate,
+        FaultKind::Cut(random.u64(1..=nodes)),
+        FaultKind::Mute,
+        FaultKind::NoNewConnections {
+            is_silent: random.bool(),
+        },
+        FaultKind::LosesLargeWrites(pick(random, &[8_000, 60_000])),
+        FaultKind::SlowDisk(pick(random, &[100, 1_000, 5_000])),
+        FaultKind::HungDisk,
+        FaultKind::FailingDisk(pick(random, &[DiskFault::Full, DiskFault::Broken])),
+    ];
+    pick(random, &kinds)
+}
+
+fn passing_kind(random: &mut Rng, nodes: NodeId) -> FaultKind {
+    match random.u8(0..18) {
+        0 => FaultKind::PowerCut,
+        1 => FaultKind::ResetConnection,
+        2 => FaultKind::StallConnection,
+        3 => FaultKind::Stall(pick(random, &[100, 3_000])),
+        4 => FaultKind::TransferLeader,
+        _ => machine_fault(random, nodes),
+    }
+}
+
+fn passing_faults(random: &mut Rng, scenario: &Scenario) -> Vec<Fault> {
+    use Moment::{Elected, Installing, Overtaken, Sent};
+    let nodes = scenario.nodes;
+    let kinds = Vec::from_iter((0..random.u8(1..=5)).map(|_| passing_kind(random, nodes)));
+    let moments = [(); 2].map(|()| {
+        pick(
+            random,
+            &[Elected, Elected, Elected, Sent, Overtaken, Installing],
+        )
+    });
+    let (aimed_of_4, count) = (random.u8(0..=4), pick(random, &[2, 5, 8, 16]));
+    let fault = |_| {
+        let (kind, during) = (pick(random, &kinds), during(random));
+        if random.u8(0..4) < aimed_of_4 {
+            // It waits from early on, so that one fault's election sets off the next.
+            let at = pick(random, &[0, FAULTS.start, during.start]);
+            return kind.of(
+                Target::At(pick(random, &moments)),
+                at..at + during.end - during.start,
+            );
+        }
+        match random.u8(0..12) {
+            0 => FaultKind::Pace(pace(random)).of(Target::All, during),
+            1 => {
+                let worker = Target::Worker(random.u64(0..scenario.workers + scenario.tenants));
+                pick(random, &[FaultKind::Pause, FaultKind::Isolate]).of(worker, during)
+            }
+            2 | 3 => kind.of(Target::All, during),
+            _ => kind.of(node(random, nodes), during),
+        }
+    };
+    (0..count).map(fault).collect()
+}
+
+/// The leader fails, and so do its first successors, each as soon as it is elected.
+fn begin_with_elections(random: &mut Rng, scenario: &mut Scenario) {
+    use FaultKind::{Isolate, Kill, Mute, Pause, PowerCut};
+    let at = random.u64(FAULTS.start..FAULTS.start * 2);
+    let successors = vec![Target::At(Moment::Elected); random.usize(1..=3)];
+    let kind = pick(
+        random,
+        &[Isolate, Isolate, Mute, Mute, Kill, PowerCut, Pause],
+    );
+    scenario.flush_jitter = pick(random, &[scenario.flush_jitter, LONG_JITTER]);
+    let fail = |target| kind.of(target, at..at + random.u64(700..3_000));
+    let faults = Vec::from_iter([Target::Leader].into_iter().chain(successors).map(fail));
+    scenario.faults.splice(..0, faults);
+}
+
+/// Each of these is withstood only without the others: see the promises.
+fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
+    let (nodes, faults) = (scenario.nodes, &mut scenario.faults);
+    match random.u8(0..12) {
+        0 | 1 => {
+            // The model cannot follow a log that is rolled back.
+            (scenario.may_contradict, scenario.tenants) = (true, 0);
+            for _ in 0..random.u8(1..=3) {
+                let one = node(random, nodes);
+                let target = pick(random, &[one, one, one, Target::All]);
+                faults.push(FaultKind::Rollback.of(target, during(random)));
+            }
+        }
+        2..=4 => {
+            let change = pick(
+                random,
+                &[FaultKind::Replace, FaultKind::Remove, FaultKind::Remove],
+            );
+            faults.push(change.of(member(random), during(random)));
+            if random.bool() {
+                let kind = passing_kind(random, nodes);
+                faults.push(kind.of(Target::At(Moment::Joint), 0..random.u64(1..3_000)));
+            }
+        }
+        5 => {
+            let jump = FaultKind::ClockJump(pick(random, &[-7_200_000, -700, 700, 7_200_000]));
+            faults.push(jump.of(node(random, nodes), during(random)));
+        }
+        6 if scenario.tenants > 0 => {
+            let at = random.u64(FAULTS.start + 2_000..FAULTS.end - 3_000);
+            faults.push(FaultKind::Restore.of(Target::Node(1), at..at + random.u64(1..1_000)));
+        }
+        _ => {}
+    }
+}
+
+/// A node is away until the others have purged what it lacks, and fails again while it installs a snapshot.
+fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
+    (scenario.workers, scenario.work.hold) = (3, 40);
+    let away = pick(random, &[FaultKind::Kill, FaultKind::Isolate]);
+    let laggard = Target::Node(random.u64(1..=scenario.nodes));
+    let kinds = [
+        FaultKind::Kill,
+        FaultKind::PowerCut,
+        passing_kind(random, scenario.nodes),
+    ];
+    scenario.faults.extend([
+        away.of(laggard, 1_500..random.u64(7_000..8_500)),
+        pick(random, &kinds).of(Target::At(Moment::Installing), 0..random.u64(1..1_000)),
+    ]);
+}
+
+/// Mostly on a minority. If all nodes have one, only the status must be true.
+fn add_lasting_faults(random: &mut Rng, scenario: &mut Scenario) {
+    for _ in 0..random.u64(1..=scenario.nodes / 2) {
+        let (mut kind, mut at) = (machine_fault(random, scenario.nodes), during(random).start);
+        // An operator mostly changes the members because something is broken, and may blame the wrong node.
+        if let Some(change) = scenario.change_of_members()
+            && random.u8(0..4) > 0
+        {
+            kind = pick(random, &[kind, kind, FaultKind::HungDisk]);
+            at = at.min(change.at - 1);
+        }
+        let target = match random.u8(0..10) {
+            0 => Target::All,
+            _ if scenario.changes_members() => member(random),
+            _ => node(random, scenario.nodes),
+        };
+        scenario.faults.push(kind.of(target, at..NEVER));
+    }
+}

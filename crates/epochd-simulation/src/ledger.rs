@@ -1,0 +1,281 @@
+//! Checks the tenants' calls for linearizability, along the log's order.
+//!
+//! The model runs each write when the first node applies it. A call's answer must be the model's, at
+//! some step between the last one before the call and the last one before its answer.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use epoch_core::{Reason, SessionId};
+use epoch_machine::{Batch, Command};
+
+use crate::Millis;
+use crate::model::{Model, Place};
+use crate::operations::{Answer, Event, Operation, Read, Write, name, tenant_of_token};
+
+/// The most that a node's clock gains within a TTL or a lock delay, and its rounding.
+const DRIFT: Millis = 8;
+
+pub(crate) type Outcome = Result<Answer, Reason>;
+
+/// The model after one write.
+#[derive(Debug)]
+struct Step {
+    index: u64,
+    at: Millis,
+    /// `None` for the first step, and for a restore.
+    write: Option<(Write, Outcome)>,
+    /// Whether the leader made it up: it is a timer's.
+    is_timer: bool,
+    events: Vec<Event>,
+    model: Arc<Model>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Call {
+    pub(crate) operation: Operation,
+    /// A tenant's token. `None` for the operator.
+    pub(crate) token: Option<String>,
+    pub(crate) sent: Millis,
+    /// The last step when it was sent.
+    pub(crate) from: usize,
+    /// The last step when it was answered, and that answer. `None` while its outcome is unknown.
+    pub(crate) answered: Option<(usize, Outcome)>,
+}
+
+/// A watch of all the tenants' scopes, over any number of calls.
+#[derive(Debug, Clone)]
+pub(crate) struct Watch {
+    pub(crate) token: String,
+    /// The last step before its first call, and before the first reply.
+    pub(crate) begun: (usize, usize),
+    pub(crate) events: Vec<Event>,
+    /// It claims to have the events of all entries before this index.
+    pub(crate) reached: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    steps: Vec<Step>,
+    model: Model,
+    pub(crate) calls: Vec<Call>,
+    pub(crate) watches: Vec<Watch>,
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        let mut ledger = Self {
+            steps: Vec::new(),
+            model: Model::default(),
+            calls: Vec::new(),
+            watches: Vec::new(),
+        };
+        ledger.push(0, 0, None, false);
+        ledger
+    }
+}
+
+impl Ledger {
+    pub(crate) fn last_step(&self) -> usize {
+        self.steps.len() - 1
+    }
+
+    fn push(&mut self, index: u64, at: Millis, write: Option<(Write, Outcome)>, is_timer: bool) {
+        let events = std::mem::take(&mut self.model.events);
+        let model = Arc::new(self.model.clone());
+        self.steps.push(Step {
+            index,
+            at,
+            write,
+            is_timer,
+            events,
+            model,
+        });
+    }
+
+    /// Runs a committed batch that is not void.
+    pub(crate) fn apply(&mut self, index: u64, batch: Batch, at: Millis) -> Result<(), String> {
+        let wall_ms = batch.wall_ms;
+        self.model.advance(wall_ms);
+        for (command, offset) in batch.commands.into_iter().zip(0..) {
+            let is_unclaimed = matches!(&command, Command::Release(it) if it.unclaimed);
+            let Some(write) = Write::of(command, &self.model) else {
+                continue;
+            };
+            if let Write::EndDelay(scope, epoch) = &write
+                && self.model.is_delayed_at(scope, *epoch, at + DRIFT)
+            {
+                return Err(format!("the lock delay of {scope} ends early"));
+            }
+            let outcome = self.model.write(
+                &write,
+                Place {
+                    index,
+                    offset,
+                    wall_ms,
+                    at,
+                },
+            );
+            let is_timer = matches!(
+                write,
+                Write::Expire(_) | Write::EndWait(..) | Write::EndDelay(..)
+            );
+            self.push(index, at, Some((write, outcome)), is_timer || is_unclaimed);
+        }
+        Ok(())
+    }
+
+    /// The cluster goes on from its backup of the state at `index`.
+    pub(crate) fn restore(&mut self, index: u64, at: Millis) {
+        let backed_up = self.steps.iter().rfind(|step| step.index <= index).unwrap();
+        self.model = Model::clone(&backed_up.model);
+        self.model.restore();
+        self.push(u64::MAX, at, None, false);
+    }
+
+    /// `ttl` is that of the tenants' sessions.
+    pub(crate) fn check(&self, ttl: Millis) -> Result<(), String> {
+        for call in &self.calls {
+            if let Some((until, outcome)) = &call.answered
+                && !(call.from..=*until).any(|step| self.explains(step, call, outcome))
+            {
+                let steps = self.steps[call.from..=*until].iter();
+                let writes = Vec::from_iter(steps.map(|step| (step.at, &step.write)));
+                let read = self.steps[*until].model.read(&call.operation);
+                return Err(format!(
+                    "this answer is not linearizable: {call:?}. Last before it, and meanwhile: \
+                     {writes:?}. The model would now answer {read:?}"
+                ));
+            }
+        }
+        (1..self.steps.len()).try_for_each(|step| self.check_cause(step, ttl))?;
+        let wrong = self.watches.iter().find(|watch| !self.is_whole(watch));
+        wrong.map_or(Ok(()), |it| {
+            Err(format!("this watch differs from the model: {it:?}"))
+        })
+    }
+
+    fn explains(&self, at: usize, call: &Call, outcome: &Outcome) -> bool {
+        let Step { write, model, .. } = &self.steps[at];
+        if let (Some((write, expected)), Operation::Write(asked)) = (write, &call.operation)
+            && at > call.from
+            && (write, expected) == (asked, outcome)
+        {
+            return true;
+        }
+        // After a restore, an epoch of the lost cluster may be one that this one has not reached.
+        if let (
+            Operation::Write(Write::Revoke(_, scope, Some(epoch))),
+            Err(Reason::InvalidArgument),
+        ) = (&call.operation, outcome)
+        {
+            return *epoch > model.last_epoch(scope);
+        }
+        let read = || model.read(&call.operation);
+        match refusal(model, call) {
+            // A wait that has ended says why.
+            Some(Err(Reason::PermissionDenied)) if matches!(read(), Some(Err(why)) if *outcome == Err(why)) =>
+            {
+                matches!(call.operation, Operation::Write(_))
+            }
+            Some(refusal) => refusal == *outcome,
+            // Only the leader knows of a stall.
+            None if *outcome == Err(Reason::SessionStalled) => read().is_some_and(|it| it.is_ok()),
+            None => read().as_ref() == Some(outcome),
+        }
+    }
+
+    /// When the calls were sent that renewed a session.
+    fn renewals(&self, id: SessionId) -> impl Iterator<Item = Millis> {
+        let renews = move |call: &&Call| match (&call.operation, &call.answered) {
+            (Operation::Read(Read::KeepAlive(renewed)), Some((_, Ok(_)))) => *renewed == id,
+            (_, Some((_, Ok(Answer::Opened(opened))))) => *opened == id,
+            _ => false,
+        };
+        self.calls.iter().filter(renews).map(|call| call.sent)
+    }
+
+    /// A write has a call that was allowed to make it, or is a timer's. No session expires early.
+    fn check_cause(&self, at: usize, ttl: Millis) -> Result<(), String> {
+        let (step, before) = (&self.steps[at], &self.steps[at - 1].model);
+        let write = match &step.write {
+            Some((Write::Expire(id), _)) => {
+                return match self.renewals(*id).find(|sent| sent + ttl > step.at + DRIFT) {
+                    Some(sent) => Err(format!("P6 no early loss: {id} was renewed at {sent} ms")),
+                    None => Ok(()),
+                };
+            }
+            Some((write, _)) if !step.is_timer => write,
+            _ => return Ok(()),
+        };
+        let calls = self.calls.iter().filter(|call| {
+            matches!(&call.operation, Operation::Write(asked) if asked == write)
+                && call.from < at
+                && call.token.as_ref().is_none_or(|it| before.has_token(it))
+                && !is_foreign(before, call)
+        });
+        match calls.count() {
+            0 => Err(format!("no caller may make {write:?}, at {} ms", step.at)),
+            _ => Ok(()),
+        }
+    }
+
+    /// A watch has exactly the events from its start on, and none from after its token's removal.
+    fn is_whole(&self, watch: &Watch) -> bool {
+        (watch.begun.0..=watch.begun.1).any(|start| {
+            let steps = self.steps[start + 1..].iter();
+            let steps = steps.take_while(|step| step.write.is_some());
+            let mut events = steps.flat_map(|step| step.events.iter().map(move |it| (step, it)));
+            let is_next = |seen| {
+                let next = events.next();
+                next.is_some_and(|(step, it)| it == seen && step.model.has_token(&watch.token))
+            };
+            watch.events.iter().all(is_next)
+                && events
+                    .next()
+                    .is_none_or(|(step, _)| step.index >= watch.reached)
+        })
+    }
+
+    /// The kinds of calls with the kinds of their answers, and what the timers did.
+    pub(crate) fn reached(&self) -> BTreeSet<String> {
+        let answers = self.calls.iter().filter_map(|call| {
+            let asked = match &call.operation {
+                Operation::Read(read) => format!("read {}", name(read)),
+                Operation::Write(write) => name(write),
+            };
+            let (_, outcome) = call.answered.as_ref()?;
+            Some(format!(
+                "{asked}: {}",
+                outcome.as_ref().map_or_else(name, name)
+            ))
+        });
+        let timers = self.steps.iter().filter(|step| step.is_timer);
+        let timers =
+            timers.filter_map(|step| Some(format!("timer {}", name(&step.write.as_ref()?.0))));
+        let events = self.watches.iter().flat_map(|watch| &watch.events);
+        let events = events.map(|event| format!("event {}", event.kind));
+        answers.chain(timers).chain(events).collect()
+    }
+}
+
+/// Whether a call acts in another tenant's session.
+fn is_foreign(model: &Model, call: &Call) -> bool {
+    let owner = call.operation.session().and_then(|id| model.tenant_of(id));
+    let caller = call.token.as_deref().map(tenant_of_token);
+    owner.is_some() && owner != caller
+}
+
+/// The answer of the access check, unless it admits the call.
+fn refusal(model: &Model, call: &Call) -> Option<Outcome> {
+    let token = call.token.as_ref()?;
+    if !model.has_token(token) {
+        Some(Err(Reason::Unauthenticated))
+    } else if !model.permits(tenant_of_token(token)) {
+        Some(Err(Reason::PermissionDenied))
+    } else if matches!(call.operation, Operation::Write(Write::Close(_))) {
+        is_foreign(model, call).then_some(Ok(Answer::Done(false)))
+    } else {
+        is_foreign(model, call).then_some(Err(Reason::SessionExpired))
+    }
+}

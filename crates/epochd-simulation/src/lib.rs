@@ -1,0 +1,55 @@
+//! Whole clusters in one thread, from a seed.
+//!
+//! Nodes, openraft, the log, gRPC and the clients are real. Time, the network and the disks are
+//! simulated. TLS and the state cache are left out.
+//!
+//! One real clock remains: h2 forgets a cancelled stream after a real second. That changes the order in
+//! which the calls of a broken connection fail, so from then on a slow machine can take another path.
+//!
+//! | File | Holds |
+//! | --- | --- |
+//! | `scenario.rs`, `draw.rs` | What happens in a run; how a seed chooses it. |
+//! | `random.rs`, `tests.rs`, `planted.rs` | The tests: many seeds; written scenarios; for each planted bug, a scenario that finds it. |
+//! | `world.rs`, `faults.rs`, `outcome.rs` | Running a scenario; its faults; what must hold after them. |
+//! | `process.rs`, `network.rs`, `cluster.rs` | A process with its own runtime; connections; nodes and disks. |
+//! | `restore.rs` | A new incarnation from a backup. |
+//! | `workers.rs` | Users of the client library, and an operator. |
+//! | `tenants.rs`, `hoarder.rs`, `probe.rs` | Clients that make single calls, through `caller.rs`. |
+//! | `recording.rs` | What happened in a run, and the checks of the promises. |
+//! | `operations.rs`, `model.rs`, `ledger.rs` | The tenants' calls; what they should do; the comparison. |
+//! | `raft_rules.rs`, `history.rs` | Raft's own invariants; the check of each node's history of grants. |
+#![cfg(test)]
+
+mod caller;
+mod cluster;
+mod draw;
+mod faults;
+mod history;
+mod hoarder;
+mod ledger;
+mod model;
+mod network;
+mod operations;
+mod outcome;
+mod planted;
+mod probe;
+mod process;
+mod raft_rules;
+mod random;
+mod recording;
+mod restore;
+mod scenario;
+mod tenants;
+mod tests;
+mod workers;
+mod world;
+
+/// As in the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Simulated time, in milliseconds since the run began.
+type Millis = u64;
+
+/// A machine: a node's id, or a worker's number from [`workers::FIRST`] on.
+type MachineId = u64;

@@ -1,0 +1,562 @@
+//! A small model of the API, written from the manual. It shares no code with the state machine.
+//!
+//! It covers the tenants' sessions and scopes. It knows no limits, and forgets nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::{Reason, Scope, SessionHash, SessionId};
+
+use crate::Millis;
+use crate::operations::{Answer, Event, Operation, Read, Value, Write};
+
+type Outcome = Result<Answer, Reason>;
+
+/// Where and when a write takes effect.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Place {
+    pub(crate) index: u64,
+    pub(crate) offset: u32,
+    /// The time in its batch.
+    pub(crate) wall_ms: Option<u64>,
+    pub(crate) at: Millis,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Model {
+    now_ms: u64,
+    sessions: Vec<Session>,
+    scopes: BTreeMap<Scope, ScopeState>,
+    records: BTreeMap<Scope, Record>,
+    /// By label.
+    tokens: BTreeSet<String>,
+    permitted: BTreeSet<String>,
+    /// Since the caller last took them.
+    pub(crate) events: Vec<Event>,
+}
+
+#[derive(Debug, Clone)]
+struct Session {
+    id: SessionId,
+    tenant: String,
+    has_key: bool,
+    /// Why each request that has ended yields no grant any more.
+    spent: BTreeMap<u64, Reason>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct ScopeState {
+    epoch: u64,
+    grant: Option<Claim>,
+    /// The grant that was transferred to make this one.
+    from: Option<(SessionId, u64)>,
+    delayed_until: Option<Millis>,
+    queue: Vec<Claim>,
+}
+
+/// A grant or a wait.
+#[derive(Debug, Clone, Copy)]
+struct Claim {
+    session: SessionId,
+    /// 0 for a transferred grant.
+    request: u64,
+    lock_delay: Millis,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Record {
+    value: Option<Value>,
+    revision: u64,
+    /// The last 16 values that were written with an intent, and their revisions.
+    intents: Vec<(Value, u64)>,
+}
+
+impl Model {
+    pub(crate) fn advance(&mut self, wall_ms: Option<u64>) {
+        self.now_ms = self.now_ms.max(wall_ms.unwrap_or(0));
+    }
+
+    pub(crate) fn has_token(&self, label: &str) -> bool {
+        self.tokens.contains(label)
+    }
+
+    pub(crate) fn permits(&self, tenant: &str) -> bool {
+        self.permitted.contains(tenant)
+    }
+
+    /// The owner of a live session.
+    pub(crate) fn tenant_of(&self, id: SessionId) -> Option<&str> {
+        self.session(id).ok().map(|it| it.tenant.as_str())
+    }
+
+    /// The live session that was opened there.
+    pub(crate) fn session_at(&self, index: u64, offset: u32) -> Option<SessionId> {
+        let mut ids = self.sessions.iter().map(|it| it.id);
+        ids.find(|id| (id.index, id.offset) == (index, offset))
+    }
+
+    pub(crate) fn last_epoch(&self, scope: &Scope) -> u64 {
+        self.scopes.get(scope).map_or(0, |it| it.epoch)
+    }
+
+    /// Whether it is too early to end this lock delay.
+    pub(crate) fn is_delayed_at(&self, scope: &Scope, epoch: u64, at: Millis) -> bool {
+        let scope = self.scopes.get(scope).filter(|it| it.epoch == epoch);
+        scope.is_some_and(|it| it.delayed_until > Some(at))
+    }
+
+    /// All sessions end. Their lock delays apply.
+    pub(crate) fn restore(&mut self) {
+        self.sessions.clear();
+        for scope in self.scopes.values_mut() {
+            let delayed = scope.grant.take().filter(|it| it.lock_delay > 0);
+            scope.delayed_until = scope.delayed_until.or(delayed.map(|_| 0));
+            scope.queue.clear();
+        }
+    }
+
+    /// The answer to a call that changes nothing, if it could be one.
+    pub(crate) fn read(&self, operation: &Operation) -> Option<Outcome> {
+        match operation {
+            Operation::Read(read) => Some(self.answer(read)),
+            // A call that has waited.
+            Operation::Write(Write::Acquire {
+                session,
+                request,
+                scope,
+                waits: true,
+                ..
+            }) => self.repeat(*session, *request, scope).transpose(),
+            Operation::Write(_) => None,
+        }
+    }
+
+    fn answer(&self, read: &Read) -> Outcome {
+        let unused = ScopeState::default();
+        Ok(match read {
+            Read::Scope(scope) => {
+                let scope = self.scopes.get(scope).unwrap_or(&unused);
+                Answer::Scope {
+                    held: scope.grant.map(|it| (scope.epoch, it.session.hash())),
+                    is_delayed: scope.delayed_until.is_some(),
+                    queue: scope.queue.iter().map(|it| it.session.hash()).collect(),
+                }
+            }
+            Read::Held => Answer::Grants(self.grants(|_| true), Vec::new()),
+            Read::Session(id) => {
+                self.session(*id)?;
+                let waits = |scope: &ScopeState| scope.queue.iter().any(|it| it.session == *id);
+                let waited = self.scopes.iter().filter(|(_, scope)| waits(scope));
+                let waited = waited.map(|(name, _)| name.clone()).collect();
+                Answer::Grants(self.grants(|session| session == *id), waited)
+            }
+            Read::KeepAlive(id) => self.session(*id).map(|_| Answer::Done(true))?,
+            Read::Certify(id, scope, epoch) => {
+                self.grant(*id, scope, *epoch)?;
+                self.granted(*id, vec![*epoch])?
+            }
+            Read::Record(scope) => {
+                let record = self.records.get(scope);
+                Answer::Record(record.and_then(|it| Some((it.value?, it.revision))))
+            }
+            Read::Backup => {
+                let records = self.records.iter();
+                let records = records.filter_map(|(scope, it)| Some((scope.clone(), it.value?)));
+                Answer::Backup(self.grants(|_| true), records.collect())
+            }
+        })
+    }
+
+    fn grants(&self, is_wanted: impl Fn(SessionId) -> bool) -> Vec<(Scope, u64)> {
+        let is_held = |scope: &ScopeState| scope.grant.is_some_and(|it| is_wanted(it.session));
+        let held = self.scopes.iter().filter(|(_, scope)| is_held(scope));
+        held.map(|(name, it)| (name.clone(), it.epoch)).collect()
+    }
+
+    pub(crate) fn write(&mut self, write: &Write, place: Place) -> Outcome {
+        match write.clone() {
+            Write::Open {
+                open_id,
+                tenant,
+                has_key,
+            } => {
+                self.check_permits(&tenant)?;
+                if let Some(live) = self.sessions.iter().find(|it| it.id.open_id == open_id) {
+                    return Ok(Answer::Opened(live.id));
+                }
+                let (index, offset, spent) = (place.index, place.offset, BTreeMap::new());
+                let id = SessionId {
+                    open_id,
+                    index,
+                    offset,
+                };
+                self.sessions.push(Session {
+                    id,
+                    tenant,
+                    has_key,
+                    spent,
+                });
+                Ok(Answer::Opened(id))
+            }
+            Write::Close(id) => Ok(Answer::Done(self.end_session(id, "released", place))),
+            Write::Expire(id) => Ok(Answer::Done(self.end_session(id, "expired", place))),
+            Write::Acquire {
+                session,
+                request,
+                scope,
+                lock_delay,
+                waits,
+                reissues,
+            } => {
+                let claim = Claim {
+                    session,
+                    request,
+                    lock_delay,
+                };
+                self.acquire(&scope, claim, (waits, reissues), place)
+            }
+            Write::AcquireMany {
+                session,
+                request,
+                scopes,
+            } => self.acquire_many(session, request, &scopes, place),
+            Write::CancelWait(id, request, scope) => self.cancel_wait(id, request, &scope),
+            Write::EndWait(id, request) => {
+                let is_it = |it: &Claim| (it.session, it.request) == (id, request);
+                Ok(Answer::Done(self.end_waits(is_it, Reason::WaitExpired)))
+            }
+            Write::EndDelay(scope, epoch) => {
+                let state = self.scope(&scope);
+                let ends = state.epoch == epoch && state.delayed_until.is_some();
+                ends.then(|| self.hand_over(&scope, place));
+                Ok(Answer::Done(ends))
+            }
+            Write::Release(id, scope, epoch) => {
+                self.grant(id, &scope, epoch)?;
+                self.end_grant(&scope, "released");
+                self.hand_over(&scope, place);
+                Ok(Answer::Done(true))
+            }
+            Write::Transfer(id, scope, epoch, to) => self.transfer(id, &scope, epoch, to, place),
+            Write::Revoke(tenant, scope, expected) => self.revoke(&tenant, &scope, expected, place),
+            Write::Record {
+                session,
+                scope,
+                epoch,
+                value,
+                expected,
+                has_intent,
+            } => {
+                self.check_session_permitted(session)?;
+                self.grant(session, &scope, epoch)?;
+                self.write_record(scope, value, expected, has_intent)
+            }
+            access => Ok(Answer::Done(self.change_access(access))),
+        }
+    }
+
+    fn change_access(&mut self, write: Write) -> bool {
+        match write {
+            Write::AddToken(label) => {
+                self.tokens.insert(label);
+                true
+            }
+            Write::RemoveToken(label) => self.tokens.remove(&label),
+            Write::Permit(tenant) => {
+                self.permitted.insert(tenant);
+                true
+            }
+            Write::Forbid(tenant) => {
+                let theirs = self.sessions.iter().filter(|it| it.tenant == tenant);
+                let theirs = Vec::from_iter(theirs.map(|it| it.id));
+                self.end_waits(|it| theirs.contains(&it.session), Reason::WaitCancelled);
+                self.permitted.remove(&tenant)
+            }
+            _ => unreachable!(),
+        }
+    }
+
+    fn session(&self, id: SessionId) -> Result<&Session, Reason> {
+        let found = self.sessions.iter().find(|it| it.id == id);
+        found.ok_or(Reason::SessionExpired)
+    }
+
+    fn scope(&mut self, scope: &Scope) -> &mut ScopeState {
+        self.scopes.entry(scope.clone()).or_default()
+    }
+
+    fn check_permits(&self, tenant: &str) -> Result<(), Reason> {
+        let permits = self.permits(tenant);
+        permits.then_some(()).ok_or(Reason::PermissionDenied)
+    }
+
+    fn check_session_permitted(&self, id: SessionId) -> Result<(), Reason> {
+        self.check_permits(&self.session(id)?.tenant)
+    }
+
+    fn grant(&self, id: SessionId, scope: &Scope, epoch: u64) -> Result<Claim, Reason> {
+        self.session(id)?;
+        let scope = self.scopes.get(scope).filter(|it| it.epoch == epoch);
+        let grant = scope.and_then(|it| it.grant);
+        grant.ok_or(Reason::EpochSuperseded)
+    }
+
+    fn granted(&self, id: SessionId, epochs: Vec<u64>) -> Outcome {
+        let has_key = self.session(id)?.has_key;
+        Ok(Answer::Granted { epochs, has_key })
+    }
+
+    fn next_epoch(&mut self, scope: &Scope, place: Place) -> Result<u64, Reason> {
+        place.wall_ms.ok_or(Reason::ClockUntrusted)?;
+        Ok(self.scope(scope).epoch.max(self.now_ms * 1_024) + 1)
+    }
+
+    /// The answer to a request id that is known already.
+    fn repeat(&self, id: SessionId, request: u64, scope: &Scope) -> Result<Option<Answer>, Reason> {
+        if let Some(why) = self.session(id)?.spent.get(&request) {
+            return Err(*why);
+        }
+        let is_it = |it: &Claim| (it.session, it.request) == (id, request);
+        match self.scopes.get(scope) {
+            Some(it) if it.grant.iter().any(is_it) => self.granted(id, vec![it.epoch]).map(Some),
+            Some(it) if it.queue.iter().any(is_it) => Ok(Some(Answer::Waiting)),
+            _ => Ok(None),
+        }
+    }
+
+    fn check_free(&mut self, scope: &Scope, id: SessionId) -> Result<(), Reason> {
+        let scope = self.scope(scope);
+        match scope.grant {
+            Some(grant) if grant.session == id => Err(Reason::AlreadyHeld),
+            _ if scope.queue.iter().any(|it| it.session == id) => Err(Reason::AlreadyWaiting),
+            Some(_) => Err(Reason::ScopeHeld),
+            None if scope.delayed_until.is_some() => Err(Reason::LockDelayed),
+            None => Ok(()),
+        }
+    }
+
+    fn acquire(&mut self, scope: &Scope, claim: Claim, how: (bool, bool), place: Place) -> Outcome {
+        let (waits, reissues) = how;
+        self.check_session_permitted(claim.session)?;
+        if let Some(answer) = self.repeat(claim.session, claim.request, scope)? {
+            return Ok(answer);
+        }
+        match self.check_free(scope, claim.session) {
+            Err(Reason::ScopeHeld | Reason::LockDelayed) if waits => {
+                self.scope(scope).queue.push(claim);
+                return Ok(Answer::Waiting);
+            }
+            Err(Reason::AlreadyHeld) if reissues => {}
+            free => free?,
+        }
+        let epoch = self.next_epoch(scope, place)?;
+        self.begin_grant(scope, epoch, claim, "granted");
+        self.granted(claim.session, vec![epoch])
+    }
+
+    fn acquire_many(
+        &mut self,
+        id: SessionId,
+        first: u64,
+        scopes: &[Scope],
+        place: Place,
+    ) -> Outcome {
+        self.check_session_permitted(id)?;
+        let mut epochs = Vec::new();
+        for (scope, request) in scopes.iter().zip(first..) {
+            if self.repeat(id, request, scope)?.is_some() {
+                epochs.push(self.scope(scope).epoch);
+            }
+        }
+        if epochs.is_empty() {
+            for scope in scopes {
+                self.check_free(scope, id)?;
+                epochs.push(self.next_epoch(scope, place)?);
+            }
+            for ((scope, request), epoch) in scopes.iter().zip(first..).zip(&epochs) {
+                let claim = Claim {
+                    session: id,
+                    request,
+                    lock_delay: 0,
+                };
+                self.begin_grant(scope, *epoch, claim, "granted");
+            }
+        }
+        self.granted(id, epochs)
+    }
+
+    fn cancel_wait(&mut self, id: SessionId, request: u64, scope: &Scope) -> Outcome {
+        self.session(id)?;
+        let known = self.repeat(id, request, scope);
+        if known == Ok(None) {
+            // The acquire may still be on its way.
+            self.spend(id, request, Reason::WaitCancelled);
+        }
+        let is_it = |it: &Claim| (it.session, it.request) == (id, request);
+        let cancelled = self.end_waits(is_it, Reason::WaitCancelled);
+        Ok(match known {
+            Ok(Some(Answer::Granted { epochs, .. })) => Answer::Epoch(epochs[0]),
+            _ => Answer::Done(cancelled),
+        })
+    }
+
+    fn transfer(
+        &mut self,
+        id: SessionId,
+        scope: &Scope,
+        epoch: u64,
+        to: SessionHash,
+        place: Place,
+    ) -> Outcome {
+        self.session(id)?;
+        let state = self.scope(scope);
+        if state.from == Some((id, epoch)) && state.grant.is_some_and(|it| it.session.hash() == to)
+        {
+            return Ok(Answer::Epoch(state.epoch));
+        }
+        let grant = self.grant(id, scope, epoch)?;
+        let mut targets = self.sessions.iter().filter(|it| self.permits(&it.tenant));
+        let target = targets.find(|it| it.id.hash() == to);
+        let session = target.ok_or(Reason::TargetExpired)?.id;
+        let next = self.next_epoch(scope, place)?;
+        let queue = &mut self.scope(scope).queue;
+        let wait = queue.iter().position(|it| it.session == session);
+        let claim = wait.map_or(
+            Claim {
+                session,
+                request: 0,
+                ..grant
+            },
+            |at| queue.remove(at),
+        );
+        self.begin_grant(scope, next, claim, "transferred");
+        self.scope(scope).from = Some((id, epoch));
+        Ok(Answer::Epoch(next))
+    }
+
+    fn revoke(
+        &mut self,
+        tenant: &str,
+        scope: &Scope,
+        expected: Option<u64>,
+        place: Place,
+    ) -> Outcome {
+        self.check_permits(tenant)?;
+        let state = self.scope(scope);
+        if expected.is_some() && expected != state.grant.map(|_| state.epoch) {
+            return Err(Reason::EpochSuperseded);
+        }
+        let epoch = self.next_epoch(scope, place)?;
+        self.scope(scope).epoch = epoch;
+        self.end_grant(scope, "revoked");
+        self.hand_over(scope, place);
+        Ok(Answer::Epoch(epoch))
+    }
+
+    fn write_record(
+        &mut self,
+        scope: Scope,
+        value: Option<Value>,
+        expected: Option<u64>,
+        has_intent: bool,
+    ) -> Outcome {
+        let record = self.records.entry(scope).or_default();
+        let done = record.intents.iter().find(|(done, _)| Some(*done) == value);
+        if let Some((_, revision)) = done.filter(|_| has_intent) {
+            return Ok(Answer::Replayed(*revision));
+        }
+        let current = record.value.map_or(0, |_| record.revision);
+        if expected.is_some_and(|expected| expected != current) {
+            return Err(Reason::RevisionMismatch);
+        }
+        if value.is_none() && current == 0 {
+            return Ok(Answer::Written(0));
+        }
+        (record.value, record.revision) = (value, record.revision.max(self.now_ms * 1_024) + 1);
+        let intent = value.filter(|_| has_intent).map(|it| (it, record.revision));
+        record.intents.extend(intent);
+        record
+            .intents
+            .drain(..record.intents.len().saturating_sub(16));
+        Ok(Answer::Written(record.revision))
+    }
+
+    fn spend(&mut self, id: SessionId, request: u64, why: Reason) {
+        let session = self.sessions.iter_mut().find(|it| it.id == id);
+        session.map(|it| it.spent.insert(request, why));
+    }
+
+    /// Returns whether there was any.
+    fn end_waits(&mut self, ends: impl Fn(&Claim) -> bool, why: Reason) -> bool {
+        let mut ended = Vec::new();
+        for scope in self.scopes.values_mut() {
+            ended.extend(scope.queue.extract_if(.., |it| ends(it)));
+        }
+        ended
+            .iter()
+            .for_each(|it| self.spend(it.session, it.request, why));
+        !ended.is_empty()
+    }
+
+    fn take_grant(&mut self, scope: &Scope) -> Option<Claim> {
+        let state = self.scope(scope);
+        (state.from, state.delayed_until) = (None, None);
+        let grant = state.grant.take()?;
+        self.spend(grant.session, grant.request, Reason::EpochSuperseded);
+        Some(grant)
+    }
+
+    fn begin_grant(&mut self, scope: &Scope, epoch: u64, claim: Claim, kind: &str) {
+        self.take_grant(scope);
+        let state = self.scope(scope);
+        (state.epoch, state.grant) = (epoch, Some(claim));
+        self.report(kind, scope, Some(claim));
+    }
+
+    fn end_grant(&mut self, scope: &Scope, kind: &str) {
+        let grant = self.take_grant(scope);
+        self.report(kind, scope, grant);
+    }
+
+    fn report(&mut self, kind: &str, scope: &Scope, grant: Option<Claim>) {
+        let event = Event {
+            kind: kind.to_owned(),
+            scope: scope.clone(),
+            epoch: self.scope(scope).epoch,
+            session: grant.map(|it| it.session.hash()),
+        };
+        self.events.push(event);
+    }
+
+    /// Gives a free scope to its first waiter. Without the time, it is kept for that waiter.
+    fn hand_over(&mut self, scope: &Scope, place: Place) {
+        let next = self.next_epoch(scope, place);
+        let state = self.scope(scope);
+        state.delayed_until = None;
+        match next {
+            _ if state.queue.is_empty() => {}
+            Ok(epoch) => {
+                let first = state.queue.remove(0);
+                self.begin_grant(scope, epoch, first, "granted");
+            }
+            Err(_) => state.delayed_until = Some(0),
+        }
+    }
+
+    fn end_session(&mut self, id: SessionId, kind: &str, place: Place) -> bool {
+        let was_live = self.session(id).is_ok();
+        self.sessions.retain(|it| it.id != id);
+        self.end_waits(|it| it.session == id, Reason::SessionExpired);
+        let held = self.scopes.iter().filter_map(|(name, scope)| {
+            let grant = scope.grant.filter(|it| it.session == id)?;
+            Some((grant.request, name.clone(), grant.lock_delay))
+        });
+        for (_, scope, lock_delay) in BTreeSet::from_iter(held) {
+            self.end_grant(&scope, kind);
+            match kind == "expired" && lock_delay > 0 {
+                true => self.scope(&scope).delayed_until = Some(place.at + lock_delay),
+                false => self.hand_over(&scope, place),
+            }
+        }
+        was_live
+    }
+}

@@ -1,0 +1,163 @@
+//! What must hold once a world's passing faults are over.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use epoch_core::NodeId;
+use epochd_node::Node;
+
+use crate::cluster::NodeMachine;
+use crate::scenario::FaultKind;
+use crate::world::World;
+use crate::{Millis, history, hoarder, probe, recording};
+
+/// After the last fault, a new acquire must be granted within this time, so many commits, and two
+/// TTLs. Those are for a lost session, which may still hold the scope.
+const RESUMES_WITHIN: (Millis, u64) = (10_000, 20);
+/// A fault that stays adds this. Each faulty node may lead in turn, and take some seconds to give up.
+const LASTING_FAULT_ADDS: Millis = 30_000;
+/// Once grants have resumed, every node must have the whole history within this time and so many commits.
+const FETCHES_WITHIN: (Millis, u64) = (10_000, 20);
+
+impl World<'_> {
+    /// Goes on until the cluster serves, if it must, and every node's status has been true.
+    pub(crate) fn resume(&mut self) -> Result<(), String> {
+        let scenario = self.scenario;
+        let mut within =
+            RESUMES_WITHIN.0 + RESUMES_WITHIN.1 * scenario.commit_time() + 2 * scenario.work.ttl;
+        if scenario.is_probed {
+            within += if self.active.is_empty() {
+                0
+            } else {
+                LASTING_FAULT_ADDS
+            };
+            let job_within = probe::job_within(scenario.commit_time() + self.unavoidable_flush());
+            within += 2 * job_within;
+            let is_whole = scenario.changes_members()
+                || !self.active.iter().any(|it| it.fault.kind.disables());
+            let doubted = (1..=scenario.nodes).map(|node| (node, "is never probed".to_owned()));
+            recording::with(|it| it.probes.doubted = doubted.collect());
+            self.add_client(|caller| probe::probe(caller, job_within, is_whole));
+        }
+        let stride = if scenario.is_probed { 50 } else { 1 };
+        while let Some(lack) = self.lack() {
+            if self.network.now() >= scenario.ends + within {
+                return Err(format!("after {within} ms, {lack}"));
+            }
+            self.advance(stride)?;
+        }
+        if !self.active.is_empty() && scenario.is_probed {
+            let serves = recording::with(|it| it.probes.has_served);
+            let state = if serves {
+                "service beside a lasting fault"
+            } else {
+                "a lasting outage"
+            };
+            recording::with(|it| it.reach(state));
+        }
+        Ok(())
+    }
+
+    /// The flush time of a disk that stays slow, if a majority may need that disk.
+    fn unavoidable_flush(&self) -> Millis {
+        let flushes = self.active.iter().filter_map(|it| match it.fault.kind {
+            FaultKind::SlowDisk(flush) => Some(flush),
+            _ => None,
+        });
+        let is_needed = |_: &Millis| self.scenario.changes_members() || !self.must_serve();
+        flushes.max().filter(is_needed).unwrap_or(0)
+    }
+
+    fn lack(&self) -> Option<String> {
+        let (scenario, must_serve) = (self.scenario, self.must_serve());
+        let is_hoarded = |node: &Arc<Node>| {
+            let state = node.state.read();
+            let mut delayed = state.delays().map(|(scope, ..)| scope);
+            !state.list(hoarder::PREFIX, None, None, 1).items.is_empty()
+                || delayed.any(|it| it.as_str().starts_with(hoarder::PREFIX))
+        };
+        let is_hoarded = scenario.has_hoarder && self.most_advanced().is_some_and(is_hoarded);
+        recording::with(|it| {
+            let has_resumed = scenario.work.until <= scenario.ends
+                || it.grants_since(scenario.ends).next().is_some();
+            let has_served = it.probes.has_served || !scenario.is_probed;
+            if must_serve && !(has_resumed && has_served) {
+                return Some(format!("service has not resumed: {:?}", it.probes));
+            }
+            let doubted = it.probes.doubted.first_key_value();
+            let doubted = doubted.map(|(node, why)| format!("the status of node {node} {why}"));
+            doubted.or((must_serve && is_hoarded)
+                .then(|| "a dead client's scopes are not free".to_owned()))
+        })
+    }
+
+    fn most_advanced(&self) -> Option<&Arc<Node>> {
+        let running = self.nodes.values().filter(|it| it.node().is_some());
+        running.max_by_key(|it| it.seen.stored)?.node()
+    }
+
+    /// Whether a majority of the voters is well, or would be without a change that had to be refused.
+    fn must_serve(&self) -> bool {
+        let mut unwell: BTreeSet<NodeId> =
+            self.lost().chain(self.stopped.iter().copied()).collect();
+        if !self.scenario.is_probed {
+            return unwell.len() * 2 <= self.nodes.len();
+        }
+        unwell.extend(self.active.iter().flat_map(|it| &it.machines));
+        // A first leader that has sent nothing looks like the only disk that was not wiped.
+        let mut well = self.nodes.iter().filter(|(id, _)| !unwell.contains(id));
+        if self.has_had_leader && well.all(|(_, it)| it.seen.stored.is_none()) {
+            return false;
+        }
+        let was_evident = self.scenario.change_of_members().is_some_and(|change| {
+            let mut lasting = self.active.iter().map(|it| it.fault);
+            lasting.all(|it| it.kind.disables() && it.at < change.at)
+        });
+        if was_evident {
+            return (unwell.len() as u64) * 2 < self.scenario.nodes;
+        }
+        let running = self.nodes.iter().filter(|(id, _)| !unwell.contains(id));
+        let mut views = running.filter_map(|(_, machine)| {
+            machine.enter(self.network.now());
+            Some(machine.node()?.consensus.view_now().voters)
+        });
+        unwell.len() < self.nodes.len()
+            && views.all(|voters| voters.has_majority(|it| !unwell.contains(&it)))
+    }
+
+    pub(crate) fn lost(&self) -> impl Iterator<Item = NodeId> {
+        let nodes = self.nodes.values().filter_map(|machine| {
+            machine.enter(self.network.now());
+            machine.node()
+        });
+        let lost = nodes.filter(|node| node.consensus.own_loss().is_some());
+        lost.map(|node| node.id)
+    }
+
+    /// Goes on until every member has the history so far, without a gap. A lasting fault may prevent
+    /// that, and a rollback or a failing disk may take the last copy of an entry.
+    pub(crate) fn fetch_histories(&mut self) -> Result<(), String> {
+        let mut faults = self.scenario.faults.iter();
+        let has_failed = faults.any(|it| matches!(it.kind, FaultKind::FailingDisk(_)));
+        if !self.active.is_empty() || self.scenario.may_forget() || has_failed {
+            return Ok(());
+        }
+        let nodes = self.nodes.values().filter_map(NodeMachine::node);
+        let size = nodes.map(|it| history::size(it)).fold(1, u64::max);
+        let within = FETCHES_WITHIN.0 + FETCHES_WITHIN.1 * self.scenario.commit_time();
+        let until = self.network.now() + within;
+        loop {
+            let lacking = self.nodes.iter().find(|(id, machine)| {
+                let is_whole = machine.node().map(|it| history::is_whole(it, size));
+                is_whole != Some(true) && self.removed != Some(**id)
+            });
+            match lacking {
+                None => return Ok(()),
+                Some((id, _)) if self.network.now() >= until => {
+                    return Err(format!("the history of node {id} lacks entries"));
+                }
+                Some(_) => self.advance(50)?,
+            }
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! After the faults: whether the cluster serves, and whether each node's status says so.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
+use epoch_proto::v1::epoch_service_client::EpochServiceClient;
+use epoch_proto::v1::record_service_client::RecordServiceClient;
+use epoch_proto::v1::session_service_client::SessionServiceClient;
+use epoch_proto::{duration, health, v1};
+use futures::future::{join_all, try_join_all};
+use tokio::time::sleep;
+
+use crate::caller::{ANSWER_WITHIN, Caller, Connection, keep_alive};
+use crate::cluster::OPERATOR;
+use crate::tenants::BURST;
+use crate::{Millis, recording};
+
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(crate) struct Probes {
+    /// Whether every kind of call has worked through some node.
+    pub(crate) has_served: bool,
+    /// The nodes whose status has not agreed with a probe yet, and how they differ.
+    pub(crate) doubted: BTreeMap<NodeId, String>,
+}
+
+/// How long a job may take. Each of its calls is forwarded, and may wait for another entry and a purge.
+pub(crate) fn job_within(commit_time: Millis) -> Millis {
+    ANSWER_WITHIN + 24 * commit_time
+}
+
+/// Probes through each node. `healthy` is wrong unless the cluster `is_whole`.
+pub(crate) async fn probe(caller: Caller, within: Millis, is_whole: bool) {
+    let through = async |node| {
+        loop {
+            let (verdict, served) = attempt(&caller, node, within).await;
+            let is_true = verdict.as_deref().is_none_or(|verdict| match &served {
+                Ok(()) => verdict == health::DEGRADED || verdict == health::HEALTHY && is_whole,
+                Err(_) => verdict == health::UNAVAILABLE,
+            });
+            let is_done = recording::with(|it| {
+                let probes = &mut it.probes;
+                match probes.doubted.get_mut(&node) {
+                    Some(why) if !is_true => {
+                        *why = format!("is {verdict:?}, and a probe gives {served:?}")
+                    }
+                    _ => drop(probes.doubted.remove(&node)),
+                }
+                probes.has_served && !probes.doubted.contains_key(&node)
+            });
+            if is_done {
+                return;
+            }
+            sleep(RETRY_AFTER).await;
+        }
+    };
+    join_all((1..=caller.nodes).map(through)).await;
+}
+
+/// The result of a small job, and the node's verdict after it if it gives one. A large job goes first,
+/// until one has succeeded.
+async fn attempt(
+    caller: &Caller,
+    node: NodeId,
+    within: Millis,
+) -> (Option<String>, Result<(), String>) {
+    let to = || caller.connection(node, OPERATOR);
+    let run = async |writes| {
+        let scope = format!("probe/{node}/{}/{writes}", caller.network.now());
+        caller
+            .bounded(node, within, Box::pin(job(to(), scope, writes)))
+            .await
+    };
+    if !recording::with(|it| it.probes.has_served) && run(BURST).await.is_ok() {
+        recording::with(|it| it.probes.has_served = true);
+    }
+    let served = run(1).await;
+    let mut cluster = ClusterServiceClient::new(to());
+    let status = caller
+        .bounded(node, ANSWER_WITHIN, cluster.status(v1::StatusRequest {}))
+        .await;
+    let verdict = status
+        .ok()
+        .and_then(|it| Some(it.into_inner().health?.verdict));
+    (
+        verdict,
+        served.map_err(|status| status.message().to_owned()),
+    )
+}
+
+/// Takes a scope, writes its record `writes` times at once, and renews the session.
+async fn job(to: Connection, scope: String, writes: usize) -> tonic::Result<()> {
+    let open = v1::OpenRequest {
+        holder: OPERATOR.to_owned(),
+        ttl: Some(duration::from_ms(600_000)),
+        ..v1::OpenRequest::default()
+    };
+    let session_id = SessionServiceClient::new(to.clone())
+        .open(open)
+        .await?
+        .into_inner()
+        .session_id;
+    let acquire = v1::AcquireRequest {
+        scope: scope.clone(),
+        session_id: session_id.clone(),
+        request_id: 1,
+        ..v1::AcquireRequest::default()
+    };
+    let epoch = EpochServiceClient::new(to.clone())
+        .acquire(acquire)
+        .await?
+        .get_ref()
+        .epoch;
+    let put = v1::PutRecordRequest {
+        scope,
+        epoch,
+        session_id: session_id.clone(),
+        value: vec![0; 4_096],
+        ..v1::PutRecordRequest::default()
+    };
+    let write = async |_| RecordServiceClient::new(to.clone()).put(put.clone()).await;
+    try_join_all((0..writes).map(write)).await?;
+    keep_alive(to, session_id).await
+}

@@ -1,0 +1,124 @@
+//! One simulated process: a runtime of its own, which runs only while the world steps it.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Once;
+use std::time::Duration;
+
+use epoch_machine::StateEvent;
+use epochd_node::Program;
+use tokio::runtime::{Builder, Runtime};
+
+use crate::{Millis, recording};
+
+/// Precedes the reason of a node that stops itself.
+pub(crate) const STOPS: &str = "it stops: ";
+
+thread_local! {
+    /// Whether a task has run in the current step.
+    static HAS_RUN: Cell<bool> = const { Cell::new(false) };
+    static IS_SIMULATED: Cell<bool> = const { Cell::new(false) };
+    /// The first panic of the current step.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// What a simulated node has in place of the program `epochd`.
+#[derive(Debug)]
+pub(crate) struct SimulatedProgram;
+
+impl Program for SimulatedProgram {
+    /// A simulated node must not exit the test's process.
+    fn stop(&self, why: &str) -> ! {
+        panic!("{STOPS}{why}")
+    }
+
+    fn dropped_log_lines(&self) -> u64 {
+        0
+    }
+
+    fn observe(&self, events: &[StateEvent]) {
+        recording::observe(events);
+    }
+}
+
+/// Dropping it is a crash: no task runs again.
+pub(crate) struct Process {
+    runtime: Runtime,
+    /// The time that its runtime has reached.
+    reached: Millis,
+    pub(crate) paused_until: Millis,
+    /// Whether something has arrived for it.
+    pub(crate) is_woken: bool,
+    /// How long it is left alone after its last step, unless it is woken.
+    rest: Millis,
+}
+
+impl Process {
+    pub(crate) fn start(
+        seed: u64,
+        now: Millis,
+        main: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
+        record_panics();
+        let mut builder = Builder::new_current_thread();
+        // Without this, `select!` and `watch` draw at random, and a run does not repeat.
+        #[cfg(tokio_unstable)]
+        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+        #[cfg(tokio_unstable)]
+        builder.on_before_task_poll(|_| HAS_RUN.set(true));
+        #[cfg(not(tokio_unstable))]
+        eprintln!("RUSTFLAGS lacks --cfg tokio_unstable, so process {seed} will not repeat");
+        let runtime = builder.enable_time().start_paused(true).build().unwrap();
+        runtime.spawn(main);
+        Self {
+            runtime,
+            reached: now,
+            paused_until: 0,
+            is_woken: true,
+            rest: 0,
+        }
+    }
+
+    /// Whether it needs a step at `now`.
+    pub(crate) fn is_due(&self, now: Millis) -> bool {
+        now >= self.paused_until && now >= self.reached + if self.is_woken { 0 } else { self.rest }
+    }
+
+    /// Runs all that is due at `now`, and returns whether there was anything. Fails with the message of
+    /// a task's panic.
+    ///
+    /// tokio does not tell when its next timer fires. So an idle process rests for longer and longer, up
+    /// to `slack`, and its timers may be that late.
+    pub(crate) fn step(&mut self, now: Millis, slack: Millis) -> Result<bool, String> {
+        let pause = Duration::from_millis(now - self.reached);
+        self.reached = now + 1;
+        IS_SIMULATED.set(true);
+        self.runtime.block_on(async {
+            if !pause.is_zero() {
+                tokio::time::advance(pause).await;
+            }
+            // A paused clock advances only once every task is idle.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        });
+        IS_SIMULATED.set(false);
+        let has_run = HAS_RUN.take() || cfg!(not(tokio_unstable));
+        self.rest = if has_run {
+            0
+        } else {
+            slack.min(self.rest * 4 + 2)
+        };
+        self.is_woken = false;
+        PANIC.take().map_or(Ok(has_run), Err)
+    }
+}
+
+/// tokio catches a task's panic, and the process would go on without that task.
+fn record_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| match IS_SIMULATED.get() {
+            true => PANIC.set(PANIC.take().or(Some(info.to_string()))),
+            false => report(info),
+        }));
+    });
+}

@@ -1,0 +1,96 @@
+//! Raft's own invariants, checked after each step of a node. Only a rolled-back disk may break them.
+
+use std::collections::BTreeMap;
+
+use epoch_consensus::{Consensus, EntryId};
+use epoch_core::NodeId;
+use epoch_machine::Leadership;
+
+#[derive(Debug, Default)]
+pub(crate) struct RaftRules {
+    /// The entries that any node has applied, by index.
+    applied: BTreeMap<u64, EntryId>,
+    /// The entry before each leadership's first. With these, a log's last id gives all its others.
+    bases: BTreeMap<Leadership, EntryId>,
+    /// The last entry on each node's disk, whether the node runs or not.
+    stored: BTreeMap<NodeId, Option<EntryId>>,
+    latest_leadership: Option<Leadership>,
+}
+
+impl RaftRules {
+    /// No two nodes apply different entries at one index. Returns whether this node is the first.
+    pub(crate) fn on_applied(&mut self, node: NodeId, entry: EntryId) -> Result<bool, String> {
+        match self.applied.insert(entry.index, entry) {
+            Some(other) if other != entry => Err(format!(
+                "Raft is broken: node {node} applies {entry:?}, and another has applied {other:?}"
+            )),
+            known => Ok(known.is_none()),
+        }
+    }
+
+    /// Returns whether the node has lost entries by a truncation.
+    pub(crate) fn on_stored(
+        &mut self,
+        node: NodeId,
+        last: Option<EntryId>,
+        log: &Consensus,
+    ) -> bool {
+        let before = self.stored.insert(node, last).flatten();
+        let mut entry = last.filter(|it| !self.bases.contains_key(&it.leadership));
+        while let Some(later) = entry {
+            entry = later
+                .index
+                .checked_sub(1)
+                .and_then(|index| log.entry_id(index));
+            if let Some(base) = entry.filter(|it| it.leadership != later.leadership) {
+                self.bases.insert(later.leadership, base);
+                entry.take_if(|it| self.bases.contains_key(&it.leadership));
+            }
+        }
+        before.is_some_and(|before| self.lacks(last, before))
+    }
+
+    /// Every later leader has all that any node has applied.
+    pub(crate) fn on_elected(&mut self, leadership: Leadership) -> Result<(), String> {
+        if self.latest_leadership >= Some(leadership) {
+            return Ok(());
+        }
+        self.latest_leadership = Some(leadership);
+        let last = self.stored[&leadership.node];
+        match self.applied.values().next_back() {
+            Some(applied) if self.lacks(last, *applied) => Err(format!(
+                "Raft is broken: {leadership:?} lacks {applied:?}, which a node has applied"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The same for every leader that crashes could still bring about. It takes fixed voters.
+    pub(crate) fn check_electable(&self, voters: usize) -> Result<(), String> {
+        let Some(applied) = self.applied.values().next_back() else {
+            return Ok(());
+        };
+        for (node, last) in &self.stored {
+            let refusing = self.stored.values().filter(|other| *other > last).count();
+            if (voters - refusing) * 2 > voters && self.lacks(*last, *applied) {
+                return Err(format!(
+                    "Raft is broken: node {node} could win an election with {last:?}, and lacks \
+                     {applied:?}, which a node has applied"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the log that ends at `last` is known to lack `entry`.
+    fn lacks(&self, last: Option<EntryId>, entry: EntryId) -> bool {
+        let mut last = last;
+        while let Some(later) = last.filter(|it| it.leadership > entry.leadership) {
+            last = self.bases.get(&later.leadership).copied();
+            if last.is_none() {
+                return false;
+            }
+        }
+        last < Some(entry)
+    }
+}

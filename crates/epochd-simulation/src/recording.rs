@@ -1,0 +1,290 @@
+//! What the nodes applied and what the clients saw, and the checks of the promises.
+
+use std::cell::RefCell;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use epoch_client::Session;
+use epoch_consensus::{AppliedEntry, StateRead, clock};
+use epoch_core::{
+    Advance, Fence, Holder, Incarnation, NodeId, Scope, SessionHash, Verifier, decide_advance,
+};
+use epoch_lab::{
+    AnsweredGrant, KeepaliveAck, LoggedGrant, ObservedExpiry, committed_before_seen, no_early_loss,
+    unique_and_rising,
+};
+use epoch_machine::{Batch, GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
+
+use crate::cluster::{FIRST_WALL, INCARNATION};
+use crate::history::Receipt;
+use crate::ledger::Ledger;
+use crate::probe::Probes;
+use crate::raft_rules::RaftRules;
+use crate::{Millis, workers};
+
+/// More grants than this must not end in one log entry.
+const ENDS_MAX: usize = 1_200;
+
+thread_local! {
+    static RECORDING: RefCell<Option<Recording>> = const { RefCell::new(None) };
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Recording {
+    pub(crate) raft: RaftRules,
+    pub(crate) ledger: Ledger,
+    pub(crate) probes: Probes,
+    /// The operator's last backup.
+    pub(crate) backup: Option<Vec<u8>>,
+    /// The rare states that this run has reached.
+    pub(crate) reached: BTreeSet<String>,
+    /// Acquires that returned a grant. Workers do not know their request ids.
+    pub(crate) answered: Vec<AnsweredGrant>,
+    /// The grants that workers have acquired or adopted.
+    pub(crate) receipts: BTreeMap<LoggedGrant, Receipt>,
+    pub(crate) holders: BTreeMap<SessionHash, Holder>,
+    /// Sessions that have expired with a grant.
+    pub(crate) timed_out: BTreeSet<SessionHash>,
+    /// How many grants were compared in each node's history.
+    pub(crate) compared: BTreeMap<NodeId, usize>,
+    /// How often each session has called acquire for a scope.
+    pub(crate) acquires: BTreeMap<(SessionHash, Scope), usize>,
+    /// Calls that gave up.
+    pub(crate) failed_calls: usize,
+    /// Sessions that their workers lost.
+    pub(crate) lost_sessions: usize,
+    pub(crate) sessions: BTreeMap<SessionKey, Session>,
+    /// When each leadership was first seen.
+    pub(crate) leaderships: BTreeMap<Leadership, Millis>,
+    /// The certificates of `answered`.
+    pub(crate) certificates: Vec<Arc<str>>,
+    /// The incarnation after a restore.
+    pub(crate) restored: Option<Incarnation>,
+    /// How often a node has applied an expiry.
+    pub(crate) expiries: usize,
+    /// The node that began to lead last, and whether it has granted since.
+    newest_leader: (NodeId, bool),
+    /// Whether a node has applied a grant in this step that none had before.
+    has_granted: bool,
+    /// The state at each log index.
+    hashes: BTreeMap<u64, StateHash>,
+    /// The grants that any node has applied, with their log indexes.
+    pub(crate) logged: BTreeMap<LoggedGrant, u64>,
+    /// A grant that the same session got at two indexes.
+    repeated: Option<LoggedGrant>,
+    /// Expiries that a node has applied in this step.
+    expired: Vec<SessionKey>,
+}
+
+/// Records what a node applies, if this thread runs a simulation.
+pub(crate) fn observe(events: &[StateEvent]) {
+    RECORDING.with_borrow_mut(|recording| {
+        if let Some(recording) = recording {
+            events.iter().for_each(|event| recording.applied(event));
+            let ends = |it: &&StateEvent| matches!(it, StateEvent::Grant(it) if it.ended.is_some());
+            let ends = events.iter().filter(ends).count();
+            assert!(ends <= ENDS_MAX, "one log entry ends {ends} grants");
+        }
+    });
+}
+
+/// The history of this thread's run.
+pub(crate) fn with<T>(visit: impl FnOnce(&mut Recording) -> T) -> T {
+    RECORDING.with_borrow_mut(|recording| visit(recording.get_or_insert_default()))
+}
+
+impl Recording {
+    pub(crate) fn reach(&mut self, state: &str) {
+        self.reached.insert(state.to_owned());
+    }
+
+    /// Checks an entry that `node` has applied. If it is the first, the model runs the entry too.
+    pub(crate) fn on_entry(
+        &mut self,
+        node: NodeId,
+        entry: &AppliedEntry,
+        now: Millis,
+    ) -> Result<(), String> {
+        let is_first = self.raft.on_applied(node, entry.id)?;
+        let Some(batch) = entry.batch.as_ref().filter(|_| is_first) else {
+            return Ok(());
+        };
+        let batch = Batch::decode(batch, epoch_store::readable()).unwrap();
+        if batch.leadership != entry.id.leadership {
+            self.reach("a void batch");
+            return Ok(());
+        }
+        if batch.wall_ms.is_none() {
+            self.reach("a batch without the time");
+        }
+        self.ledger.apply(entry.id.index, batch, now)
+    }
+
+    /// A new incarnation begins, from the backup at `index`.
+    pub(crate) fn on_restore(&mut self, index: u64, now: Millis) {
+        self.reach("a restore");
+        self.raft = RaftRules::default();
+        self.ledger.restore(index, now);
+    }
+
+    fn applied(&mut self, event: &StateEvent) {
+        match event {
+            StateEvent::Grant(event) if !event.scope.as_str().starts_with(workers::PREFIX) => {}
+            StateEvent::SessionEnded {
+                session,
+                expired: true,
+            } => {
+                self.expired.push(*session);
+                self.expiries += 1;
+            }
+            StateEvent::Grant(event) if event.kind == GrantEventKind::Expired => {
+                self.timed_out.insert(event.who.as_ref().unwrap().1.hash());
+            }
+            StateEvent::Grant(event) if event.kind == GrantEventKind::Granted => {
+                let grant = LoggedGrant {
+                    scope: event.scope.clone(),
+                    incarnation: self.restored.unwrap_or(INCARNATION),
+                    epoch: event.epoch,
+                    session: event.who.as_ref().unwrap().1.hash(),
+                    request_id: None,
+                };
+                let (index, entry) = (event.cursor.index, self.logged.entry(grant.clone()));
+                self.has_granted |= matches!(entry, Entry::Vacant(_));
+                if *entry.or_insert(index) != index {
+                    self.repeated.get_or_insert(grant);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// After a step of `node`: no leadership begins twice, and none grants after a later one has. P1
+    /// rests on both. It would break only if two clocks then stamped the same millisecond.
+    pub(crate) fn check_leader(
+        &mut self,
+        node: NodeId,
+        [before, leading]: [Option<Leadership>; 2],
+        now: Millis,
+        has_rollback: bool,
+    ) -> Result<(), String> {
+        if let Some(begun) = leading.filter(|_| leading != before) {
+            self.newest_leader = (node, false);
+            // Terms repeat after a rollback of a majority.
+            if *self.leaderships.entry(begun).or_insert(now) != now && !has_rollback {
+                return Err(format!("node {node} leads twice in term {}", begun.term));
+            }
+        }
+        match (std::mem::take(&mut self.has_granted), self.newest_leader) {
+            (true, (newest, _)) if newest == node => self.newest_leader.1 = true,
+            // A follower may apply an entry before its leader does.
+            (true, (newest, true)) if before.is_some() => {
+                return Err(format!(
+                    "node {node} grants after its successor, node {newest}"
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// All nodes have the same state at one index.
+    pub(crate) fn check_state(
+        &mut self,
+        node: NodeId,
+        state: &StateRead<'_>,
+    ) -> Result<(), String> {
+        let (index, hash) = (state.index(), state.hash());
+        match *self.hashes.entry(index).or_insert(hash) == hash {
+            true => Ok(()),
+            false => Err(format!("the state of node {node} differs at index {index}")),
+        }
+    }
+
+    /// P4: each certificate verifies, and names its grant's place in the log. P5: a resource that sees
+    /// them in order takes each new holder's, and so no longer the earlier ones.
+    pub(crate) fn check_certificates(
+        &self,
+        verifier: &Verifier,
+        has_rollback: bool,
+    ) -> Result<(), String> {
+        let mut fences: BTreeMap<&Scope, (Fence, Millis)> = BTreeMap::new();
+        for (answered, certificate) in self.answered.iter().zip(&self.certificates) {
+            let AnsweredGrant {
+                grant,
+                sent,
+                returned,
+            } = answered;
+            let verified = verifier.verify(certificate, clock::ms(FIRST_WALL) + returned);
+            let verified = verified.map_err(|why| format!("P4 is broken: {grant}: {why}"))?;
+            if !has_rollback && self.logged.get(grant) != Some(&verified.fence().position.index) {
+                return Err(format!("P4 is broken: {grant} is at another index"));
+            }
+            let fence = fences.get(&grant.scope);
+            match decide_advance(&grant.scope, fence.map(|it| &it.0), &verified) {
+                Advance::Raise(raised) => drop(fences.insert(&grant.scope, (raised, *returned))),
+                _ if fence.is_some_and(|(_, raised)| raised < sent) => {
+                    return Err(format!(
+                        "P5 is broken: {grant} does not fence its predecessor"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// P6: a session that has just expired has no time left by its worker's count.
+    pub(crate) fn check_expiries(&mut self, now: Millis) -> Result<(), String> {
+        for key in self.expired.drain(..) {
+            if let Some(held) = self.sessions.remove(&key) {
+                let (session, ttl_ms) = (held.hash(), clock::ms(held.left()));
+                let (sent_ms, seen_ms) = (now, now);
+                let lease = KeepaliveAck {
+                    session,
+                    sent_ms,
+                    ttl_ms,
+                };
+                let expiry = ObservedExpiry { session, seen_ms };
+                no_early_loss(&[lease], &[expiry]).map_err(|broken| broken.to_string())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// P1 and P2, which also hold across rolled-back disks.
+    pub(crate) fn check_grants(&self) -> Result<(), String> {
+        if let Some(grant) = &self.repeated {
+            return Err(format!("P1 unique is broken: {grant} was granted twice"));
+        }
+        let logged: Vec<_> = self.logged.keys().cloned().collect();
+        committed_before_seen(&self.answered, &logged)
+            .and_then(|()| unique_and_rising(&self.answered))
+            .map_err(|broken| broken.to_string())
+    }
+
+    /// P3: however often an acquire is retried, it yields one grant at most.
+    pub(crate) fn check_retries(&self) -> Result<(), String> {
+        let mut left = self.acquires.clone();
+        for grant in self.logged.keys() {
+            let calls = left
+                .entry((grant.session, grant.scope.clone()))
+                .or_default();
+            let broken = || format!("P3 exactly one is broken: a retry yielded {grant}");
+            *calls = calls.checked_sub(1).ok_or_else(broken)?;
+        }
+        Ok(())
+    }
+
+    /// Certificates have random ids, and request ids follow the real clock.
+    pub(crate) fn forget_what_varies(&mut self) {
+        self.certificates.clear();
+        self.backup = None;
+        self.hashes.clear();
+    }
+
+    /// The grants that were asked for at `since` or later.
+    pub(crate) fn grants_since(&self, since: Millis) -> impl Iterator<Item = &AnsweredGrant> {
+        self.answered.iter().filter(move |it| it.sent >= since)
+    }
+}

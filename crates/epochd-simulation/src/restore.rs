@@ -1,0 +1,54 @@
+//! Restores a backup with the real command, which works on the real disk.
+
+use std::fs;
+use std::path::Path;
+
+use clap::Parser;
+use epoch_store::SimFs;
+use epoch_store::snapshot::Backup;
+use epochd_node::bootstrap::BootstrapFile;
+use epochd_offline::restore::{self, RestoreArgs};
+
+use crate::cluster::{NodeMachine, root_key};
+
+#[derive(Parser)]
+struct CommandLine {
+    #[command(flatten)]
+    args: RestoreArgs,
+}
+
+pub(crate) fn newest_snapshot(disk: &SimFs) -> Vec<u8> {
+    let is_snapshot = |file: &Path| file.parent().is_some_and(|it| it.ends_with("snapshots"));
+    let newest = disk.files().into_iter().filter(|it| is_snapshot(it)).max();
+    disk.read(&newest.expect("no snapshot")).unwrap()
+}
+
+/// The log index of a backup, and the machines of a new incarnation from it.
+pub(crate) fn restore(bytes: Vec<u8>) -> (u64, Vec<(BootstrapFile, NodeMachine)>) {
+    let folder = tempfile::tempdir().unwrap();
+    let [backup, root, out] = ["backup", "root", "out"].map(|name| folder.path().join(name));
+    fs::write(&backup, bytes).unwrap();
+    let index = Backup::named(&backup).unwrap().meta.index;
+    fs::write(&root, root_key().to_json().unwrap()).unwrap();
+    let flag = Path::new;
+    let words = [
+        flag(""),
+        &backup,
+        flag("--root-key"),
+        &root,
+        flag("--out"),
+        &out,
+    ];
+    let created = restore::run(&CommandLine::parse_from(words).args).unwrap();
+    let machine = |folder: &Path| {
+        let bootstrap = BootstrapFile::read(folder).unwrap();
+        (
+            bootstrap.clone(),
+            NodeMachine::from_folder(bootstrap, folder),
+        )
+    };
+    (
+        index,
+        created.folders.iter().map(|it| machine(it)).collect(),
+    )
+}

@@ -1,0 +1,241 @@
+//! The clients: workers that take scopes, and an operator who changes the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_client::{Client, Clock, Connector, Error, Grant, OpenOptions, Options, Session};
+use epoch_core::{Holder, NodeId, OpenId, Scope};
+use epoch_lab::{AnsweredGrant, LoggedGrant};
+use epoch_proto::v1;
+use epochd_node::bootstrap::{BootstrapFile, JoinToken};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use crate::caller::Caller;
+use crate::cluster::{OPERATOR, addresses};
+use crate::history::{Receipt, Release};
+use crate::network::Network;
+use crate::{MachineId, Millis, recording};
+
+/// The first machine that is no node.
+pub(crate) const FIRST: MachineId = 100;
+/// The workers' scopes begin with this.
+pub(crate) const PREFIX: &str = "work/";
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// What each worker does.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Work {
+    pub(crate) ttl: Millis,
+    /// How long it holds a grant.
+    pub(crate) hold: Millis,
+    /// The number of scopes that all workers share. With 0, each acquire is for a new one.
+    pub(crate) scopes: u64,
+    /// Reads that are sent with each acquire. From four on, the acquire shares a batch with some.
+    pub(crate) reads: u64,
+    /// Before and after these times it only keeps its session.
+    pub(crate) from: Millis,
+    pub(crate) until: Millis,
+}
+
+fn connect(caller: &Caller) -> Client {
+    let (network, machine, nodes) = (&caller.network, caller.machine, caller.nodes);
+    let (links, time) = (network.clone(), network.clone());
+    let options = Options {
+        clock: Clock::given(move || time.now()),
+        connector: Some(Connector::new(move |uri| {
+            links.clone().connect(machine, uri)
+        })),
+        token: caller.is_guarded.then(|| OPERATOR.parse().unwrap()),
+        ..Options::default()
+    };
+    let endpoint = |node: NodeId| {
+        addresses((machine + node) % nodes + 1)
+            .client
+            .parse()
+            .unwrap()
+    };
+    Client::connect((0..nodes).map(endpoint), options).unwrap()
+}
+
+/// Works in one session after another, forever.
+pub(crate) async fn work(caller: Caller, work: Work) {
+    let (
+        client,
+        Caller {
+            network, machine, ..
+        },
+    ) = (connect(&caller), caller);
+    let holder: Holder = format!("{OPERATOR}/{machine}").parse().unwrap();
+    // A session that the cluster has not ended yet is taken over, as by a restarted worker.
+    let open_id = OpenId(Uuid::from_u64_pair(machine, 1));
+    loop {
+        let options = OpenOptions::new(Duration::from_millis(work.ttl));
+        let Ok(session) = client.resume_session(open_id, &holder, options).await else {
+            sleep(RETRY_AFTER).await;
+            continue;
+        };
+        recording::with(|it| it.sessions.insert((&session.id()).into(), session.clone()));
+        recording::with(|it| it.holders.insert(session.hash(), holder.clone()));
+        let working = async {
+            sleep(Duration::from_millis(
+                work.from.saturating_sub(network.now()),
+            ))
+            .await;
+            while network.now() < work.until {
+                if take_a_scope(&network, &client, &session, work)
+                    .await
+                    .is_err()
+                {
+                    recording::with(|it| it.failed_calls += 1);
+                    // A rollback brings back grants that this worker has released.
+                    for holding in session.unclaimed() {
+                        if let Ok(Some(dropped)) = session.adopt(&holding.scope).await {
+                            note(&dropped, Release::Sent);
+                        }
+                    }
+                    sleep(RETRY_AFTER).await;
+                }
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = session.lost() => recording::with(|it| it.lost_sessions += 1),
+            () = working => {}
+        }
+    }
+}
+
+async fn take_a_scope(
+    network: &Network,
+    client: &Client,
+    session: &Session,
+    work: Work,
+) -> Result<(), Error> {
+    let (name, wait) = match work.scopes {
+        0 => (fastrand::u64(..), 0),
+        shared => (fastrand::u64(0..shared), fastrand::u64(0..2) * 2_000),
+    };
+    let scope = Scope::parse(&format!("{PREFIX}{name}")).unwrap();
+    let (sent, hash) = (network.now(), session.hash());
+    recording::with(|it| *it.acquires.entry((hash, scope.clone())).or_default() += 1);
+    let request = session.request(&scope).wait(Duration::from_millis(wait));
+    let reading = async {
+        let get = v1::GetRequest {
+            scope: scope.to_string(),
+            queue_limit: 0,
+        };
+        join_all((0..work.reads).map(|_| client.get(get.clone()))).await;
+        std::future::pending().await
+    };
+    let grant = tokio::select! {
+        biased;
+        never = reading => never,
+        grant = request.send() => grant?,
+    };
+    let answered = AnsweredGrant {
+        grant: note(&grant, Release::NotSent),
+        sent,
+        returned: network.now(),
+    };
+    recording::with(|it| {
+        it.answered.push(answered);
+        it.certificates.push(grant.certificate());
+    });
+    sleep(Duration::from_millis(work.hold)).await;
+    match work.scopes {
+        0 => grant.keep(),
+        _ => {
+            note(&grant, Release::Sent);
+            if grant.release().await? {
+                note(&grant, Release::Confirmed);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Records that the worker has a grant, and how far its release has come.
+fn note(grant: &Grant, release: Release) -> LoggedGrant {
+    let logged = LoggedGrant {
+        scope: grant.scope().clone(),
+        incarnation: grant.incarnation(),
+        epoch: grant.epoch(),
+        session: grant.session().hash(),
+        request_id: None,
+    };
+    recording::with(|it| {
+        let (known, position) = (it.receipts.entry(logged.clone()), grant.position());
+        let known = known.or_insert(Receipt { position, release });
+        known.release = release.max(known.release);
+    });
+    logged
+}
+
+/// Asks the leader to hand over. It may refuse.
+pub(crate) async fn transfer_leader(caller: Caller) {
+    let client = connect(&caller);
+    drop(
+        client
+            .transfer_leader(v1::TransferLeaderRequest { node: 0 })
+            .await,
+    );
+}
+
+/// Replaces a voter by a new node, which the world starts from the bootstrap file in `joining`.
+pub(crate) async fn replace(
+    caller: Caller,
+    old: NodeId,
+    joining: Arc<Mutex<Option<BootstrapFile>>>,
+) {
+    let client = connect(&caller);
+    let mut expected = caller.nodes + 1;
+    let added = loop {
+        let new = addresses(expected);
+        let request = v1::AddMemberRequest {
+            client: new.client,
+            peer: new.peer,
+            admin: new.admin,
+        };
+        let node = match client.add_member(request).await {
+            Ok(added) if added.node == expected => break added,
+            Ok(added) => added.node,
+            Err(_) => {
+                sleep(RETRY_AFTER).await;
+                continue;
+            }
+        };
+        // An interrupted call has used an id up, and a simulated node's address follows from its id.
+        if client
+            .remove_member(v1::RemoveMemberRequest { node })
+            .await
+            .is_ok()
+        {
+            expected = node + 1;
+        }
+    };
+    let token = JoinToken::parse(&added.join_token).unwrap();
+    *joining.lock() = Some(BootstrapFile::joining(&token));
+    let (node, replaces) = (added.node, Some(old));
+    let request = v1::PromoteMemberRequest { node, replaces };
+    while client.promote_member(request).await.is_err() {
+        sleep(RETRY_AFTER).await;
+    }
+    recording::with(|it| it.reach("a member that is replaced"));
+}
+
+/// Removes a voter, as soon as the cluster agrees.
+pub(crate) async fn remove(caller: Caller, node: NodeId) {
+    let client = connect(&caller);
+    while client
+        .remove_member(v1::RemoveMemberRequest { node })
+        .await
+        .is_err()
+    {
+        sleep(RETRY_AFTER).await;
+    }
+    recording::with(|it| it.reach("a member that is removed"));
+}

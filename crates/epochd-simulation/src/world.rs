@@ -1,0 +1,306 @@
+//! Runs one scenario: each millisecond the faults that are due, then the network, then every process
+//! that has something to do.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use epoch_consensus::{AppliedEntry, Inspection};
+use epoch_core::{NodeId, VerifyingKey};
+use epoch_lab::planted::Bug;
+use epochd_node::bootstrap::BootstrapFile;
+use parking_lot::Mutex;
+
+use crate::caller::Caller;
+use crate::cluster::{self, NodeMachine};
+use crate::faults::ActiveFault;
+use crate::network::Network;
+use crate::process::{Process, STOPS};
+use crate::recording::{self, Recording};
+use crate::scenario::{Fault, Moment, Pace, Scenario};
+use crate::tenants::{self, Board, Tenant};
+use crate::{MachineId, Millis, history, hoarder, workers};
+
+/// What a node says when it stops because a majority has lost what it has applied.
+const CONTRADICTED: &str = "the disks of a majority were rolled back";
+
+/// Runs a scenario on a thread of its own, and checks the promises.
+pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, String> {
+    let simulate = || {
+        if let Some(bug) = bug {
+            bug.plant_on_this_thread();
+        }
+        // The clients draw from this generator.
+        fastrand::seed(scenario.seed);
+        let mut world = World::new(scenario);
+        let _log = log(&world.network);
+        let ended = world.advance(scenario.ends).and_then(|()| world.resume());
+        let fetched = ended.clone().and_then(|()| world.fetch_histories());
+        let mut recording = recording::with(std::mem::take);
+        recording.sessions.clear();
+        ended.map_err(|why| format!("at {} ms: {why}", world.network.now()))?;
+        recording.check_grants()?;
+        if !scenario.has_rollback() {
+            recording.check_retries()?;
+        }
+        let verifier = cluster::verifier(world.nodes.keys().copied(), &world.restored_keys);
+        recording.check_certificates(&verifier, scenario.has_rollback())?;
+        recording.ledger.check(scenario.work.ttl)?;
+        recording.reached.extend(recording.ledger.reached());
+        fetched?;
+        for (id, machine) in world.nodes.iter().filter(|(_, it)| !it.may_have_failed) {
+            if let Some(node) = machine.node() {
+                let compared = history::check(node, &recording, scenario.may_forget());
+                let compared = compared.map_err(|why| format!("the history of node {id} {why}"))?;
+                recording.compared.insert(*id, compared);
+            }
+        }
+        recording.forget_what_varies();
+        Ok(recording)
+    };
+    let simulate = || catch_unwind(AssertUnwindSafe(simulate));
+    let result = std::thread::scope(|scope| scope.spawn(simulate).join().unwrap());
+    result.unwrap_or_else(|_reported| Err("the simulation itself has panicked".to_owned()))
+}
+
+/// With `EPOCH_LOG` set to a filter, prints the log of all processes by simulated time.
+fn log(network: &Network) -> Option<tracing::subscriber::DefaultGuard> {
+    use tracing_subscriber::fmt::format::Writer;
+    use tracing_subscriber::fmt::time::FormatTime;
+    struct SimulatedTime(Network);
+    impl FormatTime for SimulatedTime {
+        fn format_time(&self, to: &mut Writer<'_>) -> std::fmt::Result {
+            write!(to, "{:6}", self.0.now())
+        }
+    }
+    let log = tracing_subscriber::fmt().with_env_filter(std::env::var("EPOCH_LOG").ok()?);
+    let log = log
+        .with_timer(SimulatedTime(network.clone()))
+        .with_ansi(false);
+    Some(tracing::subscriber::set_default(log.finish()))
+}
+
+pub(crate) struct World<'a> {
+    pub(crate) scenario: &'a Scenario,
+    pub(crate) random: fastrand::Rng,
+    pub(crate) network: Network,
+    pub(crate) pace: Pace,
+    pub(crate) nodes: BTreeMap<NodeId, NodeMachine>,
+    pub(crate) clients: BTreeMap<MachineId, Process>,
+    /// The faults that have not begun.
+    pub(crate) planned: Vec<Fault>,
+    pub(crate) active: Vec<ActiveFault>,
+    pub(crate) joining: Arc<Mutex<Option<BootstrapFile>>>,
+    /// Nodes that have stopped themselves, and stay down.
+    pub(crate) stopped: Vec<NodeId>,
+    /// The node that an operator removes or replaces.
+    pub(crate) removed: Option<NodeId>,
+    pub(crate) restored_keys: Vec<VerifyingKey>,
+    pub(crate) has_had_leader: bool,
+    /// The time of the next step.
+    next: Millis,
+}
+
+impl<'a> World<'a> {
+    fn new(scenario: &'a Scenario) -> Self {
+        let mut world = Self {
+            scenario,
+            random: fastrand::Rng::with_seed(!scenario.seed),
+            network: Network::default(),
+            pace: scenario.pace,
+            nodes: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            planned: scenario.faults.clone(),
+            active: Vec::new(),
+            joining: Arc::default(),
+            stopped: Vec::new(),
+            removed: None,
+            restored_keys: Vec::new(),
+            has_had_leader: false,
+            next: 0,
+        };
+        let (board, until) = (Board::default(), scenario.ends);
+        cluster::bootstrap_files(scenario.nodes, scenario.tenants > 0)
+            .for_each(|bootstrap| world.add_node(bootstrap));
+        for _ in 0..scenario.workers {
+            world.add_client(|caller| workers::work(caller, scenario.work));
+        }
+        for _ in 0..scenario.tenants {
+            world.add_client(|caller| Tenant::work(caller, board.clone(), until));
+        }
+        if scenario.tenants > 0 {
+            world.add_client(|caller| tenants::operate(caller, board, until));
+        }
+        if scenario.has_hoarder {
+            world.add_client(hoarder::hoard);
+        }
+        world.apply_faults();
+        world
+    }
+
+    fn add_node(&mut self, bootstrap: BootstrapFile) {
+        let (id, mut machine) = (bootstrap.node, NodeMachine::new(bootstrap, self.pace.flush));
+        machine.drift_ppm = self.random.u64(0..500);
+        machine.start(&self.network, self.random.u64(..));
+        self.nodes.insert(id, machine);
+    }
+
+    pub(crate) fn add_client<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        main: impl FnOnce(Caller) -> F,
+    ) {
+        let machine = workers::FIRST + self.clients.len() as u64;
+        let main = main(Caller::new(self.network.clone(), machine, self.scenario));
+        let process = Process::start(self.random.u64(..), self.network.now(), main);
+        self.clients.insert(machine, process);
+    }
+
+    pub(crate) fn advance(&mut self, time: Millis) -> Result<(), String> {
+        let until = self.next + time;
+        (self.next..=until - u64::from(self.next > 0)).try_for_each(|now| self.step(now))
+    }
+
+    fn step(&mut self, now: Millis) -> Result<(), String> {
+        self.next = now + 1;
+        for id in self.network.step(now, &mut self.random) {
+            let of_node = self.nodes.get_mut(&id).and_then(|it| it.process.as_mut());
+            if let Some(process) = of_node.or(self.clients.get_mut(&id)) {
+                process.is_woken = true;
+            }
+        }
+        self.begin_and_end_faults(now);
+        if let Some(bootstrap) = { self.joining.lock().take() } {
+            self.add_node(bootstrap);
+        }
+        let is_due =
+            |machine: &NodeMachine| machine.process.as_ref().is_some_and(|it| it.is_due(now));
+        let due = self.nodes.iter().filter(|(_, machine)| is_due(machine));
+        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            self.step_node(id, now)?;
+        }
+        for client in self.clients.values_mut().filter(|it| it.is_due(now)) {
+            client.step(now, self.scenario.slack)?;
+        }
+        if self.scenario.expiry_by == Some(now) && recording::with(|it| it.expiries) == 0 {
+            return Err("the session of a dead worker is still alive".to_owned());
+        }
+        let is_any_lost = now.is_multiple_of(100) && self.lost().next().is_some();
+        match self.scenario.has_rollback() {
+            true if is_any_lost => recording::with(|it| it.reach("a lost node")),
+            // A rolled-back log gives a session's position to another one.
+            true => {}
+            false if is_any_lost => {
+                return Err("a node that has lost nothing counts as lost".to_owned());
+            }
+            false => recording::with(|it| it.check_expiries(now))?,
+        }
+        Ok(())
+    }
+
+    fn step_node(&mut self, id: NodeId, now: Millis) -> Result<(), String> {
+        let (scenario, machine) = (self.scenario, self.nodes.get_mut(&id).unwrap());
+        if scenario.flush_jitter > 0 {
+            let jitter = self.random.u64(0..scenario.flush_jitter * 2);
+            machine.flush_jitter = jitter.saturating_sub(scenario.flush_jitter);
+        }
+        machine.enter(now);
+        // An aimed fault may have ended it since.
+        let Some(process) = machine.process.as_mut().filter(|it| it.is_due(now)) else {
+            return Ok(());
+        };
+        let stepped =
+            tracing::error_span!("node", id).in_scope(|| process.step(now, scenario.slack));
+        for entry in AppliedEntry::take_all()
+            .iter()
+            .filter(|_| !scenario.may_forget())
+        {
+            recording::with(|it| it.on_entry(id, entry, now))?;
+        }
+        let has_stopped = match stepped {
+            Ok(false) => return Ok(()),
+            Ok(true) => false,
+            Err(why) if why.contains(CONTRADICTED) && scenario.may_contradict => {
+                self.stopped.push(id);
+                true
+            }
+            Err(why) if why.contains(STOPS) && machine.may_have_failed => {
+                recording::with(|it| it.reach("a stop for a failing disk"));
+                true
+            }
+            Err(why) => return Err(format!("node {id} {why}")),
+        };
+        if has_stopped {
+            machine.crash(machine.disk.restart_process());
+            self.apply_faults();
+        }
+        let (before, seen) = self.check_node(id, now)?;
+        for (moment, node) in self.moments(id, before, seen) {
+            self.aim(moment, node, now);
+        }
+        Ok(())
+    }
+
+    /// Returns the node before and after its step.
+    fn check_node(&mut self, id: NodeId, now: Millis) -> Result<(Inspection, Inspection), String> {
+        let (scenario, machine) = (self.scenario, self.nodes.get_mut(&id).unwrap());
+        machine.enter(now);
+        let seen = machine
+            .node()
+            .map(|it| it.consensus.inspect())
+            .unwrap_or_default();
+        let before = std::mem::replace(&mut machine.seen, seen);
+        // A leadership may begin and end within one step. Then only its first entry shows it.
+        let has_leaders_entry = seen.stored.is_some_and(|entry| entry.index > 0);
+        self.has_had_leader |= seen.leading.is_some() || has_leaders_entry;
+        recording::with(|it| {
+            it.check_leader(
+                id,
+                [before.leading, seen.leading],
+                now,
+                scenario.has_rollback(),
+            )?;
+            let Some(node) = machine.node().filter(|_| !scenario.may_forget()) else {
+                return Ok(());
+            };
+            if seen.stored != before.stored || seen.leading != before.leading {
+                if it.raft.on_stored(id, seen.stored, &node.consensus) {
+                    it.reach("a truncated log");
+                }
+                seen.leading.map_or(Ok(()), |own| it.raft.on_elected(own))?;
+            }
+            if !scenario.changes_members() {
+                it.raft
+                    .check_electable(usize::try_from(scenario.nodes).unwrap())?;
+            }
+            it.check_state(id, &node.state.read())
+        })?;
+        Ok((before, seen))
+    }
+
+    /// The moments that a step of `id` has brought, with the nodes that they concern.
+    fn moments(&self, id: NodeId, before: Inspection, seen: Inspection) -> Vec<(Moment, NodeId)> {
+        let writer = seen
+            .stored
+            .filter(|_| seen.stored != before.stored)
+            .map(|it| it.leadership);
+        let overtaken = writer.filter(|writer| {
+            let leader = self.nodes.get(&writer.node).map(|it| it.seen);
+            leader.is_some_and(|it| it.leading == Some(*writer) && it.stored < seen.stored)
+        });
+        let is_new = |has: fn(Inspection) -> bool| has(seen) && !has(before);
+        let own = [
+            (Moment::Elected, is_new(|it| it.leading.is_some())),
+            (
+                Moment::Sent,
+                is_new(|it| it.leading.is_some() && it.is_flushing),
+            ),
+            (Moment::Installing, is_new(|it| it.is_installing)),
+            (Moment::Joint, is_new(|it| it.is_joint)),
+        ];
+        let own = own
+            .into_iter()
+            .filter_map(|(moment, has_come)| has_come.then_some((moment, id)));
+        own.chain(overtaken.map(|it| (Moment::Overtaken, it.node)))
+            .collect()
+    }
+}

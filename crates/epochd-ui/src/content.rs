@@ -1,0 +1,41 @@
+//! What a page shows: the overview, or one scope.
+
+use epoch_core::{Principal, Scope};
+use epochd_api::{AccessTarget, Api, Result};
+
+use crate::access::{PAGE, SCOPE_PAGE};
+use crate::html::render;
+use crate::overview::Overview;
+use crate::scope::ScopePage;
+use crate::selection::Selection;
+use crate::timeline::Timeline;
+
+/// The part of a page that its stream keeps current.
+pub(crate) enum Content {
+    Overview(Selection),
+    Scope(Scope, Box<Timeline>),
+}
+
+impl Content {
+    /// Also returns the viewer's principal.
+    pub(crate) async fn admit(
+        api: &Api,
+        selection: Selection,
+    ) -> Result<(Option<Principal>, Self)> {
+        let Some(scope) = selection.scope else {
+            let caller = api.admit_locally(PAGE, AccessTarget::Nothing).await?;
+            return Ok((caller, Self::Overview(selection)));
+        };
+        let target = AccessTarget::Scope(&scope);
+        let caller = api.admit_locally(SCOPE_PAGE, target).await?;
+        let timeline = Timeline::new(&api.node.watches, &scope, selection.page);
+        Ok((caller, Self::Scope(scope, Box::new(timeline))))
+    }
+
+    pub(crate) async fn render(&mut self, api: &Api) -> Result<String> {
+        match self {
+            Self::Overview(selection) => render(&Overview::read(api, selection).await?),
+            Self::Scope(scope, timeline) => render(&ScopePage::read(api, scope, timeline).await?),
+        }
+    }
+}

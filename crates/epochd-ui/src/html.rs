@@ -1,0 +1,58 @@
+//! Rendering a template, and an error as a page.
+
+use askama::Template;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{Html, IntoResponse as _, Response};
+use epoch_core::{NodeId, Reason};
+use epoch_proto::http_status;
+use epochd_api::{Api, ApiError, Credential, Result};
+
+use crate::access::PAGE;
+use crate::selection::Selection;
+
+/// The page's URL, relative to the request's.
+pub(crate) fn home(uri: &Uri) -> &'static str {
+    if uri.path() == PAGE.name {
+        "ui"
+    } else {
+        "../ui"
+    }
+}
+
+#[derive(Template)]
+#[template(path = "refusal.html")]
+struct RefusalPage {
+    node: NodeId,
+    home: &'static str,
+    /// `None` for a first visit, which is no mistake.
+    why: Option<String>,
+    /// Whether another token would help.
+    asks_for_token: bool,
+    /// Whether the viewer has yet to sign in.
+    is_unknown: bool,
+    /// What to show after signing in.
+    query: String,
+}
+
+/// An error as a page, with the sign-in form if that would help.
+pub(crate) fn refusal(api: &Api, uri: &Uri, error: ApiError) -> Response {
+    let is_unknown = error.reason == Reason::Unauthenticated;
+    let is_first_visit = is_unknown && api.credential == Credential::None;
+    let page = RefusalPage {
+        node: api.node.id,
+        home: home(uri),
+        why: (!is_first_visit).then_some(error.message),
+        asks_for_token: is_unknown || error.reason == Reason::PermissionDenied,
+        is_unknown,
+        query: Selection::of(uri).unwrap_or_default().query(),
+    };
+    let code = StatusCode::from_u16(http_status(error.reason));
+    let code = code.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let challenge = is_unknown.then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+    (code, challenge, render(&page).map(Html)).into_response()
+}
+
+pub(crate) fn render(template: &impl Template) -> Result<String> {
+    let html = template.render();
+    html.map_err(|error| ApiError::new(Reason::Internal, error))
+}

@@ -1,0 +1,230 @@
+//! What the page shows: one viewer's part of this node's own state. No peer is asked, so it works
+//! without a leader. The rows hold only texts, and so no session id can reach a template.
+
+use std::cmp::Reverse;
+
+use askama::Template;
+use epoch_core::{Principal, Scope};
+use epoch_machine::{ScopeState, State, Verb};
+use epoch_proto::health::{self, ClockSummary};
+use epoch_proto::v1;
+use epochd_api::{AccessTarget, Api, Result};
+use epochd_node::Node;
+
+use crate::access::PAGE;
+use crate::handovers::{self, Handover};
+use crate::selection::{Selection, VisibleScopes, scope_query};
+use crate::text;
+
+const SCOPE_ROWS: usize = 25;
+const QUEUE_ROWS: usize = 8;
+/// Waiters that are named for one queue.
+const WAITERS_NAMED: usize = 3;
+/// The longest queues are chosen among this many: applies wait while the state is read.
+const QUEUES_SEARCHED_MAX: usize = 10_000;
+const HANDOVER_ROWS: usize = 12;
+const DENIAL_ROWS: usize = 5;
+
+#[derive(Debug, Template)]
+#[template(path = "overview.html")]
+pub(crate) struct Overview {
+    status: v1::StatusResponse,
+    health: v1::Health,
+    clock: Option<ClockSummary>,
+    /// Names and numbers. Empty for a viewer who may read only some scopes.
+    totals: Vec<(&'static str, String)>,
+    prefix: String,
+    /// Whether the viewer may read any of the selected scopes.
+    may_read: bool,
+    scopes: Vec<ScopeRow>,
+    /// The queries of other pages of the scopes.
+    first_page: Option<String>,
+    next_page: Option<String>,
+    queues: Vec<QueueRow>,
+    handovers: Vec<Handover>,
+    /// For operators only, as in the metrics and the audit.
+    refusals: Option<RefusalRows>,
+}
+
+#[derive(Debug)]
+struct ScopeRow {
+    scope: Scope,
+    holder: String,
+    epoch: u64,
+    age: String,
+    waiting: usize,
+}
+
+#[derive(Debug)]
+struct QueueRow {
+    scope: Scope,
+    /// `None` during a lock delay.
+    holder: Option<String>,
+    waiting: usize,
+    next: Vec<String>,
+}
+
+#[derive(Debug)]
+struct RefusalRows {
+    /// Reason, count and the age of the latest, most recent first.
+    reasons: Vec<(&'static str, String, String)>,
+    denials: Vec<DenialRow>,
+}
+
+#[derive(Debug)]
+struct DenialRow {
+    age: String,
+    principal: Option<String>,
+    call: &'static str,
+    target: String,
+    reason: &'static str,
+}
+
+impl Overview {
+    /// Checks the viewer's access again, because a stream outlives tokens and permissions.
+    pub(crate) async fn read(api: &Api, selection: &Selection) -> Result<Self> {
+        let node = &api.node;
+        let _turn = node.scans.acquire().await;
+        let viewer = api.readmit(PAGE, AccessTarget::Nothing)?;
+        let viewer = viewer.as_ref();
+        let (mut status, now_ms) = (node.status(viewer), node.now_ms());
+
+        // Permissions and rows come from one state, so no row is newer than the right to see it.
+        let state = node.state.read();
+        let visible = VisibleScopes::of(&state, viewer, &selection.prefix);
+        let (scopes, last) = held_scopes(&state, &visible, selection.after.as_ref());
+        let queues = longest_queues(&state, &visible);
+        let (totals, is_operator) = (totals(&state, viewer), state.may_operate(viewer));
+        let index = state.index();
+        drop(state);
+
+        // A handover is made of at most two events.
+        let wanted = |scope: &Scope| visible.contains(scope);
+        let events = node.watches.latest(index, 2 * HANDOVER_ROWS, wanted);
+        let mut handovers = handovers::of(&events, now_ms);
+        handovers.truncate(HANDOVER_ROWS);
+        let scopes = scopes.iter().filter_map(|it| ScopeRow::of(it, now_ms));
+        let is_later_page = selection.after.is_some();
+        Ok(Self {
+            health: status.health.take().unwrap_or_default(),
+            clock: ClockSummary::of(&status),
+            status,
+            totals,
+            prefix: selection.prefix.clone(),
+            may_read: visible.prefixes().next().is_some(),
+            scopes: scopes.collect(),
+            first_page: is_later_page.then(|| selection.query_after(None)),
+            next_page: last.map(|last| selection.query_after(Some(&last))),
+            queues: queues.iter().map(QueueRow::of).collect(),
+            handovers,
+            refusals: is_operator.then(|| RefusalRows::of(node)),
+        })
+    }
+
+    /// How far a node's clock is ahead of this node's.
+    fn clock_offset(&self, node: &v1::Node) -> String {
+        let peers = self.status.clock.as_ref().map(|it| &it.peers_ahead_ms);
+        match peers.and_then(|peers| peers.get(&node.id)) {
+            Some(ms) => format!("{ms:+} ms"),
+            None if node.id == self.status.node => "0 ms".to_owned(),
+            None => "unknown".to_owned(),
+        }
+    }
+}
+
+/// One page of held scopes, and where the next one continues.
+fn held_scopes(
+    state: &State,
+    visible: &VisibleScopes,
+    after: Option<&Scope>,
+) -> (Vec<ScopeState>, Option<Scope>) {
+    let mut scopes = Vec::new();
+    for prefix in visible.prefixes() {
+        // One more than fits shows whether there is a next page.
+        let page = state.list(prefix, None, after, SCOPE_ROWS + 1 - scopes.len());
+        scopes.extend(page.items);
+        if scopes.len() > SCOPE_ROWS {
+            scopes.truncate(SCOPE_ROWS);
+            let last = scopes.last().map(|it| it.scope.clone());
+            return (scopes, last);
+        }
+        if page.next.is_some() {
+            // The list has given up among free scopes.
+            return (scopes, page.next);
+        }
+    }
+    (scopes, None)
+}
+
+fn longest_queues(state: &State, visible: &VisibleScopes) -> Vec<ScopeState> {
+    let queues = visible.prefixes().flat_map(|prefix| state.queues(prefix));
+    let mut queues: Vec<_> = queues.take(QUEUES_SEARCHED_MAX).collect();
+    queues.sort_by_key(|(_, length)| Reverse(*length));
+    let longest = queues.into_iter().take(QUEUE_ROWS);
+    longest
+        .map(|(scope, _)| state.scope(scope, WAITERS_NAMED))
+        .collect()
+}
+
+fn totals(state: &State, viewer: Option<&Principal>) -> Vec<(&'static str, String)> {
+    if !state.may_operate(viewer) && !state.allows_prefix(viewer, Verb::Read, "") {
+        return Vec::new();
+    }
+    let counts = state.counts();
+    vec![
+        ("Held scopes", text::count(counts.grants)),
+        ("Sessions", text::count(counts.sessions)),
+        ("Waiting", text::count(counts.waits)),
+    ]
+}
+
+impl ScopeRow {
+    fn of(scope: &ScopeState, now_ms: u64) -> Option<Self> {
+        let grant = scope.held.as_ref()?;
+        let granted_ms = epoch_history::start_ms(grant.epoch.get(), now_ms);
+        Some(Self {
+            scope: scope.scope.clone(),
+            holder: text::name(grant.holder.as_str()),
+            epoch: grant.epoch.get(),
+            age: text::age(granted_ms, now_ms),
+            waiting: scope.waiting,
+        })
+    }
+}
+
+impl QueueRow {
+    fn of(scope: &ScopeState) -> Self {
+        let next = scope.queue.iter().map(|it| text::name(it.holder.as_str()));
+        Self {
+            scope: scope.scope.clone(),
+            holder: scope.held.as_ref().map(|it| text::name(it.holder.as_str())),
+            waiting: scope.waiting,
+            next: next.collect(),
+        }
+    }
+}
+
+impl RefusalRows {
+    fn of(node: &Node) -> Self {
+        let mut reasons: Vec<_> = node.metrics.refusals().collect();
+        // By the second that is shown, so that busy reasons do not trade places all the time.
+        reasons.sort_by_key(|it| it.age_ms / 1_000);
+        let reasons = reasons.into_iter().map(|it| {
+            let (count, age) = (text::count(it.count), text::age(0, it.age_ms));
+            (it.reason.as_str(), count, age)
+        });
+        let (denials, _more) = node.denials.latest(None, DENIAL_ROWS);
+        let now_ms = epoch_consensus::clock::wall_ms();
+        let denials = denials.into_iter().map(|denial| DenialRow {
+            age: text::age(denial.time_ms, now_ms),
+            principal: denial.principal.map(|who| text::name(who.as_str())),
+            call: denial.call,
+            target: text::name(&denial.target),
+            reason: denial.reason.as_str(),
+        });
+        Self {
+            reasons: reasons.collect(),
+            denials: denials.collect(),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The page's routes, and the handler of the page itself.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::http::{HeaderName, HeaderValue, Uri, header};
+use axum::response::{Html, IntoResponse as _, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router, middleware};
+use epoch_core::{NodeId, Scope};
+use epochd_api::Api;
+use epochd_net::quotas::Quota;
+use tokio_util::sync::CancellationToken;
+
+use crate::access::PAGE;
+use crate::content::Content;
+use crate::html::{home, refusal, render};
+use crate::selection::Selection;
+use crate::sign_in::{self, SignInCookie, Viewer};
+use crate::{stream, text};
+
+/// On every reply. Nothing inline and nothing from elsewhere may run, so a name that escaped its
+/// escaping would still do nothing.
+const HEADERS: [(HeaderName, &str); 4] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+         connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (header::REFERRER_POLICY, "no-referrer"),
+    (header::CACHE_CONTROL, "no-store"),
+];
+
+/// What the page's handlers share.
+#[derive(Debug)]
+pub(crate) struct Ui {
+    pub(crate) cookie: SignInCookie,
+    pub(crate) streams: Quota,
+    pub(crate) stop: CancellationToken,
+}
+
+/// The page's routes. `is_tls` says whether the listener has TLS. The page's streams end at `stop`.
+pub fn router(node: NodeId, is_tls: bool, stop: CancellationToken) -> Router<Api> {
+    macro_rules! asset {
+        ($file:literal, $type:literal) => {
+            get(async || {
+                let content = include_str!(concat!("../templates/", $file));
+                ([(header::CONTENT_TYPE, $type)], content)
+            })
+        };
+    }
+    let ui = Ui {
+        cookie: SignInCookie::new(node, is_tls),
+        streams: Quota::new(stream::STREAMS_MAX),
+        stop,
+    };
+    let to_page = get(async || Redirect::to("../ui"));
+    Router::new()
+        .route("/", get(async || Redirect::to("ui")))
+        .route("/ui/", to_page.clone())
+        .route(PAGE.name, get(page))
+        .route("/ui/events", get(stream::events))
+        .route("/ui/sign-in", to_page.post(sign_in::sign_in))
+        .route("/ui/sign-out", post(sign_in::sign_out))
+        .route("/ui/ui.css", asset!("ui.css", "text/css; charset=utf-8"))
+        .route(
+            "/ui/ui.js",
+            asset!("ui.js", "text/javascript; charset=utf-8"),
+        )
+        .route("/ui/icon.svg", asset!("icon.svg", "image/svg+xml"))
+        .route_layer(Extension(Arc::new(ui)))
+        .route_layer(middleware::map_response(async |mut reply: Response| {
+            let headers = HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
+            reply.headers_mut().extend(headers);
+            reply
+        }))
+}
+
+#[derive(Template)]
+#[template(path = "page.html")]
+struct Page {
+    node: NodeId,
+    home: &'static str,
+    /// `None` in a cluster without permissions.
+    principal: Option<String>,
+    can_sign_out: bool,
+    /// For the stream's URL.
+    query: String,
+    /// Rendered HTML.
+    content: String,
+    /// For the title.
+    scope: Option<Scope>,
+}
+
+async fn page(Viewer { api, has_cookie }: Viewer, uri: Uri) -> Response {
+    let rendering = async {
+        let selection = Selection::of(&uri)?;
+        let (caller, mut content) = Content::admit(&api, selection.clone()).await?;
+        api.reserve_large_reply().await?;
+        render(&Page {
+            node: api.node.id,
+            home: home(&uri),
+            principal: caller.map(|who| text::name(who.as_str())),
+            can_sign_out: has_cookie,
+            query: selection.query(),
+            content: content.render(&api).await?,
+            scope: selection.scope,
+        })
+    };
+    match api.count_refusal(rendering.await) {
+        Ok(html) => Html(html).into_response(),
+        Err(error) => refusal(&api, &uri, error),
+    }
+}

@@ -1,0 +1,96 @@
+//! The page of one scope. Like the overview, it asks no peer, and no session id reaches its template.
+
+use askama::Template;
+use epoch_consensus::clock;
+use epoch_core::{Principal, Scope, SessionId};
+use epoch_machine::{ScopeState, SessionState};
+use epoch_proto::duration;
+use epochd_api::{AccessTarget, Api, Result};
+use epochd_node::Node;
+
+use crate::access::SCOPE_PAGE;
+use crate::selection::scope_query;
+use crate::text;
+use crate::timeline::{Found, Timeline};
+
+const WAITERS_NAMED: usize = 20;
+
+#[derive(Debug, Template)]
+#[template(path = "scope.html")]
+pub(crate) struct ScopePage<'a> {
+    state: ScopeState,
+    lease: Option<Lease>,
+    found: &'a Found,
+    is_later_page: bool,
+    is_fetching: bool,
+    has_leader: bool,
+    now_ms: u64,
+}
+
+/// The holder's session.
+#[derive(Debug)]
+struct Lease {
+    principal: Option<Principal>,
+    left: String,
+    ttl: String,
+    stall_limit: Option<String>,
+    /// Only the leader knows.
+    has_stalled: bool,
+}
+
+impl<'a> ScopePage<'a> {
+    /// Checks the viewer's access again, because a stream outlives tokens and permissions.
+    pub(crate) async fn read(api: &Api, scope: &Scope, timeline: &'a mut Timeline) -> Result<Self> {
+        api.readmit(SCOPE_PAGE, AccessTarget::Scope(scope))?;
+        let node = &api.node;
+        let (state, session) = {
+            let state = node.state.read();
+            let id = state.held(scope).map(|grant| grant.session);
+            let session = id.and_then(|id| Some((state.session(&id)?.clone(), id)));
+            (state.scope(scope, WAITERS_NAMED), session)
+        };
+        Ok(Self {
+            state,
+            lease: session.map(|(session, id)| Lease::of(node, &id, session)),
+            is_later_page: timeline.is_later_page(),
+            is_fetching: node.history.is_fetching(),
+            has_leader: node.consensus.view_now().leader.is_some(),
+            now_ms: node.now_ms(),
+            found: timeline.read(api).await,
+        })
+    }
+
+    fn verdict(&self) -> &'static str {
+        match &self.lease {
+            Some(lease) if lease.has_stalled => "stalled",
+            Some(_) => "held",
+            None if self.state.delayed => "delayed",
+            None => "free",
+        }
+    }
+
+    /// What a pasted name probably means. Spaces are valid in a scope, so it is only offered.
+    fn trimmed(&self) -> Option<&str> {
+        let name = self.state.scope.as_str();
+        let trimmed = name.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+        (trimmed != name && !trimmed.is_empty()).then_some(trimmed)
+    }
+}
+
+impl Lease {
+    fn of(node: &Node, id: &SessionId, session: SessionState) -> Self {
+        let exact = node.leases().left(id.into(), clock::boot());
+        let left = match (exact, node.renewed_ago(id.into())) {
+            (Some(left), _) => duration::rough(left.as_secs()),
+            (None, Some(ago)) => format!("about {}", text::age(clock::ms(ago), session.ttl.ms())),
+            (None, None) => "unknown".to_owned(),
+        };
+        Self {
+            principal: session.principal,
+            left,
+            ttl: text::term(session.ttl),
+            stall_limit: session.stall_limit.map(text::term),
+            has_stalled: node.leases().has_stalled(id.into()),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The page's server-sent events: `overview` with the HTML, and `denied` before a stream ends because
+//! its viewer has lost access.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::http::Uri;
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, Sse};
+use epoch_consensus::clock::ticks;
+use epoch_core::Reason;
+use epochd_api::{Api, ApiError, Result, UNBUFFERED};
+use epochd_net::quotas::QuotaPermit;
+use futures::StreamExt as _;
+use tokio::time::Interval;
+
+use crate::content::Content;
+use crate::routes::Ui;
+use crate::selection::Selection;
+use crate::sign_in::Viewer;
+
+/// The most streams of one node. With [`INTERVAL`] this bounds what viewers cost.
+pub(crate) const STREAMS_MAX: usize = 32;
+/// `ui.js` takes a few of these without an event as a lost connection.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Renders only when the connection takes more, so nothing piles up for a slow viewer.
+struct PageStream {
+    api: Api,
+    content: Content,
+    ticks: Interval,
+    _permit: QuotaPermit,
+}
+
+pub(crate) async fn events(
+    Viewer { api, .. }: Viewer,
+    Extension(ui): Extension<Arc<Ui>>,
+    uri: Uri,
+) -> Result<impl IntoResponse> {
+    let stream = api.count_refusal(PageStream::start(&api, &ui, &uri).await)?;
+    let events = futures::stream::unfold(Some(stream), async |stream| {
+        let mut stream = stream?;
+        let (event, rest) = match stream.next_html().await {
+            Ok(html) => (Event::default().event("overview").data(html), Some(stream)),
+            Err(error) => (Event::default().event("denied").data(error.message), None),
+        };
+        Some((Ok::<_, Infallible>(event), rest))
+    });
+    let events = events.take_until(ui.stop.clone().cancelled_owned());
+    Ok((UNBUFFERED, Sse::new(events)))
+}
+
+impl PageStream {
+    async fn start(api: &Api, ui: &Ui, uri: &Uri) -> Result<Self> {
+        let (caller, content) = Content::admit(api, Selection::of(uri)?).await?;
+        let permit = ui.streams.try_acquire(caller.as_ref()).ok_or_else(|| {
+            let why = format!(
+                "this node updates {STREAMS_MAX} pages at most, and half of them for one \
+                 principal; close one, or use another node's page"
+            );
+            ApiError::verbatim(Reason::WatchLimit, why)
+        })?;
+        Ok(Self {
+            api: api.clone(),
+            content,
+            ticks: ticks(INTERVAL),
+            _permit: permit,
+        })
+    }
+
+    async fn next_html(&mut self) -> Result<String> {
+        self.ticks.tick().await;
+        let html = self.content.render(&self.api).await;
+        self.api.count_refusal(html)
+    }
+}
