@@ -1,9 +1,22 @@
 //! A ledger of effects, for writes that cannot share a transaction with their fence.
 //!
 //! Such a write takes two commits. `begin` decides, raises the fence and records the call as in
-//! flight. The caller then performs it, and `finish` stores the outcome as an ordinary intent. A
-//! call whose outcome is unknown stays open: it is in doubt. No write of a higher epoch begins while
-//! a call is open.
+//! flight. The call's *owner*, such as a gateway, then performs it, and `finish` stores the outcome
+//! as an ordinary intent.
+//!
+//! **Invariant:** while a call is open, no write or barrier of a higher epoch passes in its scope.
+//! The fence alone stops only calls that have not begun. One that is already on its way could take
+//! effect after the successor has read or written.
+//!
+//! | State | Open | Reached by | A retry of its intent |
+//! | --- | --- | --- | --- |
+//! | in flight | yes | `begin`, and kept by renewals | is blocked |
+//! | in doubt | yes | the owner's report, or [`CALL_LEASE_MS`] without a renewal | is blocked, but see [`Resend`] |
+//! | done | no | the owner's report, or a [`Resolution`] | gets a replay |
+//! | not done | no | the owner's report, or a [`Resolution`] | is a new call |
+//!
+//! Time only moves a call between the two open states, so the order of writes depends on no clock.
+//! An open call is never pruned.
 //!
 //! These are the types that [`SqliteLedger`](crate::sqlite::SqliteLedger) and the PostgreSQL guard
 //! share.
@@ -20,7 +33,8 @@ pub use crate::sqlite::{OUTCOME_BYTES_MAX, RefusalRecord};
 /// send it after that, because someone may have resolved it.
 pub const CALL_LEASE_MS: u64 = 5_000;
 
-/// A write or a barrier.
+/// A request to the ledger, to begin a write or raise a barrier. It is unrelated to an entry of the
+/// Raft log.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "the token is a credential")]
 pub struct Entry {
@@ -202,7 +216,7 @@ pub struct Finish {
 pub struct Resolution {
     /// An operator, or a check.
     pub by: String,
-    /// The evidence.
+    /// The evidence, as free text. It is unrelated to the history's signed notes.
     pub note: String,
 }
 

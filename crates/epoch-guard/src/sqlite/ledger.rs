@@ -1,4 +1,11 @@
 //! The [ledger of effects](crate::ledger) in a SQLite file.
+//!
+//! **Invariant:** a batch that writes holds SQLite's write lock from before its first read, and its
+//! commit is flushed to the disk. Without the lock, two processes could each find no open call and
+//! admit one. Without the flush, a power loss could erase a call that was sent.
+//!
+//! `begin.rs` decides on a call, with `cutoff.rs` for restored files and `guess.rs` for guessed
+//! intents. `finish.rs` renews and ends it.
 
 mod begin;
 mod cutoff;
@@ -72,7 +79,8 @@ impl SqliteLedger {
         Ok(query_row(&connection, step, sql, [], |_| Ok(()))?.is_some())
     }
 
-    /// Moves the write-ahead log into the file, so that a copy of the file alone is complete.
+    /// Moves the write-ahead log into the file, so that a copy of the file alone is complete. The
+    /// name is SQLite's, and unrelated to the history's checkpoints.
     pub fn checkpoint(&self) -> Result<(), GuardError> {
         let sql = "PRAGMA wal_checkpoint(TRUNCATE)";
         query_row(&self.connection, "checkpoint", sql, [], |_| Ok(())).map(drop)
@@ -103,13 +111,17 @@ impl SqliteLedger {
     }
 }
 
-/// Also refuses a ledger of another version.
+/// How many batches have changed the ledger. The count goes back if a backup is restored. Fails for
+/// a ledger of another version.
 fn commits(connection: &Connection) -> Result<u64, GuardError> {
-    let (step, known) = ("read the ledger's version", VERSION);
+    let step = "read the ledger's version";
     let sql = "SELECT version, commits FROM main.epoch_ledger";
     match query_row(connection, step, sql, [], |row| row.try_into())? {
         Some((VERSION, commits)) => Ok(commits),
-        Some((found, _)) => Err(GuardError::Version { found, known }),
+        Some((found, _)) => Err(GuardError::Version {
+            found,
+            known: VERSION,
+        }),
         None => Err(GuardError::NotInstalled),
     }
 }

@@ -1,4 +1,19 @@
-//! The first commit of a call: the decision. `sql/postgres/016_replays.sql` repeats it.
+//! The first commit of a call: the decision. The PostgreSQL guard repeats it in SQL.
+//!
+//! **Invariant:** comparing the epoch, raising the fence, looking for open calls and recording the
+//! new call are one transaction. So a predecessor's call either is recorded before the fence rises,
+//! and blocks the successor, or comes after it, and is refused. With a gap between the steps, it
+//! could be neither.
+//!
+//! The order of the steps matters:
+//!
+//! 1. A grant that a restored file may wrongly take for current is confirmed first (`cutoff.rs`).
+//! 2. The fence rises, even if the call is then blocked or refused. Otherwise a busy predecessor
+//!    could keep its successor waiting for ever.
+//! 3. A guessed intent gets the id of its occurrence (`guess.rs`).
+//! 4. [`decide`] refuses, replays or admits, as in every guard. A replay sends nothing, so no open
+//!    call blocks it.
+//! 5. An admitted call is recorded, unless an open call blocks it.
 
 use epoch_core::{
     Advance, Attempt, Fence, Intent, IntentId, ProofError, Reason, Refusal, Verdict, decide,
@@ -44,7 +59,9 @@ impl LedgerBatch<'_> {
                 intent: None,
             })
         };
-        let (db, scope, certificate) = (&self.transaction, &entry.scope, &*entry.certificate);
+        let db = &self.transaction;
+        let scope = &entry.scope;
+        let certificate = &*entry.certificate;
         let row = fence::read(db, scope)?;
         let fence = row.as_ref().map(|row| &row.fence);
         let revision = row.as_ref().map_or(0, |row| row.revision);
@@ -69,7 +86,9 @@ impl LedgerBatch<'_> {
             return without_intent(blocked.unwrap_or(Begun::Barrier { raised, revision }));
         };
         // Only the current grant's occurrences are known, so no other learns that one took effect.
-        if let (Advance::Refuse(refusal), true) = (&advance, matching.is_guessed) {
+        if matching.is_guessed
+            && let Advance::Refuse(refusal) = &advance
+        {
             return without_intent(refused(refusal));
         }
         let occurrence = self.occurrence(entry, &call, matching, revision)?;
@@ -95,6 +114,8 @@ impl LedgerBatch<'_> {
         })
     }
 
+    /// Decides on a call whose intent id is final. It claims the proof, but does not record the
+    /// call.
     fn decide_call(
         &self,
         entry: &Entry,
@@ -102,7 +123,7 @@ impl LedgerBatch<'_> {
         matching: &Matching,
         found: Found<'_>,
     ) -> Result<Begun, GuardError> {
-        if self.is_proof_used(call)? {
+        if !self.claim_proof(call)? {
             return Ok(Begun::Refused {
                 reason: Reason::CertificateInvalid,
                 message: ProofError::Replayed.to_string(),
@@ -151,9 +172,17 @@ impl LedgerBatch<'_> {
         }
     }
 
-    /// The open call that the entry must not overtake or repeat. A doubt also blocks the same
-    /// payload under another intent id, because callers invent new ids for their retries.
-    /// Without an intent id, so does a call in flight, because proxies and SDKs retry unasked.
+    /// Looks for an open call that the entry must not overtake or repeat. One blocks it if:
+    ///
+    /// - `is_older`: it is another grant's. The fence has passed this entry, so that grant is
+    ///   older.
+    /// - `is_same`: it has the same intent id. The same request under another id counts if the open
+    ///   call is in doubt, because callers invent new ids for their retries. If the entry has no
+    ///   intent id, the same request in flight counts too, because proxies and SDKs retry unasked.
+    /// - `has_revision`: the entry expects a revision, which any open call may still raise.
+    ///
+    /// Other calls of one grant run side by side. `is_reused` means that the grant has an open call
+    /// with this intent id, but another request.
     fn blocked(
         &self,
         entry: &Entry,
@@ -181,19 +210,22 @@ impl LedgerBatch<'_> {
         let step = "read the open calls";
         let row: Option<(String, bool, bool, bool)> =
             query_row(&self.transaction, step, sql, params, |row| row.try_into())?;
-        Ok(match row {
-            None => None,
-            // "Use a new intent id" would be bad advice after a doubt.
-            Some((_, false, _, true)) => Some(refused(&Refusal::IntentReused)),
-            Some((id, in_doubt, is_repeat, _)) => Some(Begun::Blocked {
-                call: id.parse().map_err(corrupt)?,
-                in_doubt,
-                is_repeat,
-                raised,
-            }),
-        })
+        let Some((id, in_doubt, is_repeat, is_reused)) = row else {
+            return Ok(None);
+        };
+        // This refusal advises a new intent id, which would be bad advice after a doubt.
+        if is_reused && !in_doubt {
+            return Ok(Some(refused(&Refusal::IntentReused)));
+        }
+        Ok(Some(Begun::Blocked {
+            call: id.parse().map_err(corrupt)?,
+            in_doubt,
+            is_repeat,
+            raised,
+        }))
     }
 
+    /// Records the call as in flight, and starts its lease.
     fn insert(&self, entry: &Entry, call: &Call, matching: &Matching) -> Result<usize, GuardError> {
         let sql = "INSERT INTO main.epoch_call (id, scope, incarnation, epoch, holder, intent, payload,
             summary, check_request, begun_at_ms, doubt_at_ms) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
@@ -213,18 +245,20 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, "record the call", sql, params)
     }
 
-    /// Whether another call has used the proof. Otherwise it is this call's from now on.
-    fn is_proof_used(&self, call: &Call) -> Result<bool, GuardError> {
+    /// Reserves the call's proof of possession for it. False if another call has used the proof.
+    /// The same call may claim it again, because a blocked call repeats its `begin`.
+    fn claim_proof(&self, call: &Call) -> Result<bool, GuardError> {
         let Some(proof) = call.proof else {
-            return Ok(false);
+            return Ok(true);
         };
-        let (db, step) = (&self.transaction, "record the proof");
+        let db = &self.transaction;
+        let step = "record the proof";
         let sql = "DELETE FROM main.epoch_used_proof WHERE until_ms < ?";
         execute(db, step, sql, [self.now_ms.saturating_sub(PROOF_KEPT_MS)])?;
         let sql = "INSERT INTO main.epoch_used_proof VALUES (?1, ?2, ?3)
             ON CONFLICT DO UPDATE SET call = ?3 WHERE call = ?3";
         let params = (proof.until_ms, proof.hash, call.id.to_string());
-        Ok(execute(db, step, sql, params)? == 0)
+        Ok(execute(db, step, sql, params)? > 0)
     }
 }
 

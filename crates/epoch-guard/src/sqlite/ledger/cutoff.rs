@@ -1,8 +1,13 @@
 //! Which grants may have ended without the ledger knowing.
 //!
-//! Nothing tells a restored file from one that was only closed. So each grant from before the file
-//! was opened must be confirmed once. The cluster signs only current grants, so a later certificate
-//! needs no confirmation.
+//! **Invariant:** a certificate from before the *cutoff* passes only after its grant has been
+//! confirmed as still held. A file that was restored from a backup lacks the latest fences, and
+//! would otherwise admit a holder that has been replaced.
+//!
+//! Nothing tells a restored file from one that was only closed. So the cutoff is the moment when
+//! the file was opened, or when its count of commits was seen to go back. The cluster signs only
+//! current grants, so a certificate that is later by more than the clock skew needs no
+//! confirmation.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -19,7 +24,10 @@ const CONFIRMED_MAX: usize = 100_000;
 pub(super) struct Cutoff {
     /// The ledger's count of commits, as last seen.
     pub(super) commits: u64,
+    /// Random for each cutoff, so that a confirmation from before a restore does not count after
+    /// it.
     challenge: String,
+    /// The cutoff, by the monotonic clock.
     at: Instant,
     /// The same moment by the wall clock. It moves ahead with a clock that is corrected later.
     at_ms: u64,
@@ -50,7 +58,8 @@ impl Cutoff {
 
     /// [`Begun::Unconfirmed`], if the entry needs a confirmation and lacks it.
     pub(super) fn challenge(&mut self, entry: &Entry) -> Option<Begun> {
-        let (certificate, scope) = (&entry.certificate, entry.scope.clone());
+        let certificate = &entry.certificate;
+        let scope = entry.scope.clone();
         let issued_ms = issued_ms(certificate);
         let grant = (certificate.epoch(), certificate.incarnation(), scope);
         // A certificate without a holder can only raise a fence, which is always safe.

@@ -1,4 +1,11 @@
-//! The later commits of a call: renewals, and its outcome.
+//! The later commits of a call: renewals, resends, and its outcome.
+//!
+//! **Invariant:** a call that is done is closed in the same transaction that stores its intent and
+//! raises the revision. In a gap between them, a retry would find neither an open call nor an
+//! outcome, and be sent again.
+//!
+//! The fence is not compared here. A replaced holder's call must still get its outcome, because its
+//! successor waits for that.
 
 use epoch_core::{IntentId, Scope};
 use rusqlite::named_params;
@@ -9,6 +16,8 @@ use crate::ledger::{CALL_LEASE_MS, Finish, Finished, OUTCOME_BYTES_MAX, Outcome,
 use crate::sqlite::statement::{execute, query_row};
 use crate::sqlite::{GuardError, SqliteSettings, fence, intents};
 use crate::sqlite_format::PRUNED_PER_WRITE_MAX;
+
+const FINISH_STEP: &str = "finish the call";
 
 impl LedgerBatch<'_> {
     /// Keeps a call in flight for another [`CALL_LEASE_MS`].
@@ -21,6 +30,9 @@ impl LedgerBatch<'_> {
 
     /// Whether the call may be sent again, within [`CALL_LEASE_MS`].
     pub fn resend(&self, resend: &Resend) -> Result<bool, GuardError> {
+        // With `:id = :new`, the owner asks: the lease is renewed, unless it has reported a doubt.
+        // Otherwise it is a takeover, which needs a call in doubt with the same intent id, and puts
+        // it in flight again under the new id.
         let sql = "UPDATE main.epoch_call SET id = :new, cause = iif(:id = :new, cause, NULL),
                 doubt_at_ms = iif(:id = :new AND cause IS NOT NULL, doubt_at_ms, :now + :lease)
             WHERE id = :id AND resolved IS NULL AND payload = :payload AND check_request = :check
@@ -41,17 +53,20 @@ impl LedgerBatch<'_> {
 
     /// Stores an outcome. `None` if the call has ended before, or if a resolution finds it in flight.
     pub fn finish(&self, finish: &Finish) -> Result<Option<Finished>, GuardError> {
-        let (db, step) = (&self.transaction, "finish the call");
-        let (id, now_ms) = (&finish.call.to_string(), self.now_ms);
+        let db = &self.transaction;
+        let id = &finish.call.to_string();
+        let now_ms = self.now_ms;
         let is_done = matches!(finish.outcome, Outcome::Done(_));
+        // A resolution applies only to a call in doubt. The owner's report applies to any open
+        // call. Its "done" also corrects a resolution of "not done", so that retries are replayed.
         let sql = "SELECT scope, revision, intents, resolved IS NOT NULL
             FROM main.epoch_call JOIN main.epoch_fence USING (scope) WHERE id = ?1 AND CASE
                 WHEN ?2 THEN resolved IS NULL AND (cause IS NOT NULL OR doubt_at_ms <= ?3)
                 ELSE resolved IS NULL OR resolved = 'not_done' AND ?4 END";
         let params = (id, finish.resolution.is_some(), now_ms, is_done);
         let row: Option<(String, u64, u64, bool)> =
-            query_row(db, step, sql, params, |row| row.try_into())?;
-        let Some((scope, mut revision, mut count, corrected)) = row else {
+            query_row(db, FINISH_STEP, sql, params, |row| row.try_into())?;
+        let Some((scope, mut revision, mut intent_count, corrected)) = row else {
             return Ok(None);
         };
         if let Outcome::Done(outcome) = &finish.outcome {
@@ -63,26 +78,36 @@ impl LedgerBatch<'_> {
                 SELECT scope, intent, payload, ?2, ?3, epoch, ?4 FROM main.epoch_call
                 WHERE id = ?1 AND intent IS NOT NULL";
             let params = (id, if fits { &outcome[..] } else { &[] }, revision, now_ms);
-            count += u64::from(execute(db, step, sql, params)? > 0);
+            let inserted = execute(db, FINISH_STEP, sql, params)?;
+            intent_count += u64::from(inserted > 0);
             // Often enough that a backlog shrinks.
             if revision.is_multiple_of(PRUNED_PER_WRITE_MAX / 2) {
-                count = intents::prune(db, &scope, now_ms, count, &SqliteSettings::default())?;
+                intent_count =
+                    intents::prune(db, &scope, now_ms, intent_count, &SqliteSettings::default())?;
             }
-            fence::update_counts(db, &scope, revision, count)?;
+            fence::update_counts(db, &scope, revision, intent_count)?;
         }
+        // A doubt keeps the call's row open, and a resolution keeps it as a record for operators. A
+        // call that its owner has closed needs no row.
         if let Outcome::InDoubt(cause) = &finish.outcome {
             let sql = "UPDATE main.epoch_call SET cause = ?2, doubt_at_ms = ?3 WHERE id = ?1";
-            execute(db, step, sql, (id, cause, now_ms))?;
-        } else if let Some(it) = &finish.resolution {
+            execute(db, FINISH_STEP, sql, (id, cause, now_ms))?;
+        } else if let Some(resolution) = &finish.resolution {
             let sql = "UPDATE main.epoch_call SET resolved = iif(?2, 'done', 'not_done'),
                 resolved_by = ?3, note = ?4, resolved_at_ms = ?5 WHERE id = ?1";
-            execute(db, step, sql, (id, is_done, &it.by, &it.note, now_ms))?;
+            let params = (id, is_done, &resolution.by, &resolution.note, now_ms);
+            execute(db, FINISH_STEP, sql, params)?;
         } else if corrected {
             let sql = "UPDATE main.epoch_call SET resolved = 'done',
                 note = note || ' (resolved as not done, but the upstream answered later)' WHERE id = ?";
-            execute(db, step, sql, [id])?;
+            execute(db, FINISH_STEP, sql, [id])?;
         } else {
-            execute(db, step, "DELETE FROM main.epoch_call WHERE id = ?", [id])?;
+            execute(
+                db,
+                FINISH_STEP,
+                "DELETE FROM main.epoch_call WHERE id = ?",
+                [id],
+            )?;
         }
         Ok(Some(Finished {
             revision,

@@ -1,9 +1,19 @@
-//! Whether a call with a guessed intent is a retry. `sql/postgres/016_replays.sql` repeats it.
+//! Whether a call with a guessed intent is a retry. The PostgreSQL guard repeats this in SQL.
 //!
-//! After the writes A and B, another A must be sent, or its caller is told of a state that is gone.
-//! But a successor that runs the job again must get replays for all three. So the occurrences of an
-//! intent are numbered, and a successor is given its predecessor's in turn, until it writes
-//! something new.
+//! A *guessed* intent id is derived from the payload, so equal requests have the same id.
+//!
+//! **Invariant:** within a grant, an equal request is a retry only until another write comes
+//! between, unless it repeats the caller's own key. After "scale to 3" and "scale to 5", another
+//! "scale to 3" must be sent. A replay would report a state that is gone.
+//!
+//! But a successor that runs the job again must get replays for all three. So the *occurrences* of
+//! an intent are numbered, and each is stored as an intent of its own. A successor is given its
+//! predecessor's occurrences in turn, until it writes something new.
+//!
+//! | Grant | Requests | Occurrences | Result |
+//! | --- | --- | --- | --- |
+//! | first | A, A, B, A | A1, A1, B1, A2 | sent, replayed, sent, sent |
+//! | successor | A, B, A, C, A | A1, B1, A2, C1, A3 | three replays, sent, sent |
 
 use epoch_core::IntentId;
 use rusqlite::named_params;
@@ -18,9 +28,12 @@ const STEP: &str = "order the calls";
 
 /// One use of a guessed intent.
 pub(super) struct Occurrence {
+    /// What all occurrences of the intent share: see [`Matching::stem`].
     stem: String,
+    /// Counted from 1.
     number: u64,
     caller_key: Option<IntentId>,
+    /// The id under which this occurrence is stored.
     pub(super) intent: IntentId,
 }
 
@@ -40,6 +53,8 @@ impl LedgerBatch<'_> {
         let scope = entry.scope.as_str();
         let epoch = entry.certificate.epoch().get();
 
+        // `last_writer` is the epoch of the last grant with a done call. `is_last_call` says that
+        // the scope's last call, sent or replayed, had this same guessed intent.
         let sql = "SELECT iif(?2 > sender_revision, sender, earlier_writer), last_stem IS ?3
             FROM main.epoch_call_order WHERE scope = ?1";
         let order = query_row(db, STEP, sql, (scope, revision, &stem), |row| {
@@ -47,7 +62,9 @@ impl LedgerBatch<'_> {
         })?;
         let (last_writer, is_last_call): (u64, bool) = order.unwrap_or_default();
 
-        // Calls that came between count for nothing if none of them is done or open.
+        // `last_user` is the epoch of the last grant that has used this intent. It got the
+        // occurrences from `first` to `latest`. `is_retry` says that the caller repeats its key, or
+        // that `latest` is done and none of the calls since is done or open.
         let sql = "SELECT epoch, first, latest, (caller_key = ?3) IS TRUE OR ?4 <= revision + 1
                 AND EXISTS (SELECT 1 FROM main.epoch_intent i WHERE i.scope = ?1 AND i.revision = ?4
                     AND i.intent = iif(latest = 1, ?5, stem || '#' || latest))
@@ -59,7 +76,8 @@ impl LedgerBatch<'_> {
         let (last_user, first, latest, is_retry): (u64, u64, u64, bool) =
             known.unwrap_or((0, 1, 1, false));
 
-        // The call is the first of these that is not done, or else the last of them.
+        // The candidates are the occurrences from `number` to `last`. The call is the first of them
+        // that is not done, and is sent. If all are done, it is the last, and is replayed.
         let (mut number, last) = if last_user == epoch && (is_last_call || is_retry) {
             // A retry.
             (latest, latest)
@@ -70,6 +88,7 @@ impl LedgerBatch<'_> {
             // The grant is still following its predecessor.
             (latest, latest + 1)
         } else {
+            // A successor's first use: it starts where its predecessor did.
             (first, first)
         };
         loop {
