@@ -1,8 +1,14 @@
-//! A GET that tells whether a call took effect. `http/checks.rs` sends it.
+//! A check: a GET that tells whether a call in doubt took effect.
+//!
+//! **Invariant:** a check is complete when its call begins, and is stored with it. The ledger keeps
+//! no request, so after a crash no gateway could build it any more. A caller's values are escaped,
+//! so that they cannot point the check at another resource, whose answer would resolve the doubt
+//! wrongly.
+//!
+//! `http/checks.rs` sends checks, and `check/evidence.rs` judges their answers.
 
 mod evidence;
 
-use anyhow::{Context as _, ensure};
 use epoch_core::IntentId;
 use epoch_proto::duration::ceil_ms;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -12,7 +18,7 @@ pub(crate) use self::evidence::Evidence;
 use crate::addressee::Addressee;
 use crate::refusal::{Refusal, Result};
 use crate::settings::CheckSettings;
-use crate::template::{Template, Values};
+use crate::template::{Template, TemplateError, Values};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 /// Common servers take no longer URL.
@@ -24,7 +30,11 @@ pub(crate) struct Check {
     /// Only gateways in front of this upstream send it.
     pub(crate) upstream: String,
     pub(crate) path: String,
+    /// The text that proves the effect. Without it, the answer must have the path's last segment as
+    /// a JSON value.
     pub(crate) contains: Option<String>,
+    /// How long the call must have been in doubt before a miss counts as "not done". Without it, a
+    /// miss never does.
     pub(crate) absent_after_ms: Option<u64>,
     /// As [`Addressee::login`]. Checks of format 3 lack this and the next.
     pub(crate) login: Option<[u8; 32]>,
@@ -40,26 +50,40 @@ pub(crate) struct CheckRule {
     absent_after_ms: Option<u64>,
 }
 
+/// What is wrong with a rule's `check`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckRuleError {
+    #[error("a check needs an HTTP upstream")]
+    NoHttpUpstream,
+    #[error("a check's path begins with /")]
+    RelativePath,
+    #[error("this check needs `contains`, because a list or a search answers 200 without a hit")]
+    NeedsContains,
+    #[error("`contains` is empty, which every answer contains; give text that proves the effect")]
+    EmptyContains,
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+}
+
 impl CheckRule {
     pub(crate) fn new(
         settings: &CheckSettings,
         upstream: Option<&str>,
-        template: impl Fn(&str) -> anyhow::Result<Template>,
-    ) -> anyhow::Result<Self> {
-        let upstream = upstream.context("a check needs an HTTP upstream")?;
+        variables: &[&str],
+    ) -> Result<Self, CheckRuleError> {
+        let upstream = upstream.ok_or(CheckRuleError::NoHttpUpstream)?;
         let path = &settings.path;
-        ensure!(path.starts_with('/'), "a check's path begins with /");
-        ensure!(
-            settings.contains.is_some() || path.contains('{') && !path.contains('?'),
-            "this check needs `contains`, because a list or a search answers 200 without a hit"
-        );
-        ensure!(
-            settings
-                .contains
-                .as_ref()
-                .is_none_or(|text| !text.trim().is_empty()),
-            "`contains` is empty, which every answer contains; give text that proves the effect"
-        );
+        if !path.starts_with('/') {
+            return Err(CheckRuleError::RelativePath);
+        }
+        let names_one_thing = path.contains('{') && !path.contains('?');
+        match &settings.contains {
+            None if !names_one_thing => return Err(CheckRuleError::NeedsContains),
+            Some(text) if text.trim().is_empty() => return Err(CheckRuleError::EmptyContains),
+            _ => {}
+        }
+        let variables = [variables, &["digest", "intent"]].concat();
+        let template = |text: &str| Template::parse_using(text, &variables);
         Ok(Self {
             upstream: upstream.to_owned(),
             path: template(path)?,

@@ -71,7 +71,7 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
         None => (cli.flags, Vec::new()),
     };
     // For drills and tests, which may be killed.
-    if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|it| it == "true") {
+    if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|value| value == "true") {
         crate::platform::die_with_parent()?;
     }
     // Before the settings are read: their file may be a pipe, which only one process can read.
@@ -80,10 +80,8 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
     }
     let settings = flags.load().context(WrongSettings)?;
     let _flushes = start_log(settings.log.as_deref().unwrap_or("info")).context(WrongSettings)?;
-    let (mut terminate, mut interrupt) = (
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::interrupt())?,
-    );
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let stop = async move {
         tokio::select! {
             _ = terminate.recv() => {}

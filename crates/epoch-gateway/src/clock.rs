@@ -1,22 +1,36 @@
-//! The gateway's two clocks.
+//! The boot clock, which the simulation can replace. Every permit and deadline is measured by it.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-use rustix::time::clock_gettime;
-
-use crate::platform::BOOT_CLOCK;
-
-/// Milliseconds since 1970.
-pub(crate) fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
+use std::time::Duration;
 
 /// A monotonic time that keeps running while the machine is suspended.
 pub(crate) fn uptime() -> Duration {
     #[cfg(all(test, feature = "planted-bugs"))]
-    if let Some(simulated) = crate::simulation::time() {
+    if let Some(simulated) = simulated::now() {
         return simulated;
     }
-    Duration::try_from(clock_gettime(BOOT_CLOCK)).unwrap_or_default()
+    epoch_clock::boot()
+}
+
+#[cfg(all(test, feature = "planted-bugs"))]
+pub(crate) mod simulated {
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    use tokio::time::Instant;
+
+    thread_local! {
+        /// When the present runtime began: by its own clock, and since the simulation began.
+        static STARTED: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+    }
+
+    /// Makes this thread's time go on from `now`, by the clock of the present runtime.
+    pub(crate) fn resume_at(now: Duration) {
+        STARTED.set(Some((Instant::now(), now)));
+    }
+
+    /// The time since this thread's simulation began.
+    pub(crate) fn now() -> Option<Duration> {
+        let (instant, before) = STARTED.get()?;
+        Some(before + instant.elapsed())
+    }
 }

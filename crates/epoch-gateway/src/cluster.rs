@@ -6,13 +6,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use epoch_client::v1::GetRequest;
 use epoch_client::{Client, TrustFollower, TrustSettings};
+use epoch_clock::unix_ms;
 use epoch_core::{Certificate, Epoch, Reason, Scope, SignedBundle, VerifyError};
 use futures::future::BoxFuture;
 
-use crate::clock::wall_ms;
 use crate::settings::{Settings, WrongSettings};
 
 pub(crate) trait Cluster: Send + Sync {
+    /// Checks the signatures, the audience and the validity of a certificate. A valid certificate
+    /// can still be that of a replaced holder: the ledger decides that.
     fn verify<'a>(&'a self, token: &'a str)
     -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>>;
 
@@ -57,12 +59,12 @@ impl Cluster for RemoteCluster {
         &'a self,
         token: &'a str,
     ) -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>> {
-        Box::pin(self.trust.verify(token, wall_ms()))
+        Box::pin(self.trust.verify(token, unix_ms()))
     }
 
     fn missing_trust(&self) -> Option<VerifyError> {
         // The verifier checks its bundle before it looks at the token.
-        let error = self.trust.verifier().verify("", wall_ms()).err();
+        let error = self.trust.verifier().verify("", unix_ms()).err();
         error.filter(VerifyError::needs_newer_keys)
     }
 
@@ -85,7 +87,8 @@ fn read_of(scope: &str) -> GetRequest {
     }
 }
 
-/// Otherwise the first sign would be refused writes after the next restart.
+/// Logs an error if the cluster rejects the gateway's credential. Otherwise the first sign would be
+/// refused writes after the next restart.
 async fn warn_if_unknown(client: Client) {
     let answer = Box::pin(client.get(read_of("epoch-gateway"))).await;
     if answer.is_err_and(|error| error.reason() == Some(Reason::Unauthenticated)) {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::gate::Credentials;
 use crate::http::request::{self, Content};
 use crate::http::route::Route;
-use crate::http::{answer, write};
+use crate::http::{action, answer};
 use crate::mcp::events::EventReader;
 use crate::mcp::message::Message;
 use crate::mcp::tools::Tools;
@@ -19,7 +19,7 @@ const SETTINGS: &str = r#"
 #[must_use]
 pub fn parse(input: &[u8]) -> bool {
     [settings, http_write, tool_call, events, stored_answer]
-        .map(|it| it(input))
+        .map(|parser| parser(input))
         .contains(&Some(()))
 }
 
@@ -35,18 +35,20 @@ fn settings(input: &[u8]) -> Option<()> {
 
 /// A line with the target, one with the content type, and the body.
 fn http_write(input: &[u8]) -> Option<()> {
-    let mut lines = input.splitn(3, |it| *it == b'\n');
+    let mut lines = input.splitn(3, |byte| *byte == b'\n');
     let request = hyper::Request::post(lines.next()?).header("content-type", lines.next()?);
     let (head, body) = request.body(lines.next()?).ok()?.into_parts();
     request::screen(&head).ok()?;
     let path = request::segments(head.uri.path(), false).ok()?;
     assert!(
         path.iter()
-            .all(|it| !it.contains(['/', '\\']) && !["", ".", ".."].contains(&&**it))
+            .all(|segment| !segment.contains(['/', '\\']) && !["", ".", ".."].contains(&&**segment))
     );
-    let (content, (route, _)) = (Content::of(&head, body).ok()?, rules(SETTINGS)?);
-    let (rule, captures) = (route.rule.as_ref()?, route.matches(&head.method, &path)?);
-    write::action(Credentials::default(), rule, &head, &content, &captures)
+    let content = Content::of(&head, body).ok()?;
+    let (route, _) = rules(SETTINGS)?;
+    let rule = route.rule.as_ref()?;
+    let captures = route.matches(&head.method, &path)?;
+    action::of_write(Credentials::default(), rule, &head, &content, &captures)
         .ok()
         .map(drop)
 }
@@ -61,7 +63,7 @@ fn tool_call(input: &[u8]) -> Option<()> {
     assert!(
         forwarded["params"]["name"]
             .as_str()
-            .is_none_or(|it| it == tool)
+            .is_none_or(|name| name == tool)
     );
     rules(SETTINGS)?
         .1
@@ -72,16 +74,18 @@ fn tool_call(input: &[u8]) -> Option<()> {
 
 /// The size of the chunks makes no difference.
 fn events(input: &[u8]) -> Option<()> {
-    let (whole, mut reader) = (EventReader::default().push(input), EventReader::default());
+    let whole = EventReader::default().push(input);
+    let mut reader = EventReader::default();
     assert_eq!(
         whole,
-        Vec::from_iter(input.chunks(1).flat_map(|it| reader.push(it)))
+        Vec::from_iter(input.chunks(1).flat_map(|chunk| reader.push(chunk)))
     );
     whole.first().map(drop)
 }
 
 fn stored_answer(input: &[u8]) -> Option<()> {
-    let encode = |it: answer::Answer| answer::encode(it.status(), it.headers(), it.body());
+    let encode =
+        |answer: answer::Answer| answer::encode(answer.status(), answer.headers(), answer.body());
     let stored = encode(answer::decode(input)?);
     assert_eq!(answer::decode(&stored).map(encode), Some(stored));
     Some(())

@@ -22,33 +22,39 @@ impl<'a> Object<'a> {
         let members: BTreeMap<_, &RawValue> = serde_json::from_slice(text).ok()?;
         let members = members
             .into_iter()
-            .map(|(key, it)| (key, Cow::Borrowed(it)));
+            .map(|(key, value)| (key, Cow::Borrowed(value)));
         Some(Self(members.collect()))
     }
 
     /// A member's JSON text. Go and .NET match keys in any letter case, so a second spelling is refused.
     pub(crate) fn member(&self, name: &str) -> Result<Option<&str>> {
-        if let Some(other) = self.0.keys().find(|it| *it != name && is_alike(it, name)) {
+        if let Some(other) = self
+            .0
+            .keys()
+            .find(|key| *key != name && is_alike(key, name))
+        {
             let detail = format!("the key {other:?} could be read as {name:?}; send only that");
             return Err(Refusal::invalid(detail));
         }
         Ok(self
             .0
             .get(name)
-            .map(|it| it.get())
-            .filter(|it| *it != "null"))
+            .map(|value| value.get())
+            .filter(|json| *json != "null"))
     }
 
     /// An empty object if the member is missing, or of another type.
     pub(crate) fn object(&self, name: &str) -> Result<Object<'_>> {
         let object = self
             .member(name)?
-            .and_then(|it| Object::parse(it.as_bytes()));
+            .and_then(|json| Object::parse(json.as_bytes()));
         Ok(object.unwrap_or_default())
     }
 
     pub(crate) fn text(&self, name: &str) -> Result<Option<String>> {
-        self.member(name)?.map(|it| scalar(it, name)).transpose()
+        self.member(name)?
+            .map(|json| scalar(json, name))
+            .transpose()
     }
 
     pub(crate) fn with(&self, name: &str, value: impl Serialize) -> Self {
@@ -79,7 +85,10 @@ pub(crate) fn is_alike(one: &str, other: &str) -> bool {
 
 /// A string, an integer or a boolean, as text.
 fn scalar(json: &str, name: &str) -> Result<String> {
-    let is_integer = json.bytes().all(|it| it.is_ascii_digit() || it == b'-') && json != "-0";
+    let is_integer = json
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'-')
+        && json != "-0";
     if is_integer || ["true", "false"].contains(&json) {
         return Ok(json.to_owned());
     }
@@ -114,8 +123,8 @@ pub(crate) fn digest(json: &[u8]) -> Result<PayloadDigest> {
     let invalid = |error| Refusal::invalid(format!("the JSON is not valid: {error}"));
     let Hashed(hash) = serde_json::from_slice(json).map_err(invalid)?;
     // The parser rounds to 15 digits or more, so longer numbers also count as they are written.
-    let numbers = json.split(|it| !it.is_ascii_digit() && *it != b'.');
-    let mut long = Vec::from_iter(numbers.filter(|it| it.len() > 15));
+    let numbers = json.split(|byte| !byte.is_ascii_digit() && *byte != b'.');
+    let mut long = Vec::from_iter(numbers.filter(|number| number.len() > 15));
     long.sort_unstable();
     let add = |all: PayloadDigest, number| PayloadDigest::of(&[&all.0[..], number].concat());
     Ok(long.into_iter().fold(PayloadDigest(hash), add))
@@ -124,19 +133,19 @@ pub(crate) fn digest(json: &[u8]) -> Result<PayloadDigest> {
 struct Hashed([u8; 32]);
 struct Hasher;
 
-fn hashed<E>(parts: &[&[u8]]) -> std::result::Result<Hashed, E> {
+fn hashed<E>(parts: &[&[u8]]) -> Result<Hashed, E> {
     Ok(Hashed(PayloadDigest::of(&parts.concat()).0))
 }
 
 impl<'de> Deserialize<'de> for Hashed {
-    fn deserialize<D: Deserializer<'de>>(json: D) -> std::result::Result<Self, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
         json.deserialize_any(Hasher)
     }
 }
 
 macro_rules! visit_literals {
     ($($visit:ident $type:ty),*) => {$(
-        fn $visit<E>(self, value: $type) -> std::result::Result<Hashed, E> {
+        fn $visit<E>(self, value: $type) -> Result<Hashed, E> {
             hashed(&[value.to_string().as_bytes()])
         }
     )*};
@@ -151,15 +160,15 @@ impl<'de> Visitor<'de> for Hasher {
 
     visit_literals!(visit_bool bool, visit_u64 u64, visit_i64 i64, visit_f64 f64);
 
-    fn visit_unit<E>(self) -> std::result::Result<Hashed, E> {
+    fn visit_unit<E>(self) -> Result<Hashed, E> {
         hashed(&[b"null"])
     }
 
-    fn visit_str<E>(self, value: &str) -> std::result::Result<Hashed, E> {
+    fn visit_str<E>(self, value: &str) -> Result<Hashed, E> {
         hashed(&[b"\"", &PayloadDigest::of(value.as_bytes()).0])
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> std::result::Result<Hashed, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Hashed, A::Error> {
         let mut all = hashed::<A::Error>(&[b"["])?;
         while let Some(Hashed(item)) = items.next_element()? {
             all = hashed::<A::Error>(&[b"[", &all.0, &item])?;
@@ -167,7 +176,7 @@ impl<'de> Visitor<'de> for Hasher {
         Ok(all)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<Hashed, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Hashed, A::Error> {
         let mut members = BTreeMap::new();
         while let Some((key, Hashed(value))) = map.next_entry::<String, _>()? {
             if members.contains_key(&key) {

@@ -1,45 +1,38 @@
-//! One asynchronous interface to the two ledgers of `epoch-guard`.
+//! One asynchronous interface to the two ledgers of `epoch-guard`, SQLite's and PostgreSQL's.
+//!
+//! The decisions are made there: [`epoch_guard::ledger`] describes them. This module only carries
+//! operations to the database.
+//!
+//! **Invariant:** an operation returns `Ok` only after its commit. The gate sends a call on that
+//! result, so an earlier `Ok` could leave an effect without a record. An error does not prove the
+//! opposite: see [`LedgerError::MayHaveCommitted`].
 
+pub(crate) mod error;
 mod file;
 mod postgres;
 pub(crate) mod sqlite;
 
-use anyhow::{Context as _, Result};
+use anyhow::Context as _;
 use epoch_guard::ledger::{
     CallRecord, Entry, Finish, Finished, Matched, Matching, RefusalRecord, Resend,
 };
-use epoch_guard::postgres::GuardError;
 use futures::FutureExt as _;
 use uuid::Uuid;
 
+use self::error::{LedgerError, Result};
 use self::postgres::Pool;
 use self::sqlite::Committer;
 use crate::cluster::Cluster;
-use crate::settings::{Settings, WrongSettings};
+use crate::settings::{Settings, WrongSettings, is_url};
 
 pub(crate) enum Ledger {
     Sqlite(Committer),
     Postgres(Pool),
 }
 
-/// The context of an error after which the operation may have taken effect.
-#[derive(Debug)]
-pub(crate) struct MayHaveCommitted;
-
-impl std::fmt::Display for MayHaveCommitted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the commit was not confirmed")
-    }
-}
-
-/// Whether the setting `ledger` names a database server.
-pub(crate) fn is_url(ledger: &str) -> bool {
-    ledger.contains("://")
-}
-
 impl Ledger {
     /// Only a gateway that `will_serve` creates a ledger, and needs the guard's latest step.
-    pub(crate) async fn open(settings: &Settings, will_serve: bool) -> Result<Self> {
+    pub(crate) async fn open(settings: &Settings, will_serve: bool) -> anyhow::Result<Self> {
         let place = settings.ledger().context(WrongSettings)?;
         if !is_url(&place) {
             let opened = Committer::open(place.as_ref(), will_serve).await;
@@ -56,6 +49,8 @@ impl Ledger {
         Ok(ledger)
     }
 
+    /// Decides on a write or a barrier, raises the fence, and records an admitted call.
+    ///
     /// PostgreSQL verifies certificates itself, and gets the bundles that it lacks from `cluster`.
     pub(crate) async fn begin(
         &self,
@@ -64,10 +59,10 @@ impl Ledger {
         cluster: &dyn Cluster,
     ) -> Result<Matched> {
         let pool = match self {
-            Self::Sqlite(file) => {
+            Self::Sqlite(committer) => {
                 let entry = entry.clone();
                 let matching = matching.clone();
-                return file
+                return committer
                     .write(move |batch| batch.begin_matching(&entry, &matching))
                     .await;
             }
@@ -80,34 +75,32 @@ impl Ledger {
             })
         };
         let begun = begin().await;
-        let error = begun.as_ref().err().and_then(anyhow::Error::downcast_ref);
-        if !error
-            .and_then(GuardError::refusal)
-            .is_some_and(|it| it.needs_bundles)
-        {
+        if !begun.as_ref().is_err_and(LedgerError::needs_bundles) {
             return begun;
         }
-        let chain = cluster.bundles().await?;
-        pool.run(&chain, |guard, db, it| {
-            guard.import_bundles(db, &it.0, &it.1).boxed()
+        let chain = cluster.bundles().await.map_err(LedgerError::Bundles)?;
+        pool.run(&chain, |guard, db, (bundles, statements)| {
+            guard.import_bundles(db, bundles, statements).boxed()
         })
         .await?;
         begin().await
     }
 
+    /// Extends the lease of a call in flight.
     pub(crate) async fn renew(&self, call: Uuid) -> Result<()> {
         match self {
-            Self::Sqlite(file) => file.write(move |batch| batch.renew(call)).await,
+            Self::Sqlite(committer) => committer.write(move |batch| batch.renew(call)).await,
             Self::Postgres(pool) => {
-                pool.run(&call, |guard, db, it| guard.renew_call(db, *it).boxed())
+                pool.run(&call, |guard, db, call| guard.renew_call(db, *call).boxed())
                     .await
             }
         }
     }
 
+    /// Whether an open call may be sent again. With a new id, this takes the call over.
     pub(crate) async fn resend(&self, resend: Resend) -> Result<bool> {
         match self {
-            Self::Sqlite(file) => file.write(move |batch| batch.resend(&resend)).await,
+            Self::Sqlite(committer) => committer.write(move |batch| batch.resend(&resend)).await,
             Self::Postgres(pool) => {
                 pool.run(&resend, |guard, db, resend| {
                     guard.resend_call(db, resend).boxed()
@@ -120,7 +113,7 @@ impl Ledger {
     /// Fails if a call could not be committed.
     pub(crate) async fn probe(&self) -> Result<()> {
         match self {
-            Self::Sqlite(file) => file.probe().await,
+            Self::Sqlite(committer) => committer.probe().await,
             Self::Postgres(pool) => {
                 pool.run(&(), |guard, db, ()| guard.probe_ledger(db).boxed())
                     .await
@@ -128,21 +121,26 @@ impl Ledger {
         }
     }
 
+    /// Stores an outcome. `None` if the call has ended before, or if a resolution finds it in
+    /// flight.
     pub(crate) async fn finish(&self, finish: Finish) -> Result<Option<Finished>> {
         match self {
-            Self::Sqlite(file) => file.write(move |batch| batch.finish(&finish)).await,
+            Self::Sqlite(committer) => committer.write(move |batch| batch.finish(&finish)).await,
             Self::Postgres(pool) => {
-                pool.run(&finish, |guard, db, it| guard.finish_call(db, it).boxed())
-                    .await
+                pool.run(&finish, |guard, db, finish| {
+                    guard.finish_call(db, finish).boxed()
+                })
+                .await
             }
         }
     }
 
+    /// The calls in doubt. `all` adds those in flight and the resolved ones.
     pub(crate) async fn calls(&self, all: bool) -> Result<Vec<CallRecord>> {
         match self {
-            Self::Sqlite(file) => file.read(move |batch| batch.calls(all)).await,
+            Self::Sqlite(committer) => committer.read(move |batch| batch.calls(all)).await,
             Self::Postgres(pool) => {
-                pool.run(&all, |guard, db, it| guard.calls(db, *it).boxed())
+                pool.run(&all, |guard, db, all| guard.calls(db, *all).boxed())
                     .await
             }
         }
@@ -150,28 +148,33 @@ impl Ledger {
 
     pub(crate) async fn record_refusal(&self, record: RefusalRecord) -> Result<()> {
         match self {
-            Self::Sqlite(file) => file.write(move |batch| batch.record_refusal(&record)).await,
+            Self::Sqlite(committer) => {
+                committer
+                    .write(move |batch| batch.record_refusal(&record))
+                    .await
+            }
             Self::Postgres(pool) => {
-                pool.run(&record, |guard, db, it| {
-                    guard.record_call_refusal(db, it).boxed()
+                pool.run(&record, |guard, db, record| {
+                    guard.record_call_refusal(db, record).boxed()
                 })
                 .await
             }
         }
     }
 
-    /// A JSON array, because the two guards have a type each.
+    /// The latest refusals. They are a JSON array, because the two guards have a type each.
     pub(crate) async fn refusals(&self, limit: u64) -> Result<serde_json::Value> {
-        Ok(match self {
-            Self::Sqlite(file) => {
-                serde_json::to_value(file.read(move |it| it.refusals(limit)).await?)
+        match self {
+            Self::Sqlite(committer) => {
+                let refusals = committer.read(move |batch| batch.refusals(limit)).await?;
+                Ok(serde_json::to_value(refusals)?)
             }
             Self::Postgres(pool) => {
-                let listed = pool.run(&limit, |guard, db, it| {
-                    guard.refusals(db, None, *it).boxed()
+                let listing = pool.run(&limit, |guard, db, limit| {
+                    guard.refusals(db, None, *limit).boxed()
                 });
-                serde_json::to_value(listed.await?)
+                Ok(serde_json::to_value(listing.await?)?)
             }
-        }?)
+        }
     }
 }

@@ -9,7 +9,9 @@ mod result;
 pub(crate) mod sessions;
 pub(crate) mod stdio;
 pub(crate) mod streamable;
+mod task;
 pub(crate) mod tools;
+mod transport;
 
 /// The gateway's keys in `_meta` begin with this.
 const PREFIX: &str = "epochd/";

@@ -112,7 +112,7 @@ async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Resu
     );
     let user = ["SUDO_USER", "USER"]
         .iter()
-        .find_map(|it| std::env::var(it).ok());
+        .find_map(|name| std::env::var(name).ok());
     let by = user.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
     let finish = Finish {
         call,
@@ -127,11 +127,16 @@ async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Resu
         }),
     };
     let is_resolved = ledger.finish(finish).await?.is_some();
-    match ledger.calls(true).await?.iter().find(|it| it.id == call) {
-        Some(it) if is_resolved => Ok(serde_json::to_value([it])?),
-        Some(it) => bail!(
+    match ledger
+        .calls(true)
+        .await?
+        .iter()
+        .find(|record| record.id == call)
+    {
+        Some(record) if is_resolved => Ok(serde_json::to_value([record])?),
+        Some(record) => bail!(
             "the call {call} is {}, not in doubt; nothing was changed",
-            it.state.replace('_', " ")
+            record.state.replace('_', " ")
         ),
         None => bail!(
             "this ledger has no open call {call}; it may have ended since, so run `epoch-gateway doubts`"
@@ -152,7 +157,7 @@ fn table(rows: &[Value], columns: &str) -> String {
     table.add_row(Vec::from_iter(
         columns
             .clone()
-            .map(|it| it.trim_end_matches("_ms").to_uppercase()),
+            .map(|name| name.trim_end_matches("_ms").to_uppercase()),
     ));
     for row in rows {
         table.add_row(Vec::from_iter(

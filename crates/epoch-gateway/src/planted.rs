@@ -15,7 +15,8 @@ pub(crate) fn forward_early<A: Send + 'static, F: Future<Output = Sent<A>> + Sen
     match &action.call {
         Some(call) if Bug::ForwardBeforeBegin.is_planted() => {
             let sending = tokio::spawn(send(Permit::new(call.id, None)));
-            let sent = sending.map(|it| it.map_err(|error| Failure::Lost(error.to_string()))?);
+            let sent =
+                sending.map(|joined| joined.map_err(|error| Failure::Lost(error.to_string()))?);
             Box::new(|_| sent.boxed())
         }
         _ => Box::new(|permit| send(permit).boxed()),

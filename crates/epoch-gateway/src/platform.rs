@@ -3,13 +3,6 @@
 use std::io;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
-use rustix::time::ClockId;
-
-/// The monotonic clock that keeps running while the machine sleeps.
-#[cfg(target_os = "linux")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
-#[cfg(target_os = "macos")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// Raises the limit on open files as far as the system allows.
 pub(crate) fn raise_open_files_limit() -> io::Result<()> {

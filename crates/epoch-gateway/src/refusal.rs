@@ -1,4 +1,6 @@
-//! Why the gateway gives no answer of the upstream.
+//! The gateway's own error for a caller, in place of an answer of the upstream.
+//!
+//! `http/answer.rs` turns it into an HTTP response, and `mcp/result.rs` into a tool's result.
 
 use std::fmt::Display;
 
@@ -16,7 +18,7 @@ pub(crate) struct Refusal {
     pub(crate) intent_recorded: bool,
 }
 
-pub(crate) type Result<T> = std::result::Result<T, Refusal>;
+pub(crate) type Result<T, E = Refusal> = std::result::Result<T, E>;
 
 impl Refusal {
     pub(crate) fn new(reason: Reason, detail: impl Display) -> Self {
@@ -62,7 +64,7 @@ impl Refusal {
 /// A caller's text for a message or a record: cut, and without control characters.
 pub(crate) fn excerpt(text: &str) -> String {
     text.chars()
-        .filter(|it| !it.is_control())
+        .filter(|letter| !letter.is_control())
         .take(200)
         .collect()
 }

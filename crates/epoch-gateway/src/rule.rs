@@ -1,19 +1,27 @@
-//! What a route or a tool demands, and the action that this makes of a request.
+//! A rule: what a route or a tool demands. It turns a write into the gate's [`Action`].
+//!
+//! **Invariants:**
+//!
+//! - The scope is built from the request, never from the certificate. Otherwise any valid
+//!   certificate would pass for any resource. The exception is `scope_prefix`, by which the
+//!   operator accepts every scope under a prefix.
+//! - The intent id and the payload's digest depend only on the rule and the request. The ledger
+//!   recognises a retry by them, also at another gateway or after an upgrade. If the way to compute
+//!   them changed, retries would be refused or take effect twice.
 
-use anyhow::{bail, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use epoch_core::{IntentId, PayloadDigest, Scope};
 use epoch_guard::ledger::{Call, Matching};
 use uuid::Uuid;
 
-use crate::check::CheckRule;
+use crate::check::{CheckRule, CheckRuleError};
+use crate::effect::{EffectListError, EffectTable};
 use crate::gate::{Action, Credentials, SETTLED_BY_RESENDING, Target};
-use crate::meaning::Meanings;
 use crate::refusal::{Refusal, Result};
 use crate::settings::RuleSettings;
-use crate::template::{Template, Values};
+use crate::template::{Template, TemplateError, Values};
 
-/// Different actions would share such an id.
+/// What programs print for an unset variable. Different actions would share such an intent id.
 const UNSET: &[&str] = &[
     "null",
     "None",
@@ -23,7 +31,7 @@ const UNSET: &[&str] = &[
 
 pub(crate) struct Rule {
     settings: RuleSettings,
-    pub(crate) meanings: Meanings,
+    pub(crate) effects: EffectTable,
     target: Target<Template>,
     intent: Option<Template>,
     check: Option<CheckRule>,
@@ -32,12 +40,36 @@ pub(crate) struct Rule {
 /// A write, as any protocol presents it.
 pub(crate) struct Write<'a> {
     pub(crate) credentials: Credentials,
+    /// The caller's own idempotency key.
     pub(crate) intent: Option<&'a str>,
     /// What is called, such as `POST /mail?to=a`.
     pub(crate) operation: &'a str,
+    /// The digest of the body, or of the tool's arguments.
     pub(crate) content: PayloadDigest,
+    /// What operators see of the call.
     pub(crate) summary: String,
     pub(crate) values: Values<'a>,
+}
+
+/// What is wrong with a rule's settings.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RuleError {
+    #[error("give either a scope or a scope_prefix")]
+    NotOneScope,
+    #[error("scope_prefix is plain text, as in jobs/")]
+    PatternInPrefix,
+    #[error("timeout must be above 0")]
+    ZeroTimeout,
+    #[error("idempotent_for must be above timeout")]
+    KeysExpireTooSoon,
+    #[error("give either idempotent_for or a check")]
+    IdempotentWithCheck,
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error(transparent)]
+    Check(#[from] CheckRuleError),
+    #[error(transparent)]
+    EffectList(#[from] EffectListError),
 }
 
 impl Rule {
@@ -46,61 +78,41 @@ impl Rule {
         settings: RuleSettings,
         variables: &[&str],
         upstream: Option<&str>,
-    ) -> anyhow::Result<Option<Self>> {
+    ) -> Result<Option<Self>, RuleError> {
         if settings.read_only == Some(true) {
             return Ok(None);
         }
-        let template = |text: &str, more: &[&str]| {
-            let (template, known) = (Template::parse(text)?, [variables, more].concat());
-            for (name, _) in &template.variables {
-                let kind = name.split_inclusive('.').next().unwrap_or_default();
-                ensure!(
-                    known.contains(&kind) && !name.ends_with('.'),
-                    "{text:?} uses {{{name}}}; here it can use {{{}}}",
-                    known.join("}, {").replace('.', ".NAME")
-                );
-            }
-            Ok(template)
-        };
-        let target = match (
-            &settings.scope,
-            settings.scope_prefix.as_deref().map(str::trim),
-        ) {
-            (Some(scope), None) if !scope.trim().is_empty() => {
-                Target::Exactly(template(scope, &[])?)
-            }
-            (None, Some(prefix)) if prefix.contains(['{', '*']) => {
-                bail!("scope_prefix is plain text, as in jobs/")
-            }
-            (None, Some(prefix)) if !prefix.is_empty() => Target::Under(prefix.to_owned()),
-            _ => bail!("give either a scope or a scope_prefix"),
-        };
-        ensure!(!settings.timeout().is_zero(), "timeout must be above 0");
-        if let Some(kept_for) = settings.idempotent_for() {
-            ensure!(
-                kept_for > settings.timeout(),
-                "idempotent_for must be above timeout"
-            );
-            ensure!(
-                settings.check.is_none(),
-                "give either idempotent_for or a check"
-            );
+        let target = parse_target(&settings, variables)?;
+        if settings.timeout().is_zero() {
+            return Err(RuleError::ZeroTimeout);
         }
-        let check = settings.check.as_ref().map(|check| {
-            CheckRule::new(check, upstream, |text| {
-                template(text, &["digest", "intent"])
-            })
-        });
-        let intent = settings.intent.as_ref().map(|it| template(it, &["digest"]));
+        if let Some(kept_for) = settings.idempotent_for() {
+            if kept_for <= settings.timeout() {
+                return Err(RuleError::KeysExpireTooSoon);
+            }
+            if settings.check.is_some() {
+                return Err(RuleError::IdempotentWithCheck);
+            }
+        }
+        let check = settings
+            .check
+            .as_ref()
+            .map(|check| CheckRule::new(check, upstream, variables));
+        let intent_variables = [variables, &["digest"]].concat();
+        let intent = settings
+            .intent
+            .as_ref()
+            .map(|text| Template::parse_using(text, &intent_variables));
         Ok(Some(Self {
             target,
             intent: intent.transpose()?,
             check: check.transpose()?,
-            meanings: Meanings::new(&settings)?,
+            effects: EffectTable::new(&settings)?,
             settings,
         }))
     }
 
+    /// Builds the action, with a new call id. It verifies no credential: the gate does.
     pub(crate) fn action(&self, write: Write<'_>) -> Result<Action> {
         let payload = PayloadDigest::of(&[&write.content.0, write.operation.as_bytes()].concat());
         let values = |name: &str| match name {
@@ -114,42 +126,16 @@ impl Rule {
                 Target::Exactly(scope.map_err(Refusal::invalid)?)
             }
         };
-        let intent = match &self.intent {
-            Some(template) => {
-                // A request's text may be too long for an id, or have line breaks.
-                let text = template.render(&values, false)?;
-                let hashed = |error| {
-                    if text.is_empty() {
-                        Err(error)
-                    } else {
-                        IntentId::parse(&hash(&text))
-                    }
-                };
-                Some(IntentId::parse(&text).or_else(hashed))
-            }
-            None if write.intent.is_some_and(|it| UNSET.contains(&it)) => {
-                let detail = "the intent id looks like an unset variable; give each action its own";
-                return Err(Refusal::invalid(detail));
-            }
-            None => write.intent.map(IntentId::parse),
-        };
-        let intent = intent.transpose().map_err(Refusal::invalid)?;
+        let intent = self.intent_id(write.intent, &values)?;
         let addressee = write.credentials.addressee;
         let idempotent_for = self.settings.idempotent_for();
         let check = match &self.check {
             Some(check) => Some(check.render(&values, intent.as_ref(), addressee)?),
             None => idempotent_for.map(|_| SETTLED_BY_RESENDING.to_owned()),
         };
-        let mut matching = Matching::default();
-        // Without an intent nothing is replayed, and gateways of format 3 can compare the digest.
-        matching.addressee = addressee.digest.filter(|_| intent.is_some());
-        matching.is_guessed = self.guesses_intent();
-        let caller_key = write.intent.filter(|key| !UNSET.contains(key));
-        matching.caller_key = caller_key.and_then(|key| IntentId::parse(key).ok());
-        #[cfg(feature = "planted-bugs")]
-        crate::planted::widen(&mut matching);
+        let matching = self.matching(&write, intent.is_some());
         let revision = write.credentials.expected_revision.as_ref();
-        let revision = revision.map(|it| it.trim().parse()).transpose();
+        let revision = revision.map(|text| text.trim().parse()).transpose();
         let wrong = |_| Refusal::invalid("the expected revision must be a whole number");
         let call = Call {
             id: Uuid::now_v7(),
@@ -172,7 +158,42 @@ impl Rule {
         })
     }
 
-    /// Equal payloads may be two actions, unless the caller's key is part of the intent too.
+    /// The intent id by the rule's template, or else the caller's own key.
+    fn intent_id(&self, caller_key: Option<&str>, values: Values<'_>) -> Result<Option<IntentId>> {
+        let parsed = match (&self.intent, caller_key) {
+            (Some(template), _) => {
+                let text = template.render(values, false)?;
+                match IntentId::parse(&text) {
+                    // A request's text may be too long for an id, or have line breaks.
+                    Err(_) if !text.is_empty() => IntentId::parse(&hash(&text)),
+                    parsed => parsed,
+                }
+            }
+            (None, Some(key)) if UNSET.contains(&key) => {
+                let detail = "the intent id looks like an unset variable; give each action its own";
+                return Err(Refusal::invalid(detail));
+            }
+            (None, Some(key)) => IntentId::parse(key),
+            (None, None) => return Ok(None),
+        };
+        parsed.map(Some).map_err(Refusal::invalid)
+    }
+
+    /// Which earlier calls this write can be a retry of.
+    fn matching(&self, write: &Write<'_>, has_intent: bool) -> Matching {
+        let mut matching = Matching::default();
+        // Without an intent nothing is replayed, and gateways of format 3 can compare the digest.
+        matching.addressee = write.credentials.addressee.digest.filter(|_| has_intent);
+        matching.is_guessed = self.guesses_intent();
+        let caller_key = write.intent.filter(|key| !UNSET.contains(key));
+        matching.caller_key = caller_key.and_then(|key| IntentId::parse(key).ok());
+        #[cfg(feature = "planted-bugs")]
+        crate::planted::widen(&mut matching);
+        matching
+    }
+
+    /// Whether the intent id is *guessed*: made from the payload's digest, without the caller's
+    /// key. Two equal requests may then be a retry or two actions, and the ledger decides which.
     fn guesses_intent(&self) -> bool {
         let uses = |wanted: &str| {
             let mut variables = self.intent.iter().flat_map(|template| &template.variables);
@@ -185,6 +206,21 @@ impl Rule {
     /// anew for each call.
     pub(crate) fn replaces_key(&self) -> bool {
         self.intent.is_some() && self.settings.idempotent_for().is_some()
+    }
+}
+
+fn parse_target(
+    settings: &RuleSettings,
+    variables: &[&str],
+) -> Result<Target<Template>, RuleError> {
+    let prefix = settings.scope_prefix.as_deref().map(str::trim);
+    match (&settings.scope, prefix) {
+        (Some(scope), None) if !scope.trim().is_empty() => {
+            Ok(Target::Exactly(Template::parse_using(scope, variables)?))
+        }
+        (None, Some(prefix)) if prefix.contains(['{', '*']) => Err(RuleError::PatternInPrefix),
+        (None, Some(prefix)) if !prefix.is_empty() => Ok(Target::Under(prefix.to_owned())),
+        _ => Err(RuleError::NotOneScope),
     }
 }
 

@@ -12,17 +12,11 @@ use epoch_core::{Pin, trimmed};
 use serde::Deserialize;
 
 use self::units::{Size, Span, Words};
-use crate::ledger::is_url;
 
 /// The context of an error that a restart will not mend.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("wrong settings")]
 pub(crate) struct WrongSettings;
-
-impl std::fmt::Display for WrongSettings {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("wrong settings")
-    }
-}
 
 /// A struct of optional flags, which are also keys of the file, and of further fields.
 macro_rules! settings {
@@ -194,7 +188,7 @@ impl RuleSettings {
 
     /// The default is below the 5 s after which common clients give up.
     pub(crate) fn wait(&self) -> Duration {
-        self.wait.map_or(Duration::from_secs(3), |it| it.0)
+        self.wait.map_or(Duration::from_secs(3), |span| span.0)
     }
 
     /// With `0s`, a route opts out of the default.
@@ -205,7 +199,7 @@ impl RuleSettings {
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        self.timeout.map_or(Duration::from_secs(60), |it| it.0)
+        self.timeout.map_or(Duration::from_secs(60), |span| span.0)
     }
 }
 
@@ -231,7 +225,8 @@ impl Settings {
         let mut all = self.clone().or(&file).or(&environment);
         all.rule = self.rule.with_defaults(&file.rule);
         all.read_only_tools.extend(file.read_only_tools);
-        (all.route, all.tool) = (file.route, file.tool);
+        all.route = file.route;
+        all.tool = file.tool;
         Ok(all)
     }
 
@@ -244,42 +239,43 @@ impl Settings {
     }
 
     fn read(path: &Path) -> Result<Self> {
-        let mut it = Self::parse(&read_text(path)?).with_context(|| path.display().to_string())?;
+        let mut settings =
+            Self::parse(&read_text(path)?).with_context(|| path.display().to_string())?;
         let folder = path.parent().unwrap_or(path);
         let paths = [
-            &mut it.certificate_file,
-            &mut it.header_file,
-            &mut it.ca,
-            &mut it.cert,
-            &mut it.key,
-            &mut it.token_file,
-            &mut it.trust_file,
-            &mut it.tls_cert,
-            &mut it.tls_key,
-            &mut it.tls_client_ca,
-            &mut it.upstream_ca,
-            &mut it.upstream_cert,
-            &mut it.upstream_key,
+            &mut settings.certificate_file,
+            &mut settings.header_file,
+            &mut settings.ca,
+            &mut settings.cert,
+            &mut settings.key,
+            &mut settings.token_file,
+            &mut settings.trust_file,
+            &mut settings.tls_cert,
+            &mut settings.tls_key,
+            &mut settings.tls_client_ca,
+            &mut settings.upstream_ca,
+            &mut settings.upstream_cert,
+            &mut settings.upstream_key,
         ];
         for path in paths.into_iter().flatten() {
             *path = folder.join(&path);
         }
-        if let Some(ledger) = it
+        if let Some(ledger) = settings
             .ledger
             .as_mut()
-            .filter(|it| !is_url(it) && !it.starts_with("~/"))
+            .filter(|ledger| !is_url(ledger) && !ledger.starts_with("~/"))
         {
             *ledger = folder.join(trimmed(ledger)).display().to_string();
         }
-        Ok(it)
+        Ok(settings)
     }
 
     /// No error repeats a line: it may hold a password.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let settings: Self = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start));
-            match before.filter(|it| !it.is_empty()) {
-                Some(it) => anyhow!("line {}: {}", it.split('\n').count(), error.message()),
+            match before.filter(|before| !before.is_empty()) {
+                Some(before) => anyhow!("line {}: {}", before.split('\n').count(), error.message()),
                 None => anyhow!(
                     "{}; `epoch-gateway --help` lists the settings",
                     error.message()
@@ -315,7 +311,9 @@ impl Settings {
                 .join(rest),
             None if ledger.contains("dbname=") => bail!("write the ledger as a postgresql:// URL"),
             None if ledger.contains('$')
-                || ["sqlite:", "file:"].iter().any(|it| ledger.starts_with(it)) =>
+                || ["sqlite:", "file:"]
+                    .iter()
+                    .any(|scheme| ledger.starts_with(scheme)) =>
             {
                 bail!("ledger is {ledger:?}; give a plain path: variables are not expanded")
             }
@@ -326,7 +324,7 @@ impl Settings {
     }
 
     pub(crate) fn trust_file(&self, pin: &Pin) -> Option<PathBuf> {
-        let ledger = self.ledger().ok().filter(|it| !is_url(it));
+        let ledger = self.ledger().ok().filter(|ledger| !is_url(ledger));
         let beside = ledger.map(|ledger| format!("{ledger}.{}.trust", pin.cluster).into());
         self.trust_file.clone().or(beside)
     }
@@ -337,7 +335,7 @@ impl Settings {
     }
 
     pub(crate) fn body_bytes_max(&self) -> usize {
-        self.body_max.map_or(32 << 20, |it| it.0)
+        self.body_max.map_or(32 << 20, |size| size.0)
     }
 
     pub(crate) fn cluster(&self) -> Result<Client> {
@@ -364,7 +362,12 @@ impl Settings {
     }
 }
 
-/// An empty one counts as unset.
+/// Whether the setting `ledger` names a database server.
+pub(crate) fn is_url(ledger: &str) -> bool {
+    ledger.contains("://")
+}
+
+/// An environment variable. An empty one counts as unset.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()

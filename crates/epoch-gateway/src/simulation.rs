@@ -9,25 +9,13 @@ mod job;
 mod judge;
 mod world;
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use epoch_lab::planted::Bug;
-use tokio::time::Instant;
 
 use self::judge::Tally;
 use self::world::World;
-
-thread_local! {
-    /// When the present runtime began: by its own clock, and since the simulation began.
-    static STARTED: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
-}
-
-/// The time since this thread's simulation began.
-pub(crate) fn time() -> Option<Duration> {
-    let (instant, before) = STARTED.get()?;
-    Some(before + instant.elapsed())
-}
+use crate::clock::simulated;
 
 /// Runs a few jobs to their ends.
 fn run(seed: u64, tally: &mut Tally) -> Result<(), String> {
@@ -37,9 +25,9 @@ fn run(seed: u64, tally: &mut Tally) -> Result<(), String> {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build().unwrap();
         now = runtime.block_on(async {
-            STARTED.set(Some((Instant::now(), now)));
+            simulated::resume_at(now);
             world.run_until_crash().await;
-            time().unwrap()
+            simulated::now().unwrap()
         });
     }
     judge::judge(&world.lock(), tally)

@@ -1,48 +1,80 @@
 //! Text with variables in braces, such as `reports/{body.id}`.
 
-use anyhow::{Context as _, ensure};
-
 use crate::refusal::{Refusal, Result};
 
 /// A request's value for a variable.
 pub(crate) type Values<'a> = &'a dyn Fn(&str) -> Result<Option<String>>;
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TemplateError {
+    #[error("{0:?} has a brace without its partner")]
+    UnpairedBrace(String),
+    #[error("{0:?} has nothing between two variables; put a / there")]
+    AdjacentVariables(String),
+    #[error("{text:?} uses {{{name}}}; here it can use {{{known}}}")]
+    UnknownVariable {
+        text: String,
+        name: String,
+        known: String,
+    },
+}
+
 pub(crate) struct Template {
+    /// The text before the first variable.
     pub(crate) start: String,
     /// Each variable, and the text after it.
     pub(crate) variables: Vec<(String, String)>,
 }
 
 impl Template {
-    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
-        let unpaired = || format!("{text:?} has a brace without its partner");
+    pub(crate) fn parse(text: &str) -> Result<Self, TemplateError> {
+        let unpaired = || TemplateError::UnpairedBrace(text.to_owned());
         let mut pieces = epoch_core::trimmed(text).split('{');
         let start = pieces.next().unwrap_or_default().to_owned();
         let mut variables = Vec::new();
         for piece in pieces {
-            let (name, after) = piece.split_once('}').with_context(unpaired)?;
+            let (name, after) = piece.split_once('}').ok_or_else(unpaired)?;
             variables.push((name.trim().to_owned(), after.to_owned()));
         }
-        ensure!(text.matches('}').count() == variables.len(), unpaired());
-        let is_separated = variables.iter().rev().skip(1).all(|it| !it.1.is_empty());
-        ensure!(
-            is_separated,
-            "{text:?} has nothing between two variables; put a / there"
-        );
+        if text.matches('}').count() != variables.len() {
+            return Err(unpaired());
+        }
+        let mut all_but_last = variables.iter().rev().skip(1);
+        if all_but_last.any(|(_, after)| after.is_empty()) {
+            return Err(TemplateError::AdjacentVariables(text.to_owned()));
+        }
         Ok(Self { start, variables })
     }
 
-    /// With `is_key`, no two requests with different values get the same text.
-    pub(crate) fn render(&self, values: Values<'_>, is_key: bool) -> Result<String> {
+    /// Parses a template that may use only the `known` variables. In those, a final dot stands for
+    /// any further name, as in `body.`.
+    pub(crate) fn parse_using(text: &str, known: &[&str]) -> Result<Self, TemplateError> {
+        let template = Self::parse(text)?;
+        for (name, _) in &template.variables {
+            let kind = name.split_inclusive('.').next().unwrap_or_default();
+            if !known.contains(&kind) || name.ends_with('.') {
+                return Err(TemplateError::UnknownVariable {
+                    text: text.to_owned(),
+                    name: name.clone(),
+                    known: known.join("}, {").replace('.', ".NAME"),
+                });
+            }
+        }
+        Ok(template)
+    }
+
+    /// Fills in the variables. With `is_scope`, no two requests with different values get the same
+    /// text: otherwise the certificate for one resource would also pass for another.
+    pub(crate) fn render(&self, values: Values<'_>, is_scope: bool) -> Result<String> {
         let mut text = self.start.clone();
         for (number, (name, after)) in (1..).zip(&self.variables) {
             let missing =
                 || Refusal::invalid(format!("the request has no value for {{{name}}}; add it"));
             let value = values(name)?
-                .filter(|it| !(is_key && it.is_empty()))
+                .filter(|value| !(is_scope && value.is_empty()))
                 .ok_or_else(missing)?;
             let piece = format!("{value}{after}");
-            if is_key && number < self.variables.len() && piece.find(after) != Some(value.len()) {
+            if is_scope && number < self.variables.len() && piece.find(after) != Some(value.len()) {
                 let detail = format!("the value of {{{name}}} must not contain {after:?}");
                 return Err(Refusal::invalid(detail));
             }

@@ -1,23 +1,32 @@
 //! What a check's answer proves.
 //!
+//! **Invariant:** an answer is a hit only if it shows the thing itself. It is a miss only if it is
+//! the API's own 404, or a complete list without the thing. All else is unclear, and leaves the
+//! call in doubt.
+//!
 //! A maintenance page, a login page and a search that repeats its query all answer 200. Taking one
-//! for a hit reports a success that did not happen, and taking it for a miss causes a second effect.
+//! for a hit reports a success that did not happen, and taking it for a miss causes a second
+//! effect.
 
+use bytes::Bytes;
+use hyper::Response;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::Check;
-use crate::http::answer::Answer;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Evidence {
+    /// The call took effect.
     Present,
+    /// It has not taken effect so far. It may still do so.
     Absent,
+    /// The answer proves neither.
     Unclear,
 }
 
 impl Check {
-    pub(crate) fn evidence(&self, answer: &Answer) -> Evidence {
+    pub(crate) fn evidence(&self, answer: &Response<Bytes>) -> Evidence {
         let text = String::from_utf8_lossy(epoch_core::without_bom(answer.body()));
         match answer.status().as_u16() {
             200 => {}
@@ -71,6 +80,7 @@ impl Check {
     }
 }
 
+/// Whether the body reports a failure in spite of its status 200.
 fn reports_error(json: &Value) -> bool {
     ["error", "errors"].iter().any(|name| is_set(&json[name]))
         || ["ok", "success", "found", "exists"]
@@ -78,6 +88,7 @@ fn reports_error(json: &Value) -> bool {
             .any(|name| json[name] == false)
 }
 
+/// Whether it is anything but null, false, zero or empty.
 fn is_set(json: &Value) -> bool {
     match json {
         Value::Null | Value::Bool(false) => false,
@@ -88,6 +99,7 @@ fn is_set(json: &Value) -> bool {
     }
 }
 
+/// Whether a scalar at any depth equals `wanted`.
 fn has_value(json: &Value, wanted: &str) -> bool {
     match json {
         Value::Array(items) => items.iter().any(|item| has_value(item, wanted)),
@@ -97,6 +109,7 @@ fn has_value(json: &Value, wanted: &str) -> bool {
     }
 }
 
+/// As [`has_value`], but only within an array. Outside one, it may be the search's own query.
 fn is_listed(json: &Value, wanted: &str) -> bool {
     match json {
         Value::Object(members) => members.values().any(|member| is_listed(member, wanted)),
@@ -139,15 +152,16 @@ fn is_whole_list(json: &Value) -> bool {
 /// Whether `wanted` occurs, but not within a longer word: `order-1` is not in `order-12`. In JSON,
 /// it may be escaped in any way.
 fn mentions(body: &str, wanted: &str) -> bool {
-    let is_word = |it: char| it.is_alphanumeric() || "-_".contains(it);
+    let is_word = |letter: char| letter.is_alphanumeric() || "-_".contains(letter);
     let joins = |a: &str, b: &str| a.ends_with(is_word) && b.starts_with(is_word);
     let has = |text: &str, wanted: &str| {
         let mut found = text.match_indices(wanted);
-        found.any(|(at, it)| !joins(&text[..at], it) && !joins(it, &text[at + it.len()..]))
+        found.any(|(at, hit)| !joins(&text[..at], hit) && !joins(hit, &text[at + hit.len()..]))
     };
     has(body, wanted)
         || serde_json::from_str::<Value>(body).is_ok_and(|json| {
-            let (json, quoted) = (json.to_string(), serde_json::json!(wanted).to_string());
+            let json = json.to_string();
+            let quoted = serde_json::json!(wanted).to_string();
             has(&json, wanted) || has(&json, &quoted[1..quoted.len() - 1])
         })
 }
@@ -195,7 +209,7 @@ mod tests {
                 ..Check::default()
             };
             assert_eq!(
-                check.evidence(&Answer::new(body.into())),
+                check.evidence(&Response::new(body.into())),
                 expected,
                 "{path}: {body}"
             );
@@ -213,7 +227,7 @@ mod tests {
                 path: path.into(),
                 ..Check::default()
             };
-            let answer = hyper::Response::builder().status(404).body(body.into());
+            let answer = Response::builder().status(404).body(body.into());
             assert_eq!(check.evidence(&answer.unwrap()), expected, "{path}: {body}");
         }
     }

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use epoch_core::{IntentId, Scope};
-use epoch_guard::ledger::{CALL_LEASE_MS, Call, Matching, Outcome};
-use uuid::Uuid;
+use epoch_core::Scope;
+use epoch_guard::ledger::{Call, Matching};
 
 use crate::addressee::Addressee;
-use crate::clock::uptime;
 
 /// A write or a barrier, before anything is verified.
 pub(crate) struct Action {
     pub(crate) target: Target<Scope>,
     pub(crate) credentials: Credentials,
+    /// Whether the caller must prove that it has the holder's private key.
     pub(crate) demands_proof: bool,
     /// `None` for a barrier.
     pub(crate) call: Option<Call>,
+    /// Which earlier calls this one can be a retry of.
     pub(crate) matching: Matching,
     /// How long the upstream acts only once for each idempotency key, if it does.
     pub(crate) idempotent_for: Option<Duration>,
@@ -43,8 +43,10 @@ impl Action {
 
 /// Which scope an action needs.
 pub(crate) enum Target<S> {
+    /// The scope that the rule builds from the request. The certificate must be for it.
     Exactly(S),
-    /// The certificate's, if it has this prefix.
+    /// The certificate's own scope, if it has this prefix. This is the setting `scope_prefix`: the
+    /// one exception to the rule that a write's scope never comes from its certificate.
     Under(String),
 }
 
@@ -53,7 +55,8 @@ pub(crate) enum Target<S> {
 pub(crate) struct Credentials {
     pub(crate) certificate: Option<String>,
     pub(crate) proof: Option<Proof>,
-    /// A client that knows of its loss sends one that no scope reaches.
+    /// The revision that the scope must have. A client that knows that it has lost its grant sends
+    /// one that no scope reaches.
     pub(crate) expected_revision: Option<String>,
     pub(crate) addressee: Addressee,
 }
@@ -65,63 +68,16 @@ pub(crate) struct Proof {
     pub(crate) url: String,
 }
 
-/// The right to send one call, until its first lease ends.
-pub(crate) struct Permit {
-    pub(crate) call: Uuid,
-    pub(crate) intent: Option<(Scope, IntentId)>,
-    /// Whether an earlier attempt at this call may have taken effect.
-    pub(crate) is_repetition: bool,
-    until: Duration,
-}
-
-impl Permit {
-    /// Make it before the call begins, so that it ends before the lease does.
-    pub(crate) fn new(call: Uuid, intent: Option<(Scope, IntentId)>) -> Self {
-        let until = uptime() + Duration::from_millis(CALL_LEASE_MS);
-        Self {
-            call,
-            intent,
-            is_repetition: false,
-            until,
-        }
-    }
-
-    /// Call this last before the first byte is sent.
-    pub(crate) fn check(&self) -> Result<(), Failure> {
-        let late = || Failure::NotSent("the gateway was held up before it could forward".into());
-        (uptime() < self.until).then_some(()).ok_or_else(late)
-    }
-}
-
-/// The upstream's answer, and what it means.
-pub(crate) type Sent<A> = Result<(A, Outcome), Failure>;
-
-/// Why there is no answer.
-#[derive(Debug)]
-pub(crate) enum Failure {
-    /// No byte has left the gateway.
-    NotSent(String),
-    /// The upstream may have acted.
-    Lost(String),
-}
-
-impl Failure {
-    pub(crate) fn cause(self) -> String {
-        let (Self::NotSent(cause) | Self::Lost(cause)) = self;
-        cause
-    }
-}
-
 /// An action that was not refused.
 pub(crate) enum Passed<A> {
+    /// The call was sent, and the upstream has answered.
     Answered {
         answer: A,
+        /// The scope's revision. `None` if the ledger has not stored this outcome.
         revision: Option<u64>,
     },
-    Replay {
-        outcome: Vec<u8>,
-        revision: u64,
-    },
+    /// The intent was done before, so nothing was sent. `outcome` is the stored answer.
+    Replay { outcome: Vec<u8>, revision: u64 },
     /// A barrier's receipt.
     Barrier(serde_json::Value),
 }

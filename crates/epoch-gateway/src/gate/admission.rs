@@ -1,16 +1,29 @@
-//! All that comes before a call is forwarded: verification, the ledger's decision, and waiting.
+//! Admission: gets the ledger's decision on an action, and waits while an open call is in its way.
+//!
+//! **Invariant:** a [`Permit`] leaves this file only after the ledger has confirmed the commit that
+//! records its call. On any error, nothing is sent. A call that was sent without that record would
+//! be invisible to other gateways and after a crash, so a successor could overtake it.
+//!
+//! Two of the ledger's answers are not final, and lead to another `begin`:
+//!
+//! - **Blocked:** an earlier call is open. The fence is raised all the same, so the predecessor can
+//!   start nothing new while this action waits.
+//! - **Unconfirmed:** the ledger may have been restored from a backup, and so lack a successor's
+//!   fence. The gateway asks the cluster whether the grant is still held.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{Presented, ProofVerifier, Reason, VerifyError};
+use epoch_core::Reason;
 use epoch_guard::ledger::{Begun, Entry};
 use serde_json::json;
 use tokio::time::sleep;
+use uuid::Uuid;
 
-use super::{Action, Gate, Passed, Permit, Target};
-use crate::clock::{uptime, wall_ms};
-use crate::ledger::MayHaveCommitted;
+use super::verify::{authorize, verify};
+use super::{Action, Gate, Passed, Permit};
+use crate::clock::uptime;
+use crate::ledger::error::LedgerError;
 use crate::refusal::{Refusal, Result};
 
 /// A blocked write asks the ledger again, because the open call may be another gateway's. Its pauses
@@ -19,6 +32,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) enum Admission<A> {
+    /// The ledger has recorded the call as in flight. Send it.
     Forward(Permit),
     /// An earlier attempt at this action was in doubt, and is now this gateway's to send again.
     TakeOver(Permit),
@@ -33,45 +47,26 @@ impl Gate {
         action: &Action,
         has_left: impl Fn() -> bool,
     ) -> Result<Admission<A>> {
-        let mut entry = None;
-        let admission = async {
-            let entry = entry.insert(self.verify(action).await?);
-            authorize(action, entry)?;
-            self.begin(action, entry, has_left).await
+        let operation = action.call.as_ref().map_or("barrier", |call| &call.summary);
+        let mut entry = match verify(&*self.cluster, action).await {
+            Ok(entry) => entry,
+            Err(refusal) => {
+                self.report_refusal(&refusal, operation, None).await;
+                return Err(refusal);
+            }
         };
-        let admission = admission.await;
+        let admission = match authorize(action, &mut entry) {
+            Ok(()) => self.begin(action, &mut entry, has_left).await,
+            Err(refusal) => Err(refusal),
+        };
         if let Err(refusal) = admission {
-            let operation = action.call.as_ref().map_or("barrier", |it| &it.summary);
-            self.note(&refusal, operation, entry.as_ref()).await;
+            self.report_refusal(&refusal, operation, Some(&entry)).await;
             return Err(refusal);
         }
         admission
     }
 
-    async fn verify(&self, action: &Action) -> Result<Entry> {
-        let token = action
-            .credentials
-            .certificate
-            .as_deref()
-            .map(epoch_core::trimmed);
-        let missing =
-            "no certificate came with the write, in Epoch-Certificate or a tool call's _meta";
-        let token =
-            (token.filter(|it| !it.is_empty())).ok_or_else(|| Refusal::uncertified(missing))?;
-        let certificate = self.cluster.verify(token).await;
-        let certificate = certificate.map_err(|error| unverified(&error))?;
-        Ok(Entry {
-            scope: match &action.target {
-                Target::Exactly(scope) => scope.clone(),
-                Target::Under(_) => certificate.scope().clone(),
-            },
-            token: token.into(),
-            certificate,
-            confirmed: None,
-            call: action.call.clone(),
-        })
-    }
-
+    /// Repeats the ledger's `begin` until its answer is final, the wait is over, or a drain starts.
     async fn begin<A>(
         self: &Arc<Self>,
         action: &Action,
@@ -80,18 +75,23 @@ impl Gate {
     ) -> Result<Admission<A>> {
         let id = entry.call.as_ref().map(|call| call.id).unwrap_or_default();
         let wait_until = uptime() + action.wait;
-        let (mut pause, mut has_raised) = (PAUSE_MIN, false);
+        let mut pause = PAUSE_MIN;
+        // A barrier's receipt also counts a fence that an earlier, blocked round has raised.
+        let mut has_raised = false;
         while !self.running.is_closed() {
+            // Made before the commit, so that it expires before the call's lease.
             let mut permit = Permit::new(id, None);
             let matched = self
                 .ledger
                 .begin(entry, &action.matching, &*self.cluster)
                 .await;
             let matched = matched.map_err(|error| {
-                if error.is::<MayHaveCommitted>() && entry.call.is_some() {
+                // The call is not sent. If the commit did succeed, its record would block
+                // successors until an operator resolved it.
+                if matches!(error, LedgerError::MayHaveCommitted(_)) && entry.call.is_some() {
                     self.withdraw(id);
                 }
-                unavailable(error)
+                Refusal::from(error)
             })?;
             permit.intent = matched.intent.map(|intent| (entry.scope.clone(), intent));
             match matched.begun {
@@ -102,13 +102,8 @@ impl Gate {
                     return Ok(Admission::Settled(Passed::Replay { outcome, revision }));
                 }
                 Begun::Barrier { raised, revision } => {
-                    return Ok(Admission::Settled(Passed::Barrier(json!({
-                        "scope": entry.scope,
-                        "incarnation": entry.certificate.incarnation(),
-                        "epoch": entry.certificate.epoch(),
-                        "raised": raised || has_raised,
-                        "revision": revision,
-                    }))));
+                    let receipt = barrier_receipt(entry, raised || has_raised, revision);
+                    return Ok(Admission::Settled(Passed::Barrier(receipt)));
                 }
                 Begun::Refused {
                     reason,
@@ -134,25 +129,18 @@ impl Gate {
                     raised,
                 } => {
                     has_raised |= raised;
-                    if in_doubt {
-                        let taken = self.take_over(action, call, permit).await;
-                        if let Some(permit) = taken.map_err(unavailable)? {
-                            return Ok(Admission::TakeOver(permit));
-                        }
+                    if in_doubt && let Some(permit) = self.take_over(action, call, permit).await? {
+                        return Ok(Admission::TakeOver(permit));
                     }
+                    // A repeat does not wait for its own first attempt. Without an intent id, it
+                    // would be admitted as a second call as soon as that one is done.
                     let waits = !is_repeat && uptime() < wait_until;
                     if waits {
                         sleep(pause).await;
                         pause = PAUSE_MAX.min(pause * 2);
                     }
                     if !waits || has_left() {
-                        let (reason, state) = match in_doubt {
-                            true => (Reason::CallInDoubt, "may have taken effect"),
-                            false => (Reason::CallInFlight, "is still running"),
-                        };
-                        let state =
-                            format!("came earlier and {state}, so this one was not forwarded");
-                        return Err(Refusal::open_call(reason, call, state));
+                        return Err(blocked_by(call, in_doubt));
                     }
                 }
             }
@@ -169,6 +157,8 @@ impl Gate {
                 let cause = format!("the grant of epoch {epoch} has ended");
                 Err(Refusal::because(Reason::EpochSuperseded, cause))
             }
+            // The certificate is newer than the ledger's opening, and only the allowance for clock
+            // skew made it suspect. That is not worth an outage while the cluster is unreachable.
             Err(_) if is_recent => Ok(()),
             Err(error) => Err(Refusal::not_forwarded(format!(
                 "the certificate is from before the ledger was opened, and the gateway cannot read \
@@ -178,49 +168,23 @@ impl Gate {
     }
 }
 
-pub(super) fn unavailable(error: anyhow::Error) -> Refusal {
-    Refusal::not_forwarded(error.context("the ledger is unavailable"))
+/// What the caller of a barrier gets.
+fn barrier_receipt(entry: &Entry, raised: bool, revision: u64) -> serde_json::Value {
+    json!({
+        "scope": entry.scope,
+        "incarnation": entry.certificate.incarnation(),
+        "epoch": entry.certificate.epoch(),
+        "raised": raised,
+        "revision": revision,
+    })
 }
 
-pub(super) fn unverified(error: &VerifyError) -> Refusal {
-    match error {
-        VerifyError::NoBundle | VerifyError::BundleExpired { .. } => Refusal::not_forwarded(
-            "the gateway has no valid trust bundle: its pin or endpoints are wrong, or the cluster is down",
-        ),
-        _ => Refusal::new(
-            error.reason(),
-            format!("the certificate does not verify: {error}"),
-        ),
-    }
-}
-
-/// Checks the scope's prefix and the proof. The ledger refuses a proof's replay.
-fn authorize(action: &Action, entry: &mut Entry) -> Result<()> {
-    let scope = entry.scope.as_str();
-    if let Target::Under(prefix) = &action.target
-        && !scope.starts_with(prefix)
-    {
-        let detail =
-            format!("the certificate is for the scope {scope:?}, which is not under {prefix:?}");
-        return Err(Refusal::uncertified(detail));
-    }
-    if let Some(call) = entry.call.as_mut().filter(|_| action.demands_proof) {
-        let missing = "no proof of possession came with the write; give the session a holder's key";
-        let proof =
-            (action.credentials.proof.as_ref()).ok_or_else(|| Refusal::uncertified(missing))?;
-        let presented = Presented {
-            certificate: &entry.certificate,
-            text: &entry.token,
-            method: &proof.method,
-            url: &proof.url,
-        };
-        let used = ProofVerifier::default().check(&proof.text, presented, wall_ms());
-        call.proof = Some(used.map_err(|error| match error {
-            epoch_core::ProofError::Url { .. } => {
-                Refusal::uncertified(format!("{error}, or set the gateway's public_url"))
-            }
-            _ => Refusal::uncertified(error),
-        })?);
-    }
-    Ok(())
+/// The refusal of an action that waits no longer for the open `call`.
+fn blocked_by(call: Uuid, in_doubt: bool) -> Refusal {
+    let (reason, state) = match in_doubt {
+        true => (Reason::CallInDoubt, "may have taken effect"),
+        false => (Reason::CallInFlight, "is still running"),
+    };
+    let state = format!("came earlier and {state}, so this one was not forwarded");
+    Refusal::open_call(reason, call, state)
 }

@@ -1,7 +1,12 @@
-//! Barriers: a caller's own, and the one before the first read of a client that knows no epochs.
+//! Barriers: actions that raise the fence and wait for older calls, but send nothing.
 //!
-//! Without the second, the client could read "not sent yet", its predecessor's mail could pass after
-//! that, and the client would send a second one.
+//! **Invariant:** once a barrier has succeeded, no call of a lower epoch is open in its scope, and
+//! none can begin. So no predecessor changes what the holder reads afterwards. Without a barrier, a
+//! holder could read "mail not sent yet", its predecessor's mail could pass after that, and the
+//! holder would send a second one.
+//!
+//! A client that knows epochs asks for its barrier. For one that does not (the setting
+//! `certificate_file`), the gateway raises it before the first read under each certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +22,10 @@ impl Gate {
         credentials: Credentials,
         wait: Duration,
     ) -> Result<Passed<A>> {
-        let nothing = |_| async { Err(Failure::NotSent(String::new())) };
+        // A barrier has no call, so it gets no permit, and this never runs.
+        let never_sent = |_| async { Err(Failure::NotSent(String::new())) };
         Arc::clone(self)
-            .pass(Action::barrier(credentials, wait), nothing)
+            .pass(Action::barrier(credentials, wait), never_sent)
             .await
     }
 

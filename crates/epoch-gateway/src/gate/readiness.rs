@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use super::Gate;
-use super::admission::{unavailable, unverified};
+use super::verify::unverified;
 use crate::clock::uptime;
 use crate::refusal::{Refusal, Result};
 
@@ -34,7 +34,7 @@ impl Gate {
         {
             return result.clone();
         }
-        let result = self.ledger.probe().await.map_err(unavailable);
+        let result = self.ledger.probe().await.map_err(Refusal::from);
         *last = Some((uptime(), result.clone()));
         result
     }

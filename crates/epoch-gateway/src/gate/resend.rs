@@ -1,22 +1,34 @@
 //! Settles a doubt by sending the call again, where the upstream honours idempotency keys.
 //!
-//! Each attempt needs the ledger's word that the call is still open, so none is sent after a
-//! successor's barrier. Once an attempt may have acted, only "done" ends the call: a later 429 or
-//! 401 says nothing about the earlier attempt.
+//! **Invariants:**
+//!
+//! - Before each further attempt, the ledger confirms that the call is still open, and young enough
+//!   for the upstream to remember its key. Otherwise the attempt could follow a successor's
+//!   barrier, or take effect a second time.
+//! - Once an attempt may have acted, only "done" closes the call. A later 429 or 401 says nothing
+//!   about the earlier attempt, and "not done" would hide its effect.
+//!
+//! The ledger stores no requests. So if a gateway dies, only a caller's retry can supply the
+//! request again. That retry *takes over* the call in doubt under a new call id, which voids any
+//! late report of the first gateway.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_core::error_chain;
 use epoch_guard::ledger::{Outcome, Resend};
 use epoch_proto::duration::ceil_ms;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::admission::Admission;
-use super::{Action, Caller, Failure, Gate, Passed, Permit, Sent};
+use super::caller::Caller;
+use super::{Action, Failure, Gate, Passed, Permit, Sent};
+use crate::ledger::error::LedgerError;
 use crate::refusal::Result;
 
-/// Stands in the ledger in place of a check. A call without it was not sent under its intent's key.
+/// Stored in place of a call's check, to mark that it was sent under a key that every attempt
+/// repeats. The ledger lets only such a call be sent again.
 pub(crate) const SETTLED_BY_RESENDING: &str = r#"{"resend":1}"#;
 
 /// The pauses between attempts double between these bounds.
@@ -46,6 +58,7 @@ impl Gate {
                 };
                 let action = Arc::clone(&action);
                 let send = send.clone();
+                // In a second task, because `forward` replies at its time-out and then goes on.
                 let settling = gate.detached(async move |gate: Arc<Self>, waiter| {
                     let call = permit.call;
                     let sending = Box::pin(gate.settle(&action, permit, is_takeover, send));
@@ -62,14 +75,13 @@ impl Gate {
         self.detached(work).await
     }
 
-    /// Takes over a call in doubt, if it is an earlier attempt at this action. The ledger holds no
-    /// requests, so after its gateway's death only a caller's retry can settle it.
+    /// Takes over a call in doubt, if it is an earlier attempt at this action.
     pub(super) async fn take_over(
         &self,
         action: &Action,
         call: Uuid,
         mut permit: Permit,
-    ) -> anyhow::Result<Option<Permit>> {
+    ) -> Result<Option<Permit>, LedgerError> {
         permit.call = Uuid::now_v7();
         let is_taken = self.may_resend(action, call, &permit).await?;
         if is_taken {
@@ -78,12 +90,13 @@ impl Gate {
         Ok(is_taken.then_some(permit))
     }
 
+    /// Asks the ledger whether the open `call` may be sent again, under the id in `permit`.
     async fn may_resend(
         &self,
         action: &Action,
         call: Uuid,
         permit: &Permit,
-    ) -> anyhow::Result<bool> {
+    ) -> Result<bool, LedgerError> {
         let (Some(own), Some(kept_for)) = (&action.call, action.idempotent_for) else {
             return Ok(false);
         };
@@ -99,6 +112,7 @@ impl Gate {
         self.ledger.resend(resend).await
     }
 
+    /// Sends the call until its outcome is known, or the ledger allows no further attempt.
     async fn settle<A, F: Future<Output = Sent<A>>>(
         &self,
         action: &Action,
@@ -111,19 +125,22 @@ impl Gate {
         let mut pause = PAUSE_MIN;
         loop {
             permit.is_repetition = may_have_acted;
-            let cause = match timeout(action.timeout, send(permit)).await {
-                Ok(done @ Ok((_, Outcome::Done(_)))) => return done,
-                Ok(not_done @ (Ok((_, Outcome::NotDone)) | Err(Failure::NotSent(_))))
-                    if !may_have_acted =>
-                {
-                    return not_done;
+            let sent = timeout(action.timeout, send(permit))
+                .await
+                .unwrap_or_else(|_elapsed| {
+                    let cause = format!("the upstream gave no answer within {:?}", action.timeout);
+                    Err(Failure::Lost(cause))
+                });
+            let cause = match sent {
+                Ok((_, Outcome::Done(_))) => return sent,
+                Ok((_, Outcome::NotDone)) | Err(Failure::NotSent(_)) if !may_have_acted => {
+                    return sent;
                 }
-                Ok(Ok((_, Outcome::NotDone))) => {
+                Ok((_answer, Outcome::NotDone)) => {
                     "the upstream has refused its repetition".to_owned()
                 }
-                Ok(Ok((_, Outcome::InDoubt(cause)))) => cause,
-                Ok(Err(failure)) => failure.cause(),
-                Err(_) => format!("the upstream gave no answer within {:?}", action.timeout),
+                Ok((_answer, Outcome::InDoubt(cause))) => cause,
+                Err(failure) => failure.to_string(),
             };
             may_have_acted = true;
             tracing::info!(%call, cause, "a call will be sent again");
@@ -135,7 +152,8 @@ impl Gate {
                     Ok(true) => break permit,
                     Ok(false) => return Err(Failure::Lost(cause)),
                     Err(error) => {
-                        tracing::warn!(%call, "the call cannot be sent again yet: {error:#}")
+                        let error = error_chain(&error);
+                        tracing::warn!(%call, "the call cannot be sent again yet: {error}");
                     }
                 }
             };

@@ -41,7 +41,8 @@ pub(crate) fn typed(kind: &str, body: impl Into<Bytes>) -> Answer {
 }
 
 pub(crate) fn refused(refusal: &Refusal) -> Answer {
-    let (reason, status) = (refusal.reason, epoch_proto::http_status(refusal.reason));
+    let reason = refusal.reason;
+    let status = epoch_proto::http_status(refusal.reason);
     let mut problem =
         json!({"status": status, "reason": reason.as_str(), "detail": refusal.detail});
     let mut answer = typed("application/problem+json", "");
@@ -89,7 +90,7 @@ pub(crate) fn encode(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Ve
     let mut stored = format!("{MAGIC}{}\n", status.as_str()).into_bytes();
     for (name, value) in headers
         .iter()
-        .filter(|it| !NOT_STORED.contains(&it.0.as_str()))
+        .filter(|(name, _)| !NOT_STORED.contains(&name.as_str()))
     {
         stored.extend([name.as_ref(), &b":"[..], value.as_bytes(), b"\n"].concat());
     }
@@ -102,8 +103,8 @@ pub(crate) fn encode(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Ve
 
 pub(crate) fn decode(stored: &[u8]) -> Option<Answer> {
     let stored = stored.strip_prefix(MAGIC.as_bytes())?;
-    let (head, body) = stored.split_at(stored.windows(2).position(|it| it == b"\n\n")?);
-    let mut lines = head.split(|it| *it == b'\n');
+    let (head, body) = stored.split_at(stored.windows(2).position(|pair| pair == b"\n\n")?);
+    let mut lines = head.split(|byte| *byte == b'\n');
     let mut answer = Response::builder().status(lines.next()?);
     for line in lines {
         let (name, value) = header_line(line)?;
@@ -114,7 +115,7 @@ pub(crate) fn decode(stored: &[u8]) -> Option<Answer> {
 
 /// Reads `Name: value`.
 pub(super) fn header_line(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
-    let mut parts = line.splitn(2, |it| *it == b':').map(<[u8]>::trim_ascii);
+    let mut parts = line.splitn(2, |byte| *byte == b':').map(<[u8]>::trim_ascii);
     Some((
         parts.next()?.try_into().ok()?,
         parts.next()?.try_into().ok()?,

@@ -52,7 +52,8 @@ impl Budget {
         if body.is_end_stream() {
             return Ok(Bytes::new());
         }
-        let fits = usize::try_from(body.size_hint().lower()).is_ok_and(|it| it <= self.bytes_max);
+        let fits =
+            usize::try_from(body.size_hint().lower()).is_ok_and(|bytes| bytes <= self.bytes_max);
         let slow = |_| {
             Err(Refusal::not_forwarded(format!(
                 "the body did not arrive within {within:?}"

@@ -1,22 +1,28 @@
-//! Resolves doubts by the check requests that their routes have named.
+//! Resolves doubts in the background, by sending the checks that are stored with their calls.
+//!
+//! **Invariant:** a hit resolves a call as done. A miss resolves it as not done only if the call's
+//! gateway has reported the doubt, the rule's `absent_after` has passed since, and the check was
+//! sent with the caller's credential. Otherwise the effect could still come, or be hidden from the
+//! check, and the caller's retry would repeat it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use arc_swap::ArcSwap;
 use bytes::Bytes;
+use epoch_core::error_chain;
 use epoch_guard::ledger::{CallRecord, Finish, Outcome, Resolution};
 use futures::StreamExt as _;
 use hyper::{HeaderMap, Request};
 use tokio::time::{sleep, timeout};
 
 use super::answer::{self, Answer};
-use super::server::Server;
 use super::site::Site;
 use crate::check::{Check, Evidence};
 use crate::clock::uptime;
-use crate::gate::SETTLED_BY_RESENDING;
+use crate::gate::{Failure, SETTLED_BY_RESENDING};
+use crate::ledger::Ledger;
+use crate::ledger::error::LedgerError;
 
 /// Between these bounds, a doubt is checked again after a quarter of its age.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -24,22 +30,46 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const AT_ONCE_MAX: usize = 4;
 
-/// Never returns.
-pub(super) async fn run(server: Arc<Server>) {
-    let (server, mut not_before) = (&*server, BTreeMap::new());
+/// Why a check has left its call in doubt. `finding` is the request and its answer's status.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Unreadable(#[from] serde_json::Error),
+    #[error("an equal call was done before, and the check would find that one's effect")]
+    LaterOccurrence,
+    #[error(transparent)]
+    InvalidPath(#[from] hyper::http::Error),
+    #[error("this gateway has not seen the caller's credential since its start")]
+    UnknownLogin,
+    #[error(transparent)]
+    Unanswered(#[from] Failure),
+    #[error(transparent)]
+    TimedOut(#[from] tokio::time::error::Elapsed),
+    #[error("{finding}, but may have lacked the caller's credential")]
+    MissWithoutLogin { finding: String },
+    #[error("{finding}, with neither a hit nor a clear miss")]
+    Unclear { finding: String },
+    #[error(transparent)]
+    Ledger(#[from] LedgerError),
+}
+
+/// Checks the ledger's calls in doubt, also those of other gateways. Never returns.
+pub(super) async fn run(ledger: &Ledger, site: &ArcSwap<Site>) {
+    let mut not_before = BTreeMap::new();
     loop {
         sleep(PAUSE_MIN).await;
         not_before.retain(|_, time| *time > uptime());
-        let mut due = server.gate.ledger.calls(false).await.unwrap_or_default();
+        let mut due = ledger.calls(false).await.unwrap_or_default();
         due.retain(|call| !not_before.contains_key(&call.id));
         for call in &due {
             let pause = PAUSE_MAX.min(Duration::from_millis(call.doubted_ms / 4));
             not_before.insert(call.id, uptime() + pause);
         }
         let one = |call: CallRecord| async move {
-            let checked = timeout(ANSWER_WITHIN, check(server, &call)).await;
+            let checked = timeout(ANSWER_WITHIN, check(ledger, site, &call)).await;
             if let Err(error) = checked.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                tracing::warn!(call = %call.id, "a check has failed: {error:#}");
+                let error = error_chain(&error);
+                tracing::warn!(call = %call.id, "a check has failed: {error}");
             }
         };
         futures::stream::iter(due)
@@ -48,8 +78,8 @@ pub(super) async fn run(server: Arc<Server>) {
     }
 }
 
-async fn check(server: &Server, call: &CallRecord) -> Result<()> {
-    let site = server.site.load_full();
+async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Result<(), CheckError> {
+    let site = site.load_full();
     let check: Check = match call.check_request.as_deref() {
         None | Some(SETTLED_BY_RESENDING) => return Ok(()),
         Some(json) => serde_json::from_str(json)?,
@@ -57,14 +87,13 @@ async fn check(server: &Server, call: &CallRecord) -> Result<()> {
     if check.upstream != site.upstream.url {
         return Ok(());
     }
-    ensure!(
-        check.intent.is_none() || check.intent == call.intent,
-        "an equal call was done before, and the check would find that one's effect"
-    );
+    if check.intent.is_some() && check.intent != call.intent {
+        return Err(CheckError::LaterOccurrence);
+    }
     let answer = ask(&site, &check).await?;
-    let note = format!("GET {} answered {}", check.path, answer.status());
+    let finding = format!("GET {} answered {}", check.path, answer.status());
     // Without a cause, the call's gateway has not reported, and may still send it.
-    let is_over = call.cause.is_some()
+    let is_miss_final = call.cause.is_some()
         && check
             .absent_after_ms
             .is_some_and(|ms| call.doubted_ms >= ms);
@@ -74,13 +103,13 @@ async fn check(server: &Server, call: &CallRecord) -> Result<()> {
             answer.headers(),
             answer.body(),
         )),
-        Evidence::Absent if !is_over => return Ok(()),
+        Evidence::Absent if !is_miss_final => return Ok(()),
         // A private resource answers 404 to a stranger.
         Evidence::Absent if check.login.is_none() => {
-            bail!("{note}, but may have lacked the caller's credential")
+            return Err(CheckError::MissWithoutLogin { finding });
         }
         Evidence::Absent => Outcome::NotDone,
-        Evidence::Unclear => bail!("{note}, with neither a hit nor a clear miss"),
+        Evidence::Unclear => return Err(CheckError::Unclear { finding }),
     };
     let is_done = outcome != Outcome::NotDone;
     let finish = Finish {
@@ -88,28 +117,27 @@ async fn check(server: &Server, call: &CallRecord) -> Result<()> {
         outcome,
         resolution: Some(Resolution {
             by: "check".to_owned(),
-            note,
+            note: finding,
         }),
     };
-    if server.gate.ledger.finish(finish).await?.is_some() {
+    if ledger.finish(finish).await?.is_some() {
         tracing::info!(call = %call.id, is_done, "a check has resolved a doubt");
     }
     Ok(())
 }
 
 /// Sends the check as the call's caller. Another account's answer would prove nothing.
-async fn ask(site: &Site, check: &Check) -> Result<Answer> {
+async fn ask(site: &Site, check: &Check) -> Result<Answer, CheckError> {
     let request = Request::get(&check.path).header("user-agent", "epoch-gateway");
     let (mut head, ()) = request.body(())?.into_parts();
     let anonymous = site.parties().login_digest(&HeaderMap::new());
     if let Some(login) = check.login.filter(|login| *login != anonymous.0) {
-        let unknown = "this gateway has not seen the caller's credential since its start";
-        head.headers
-            .extend(site.logins.find(&login).context(unknown)?);
+        let headers = site.logins.find(&login).ok_or(CheckError::UnknownLogin)?;
+        head.headers.extend(headers);
     }
     let request = site.upstream.request(&head, Bytes::new());
     let answer = site
         .upstream
         .fetch(request, None, site.settings.body_bytes_max());
-    answer.await.map_err(|failure| anyhow!(failure.cause()))
+    Ok(answer.await?)
 }

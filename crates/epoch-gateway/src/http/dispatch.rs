@@ -1,4 +1,8 @@
 //! Sorts requests into the gateway's own, reads, writes and MCP messages.
+//!
+//! **Invariant:** a request bypasses the gate only if it is a read that no route fences, if its
+//! route is read-only, or if it is MCP traffic other than a fenced tool call. A write without a
+//! route is refused, so a forgotten route opens no way around the fence.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use super::body::Body;
 use super::request::{self, is_read};
 use super::server::Server;
 use super::site::Site;
-use super::{host, write};
+use super::{action, host, write};
 use crate::mcp;
 use crate::refusal::{Refusal, Result};
 use crate::settings::read_text;
@@ -29,7 +33,11 @@ impl Server {
         let mut response = match self.dispatch(&head, body).await {
             Ok(response) => response,
             Err(refusal) => {
-                Box::pin(self.gate.note(&refusal, &request::summary(&head), None)).await;
+                Box::pin(
+                    self.gate
+                        .report_refusal(&refusal, &request::summary(&head), None),
+                )
+                .await;
                 whole(answer::refused(&refusal))
             }
         };
@@ -38,7 +46,7 @@ impl Server {
             && head
                 .headers
                 .get("epoch-redirect")
-                .is_some_and(|it| it == "manual")
+                .is_some_and(|value| value == "manual")
             && let Some(location) = response.headers_mut().remove("location")
         {
             response.headers_mut().insert("epoch-location", location);
@@ -54,7 +62,7 @@ impl Server {
         let body = self.budget.read(head, body, timeout).await?;
         request::screen(head)?;
         let path = segments(&site, head)?;
-        let is_own = path.first().is_some_and(|it| it == ".epoch");
+        let is_own = path.first().is_some_and(|segment| segment == ".epoch");
         // Probes and scrapes come under any name.
         if !(is_own && is_read(&head.method)) {
             host::check(&site, head)?;
@@ -80,13 +88,13 @@ impl Server {
         let found = site
             .routes
             .iter()
-            .find_map(|it| Some((it, it.matches(&head.method, &path)?)));
+            .find_map(|route| Some((route, route.matches(&head.method, &path)?)));
         let timeout = match found {
             Some((route, captures)) => {
                 let content = request::Content::of(head, &body)?;
                 if let Some(rule) = &route.rule {
                     let action =
-                        write::action(site.credentials(head)?, rule, head, &content, &captures)?;
+                        action::of_write(site.credentials(head)?, rule, head, &content, &captures)?;
                     let passing = write::pass(&self.gate, &site, rule, action, head, body.clone());
                     return Ok(Box::pin(passing).await);
                 }
@@ -153,7 +161,9 @@ impl Server {
                 "under /.epoch/ there are POST barrier, and GET healthz, readyz and metrics",
             )),
         };
-        Ok(whole(result.unwrap_or_else(|it| answer::refused(&it))))
+        Ok(whole(
+            result.unwrap_or_else(|refusal| answer::refused(&refusal)),
+        ))
     }
 }
 

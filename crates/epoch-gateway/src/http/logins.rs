@@ -2,10 +2,10 @@
 //! ledger has only their digests.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
 
 /// Forgetting one is safe: its call stays in doubt.
 const LOGINS_MAX: usize = 1_024;
@@ -29,20 +29,16 @@ impl Logins {
                 HeaderValue::from_bytes(value.as_bytes()).ok()?,
             ))
         });
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         known.push_front((digest, copies.collect()));
         known.truncate(LOGINS_MAX);
     }
 
     pub(super) fn find(&self, digest: &[u8; 32]) -> Option<HeaderMap> {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         let place = known.iter().position(|(other, _)| other == digest)?;
         let (_, login) = known.remove(place)?;
         known.push_front((*digest, login.clone()));
         Some(login)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<([u8; 32], HeaderMap)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,10 @@
-//! Streams a write's answer to the caller, but holds back its end until the outcome is committed.
+//! Streams a write's answer to the caller, but holds back its end until the gate has returned.
+//!
+//! **Invariant:** an answer that broke off never looks complete, and a caller that stops reading
+//! does not keep its call open. Otherwise a paused worker would block its successor.
+//!
+//! The end waits for the commit of the outcome, so that the caller's next request does not find
+//! this call still in flight.
 
 use std::time::Duration;
 
@@ -33,7 +39,8 @@ pub(crate) struct Relay {
 impl Relay {
     /// Sends a chunk, and `head` before the first one.
     pub(crate) async fn stream(&mut self, head: &Parts, chunk: Bytes) {
-        if !std::mem::replace(&mut self.is_started, true) {
+        if !self.is_started {
+            self.is_started = true;
             self.send(Piece::Head(head.clone())).await;
         }
         self.send(Piece::Chunk(chunk)).await;
@@ -50,12 +57,15 @@ impl Relay {
         }
         // The second place stays free for the error, so that a cut answer never looks complete.
         match tokio::time::timeout(READ_WITHIN, self.pieces.reserve_many(2)).await {
-            Ok(Ok(places)) => places.zip([piece]).for_each(|(place, it)| place.send(it)),
+            Ok(Ok(mut places)) => {
+                if let Some(place) = places.next() {
+                    place.send(piece);
+                }
+            }
             _ => {
                 self.is_dropped = true;
-                drop(self.pieces.try_send(Piece::End(Err(Refusal::invalid(
-                    "the caller does not read",
-                )))));
+                let refusal = Refusal::invalid("the caller does not read");
+                drop(self.pieces.try_send(Piece::End(Err(refusal))));
             }
         }
     }
@@ -78,12 +88,16 @@ where
     });
     // The end takes the same channel, so that it overtakes no chunk.
     let ending = call.then(|end| async move { drop(sender.send(Piece::End(end)).await) });
+    // This stream yields nothing. It is there so that reading the pieces also polls the call.
     let ending = ending.into_stream().flat_map(|()| stream::empty());
-    let mut pieces =
-        stream::select(stream::poll_fn(move |it| receiver.poll_recv(it)), ending).boxed();
+    let mut pieces = stream::select(
+        stream::poll_fn(move |context| receiver.poll_recv(context)),
+        ending,
+    )
+    .boxed();
     let mut head = match pieces.next().await {
         Some(Piece::Head(head)) => head,
-        Some(Piece::End(end)) => return whole(end.unwrap_or_else(|it| refused(&it))),
+        Some(Piece::End(end)) => return whole(end.unwrap_or_else(|refusal| refused(&refusal))),
         Some(Piece::Chunk(_)) | None => unreachable!("a head or an end comes first"),
     };
     // Otherwise nginx holds events back.

@@ -44,8 +44,9 @@ pub(crate) fn screen(head: &Parts) -> Result<()> {
         return refuse("this method");
     }
     for (name, value) in &head.headers {
-        let (name, value) = (name.as_str(), value.as_bytes());
-        if OVERRIDES.iter().any(|it| is_header(name, it)) {
+        let name = name.as_str();
+        let value = value.as_bytes();
+        if OVERRIDES.iter().any(|known| is_header(name, known)) {
             return refuse(&format!("the header {name}; use the real method and path"));
         } else if name == "upgrade" && value.eq_ignore_ascii_case(b"websocket") {
             return refuse("WebSockets, whose messages it cannot fence");
@@ -68,11 +69,11 @@ fn refuse_override(is_found: bool) -> Result<()> {
 
 /// CGI and WSGI read `_` as `-`.
 fn is_header(one: &str, other: &str) -> bool {
-    let fold = |it: u8| {
-        if it == b'_' {
+    let fold = |byte: u8| {
+        if byte == b'_' {
             b'-'
         } else {
-            it.to_ascii_lowercase()
+            byte.to_ascii_lowercase()
         }
     };
     one.len() == other.len() && one.bytes().map(fold).eq(other.bytes().map(fold))
@@ -91,14 +92,14 @@ pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'
     let found = only(
         headers
             .iter()
-            .filter(|(it, _)| is_header(it.as_str(), name)),
+            .filter(|(other, _)| is_header(other.as_str(), name)),
         name,
     )?;
     if found.is_some()
         && headers
             .get_all(CONNECTION)
             .iter()
-            .any(|it| lists(it.as_bytes(), name))
+            .any(|value| lists(value.as_bytes(), name))
     {
         return Err(Refusal::invalid(format!("Connection must not list {name}")));
     }
@@ -109,8 +110,8 @@ pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'
 }
 
 pub(super) fn lists(list: &[u8], name: &str) -> bool {
-    list.split(|it| *it == b',')
-        .any(|it| it.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+    list.split(|byte| *byte == b',')
+        .any(|item| item.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
 }
 
 pub(crate) fn query(head: &Parts) -> &[u8] {
@@ -120,7 +121,7 @@ pub(crate) fn query(head: &Parts) -> &[u8] {
 /// A field of a query or a form. Some parsers also split at `;`, or read `id[]` as `id`.
 pub(crate) fn field(form: &[u8], name: &str) -> Result<Option<String>> {
     let loose = form
-        .split(|it| *it == b';')
+        .split(|byte| *byte == b';')
         .flat_map(form_urlencoded::parse);
     let stem = |key: &str| {
         key.split('[')
@@ -149,9 +150,12 @@ pub(crate) fn segments(path: &str, allows_slashes: bool) -> Result<Vec<Cow<'_, s
         let twice = percent_decode_str(&segment).decode_utf8_lossy();
         let is_ambiguous = raw.is_empty()
             || raw.contains(';')
+            || twice.contains(|letter: char| {
+                letter == '\\' || letter.is_control() || letter == '/' && !allows_slashes
+            })
             || twice
-                .contains(|it: char| it == '\\' || it.is_control() || it == '/' && !allows_slashes)
-            || twice.split(['/', ';']).any(|it| it == "." || it == "..");
+                .split(['/', ';'])
+                .any(|part| part == "." || part == "..");
         (!is_ambiguous).then_some(segment)
     };
     let segments: Option<_> = path.split_terminator('/').skip(1).map(decode).collect();
@@ -175,7 +179,8 @@ pub(crate) struct Content<'a> {
 
 impl<'a> Content<'a> {
     pub(crate) fn of(head: &Parts, bytes: &'a [u8]) -> Result<Self> {
-        let (kind, mut is_opaque) = (media_type(&head.headers)?, bytes.is_empty());
+        let kind = media_type(&head.headers)?;
+        let mut is_opaque = bytes.is_empty();
         // As `curl -d` sends JSON. Without `=`, it has no field as a form either.
         let is_mislabelled = || bytes.starts_with(b"{") && !bytes.contains(&b'=');
         let (is_form, digest) = if kind == "application/json" || kind.ends_with("+json") {
@@ -222,15 +227,17 @@ fn multipart_digest(head: &Parts, bytes: &[u8]) -> Result<Option<PayloadDigest>>
     let kind = header(&head.headers, "content-type")?.unwrap_or_default();
     let Some(boundary) = kind
         .split(';')
-        .find_map(|it| it.trim().strip_prefix("boundary="))
+        .find_map(|parameter| parameter.trim().strip_prefix("boundary="))
     else {
         return Ok(None);
     };
     let delimiter = format!("--{}", boundary.trim_matches('"'));
-    let (mut digest, mut start, mut end) = (PayloadDigest::of(b""), 0, 0);
+    let mut digest = PayloadDigest::of(b"");
+    let mut start = 0;
+    let mut end = 0;
     let mut add =
         |part| digest = PayloadDigest::of([digest.0, PayloadDigest::of(part).0].as_flattened());
-    for line in bytes.split_inclusive(|it| *it == b'\n') {
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
         refuse_override(line.ends_with(b"; name=\"_method\"\r\n"))?;
         if line.starts_with(delimiter.as_bytes()) {
             add(&bytes[start..end]);
@@ -250,9 +257,10 @@ pub(crate) fn media_type(headers: &HeaderMap) -> Result<String> {
     let mut charsets = kind
         .split("charset")
         .skip(1)
-        .map(|it| it.replace(['=', '"', ' ', '-'], ""));
-    let is_plain = charsets.all(|it| it.starts_with("utf8") || it.starts_with("usascii"))
-        && header(headers, "content-encoding")?.is_none_or(|it| it == "identity");
+        .map(|charset| charset.replace(['=', '"', ' ', '-'], ""));
+    let is_plain = charsets
+        .all(|charset| charset.starts_with("utf8") || charset.starts_with("usascii"))
+        && header(headers, "content-encoding")?.is_none_or(|coding| coding == "identity");
     let kind = kind.split(';').next().filter(|_| is_plain);
     Ok(kind.unwrap_or_default().trim().to_owned())
 }

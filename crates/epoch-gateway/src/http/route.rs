@@ -1,4 +1,5 @@
-//! Which requests a route takes, and what the upstream's status means.
+//! Which requests a route takes, and the values of its path's variables. The first route that
+//! matches applies.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -42,31 +43,36 @@ impl Route {
         );
         let methods = settings.methods.clone().unwrap_or_default().0;
         for method in &methods {
-            let is_known = METHODS.split(' ').any(|it| it.eq_ignore_ascii_case(method));
+            let is_known = METHODS
+                .split(' ')
+                .any(|known| known.eq_ignore_ascii_case(method));
             ensure!(
                 is_known,
                 "{method:?} is no method; list them as in POST,PUT, or none for all writes"
             );
         }
         let path = settings.path.as_deref().map_or("/{*path}", str::trim);
-        let (fixed, rest) = match path.strip_suffix('}').and_then(|it| it.rsplit_once("/{*")) {
+        let (fixed, rest) = match path
+            .strip_suffix('}')
+            .and_then(|path| path.rsplit_once("/{*"))
+        {
             Some((fixed, rest)) if !rest.contains('}') => (fixed, Some(rest.to_owned())),
             _ => (path, None),
         };
         let segments = fixed.split_terminator('/').skip(1).map(Template::parse);
-        let segments: Vec<_> = segments.collect::<Result<_>>()?;
+        let segments: Vec<_> = segments.collect::<Result<_, _>>()?;
         ensure!(
             path.starts_with('/')
                 && !["*", "?", "<", "%", "/:", "//"]
                     .iter()
-                    .any(|it| fixed.contains(it))
-                && segments.iter().all(|it| it.variables.len() <= 1),
+                    .any(|syntax| fixed.contains(syntax))
+                && segments.iter().all(|segment| segment.variables.len() <= 1),
             "the path is {path:?}; write it as in /reports/{{id}} or /files/{{*rest}}, without a query or escapes"
         );
         let names = segments
             .iter()
-            .flat_map(|it| &it.variables)
-            .map(|it| &*it.0);
+            .flat_map(|segment| &segment.variables)
+            .map(|(name, _)| name.as_str());
         let variables = Vec::from_iter(
             names
                 .chain(rest.as_deref())
@@ -87,7 +93,7 @@ impl Route {
         let names = |method: &str| {
             self.methods
                 .iter()
-                .any(|it| it.eq_ignore_ascii_case(method))
+                .any(|listed| listed.eq_ignore_ascii_case(method))
         };
         let takes_method = names(method.as_str())
             || method == Method::HEAD && names("GET")
@@ -115,8 +121,9 @@ impl Route {
 
     /// Whether it takes every request of a later route.
     pub(super) fn hides(&self, later: &Self) -> bool {
-        let sample = |it: &Template| {
-            it.render(&|_| Ok(Some("\0".into())), false)
+        let sample = |segment: &Template| {
+            segment
+                .render(&|_| Ok(Some("\0".into())), false)
                 .unwrap_or_default()
                 .into()
         };
@@ -125,10 +132,10 @@ impl Route {
             method
                 .to_uppercase()
                 .parse()
-                .is_ok_and(|it| self.matches(&it, &path).is_some())
+                .is_ok_and(|method| self.matches(&method, &path).is_some())
         };
         (self.rest.is_some() || later.rest.is_none())
-            && later.methods.iter().all(|it| takes(it))
+            && later.methods.iter().all(|method| takes(method))
             && (!later.methods.is_empty() || takes("ANY"))
     }
 }

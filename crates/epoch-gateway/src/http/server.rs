@@ -82,7 +82,7 @@ pub(crate) async fn serve(flags: Settings, settings: Settings, stop: impl Future
         .await
         .context(format!("cannot listen on {address}"))?;
     tracing::info!(address = %listener.local_addr()?, "the gateway is listening");
-    tokio::spawn(checks::run(Arc::clone(&server)));
+    tokio::spawn(Arc::clone(&server).check_doubts());
     let connections = TaskTracker::new();
     tokio::select! {
         _ = stop => {}
@@ -101,6 +101,11 @@ pub(crate) async fn serve(flags: Settings, settings: Settings, stop: impl Future
 }
 
 impl Server {
+    /// Never returns.
+    async fn check_doubts(self: Arc<Self>) {
+        checks::run(&self.gate.ledger, &self.site).await;
+    }
+
     /// Never returns.
     async fn accept(self: &Arc<Self>, listener: TcpListener, connections: &TaskTracker) {
         let places = Arc::new(Semaphore::new(connections_max()));

@@ -6,22 +6,19 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use hyper::http::request::Parts;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
 use super::logins::Logins;
 use super::request::{header, query};
 use super::route::Route;
+use super::tls::acceptor;
 use super::upstream::Upstream;
 use crate::addressee::Parties;
 use crate::gate::{Credentials, Proof};
 use crate::mcp::sessions::Sessions;
 use crate::mcp::tools::Tools;
 use crate::refusal::{self, Refusal};
-use crate::settings::{Settings, pair, read_text};
+use crate::settings::{Settings, read_text};
 
 pub(crate) struct Site {
     pub(crate) settings: Settings,
@@ -57,7 +54,7 @@ impl Site {
             "there is no route; give --scope or --scope-prefix, or a [[route]] in --config"
         );
         for (index, route) in routes.iter().enumerate().take(settings.route.len()) {
-            let is_hidden = routes[..index].iter().any(|it| it.hides(route));
+            let is_hidden = routes[..index].iter().any(|earlier| earlier.hides(route));
             ensure!(
                 !is_hidden,
                 "route {} never applies; put it before the wider one",
@@ -105,16 +102,16 @@ impl Site {
     }
 
     /// When the files that are renewed in place were last changed.
-    pub(super) fn files(it: &Settings) -> Vec<Option<(i64, i64)>> {
+    pub(super) fn files(settings: &Settings) -> Vec<Option<(i64, i64)>> {
         let paths = [
-            &it.header_file,
-            &it.tls_cert,
-            &it.tls_key,
-            &it.tls_client_ca,
+            &settings.header_file,
+            &settings.tls_cert,
+            &settings.tls_key,
+            &settings.tls_client_ca,
         ];
-        let files = paths.map(|path| path.as_ref()?.metadata().ok().filter(|it| it.is_file()));
+        let files = paths.map(|path| path.as_ref()?.metadata().ok().filter(|file| file.is_file()));
         files
-            .map(|file| file.map(|it| (it.ctime(), it.ctime_nsec())))
+            .map(|file| file.map(|file| (file.ctime(), file.ctime_nsec())))
             .into()
     }
 
@@ -161,50 +158,6 @@ impl Site {
             }),
         })
     }
-}
-
-fn acceptor(settings: &Settings) -> Result<Option<TlsAcceptor>> {
-    let Some((cert, key)) = pair(
-        &settings.tls_cert,
-        &settings.tls_key,
-        "tls_cert and tls_key",
-    )?
-    else {
-        ensure!(
-            settings.tls_client_ca.is_none(),
-            "tls_client_ca needs tls_cert and tls_key"
-        );
-        return Ok(None);
-    };
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let clients = match &settings.tls_client_ca {
-        Some(path) => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(certificates(path)?);
-            WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?
-        }
-        None => WebPkiClientVerifier::no_client_auth(),
-    };
-    let key = PrivateKeyDer::from_pem_slice(read_text(key)?.as_bytes()).ok();
-    let key = key.context("tls_key is not an unencrypted private key in PEM")?;
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(clients)
-        .with_single_cert(certificates(cert)?, key)
-        .context("tls_cert cannot be used with tls_key")?;
-    Ok(Some(Arc::new(config).into()))
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let found: Result<Vec<_>, _> =
-        CertificateDer::pem_slice_iter(read_text(path)?.as_bytes()).collect();
-    let found = found.ok().filter(|it| !it.is_empty());
-    found.with_context(|| {
-        format!(
-            "{} has no certificate in PEM, or a damaged one",
-            path.display()
-        )
-    })
 }
 
 #[cfg(test)]

@@ -1,26 +1,32 @@
 //! The upstream: what the gateway changes in a request to it, and in its response.
+//!
+//! **Invariants:**
+//!
+//! - Only a read is ever repeated here. A write's repetition is the gate's decision, because the
+//!   first attempt may have taken effect.
+//! - No `Epoch-*` header is passed on, in either direction. The upstream could write with a
+//!   caller's certificate, and its headers could pass for the gateway's refusals. The gateway adds
+//!   only its own `Epoch-Call`.
 
 mod pool;
+mod setup;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use epoch_client::Tls;
 use http_body_util::{BodyExt as _, Full};
-use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderName, LOCATION};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderName, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request, Response, StatusCode, Uri, Version};
 
 use self::pool::Pool;
 pub(crate) use self::pool::{Outgoing, Reply};
-use super::answer::{self, Answer, header_line, set, whole};
+use super::answer::{self, Answer, set, whole};
 use super::body::Body;
 use super::request::{is_read, lists, media_type};
 use crate::gate::{Failure, Permit};
 use crate::refusal::Refusal;
-use crate::settings::{Settings, pair, read_text};
 
 /// They concern one connection (RFC 9110, section 7.6.1).
 const HOP_BY_HOP: &[&str] = &[
@@ -51,51 +57,6 @@ pub(crate) struct Upstream {
 }
 
 impl Upstream {
-    pub(super) fn new(settings: &Settings) -> Result<Self> {
-        let uri = parse_url(settings.upstream.as_deref(), "upstream")?;
-        let (prefix, mcp_path) = match (settings.mcp, uri.path().trim_end_matches('/')) {
-            (Some(true), "") => ("", settings.rule.path.as_deref().unwrap_or("/mcp")),
-            (Some(true), path) => ("", path),
-            (_, path) => (path, ""),
-        };
-        let scheme = uri.scheme_str().unwrap_or_default();
-        let host = uri.authority().map_or("", |it| it.as_str());
-        let mut headers = HeaderMap::from_iter([(HOST, host.parse()?)]);
-        if let Some(path) = &settings.header_file {
-            headers.extend(parse_headers(&read_text(path)?).context("header_file")?);
-        }
-        let ca = settings.upstream_ca.as_deref();
-        let pair = pair(
-            &settings.upstream_cert,
-            &settings.upstream_key,
-            "upstream_cert and upstream_key",
-        )?;
-        ensure!(
-            scheme == "https" || ca.is_none() && pair.is_none(),
-            "upstream_ca and upstream_cert need an https:// upstream"
-        );
-        let tls = (scheme == "https")
-            .then(|| Tls::from_files(ca, pair))
-            .transpose()?;
-        let public_url = match settings.public_url.as_deref() {
-            None => String::new(),
-            given => parse_url(given, "public_url")?.to_string(),
-        };
-        let virtual_host = String::from_utf8_lossy(headers[HOST].as_bytes());
-        Ok(Self {
-            name: format!(
-                "{scheme}://{host}{prefix}{} {virtual_host}",
-                mcp_path.trim_end_matches('/')
-            ),
-            url: format!("{scheme}://{host}{prefix}"),
-            prefix: prefix.to_owned(),
-            mcp_path: mcp_path.trim_end_matches('/').to_owned(),
-            public_url: public_url.trim_end_matches('/').to_owned(),
-            headers,
-            pool: Pool::new(uri.clone(), tls),
-        })
-    }
-
     /// The caller's request for the upstream: without the gateway's headers, and framed anew.
     pub(crate) fn request(&self, head: &Parts, body: Bytes) -> Outgoing {
         let mut head = head.clone();
@@ -104,10 +65,11 @@ impl Upstream {
         for (name, value) in &self.headers {
             head.headers.insert(name, value.clone());
         }
-        match body.is_empty() && is_read(&head.method) {
-            true => head.headers.remove(CONTENT_LENGTH),
-            false => head.headers.insert(CONTENT_LENGTH, body.len().into()),
-        };
+        if body.is_empty() && is_read(&head.method) {
+            head.headers.remove(CONTENT_LENGTH);
+        } else {
+            head.headers.insert(CONTENT_LENGTH, body.len().into());
+        }
         Request::from_parts(head, Full::new(body))
     }
 
@@ -180,9 +142,15 @@ impl Upstream {
         *response.version_mut() = Version::HTTP_11;
         let headers = response.headers_mut();
         strip(headers);
+        self.point_at_gateway(headers);
+        Ok(response)
+    }
+
+    /// Rewrites the URLs in `Location` and `Link`.
+    fn point_at_gateway(&self, headers: &mut HeaderMap) {
         if let Some(location) = headers
             .get(LOCATION)
-            .and_then(|it| self.own_url(it.to_str().ok()?))
+            .and_then(|location| self.own_url(location.to_str().ok()?))
         {
             set(headers, "location", location);
         }
@@ -198,7 +166,6 @@ impl Upstream {
                 *link = own.try_into().unwrap_or_else(|_| link.clone());
             }
         }
-        Ok(response)
     }
 
     /// A URL of the upstream as one of the gateway, so that no redirect leads around it. The scheme
@@ -217,7 +184,7 @@ impl Upstream {
 }
 
 pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
-    media_type(headers).is_ok_and(|it| it == "text/event-stream")
+    media_type(headers).is_ok_and(|kind| kind == "text/event-stream")
 }
 
 /// Removes the headers of one connection, and the gateway's own.
@@ -232,43 +199,9 @@ fn strip(headers: &mut HeaderMap) {
             || headers
                 .get_all(CONNECTION)
                 .iter()
-                .any(|it| lists(it.as_bytes(), name))
+                .any(|value| lists(value.as_bytes(), name))
     };
     for name in Vec::from_iter(headers.keys().filter(is_dropped).cloned()) {
         headers.remove(name);
     }
-}
-
-/// No error repeats the URL: it may hold a password.
-fn parse_url(url: Option<&str>, name: &str) -> Result<Uri> {
-    let uri = url.and_then(|it| epoch_core::trimmed(it).parse::<Uri>().ok());
-    let uri = uri.filter(|it| matches!(it.scheme_str(), Some("http" | "https")));
-    let uri =
-        uri.with_context(|| format!("give {name} as a URL that begins with http:// or https://"))?;
-    let host = uri.authority().map_or("", |it| it.as_str());
-    ensure!(
-        uri.query().is_none() && !host.contains('@'),
-        "{name} takes no user or query; put credentials into header_file"
-    );
-    ensure!(
-        uri.port().is_some() || uri.host() == Some(host),
-        "the port of {name} is not valid"
-    );
-    Ok(uri)
-}
-
-fn parse_headers(text: &str) -> Result<HeaderMap> {
-    let mut headers = HeaderMap::new();
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        if !line.is_empty() && !line.starts_with('#') {
-            let wrong =
-                || format!("line {number} is not a header, such as `Authorization: Bearer TOKEN`");
-            let (name, mut value) = header_line(line.as_bytes()).with_context(wrong)?;
-            value.set_sensitive(true);
-            headers.insert(name, value);
-        }
-    }
-    strip(&mut headers);
-    ensure!(!headers.is_empty(), "it has no header");
-    Ok(headers)
 }

@@ -1,23 +1,43 @@
 //! The SQLite ledger's file, and how its loss is noticed.
 //!
-//! An empty ledger would forward finished calls and calls in doubt again. Nothing in it tells a
-//! loss from a first start, so a marker beside it says that there was one.
+//! **Invariant:** a ledger that was deleted or emptied is not silently replaced by a new one. An
+//! empty ledger would forward finished calls and calls in doubt again.
+//!
+//! Nothing in an empty ledger tells a loss from a first start, so a hidden marker file beside it
+//! says that there was one. If the whole folder is lost, the marker is too, and there is only a
+//! warning. While the gateway runs, it compares the file's inode before each batch.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
 use epoch_guard::sqlite::{GuardError, SqliteLedger};
 use tokio::time::sleep;
 
+use super::error::{LedgerError, Result};
 use crate::clock::uptime;
 
 /// How long another process may take to make a new file.
 const CREATED_WITHIN: Duration = Duration::from_secs(5);
 /// With less room, the disk counts as full: a batch of large answers would not fit.
 const FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// Why the SQLite ledger cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    #[error(
+        "it was deleted or emptied, and without it finished calls and calls in doubt would be \
+         forwarded again; restore it, or accept that by deleting {marker:?}"
+    )]
+    Lost { marker: PathBuf },
+    #[error("there is no such file; give the gateway's --ledger or --config")]
+    Missing,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Sqlite(#[from] GuardError),
+}
 
 #[derive(Clone)]
 pub(super) struct LedgerFile {
@@ -26,23 +46,24 @@ pub(super) struct LedgerFile {
 }
 
 impl LedgerFile {
-    pub(super) async fn open(path: &Path, may_create: bool) -> Result<(Self, SqliteLedger)> {
+    pub(super) async fn open(
+        path: &Path,
+        may_create: bool,
+    ) -> Result<(Self, SqliteLedger), OpenError> {
         let folder = path.parent().unwrap_or(path);
         // Hidden, so that `rm ledger.db*` spares it.
         let name = path.file_name().unwrap_or_default().display();
         let marker = folder.join(format!(".{name}.used"));
-        // It is made after the ledger, so it is read before it.
+        // The marker is made after the ledger, and read before it. In the other order, another
+        // process's first start could look like a loss.
         let was_used = marker.try_exists()?;
         if !when_unlocked(|| SqliteLedger::exists(path)).await? {
-            ensure!(
-                !was_used,
-                "it was deleted or emptied, and without it finished calls and calls in doubt would be \
-                 forwarded again; restore it, or accept that by deleting {marker:?}"
-            );
-            ensure!(
-                may_create || path.exists(),
-                "there is no such file; give the gateway's --ledger or --config"
-            );
+            if was_used {
+                return Err(OpenError::Lost { marker });
+            }
+            if !may_create && !path.exists() {
+                return Err(OpenError::Missing);
+            }
             tracing::warn!(?path, "starting a new ledger, which knows no earlier call");
             fs::create_dir_all(folder)?;
             create_private(path)?;
@@ -59,7 +80,8 @@ impl LedgerFile {
         Ok((file, ledger))
     }
 
-    /// Otherwise other processes would open a new file, and see none of this one's fences.
+    /// Whether the path still leads to the open file. If not, other processes would open a new
+    /// file, and see none of this one's fences.
     pub(super) fn is_in_place(&self) -> bool {
         let found = self.path.metadata();
         found.is_ok_and(|file| file.ino() == self.inode && file.len() > 0)
@@ -67,18 +89,17 @@ impl LedgerFile {
 
     /// SQLite reuses the room in its write-ahead log, so some commits succeed on a full disk.
     pub(super) fn ensure_room(&self) -> Result<()> {
-        let disk = rustix::fs::statvfs(&self.path)?;
+        let disk = rustix::fs::statvfs(&self.path).map_err(LedgerError::FreeSpaceUnknown)?;
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
         // Some file systems report no size.
-        ensure!(
-            disk.f_blocks == 0 || free_bytes >= FREE_BYTES_MIN,
-            "its disk is full"
-        );
+        if disk.f_blocks != 0 && free_bytes < FREE_BYTES_MIN {
+            return Err(LedgerError::DiskFull);
+        }
         Ok(())
     }
 }
 
-/// The ledger holds the upstream's answers.
+/// Only its owner may read the file: the ledger holds the upstream's answers.
 fn create_private(path: &Path) -> std::io::Result<File> {
     File::options()
         .append(true)

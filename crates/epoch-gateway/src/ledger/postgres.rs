@@ -1,19 +1,24 @@
-//! Connections to the PostgreSQL ledger. Unlike the pool of `sqlx`, this one finds the primary among
-//! several hosts, and reuses no connection whose operation was cut short.
+//! Connections to the PostgreSQL ledger.
+//!
+//! **Invariant:** a connection is reused only if its last operation ran to its end. One that timed
+//! out or was cancelled may still be inside a transaction, which the next operation would continue.
+//!
+//! This is one reason not to use the pool of `sqlx`. The other is that this one finds the primary
+//! among several hosts, also after a failover.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::anyhow;
 use epoch_guard::postgres::{GuardError, PostgresGuard, connect_options};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_ok};
+use parking_lot::Mutex;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection as _, PgConnection};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::MayHaveCommitted;
+use super::error::{ConnectError, LedgerError, Result};
 use crate::clock::uptime;
 
 /// Several gateways fit into PostgreSQL's default of 100.
@@ -32,7 +37,7 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(url: &str, schema: Option<&str>) -> Result<Self> {
+    pub(super) fn new(url: &str, schema: Option<&str>) -> anyhow::Result<Self> {
         let advice = "give a file's path, or postgresql://USER:PASSWORD@HOST:PORT/DATABASE";
         Ok(Self {
             guard: PostgresGuard::new(schema.map(str::parse).transpose()?.unwrap_or_default()),
@@ -42,6 +47,8 @@ impl Pool {
         })
     }
 
+    /// Runs one operation of the guard. `input` is passed through, so that the future can borrow it
+    /// for the same lifetime as the connection.
     pub(super) async fn run<I: Sync, T>(
         &self,
         input: &I,
@@ -52,35 +59,30 @@ impl Pool {
         ) -> BoxFuture<'a, Result<T, GuardError>>,
     ) -> Result<T> {
         let place = timeout(STEP_WITHIN, self.places.acquire()).await;
-        let _place = place.context("all connections to PostgreSQL are busy")?;
+        let _place = place.map_err(LedgerError::PoolBusy)?;
         let connected = timeout(STEP_WITHIN, self.connection().boxed()).await;
-        let mut connection = connected.context("PostgreSQL does not answer")??;
+        let mut connection = connected.map_err(LedgerError::ConnectTimedOut)??;
         let result = timeout(STEP_WITHIN, operation(&self.guard, &mut connection, input)).await;
         match &result {
             // After a failover, the others are broken too.
-            Err(_) | Ok(Err(GuardError::Postgres { .. })) => self.idle().clear(),
-            Ok(_) => self.idle().push((connection, uptime())),
+            Err(_) | Ok(Err(GuardError::Postgres { .. })) => self.idle.lock().clear(),
+            Ok(_) => self.idle.lock().push((connection, uptime())),
         }
-        match result.context(MayHaveCommitted)? {
-            Err(GuardError::NotInstalled { schema } | GuardError::NotAllowed { schema, .. }) => {
-                bail!(
-                    "the schema {schema} has no ledger that this role may use, or an older one; \
-                 run `epochctl guard install --database URL --pin PIN --gateway ROLE`"
-                )
+        let result = result.map_err(|elapsed| LedgerError::MayHaveCommitted(elapsed.into()))?;
+        result.map_err(|error| match error {
+            GuardError::NotInstalled { schema } | GuardError::NotAllowed { schema, .. } => {
+                LedgerError::NotInstalled { schema }
             }
-            result @ Err(GuardError::Postgres { step: "commit", .. }) => {
-                result.context(MayHaveCommitted)
+            GuardError::Postgres { step: "commit", .. } => {
+                LedgerError::MayHaveCommitted(error.into())
             }
-            result => Ok(result?),
-        }
+            _ => LedgerError::Guard(error),
+        })
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<(PgConnection, Duration)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+    /// An idle connection, or a new one to the first host that answers as a primary.
     async fn connection(&self) -> Result<PgConnection> {
-        let idle = self.idle().pop();
+        let idle = self.idle.lock().pop();
         if let Some((mut connection, used)) = idle
             && (uptime() < used + TRUSTED_IDLE
                 || matches!(timeout(TRUSTED_IDLE, connection.ping()).await, Ok(Ok(()))))
@@ -91,21 +93,20 @@ impl Pool {
             .hosts
             .iter()
             .map(|host| connect_to_primary(host).boxed());
-        Ok(select_ok(attempts)
-            .await
-            .context("cannot connect to PostgreSQL")?
-            .0)
+        let (connection, _slower) = select_ok(attempts).await?;
+        Ok(connection)
     }
 }
 
-async fn connect_to_primary(host: &PgConnectOptions) -> Result<PgConnection> {
+async fn connect_to_primary(host: &PgConnectOptions) -> Result<PgConnection, ConnectError> {
     let connected = PgConnection::connect_with(host).await;
-    let mut connection = connected.map_err(|error| anyhow!("{error}"))?;
-    let asked = sqlx::raw_sql("SELECT 1 WHERE pg_is_in_recovery()");
-    ensure!(
-        asked.fetch_all(&mut connection).await?.is_empty(),
-        "{} is a standby",
-        host.get_host()
-    );
+    let mut connection = connected.map_err(ConnectError::Open)?;
+    let query = sqlx::raw_sql("SELECT 1 WHERE pg_is_in_recovery()");
+    let rows = query.fetch_all(&mut connection).await;
+    let is_primary = rows.map_err(ConnectError::AskIfStandby)?.is_empty();
+    if !is_primary {
+        let host = host.get_host().to_owned();
+        return Err(ConnectError::Standby { host });
+    }
     Ok(connection)
 }

@@ -1,19 +1,24 @@
-//! The thread that owns the SQLite ledger. All operations that are waiting share one commit.
+//! Group commit: one thread owns the SQLite ledger, and all waiting operations share one
+//! transaction and one flush.
+//!
+//! **Invariant:** no operation's result is returned before its whole batch has committed. If one
+//! operation or the commit fails, every job of the batch gets the error. Otherwise the gate could
+//! send a call whose record is then rolled back.
 
 use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use epoch_clock::unix_ms;
 use epoch_guard::ledger::OUTCOME_BYTES_MAX;
 use epoch_guard::sqlite::{GuardError, LedgerBatch, SqliteLedger};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::MayHaveCommitted;
-use super::file::LedgerFile;
-use crate::clock::wall_ms;
+use super::error::{CommitError, LedgerError, Result};
+use super::file::{LedgerFile, OpenError};
 
 /// Bounds how long other processes wait for the file.
 const BATCH_MAX: usize = 256;
@@ -22,6 +27,7 @@ const QUEUED_MAX: usize = 16_384;
 /// For a disk that hangs. It is above two of SQLite's waits for a lock.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
+/// The handle by which tasks queue jobs for the ledger's thread.
 pub(crate) struct Committer {
     jobs: mpsc::Sender<Job>,
     /// `None` in the simulation, which runs the jobs itself.
@@ -30,6 +36,7 @@ pub(crate) struct Committer {
     has_failed: AtomicBool,
 }
 
+/// What a job does within the batch's transaction.
 pub(crate) trait Operation<T>:
     FnOnce(&mut LedgerBatch<'_>) -> Result<T, GuardError> + Send + 'static
 {
@@ -40,51 +47,36 @@ impl<T, F> Operation<T> for F where
 }
 
 pub(crate) struct Job {
+    /// Whether the batch needs SQLite's write lock.
     writes: bool,
-    /// `None` asks for a checkpoint.
+    /// `None` asks for [`Committer::merge_wal`].
     pub(crate) operation: Option<Box<dyn Operation<()>>>,
-    pub(crate) committed: oneshot::Sender<Result<(), String>>,
+    pub(crate) committed: oneshot::Sender<Result<(), CommitError>>,
 }
 
 impl Committer {
-    /// Whoever has the queue commits the jobs.
+    /// A committer without a thread. The caller must commit the jobs of the queue.
     pub(crate) fn with_queue() -> (Self, mpsc::Receiver<Job>) {
         let (jobs, queue) = mpsc::channel(QUEUED_MAX);
-        (
-            Self {
-                jobs,
-                file: None,
-                has_failed: AtomicBool::new(false),
-            },
-            queue,
-        )
+        let committer = Self {
+            jobs,
+            file: None,
+            has_failed: AtomicBool::new(false),
+        };
+        (committer, queue)
     }
 
-    pub(super) async fn open(path: &Path, may_create: bool) -> Result<Self> {
-        let (file, mut ledger) = LedgerFile::open(path, may_create).await?;
+    pub(super) async fn open(path: &Path, may_create: bool) -> Result<Self, OpenError> {
+        let (file, ledger) = LedgerFile::open(path, may_create).await?;
         tracing::info!(?path, "the ledger is open");
-        // SQLite takes no locks on this file, so closing it drops none.
+        // Closing any descriptor of a file drops all POSIX locks that the process has on it. SQLite
+        // takes none on the -wal file, so that one is safe to open a second time.
         let turn = File::open(format!("{}-wal", path.canonicalize()?.display()))?;
-        let (mut committer, mut queue) = Self::with_queue();
+        let (mut committer, queue) = Self::with_queue();
         committer.file = Some(file.clone());
-        let work = move || {
-            let mut jobs = Vec::new();
-            while queue.blocking_recv_many(&mut jobs, BATCH_MAX) > 0 {
-                let result = match file.is_in_place() {
-                    true => commit(&mut ledger, &turn, &mut jobs)
-                        .map_err(|it| epoch_core::error_chain(&it)),
-                    false => Err(
-                        "its file was deleted or replaced, or is empty; the gateway needs a restart".into(),
-                    ),
-                };
-                for job in jobs.drain(..) {
-                    drop(job.committed.send(result.clone()));
-                }
-            }
-        };
         std::thread::Builder::new()
             .name("ledger".into())
-            .spawn(work)?;
+            .spawn(move || commit_jobs(queue, &file, ledger, &turn))?;
         Ok(committer)
     }
 
@@ -111,14 +103,19 @@ impl Committer {
         writes: bool,
         operation: impl Operation<T>,
     ) -> Result<T> {
-        let (keep, value) = oneshot::channel();
-        let operation =
-            |batch: &mut LedgerBatch<'_>| operation(batch).map(|it| drop(keep.send(it)));
+        // The value is ready before the commit, and waits in this channel until after it.
+        let (sender, value) = oneshot::channel();
+        let operation = |batch: &mut LedgerBatch<'_>| {
+            let uncommitted = operation(batch)?;
+            drop(sender.send(uncommitted));
+            Ok(())
+        };
         self.submit(writes, Some(Box::new(operation))).await?;
         Ok(value.await?)
     }
 
-    pub(crate) async fn checkpoint(&self) -> Result<()> {
+    /// Moves the write-ahead log into the file, so that a copy of the file alone is complete.
+    pub(crate) async fn merge_wal(&self) -> Result<()> {
         self.submit(false, None).await
     }
 
@@ -129,14 +126,39 @@ impl Committer {
             operation,
             committed,
         };
-        ensure!(self.jobs.try_send(job).is_ok(), "its disk is too slow");
-        let result = timeout(ANSWER_WITHIN, commit)
-            .await
-            .context(MayHaveCommitted)??;
-        result.map_err(|cause| anyhow!(cause))
+        if self.jobs.try_send(job).is_err() {
+            return Err(LedgerError::QueueFull);
+        }
+        match timeout(ANSWER_WITHIN, commit).await {
+            Ok(reply) => reply?.map_err(LedgerError::Commit),
+            // The job is still queued or running.
+            Err(elapsed) => Err(LedgerError::MayHaveCommitted(elapsed.into())),
+        }
     }
 }
 
+/// The ledger's thread. It ends when the [`Committer`] is dropped.
+fn commit_jobs(
+    mut queue: mpsc::Receiver<Job>,
+    file: &LedgerFile,
+    mut ledger: SqliteLedger,
+    turn: &File,
+) {
+    let mut jobs = Vec::new();
+    while queue.blocking_recv_many(&mut jobs, BATCH_MAX) > 0 {
+        let result = if file.is_in_place() {
+            let committed = commit(&mut ledger, turn, &mut jobs);
+            committed.map_err(|error| CommitError::Sqlite(Arc::new(error)))
+        } else {
+            Err(CommitError::FileLost)
+        };
+        for job in jobs.drain(..) {
+            drop(job.committed.send(result.clone()));
+        }
+    }
+}
+
+/// Runs the jobs in one transaction, in their order.
 fn commit(ledger: &mut SqliteLedger, turn: &File, jobs: &mut [Job]) -> Result<(), GuardError> {
     if jobs.iter().any(|job| job.operation.is_none()) {
         ledger.checkpoint()?;
@@ -144,8 +166,10 @@ fn commit(ledger: &mut SqliteLedger, turn: &File, jobs: &mut [Job]) -> Result<()
     let writes = jobs.iter().any(|job| job.writes);
     // SQLite's waiters poll, so a busy process would starve the others. The one that holds `turn` is
     // next. This is only for fairness, so its errors do not matter.
-    drop(writes.then(|| turn.lock()));
-    let batch = ledger.batch(writes, wall_ms);
+    if writes {
+        drop(turn.lock());
+    }
+    let batch = ledger.batch(writes, unix_ms);
     drop(turn.unlock());
     let mut batch = batch?;
     for operation in jobs.iter_mut().filter_map(|job| job.operation.take()) {

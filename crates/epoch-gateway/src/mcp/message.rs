@@ -1,4 +1,8 @@
 //! A client's JSON-RPC message.
+//!
+//! **Invariant:** a message that any server could read as a tool call is either recognised as one,
+//! or refused. Otherwise a batch, a duplicate key or another spelling would carry a call past the
+//! gate.
 
 use std::collections::BTreeMap;
 
@@ -28,24 +32,28 @@ pub(crate) struct Message {
 impl Message {
     pub(crate) fn parse(bytes: &Bytes) -> Result<Self> {
         let text = epoch_core::without_bom(bytes);
+        // Only to refuse invalid JSON and duplicate keys.
         json::digest(text)?;
         let not_one =
             || Refusal::invalid("send one JSON-RPC object at a time; batches are refused");
         let message = Object::parse(text).ok_or_else(not_one)?;
-        let (method, params) = (message.text("method")?, message.object("params")?);
+        let method = message.text("method")?;
+        let params = message.object("params")?;
         let value = |json: Option<&str>| {
-            json.and_then(|it| it.parse::<Value>().ok())
+            json.and_then(|json| json.parse::<Value>().ok())
                 .unwrap_or_default()
         };
         let id = value(message.member("id")?);
-        let (mut tool, mut cancels) = (None, None);
+        let mut tool = None;
+        let mut cancels = None;
         match method.as_deref().unwrap_or_default() {
             TOOLS_CALL => {
                 tool = params
                     .text("name")?
                     .filter(|_| id.is_string() || id.is_i64() || id.is_u64());
-                tool.as_ref()
-                    .ok_or_else(|| Refusal::invalid("a tool call needs an id and a name"))?;
+                if tool.is_none() {
+                    return Err(Refusal::invalid("a tool call needs an id and a name"));
+                }
             }
             "notifications/cancelled" => {
                 cancels = Some(value(params.member("requestId")?).to_string())
@@ -60,7 +68,10 @@ impl Message {
         let mut meta = params.object("_meta")?;
         let mut own = BTreeMap::new();
         for name in ["certificate", "proof", "intent", "expected-revision"] {
-            own.extend(meta.text(&format!("{PREFIX}{name}"))?.map(|it| (name, it)));
+            own.extend(
+                meta.text(&format!("{PREFIX}{name}"))?
+                    .map(|text| (name, text)),
+            );
         }
         let bytes = match meta.retain(|name| !name.starts_with(PREFIX)) {
             true => message
@@ -91,6 +102,11 @@ pub(super) fn response_id(message: &[u8]) -> Option<Value> {
     envelope.method.is_none().then_some(envelope.id)
 }
 
+/// The scalar at a path in a server's message. `None` if it is missing or ambiguous.
+pub(super) fn text_at(message: &[u8], path: &str) -> Option<String> {
+    json::find(message, path).unwrap_or_default()
+}
+
 /// Some servers cut a text within a character. Clients replace such bytes too.
 pub(super) fn as_utf8(message: &[u8]) -> Bytes {
     String::from_utf8_lossy(message).into_owned().into()
@@ -107,7 +123,7 @@ pub(super) fn with_id(message: &[u8], id: &Value) -> Bytes {
 /// In JSON, a line break is white space. Python also ends a line at a lone CR, so one message could
 /// hide another.
 pub(super) fn one_line(message: &[u8]) -> Vec<u8> {
-    let blank = |it: &u8| if b"\r\n".contains(it) { b' ' } else { *it };
+    let blank = |byte: &u8| if b"\r\n".contains(byte) { b' ' } else { *byte };
     message
         .trim_ascii()
         .iter()

@@ -137,7 +137,8 @@ pub(super) fn refused(refusal: &Refusal) -> Vec<u8> {
 /// The error for a message that is not forwarded. It has the message's id if that can be read, so
 /// that the client stops waiting.
 pub(super) fn malformed(message: &[u8], refusal: &Refusal) -> String {
-    let id = Object::parse(message).and_then(|it| it.member("id").ok()??.parse::<Value>().ok());
+    let id = Object::parse(message)
+        .and_then(|envelope| envelope.member("id").ok()??.parse::<Value>().ok());
     let error =
         json!({"code": -32600, "message": format!("{}: {}", refusal.reason, refusal.detail)});
     json!({"jsonrpc": "2.0", "id": id, "error": error}).to_string()

@@ -1,9 +1,8 @@
 //! The sessions of revision 2025-11-25 that have fenced calls. Ending one would cut off their results.
 
-use std::sync::{Mutex, PoisonError};
-
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 const HEADER: &str = "mcp-session-id";
@@ -14,8 +13,9 @@ pub(crate) struct Sessions(Mutex<Vec<(HeaderValue, CancellationToken)>>);
 impl Sessions {
     /// Counts a call in the request's session, until the guard is dropped.
     pub(super) fn enter(&self, headers: &HeaderMap) -> Option<DropGuard> {
-        let (session, over) = (headers.get(HEADER)?.clone(), CancellationToken::new());
-        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let session = headers.get(HEADER)?.clone();
+        let over = CancellationToken::new();
+        let mut calls = self.0.lock();
         calls.retain(|(_, over)| !over.is_cancelled());
         calls.push((session, over.clone()));
         Some(over.drop_guard())
@@ -24,7 +24,7 @@ impl Sessions {
     /// A call of the request's session. The token is cancelled at its end.
     pub(super) fn open_call(&self, headers: &HeaderMap) -> Option<CancellationToken> {
         let session = headers.get(HEADER)?;
-        let calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let calls = self.0.lock();
         let found = calls
             .iter()
             .find(|(id, over)| id == session && !over.is_cancelled());

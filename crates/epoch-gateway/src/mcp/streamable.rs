@@ -1,4 +1,8 @@
 //! MCP over streamable HTTP.
+//!
+//! **Invariant:** a client cannot cut the gateway off from a fenced call's result. Cancellations
+//! end here, the end of a session waits for this gateway's calls in it, and the gateway resumes a
+//! broken event stream itself. Otherwise each impatient client would leave a call in doubt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +14,12 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
-use super::call::{self, Request, Response, Transport};
 use super::events::EventReader;
-use super::message::{Message, as_utf8, one_line, response_id};
+use super::message::{Message, as_utf8, one_line, response_id, text_at};
 use super::tools::Tools;
-use super::{read_barrier, result};
+use super::transport::{Request, Response, Transport};
+use super::{call, read_barrier, result};
+use crate::effect::{Effect, EffectTable};
 use crate::gate::{Failure, Gate};
 use crate::http::answer::{Answer, set, typed, whole};
 use crate::http::body::Body;
@@ -22,7 +27,6 @@ use crate::http::relay::{self, Relay};
 use crate::http::request::{header, media_type, summary};
 use crate::http::site::Site;
 use crate::http::upstream::{Reply, is_event_stream};
-use crate::meaning::{Meaning, Meanings};
 use crate::refusal::{self, Refusal};
 
 const JSON: &str = "application/json";
@@ -39,7 +43,7 @@ pub(crate) async fn post(
     let message = match parse(head, &body) {
         Ok(message) => message,
         Err(refusal) => {
-            gate.note(&refusal, &summary(head), None).await;
+            gate.report_refusal(&refusal, &summary(head), None).await;
             let mut answer = typed(JSON, result::malformed(&body, &refusal));
             *answer.status_mut() = StatusCode::BAD_REQUEST;
             set(answer.headers_mut(), "epoch-reason", refusal.reason);
@@ -68,17 +72,17 @@ pub(crate) async fn post(
     }
     let action = site
         .credentials(head)
-        .and_then(|it| tools.action(&message, it));
-    let meanings = tools.meanings(&message);
+        .and_then(|credentials| tools.action(&message, credentials));
+    let effects = tools.effects(&message);
     let call = |relay| {
         let transport = Streamable {
             site: Arc::clone(site),
             head: head.clone(),
             relay,
-            meanings: meanings.clone(),
+            effects: effects.clone(),
             _session: site.sessions.enter(&head.headers),
         };
-        call::pass(Arc::clone(gate), action, message, meanings, transport).map(|response| {
+        call::pass(Arc::clone(gate), action, message, effects, transport).map(|response| {
             match response {
                 Response::Message(message) => Ok(typed(JSON, message)),
                 Response::Rejected(answer) => Ok(answer),
@@ -118,7 +122,7 @@ fn parse(head: &Parts, body: &Bytes) -> refusal::Result<Message> {
     for (name, value) in [("mcp-method", &message.method)].into_iter().chain(tool) {
         let value = value.as_deref().unwrap_or_default();
         let wrapped = || format!("=?base64?{}?=", BASE64_STANDARD.encode(value));
-        if header(&head.headers, name)?.is_some_and(|it| it != value && it != wrapped()) {
+        if header(&head.headers, name)?.is_some_and(|given| given != value && given != wrapped()) {
             return Err(Refusal::invalid(format!(
                 "the header {name} disagrees with the body"
             )));
@@ -142,7 +146,7 @@ struct Streamable {
     /// The caller's, with its session and credentials.
     head: Parts,
     relay: Relay,
-    meanings: Meanings,
+    effects: EffectTable,
     _session: Option<tokio_util::sync::DropGuard>,
 }
 
@@ -168,7 +172,7 @@ impl Transport for Streamable {
         };
         let is_poll = permit.is_none();
         let response = self.site.upstream.call(outgoing, permit).await?;
-        if is_poll && is_passing(response.status()) {
+        if is_poll && is_transient(response.status()) {
             return Err(Failure::Lost(format!(
                 "the server answered {}",
                 response.status()
@@ -179,20 +183,20 @@ impl Transport for Streamable {
         }
         let (head, body) = response.into_parts();
         let body = body.whole(self.site.settings.body_bytes_max()).await?;
-        let code = call::at(&body, "error.code").unwrap_or_default();
+        let code = text_at(&body, "error.code").unwrap_or_default();
         let is_response = response_id(&body).as_ref() == Some(id);
         match (
             head.status.as_u16(),
-            self.meanings.listed(head.status.as_str()),
+            self.effects.listed(head.status.as_str()),
         ) {
-            (200..300, _) | (_, Some(Meaning::Done)) if is_response => {
+            (200..300, _) | (_, Some(Effect::Done)) if is_response => {
                 Ok(Response::Message(as_utf8(&body)))
             }
             // Some servers send a tool's own error with this status.
-            (400, None) if is_response && self.meanings.of(&code) == Meaning::Done => {
+            (400, None) if is_response && self.effects.of(&code) == Effect::Done => {
                 Ok(Response::Message(as_utf8(&body)))
             }
-            (300..500, None) | (_, Some(Meaning::NotDone)) => {
+            (300..500, None) | (_, Some(Effect::NotDone)) => {
                 Ok(Response::Rejected(Answer::from_parts(head, body)))
             }
             _ => Err(Failure::Lost(format!(
@@ -255,7 +259,7 @@ impl Streamable {
             tokio::time::sleep(pause).await;
             let request = self.site.upstream.request(head, Bytes::new());
             match self.site.upstream.call(request, None).await {
-                Ok(response) if !is_passing(response.status()) => return response,
+                Ok(response) if !is_transient(response.status()) => return response,
                 _ => pause = RESUME_PAUSE_MAX.min(pause * 2),
             }
         }
@@ -264,7 +268,7 @@ impl Streamable {
 
 /// Whether the gateway's own request may succeed later. A server says 409 until it has noticed that
 /// the earlier stream is broken.
-fn is_passing(status: StatusCode) -> bool {
+fn is_transient(status: StatusCode) -> bool {
     matches!(status.as_u16(), 408 | 409 | 425 | 429 | 500 | 502..)
 }
 

@@ -7,9 +7,9 @@ use anyhow::{Context as _, ensure};
 use epoch_core::Reason;
 
 use super::message::{Message, TOOLS_CALL};
+use crate::effect::EffectTable;
 use crate::gate::{Action, Credentials, Proof};
 use crate::json::{self, Object};
-use crate::meaning::Meanings;
 use crate::refusal::{Refusal, Result, excerpt};
 use crate::rule::{Rule, Write};
 use crate::settings::{RuleSettings, Settings};
@@ -33,9 +33,9 @@ impl Tools {
                 rule.idempotent_for().is_none(),
                 "MCP has no idempotency keys; give idempotent_for only under [[route]]"
             );
-            Rule::new(rule, &["tool", "arguments."], upstream)
+            Ok(Rule::new(rule, &["tool", "arguments."], upstream)?)
         };
-        let read_only = settings.read_only_tools.iter().flat_map(|it| &it.0);
+        let read_only = settings.read_only_tools.iter().flat_map(|words| &words.0);
         let mut named = BTreeMap::from_iter(read_only.map(|name| (name.clone(), None)));
         for tool in &settings.tool {
             let name = tool
@@ -63,6 +63,7 @@ impl Tools {
         })
     }
 
+    /// Whether the message must pass the gate: every tool call that is not listed as read-only.
     pub(crate) fn fences(&self, message: &Message) -> bool {
         (message.tool.as_ref()).is_some_and(|tool| !matches!(self.named.get(tool), Some(None)))
     }
@@ -74,9 +75,9 @@ impl Tools {
             .as_ref()
     }
 
-    pub(super) fn meanings(&self, message: &Message) -> Meanings {
+    pub(super) fn effects(&self, message: &Message) -> EffectTable {
         self.rule(message)
-            .map(|it| it.meanings.clone())
+            .map(|rule| rule.effects.clone())
             .unwrap_or_default()
     }
 

@@ -53,8 +53,10 @@ impl FromStr for Size {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let bytes = epoch_proto::parse_size(text).and_then(|it| usize::try_from(it).ok());
-        let bytes = bytes.filter(|it| (1..=1 << 30).contains(it)).map(Self);
+        let bytes = epoch_proto::parse_size(text).and_then(|bytes| usize::try_from(bytes).ok());
+        let bytes = bytes
+            .filter(|bytes| (1..=1 << 30).contains(bytes))
+            .map(Self);
         bytes.with_context(|| {
             format!("{text:?} is not a size of up to 1GiB, such as 512KiB or 32MiB")
         })
@@ -85,7 +87,11 @@ impl From<Value> for Words {
 
 impl Words {
     pub(crate) fn parsed<T: FromStr<Err: Into<Error>>>(&self) -> Result<Vec<T>> {
-        let parse = |it: &String| it.parse().map_err(Into::into).context(format!("{it:?}"));
+        let parse = |word: &String| {
+            word.parse()
+                .map_err(Into::into)
+                .context(format!("{word:?}"))
+        };
         self.0.iter().map(parse).collect()
     }
 }

@@ -9,7 +9,7 @@ use crate::gate::{Failure, Permit};
 use crate::http::answer::Answer;
 
 #[derive(Debug)]
-pub(super) struct Effect {
+pub(super) struct AppliedWrite {
     pub(super) attempt: Attempt,
     pub(super) call: Uuid,
     key: Vec<u8>,
@@ -30,7 +30,7 @@ pub(super) async fn send(
     permit: Permit,
 ) -> Result<Answer, Failure> {
     permit.check()?;
-    let effect = Effect {
+    let effect = AppliedWrite {
         attempt,
         call: permit.call,
         key,
@@ -40,7 +40,7 @@ pub(super) async fn send(
 }
 
 /// A success names its effect by number.
-async fn serve(world: World, effect: Effect) -> Result<Answer, Failure> {
+async fn serve(world: World, effect: AppliedWrite) -> Result<Answer, Failure> {
     let is_payment = effect.attempt.step.path == PAY;
     world.delay().await;
     match world.draw(40) {
@@ -53,9 +53,9 @@ async fn serve(world: World, effect: Effect) -> Result<Answer, Failure> {
     }
     let number = {
         let mut state = world.lock();
-        let account = |effect: &Effect| (effect.attempt.step.api, effect.attempt.step.party);
+        let account = |effect: &AppliedWrite| (effect.attempt.step.api, effect.attempt.step.party);
         let is_same =
-            |other: &Effect| other.key == effect.key && account(other) == account(&effect);
+            |other: &AppliedWrite| other.key == effect.key && account(other) == account(&effect);
         if let Some(earlier) = state
             .effects
             .iter()

@@ -12,9 +12,10 @@ use super::world::World;
 use super::{api, issuer};
 use crate::gate::{Gate, Permit};
 use crate::http::answer::{self, Answer};
+use crate::http::keying::Keying;
 use crate::http::request::tests::head;
 use crate::http::request::{Content, segments};
-use crate::http::write::{self, Keying};
+use crate::http::{action, write};
 
 const MAIL: &str = "/mail";
 const SCALE: &str = "/scale";
@@ -172,18 +173,18 @@ async fn call(world: &World, gate: Arc<Gate>, attempt: Attempt, certificate: &st
     let rule = route.unwrap().rule.as_ref().unwrap();
     let content = Content::of(&head, b"").unwrap();
     let credentials = site.credentials(&head).unwrap();
-    let action = write::action(credentials, rule, &head, &content, &Vec::new()).unwrap();
+    let action = action::of_write(credentials, rule, &head, &content, &Vec::new()).unwrap();
 
     let call = action.call.as_ref().unwrap().id;
     let keying = Keying::of(rule, &action);
-    let meanings = rule.meanings.clone();
+    let effects = rule.effects.clone();
     let world = world.clone();
     let send = async move |permit: Permit| {
         keying.apply(&mut head.headers, &permit);
         let key = head.headers["idempotency-key"].as_bytes().to_vec();
         let is_repetition = permit.is_repetition;
         let answer = api::send(world, attempt, key, permit).await?;
-        Ok(write::with_outcome(answer, &meanings, is_repetition))
+        Ok(write::with_outcome(answer, &effects, is_repetition))
     };
     let passed = match action.idempotent_for {
         Some(_) => {

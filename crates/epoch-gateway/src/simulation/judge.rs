@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::api::Effect;
+use super::api::AppliedWrite;
 use super::job::Told;
 use super::world::State;
 
@@ -48,7 +48,7 @@ pub(super) fn judge(state: &State, tally: &mut Tally) -> Result<(), String> {
     Ok(())
 }
 
-fn fault_in(told: &Told, effects: &[Effect]) -> Option<String> {
+fn fault_in(told: &Told, effects: &[AppliedWrite]) -> Option<String> {
     let step = (told.attempt.job, told.attempt.place);
     let is_of_step =
         |number: &usize| (effects[*number].attempt.job, effects[*number].attempt.place) == step;

@@ -1,20 +1,23 @@
 //! All that outlasts a crash of the gateways, and the faults that come between crashes.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_guard::ledger::{Finish, Outcome, Resolution};
 use epoch_guard::sqlite::SqliteLedger;
 use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::api::Effect;
+use super::api::AppliedWrite;
 use super::issuer::{Issuer, START_S};
 use super::job::{self, Job, PAY, ROUTES, Told};
+use crate::clock::simulated;
 use crate::gate::Gate;
 use crate::http::site::Site;
 use crate::ledger::Ledger;
+use crate::ledger::error::CommitError;
 use crate::ledger::sqlite::{self, Committer};
 use crate::settings::Settings;
 
@@ -35,12 +38,12 @@ pub(super) struct State {
     pub(super) jobs: Vec<Job>,
     pub(super) calls: usize,
     pub(super) told: Vec<Told>,
-    pub(super) effects: Vec<Effect>,
+    pub(super) effects: Vec<AppliedWrite>,
     pub(super) events: Vec<&'static str>,
 }
 
 fn wall_ms() -> u64 {
-    START_S * 1_000 + u64::try_from(super::time().unwrap().as_millis()).unwrap()
+    START_S * 1_000 + epoch_clock::ms(simulated::now().unwrap())
 }
 
 impl World {
@@ -66,7 +69,7 @@ impl World {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     pub(super) fn draw(&self, below: u64) -> u64 {
@@ -119,7 +122,7 @@ impl World {
         while let Some(job) = queue.recv().await {
             let fault = self.draw(100);
             if fault == 0 {
-                drop(job.committed.send(Err("the disk is full".into())));
+                drop(job.committed.send(Err(CommitError::FileLost)));
                 continue;
             }
             let mut state = self.lock();

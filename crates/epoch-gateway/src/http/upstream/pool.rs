@@ -1,11 +1,16 @@
 //! Connections to the upstream.
 //!
+//! **Invariant:** a request is written at most once, and its permit is checked after all waiting
+//! for a connection. [`Failure::NotSent`] is reported only if the upstream cannot have read the
+//! request. The gate closes such a call as not done, so a wrong report lets a retry repeat its
+//! effect.
+//!
 //! hyper's own pool cannot check a permit between connecting and sending, or keep writes off
 //! connections that the upstream is about to close.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -18,6 +23,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
@@ -29,7 +35,7 @@ use crate::gate::{Failure, Permit};
 /// A write that crosses the upstream's close is in doubt. gunicorn closes after 2 s of idleness.
 const WRITE_IDLE_MAX: Duration = Duration::from_millis(750);
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Within a permit.
+/// Shorter than a permit's life, so that a new connection can still be used.
 const CONNECT_WITHIN: Duration = Duration::from_secs(4);
 /// A connection that takes longer is still sending a body that the upstream did not wait for.
 const READY_WITHIN: Duration = Duration::from_millis(50);
@@ -60,22 +66,23 @@ impl Pool {
         can_repeat: bool,
         permit: Option<Permit>,
     ) -> Result<Response<Reply>, Failure> {
+        let idle_max = if can_repeat { IDLE_MAX } else { WRITE_IDLE_MAX };
         loop {
-            let reused = self
-                .reuse(if can_repeat { IDLE_MAX } else { WRITE_IDLE_MAX })
-                .await;
+            let reused = self.reuse(idle_max).await;
             let is_reused = reused.is_some();
             let mut connection = match reused {
                 Some(connection) => connection,
                 None => {
                     let connected = timeout(CONNECT_WITHIN, Box::pin(self.connect())).await;
                     let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
-                    connected.map_err(|it| {
-                        Failure::NotSent(format!("the upstream is unreachable: {it:#}"))
+                    connected.map_err(|error| {
+                        Failure::NotSent(format!("the upstream is unreachable: {error:#}"))
                     })?
                 }
             };
-            permit.as_ref().map(Permit::check).transpose()?;
+            if let Some(permit) = &permit {
+                permit.check()?;
+            }
             // Some servers close after a HEAD without saying so.
             let is_kept = request.method() != hyper::Method::HEAD;
             let mut error = match connection.try_send_request(request).await {
@@ -90,6 +97,7 @@ impl Pool {
                 Err(error) => error,
             };
             request = match error.take_message() {
+                // The idle connection was closed before any byte was written. Try another.
                 Some(request) if is_reused => request,
                 Some(_) => {
                     return Err(Failure::NotSent(
@@ -101,15 +109,12 @@ impl Pool {
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, VecDeque<(Connection, Duration)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+    /// The connection that was used last, if it has been idle for less than `idle_max`.
     async fn reuse(&self, idle_max: Duration) -> Option<Connection> {
         loop {
             let now = uptime();
             let (mut connection, since) = {
-                let mut idle = self.idle();
+                let mut idle = self.idle.lock();
                 idle.pop_front_if(|(_, since)| *since + IDLE_MAX < now);
                 idle.pop_back()?
             };
@@ -151,8 +156,9 @@ fn unanswered(error: &hyper::Error) -> Failure {
     use rustls::AlertDescription::{
         BadCertificate, CertificateExpired, CertificateRequired, UnknownCA,
     };
-    let io = std::error::Error::source(error).and_then(|it| it.downcast_ref::<std::io::Error>());
-    match io.and_then(|it| it.get_ref()?.downcast_ref()) {
+    let io =
+        std::error::Error::source(error).and_then(|source| source.downcast_ref::<std::io::Error>());
+    match io.and_then(|io| io.get_ref()?.downcast_ref()) {
         Some(rustls::Error::AlertReceived(
             BadCertificate | CertificateExpired | CertificateRequired | UnknownCA,
         )) => Failure::NotSent("the upstream demands a valid upstream_cert of the gateway".into()),
@@ -182,7 +188,7 @@ impl Reply {
             .await
             .transpose()
             .map_err(|error| lost(&error))?;
-        Ok(frame.map(|it| it.into_data().unwrap_or_default()))
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
     pub(crate) async fn whole(self, bytes_max: usize) -> Result<Bytes, Failure> {
@@ -203,7 +209,7 @@ impl Body for Reply {
     ) -> Poll<Option<std::io::Result<Frame<Bytes>>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         self.is_read = frame.is_none();
-        Poll::Ready(frame.map(|it| it.map_err(std::io::Error::other)))
+        Poll::Ready(frame.map(|frame| frame.map_err(std::io::Error::other)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -220,7 +226,7 @@ impl Drop for Reply {
         if let Some((connection, pool, since)) = self.from.take()
             && (self.is_read || self.is_end_stream())
         {
-            pool.idle().push_back((connection, since));
+            pool.idle.lock().push_back((connection, since));
         }
     }
 }

@@ -1,4 +1,11 @@
 //! The pipes to the server and to the client. Each message is one line.
+//!
+//! **Invariant:** a fenced call goes out under an id of the gateway's, and only the response with
+//! that id ends it. A client can reuse its own ids, so the response to a ping could otherwise close
+//! a call that is still running.
+//!
+//! Output to the client is queued, so that a paused client does not keep the gateway from reading
+//! outcomes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +27,7 @@ const QUEUED_BYTES_MAX: u32 = 64 << 20;
 pub(super) struct Pipes {
     server: Mutex<Option<ChildStdin>>,
     client: mpsc::UnboundedSender<(Vec<u8>, Option<OwnedSemaphorePermit>)>,
+    /// One permit for each byte that may still be queued for the client.
     room: Arc<Semaphore>,
     /// The gateway's requests, by id. `None` once the server's output has ended.
     awaited: Mutex<Option<BTreeMap<String, oneshot::Sender<Bytes>>>>,
@@ -54,10 +62,12 @@ impl Pipes {
         drop(self.client.send((one_line(message), room.ok())));
     }
 
+    /// Waits until the queue for the client is empty.
     pub(super) async fn flush(&self) {
         drop(self.room.acquire_many(QUEUED_BYTES_MAX).await);
     }
 
+    /// Writes one message. The permit is checked after the wait for the pipe's lock.
     pub(super) async fn to_server(
         &self,
         message: &[u8],
@@ -65,7 +75,9 @@ impl Pipes {
     ) -> Result<(), Failure> {
         let line = one_line(message);
         let mut server = self.server.lock().await;
-        permit.as_ref().map(Permit::check).transpose()?;
+        if let Some(permit) = &permit {
+            permit.check()?;
+        }
         let written = server.as_mut().ok_or_else(gone)?.write_all(&line).await;
         written.map_err(|error| Failure::Lost(format!("the server has stopped reading: {error}")))
     }
@@ -78,7 +90,7 @@ impl Pipes {
     ) -> Result<Bytes, Failure> {
         let id = permit
             .as_ref()
-            .map_or_else(Uuid::new_v4, |it| it.call)
+            .map_or_else(Uuid::new_v4, |permit| permit.call)
             .to_string();
         let (sender, response) = oneshot::channel();
         self.awaited
@@ -113,15 +125,17 @@ impl Pipes {
                 .lock()
                 .await
                 .as_mut()
-                .and_then(|it| it.remove(id.as_str()?));
+                .and_then(|requests| requests.remove(id.as_str()?));
             match awaited {
                 Some(request) => drop(request.send(as_utf8(&line))),
                 None => self.to_client(&line).await,
             }
         }
+        // Dropping the senders puts every unanswered call in doubt.
         self.awaited.lock().await.take();
     }
 
+    /// Closes the server's input, which asks it to exit.
     pub(super) async fn close(&self) {
         self.server.lock().await.take();
     }

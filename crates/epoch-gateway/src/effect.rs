@@ -1,0 +1,216 @@
+//! What an upstream's answer says about a call's effect.
+//!
+//! **Invariant:** by default, an answer counts as "not done" only if servers give it before they
+//! act, or if it is a 4xx that asks for a retry. "Not done" lets the intent be sent again, so a
+//! wrong one repeats an effect. A wrong "done" only replays an error, and a wrong "in doubt" only
+//! blocks the scope until it is resolved. So a code that is not known here is "done".
+//!
+//! A rule overrides the defaults by its lists `done`, `not_done` and `in_doubt`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hyper::http::response::Parts;
+
+use crate::settings::RuleSettings;
+
+/// The code of a tool's result that reports a failure.
+pub(crate) const IS_ERROR: &str = "isError";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Effect {
+    /// The answer is final, even if it is an error. A retry of the intent gets it as a replay.
+    Done,
+    /// The upstream has not acted. A retry is forwarded.
+    NotDone,
+    /// The upstream may have acted, or may still act. The call stays open.
+    InDoubt,
+}
+
+/// What is wrong with a rule's list `name`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EffectListError {
+    #[error("{name} has {code:?}; list HTTP statuses, JSON-RPC errors or isError")]
+    UnknownCode { name: &'static str, code: String },
+    #[error("not_done cannot have the success {code}")]
+    SuccessNotDone { code: String },
+    #[error("{code} is in {name} and in another list")]
+    ListedTwice { name: &'static str, code: String },
+}
+
+/// A rule's exceptions from the defaults. A code is an HTTP status, a JSON-RPC error or [`IS_ERROR`].
+#[derive(Clone, Default)]
+pub(crate) struct EffectTable(Arc<BTreeMap<String, Effect>>);
+
+impl EffectTable {
+    pub(crate) fn new(settings: &RuleSettings) -> Result<Self, EffectListError> {
+        let mut listed = BTreeMap::new();
+        for (name, codes, effect) in [
+            ("done", &settings.done, Effect::Done),
+            ("not_done", &settings.not_done, Effect::NotDone),
+            ("in_doubt", &settings.in_doubt, Effect::InDoubt),
+        ] {
+            for code in codes.iter().flat_map(|words| &words.0).cloned() {
+                let is_code = code == IS_ERROR || matches!(code.parse::<i32>(), Ok(..0 | 200..600));
+                if !is_code {
+                    return Err(EffectListError::UnknownCode { name, code });
+                }
+                if effect == Effect::NotDone && code.starts_with('2') {
+                    return Err(EffectListError::SuccessNotDone { code });
+                }
+                let before = listed.insert(code.clone(), effect);
+                if before.is_some_and(|other| other != effect) {
+                    return Err(EffectListError::ListedTwice { name, code });
+                }
+            }
+        }
+        if settings.idempotent_for().is_some() {
+            // Such an upstream says this while the key is in use. A repetition is harmless there.
+            listed.entry("409".to_owned()).or_insert(Effect::NotDone);
+        }
+        Ok(Self(Arc::new(listed)))
+    }
+
+    /// The effect of a code, if the rule overrides its default.
+    pub(crate) fn listed(&self, code: &str) -> Option<Effect> {
+        self.0.get(code).copied()
+    }
+
+    /// The effect of an HTTP answer to a first attempt. An error that asks for a retry is never
+    /// done: it would be stored, and each retry would get it again, for days.
+    pub(crate) fn of_answer(&self, head: &Parts) -> Effect {
+        let effect = self.of(head.status.as_str());
+        #[cfg(feature = "planted-bugs")]
+        if epoch_lab::planted::Bug::RetryStoredAsDone.is_planted() {
+            return effect;
+        }
+        match (effect, head.status.as_u16()) {
+            (Effect::Done, 400..500) if asks_for_retry(head) => Effect::NotDone,
+            (Effect::Done, 500..) if asks_for_retry(head) => Effect::InDoubt,
+            _ => effect,
+        }
+    }
+
+    /// The effect of an HTTP answer to a call that was sent again.
+    ///
+    /// A 4xx ends the call only if it is the result for the idempotency key. Any other may come
+    /// from a proxy, or from before the upstream has looked the key up, and would hide the effect
+    /// of the first attempt. A 402, a declined payment, comes after that look-up.
+    pub(crate) fn of_repetition(&self, head: &Parts) -> Effect {
+        if !head.status.is_client_error() {
+            return self.of_answer(head);
+        }
+        let is_keys_result = head
+            .headers
+            .get("idempotent-replayed")
+            .is_some_and(|value| value == "true")
+            || head.status == 402
+            || self.listed(head.status.as_str()) == Some(Effect::Done);
+        match is_keys_result && !asks_for_retry(head) {
+            true => Effect::Done,
+            false => Effect::InDoubt,
+        }
+    }
+
+    /// The effect of a code: as the rule lists it, or by default.
+    pub(crate) fn of(&self, code: &str) -> Effect {
+        self.listed(code).unwrap_or_else(|| default_effect(code))
+    }
+}
+
+fn default_effect(code: &str) -> Effect {
+    match code.parse::<i32>().unwrap_or(0) {
+        // Servers send these before they act. Some send 400, 402 or 409 after a first step.
+        301 | 307 | 308 | 401 | 403..=408 | 411..=417 | 421..=423 | 425 | 426 | 428 | 429 | 431 => {
+            Effect::NotDone
+        }
+        // JSON-RPC's errors for the envelope, and MCP's for headers, capabilities, version and
+        // elicitation. Not "invalid params": servers also say that of a tool's output.
+        -32700 | -32600 | -32601 | -32022..=-32020 | -32042 => Effect::NotDone,
+        // The last three are the SDKs' closed connection, time-out and cancellation.
+        500..600 | -32000 | -32001 | -32800 => Effect::InDoubt,
+        _ => Effect::Done,
+    }
+}
+
+/// The SDKs of Stripe and OpenAI obey `Stripe-Should-Retry` and `X-Should-Retry` before all else.
+fn asks_for_retry(head: &Parts) -> bool {
+    let mut headers = head.headers.iter();
+    match headers.find(|(name, _)| name.as_str().ends_with("should-retry")) {
+        Some((_, value)) => value.as_bytes().eq_ignore_ascii_case(b"true"),
+        None => ["retry-after", "retry-after-ms"]
+            .iter()
+            .any(|name| head.headers.contains_key(*name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Settings;
+
+    #[test]
+    fn an_answer_that_asks_for_a_retry_is_not_done() {
+        for case @ (rule, status, (name, value), effect) in [
+            ("", 409, ("retry-after", "1"), Effect::NotDone),
+            ("", 400, ("stripe-should-retry", "true"), Effect::NotDone),
+            ("", 409, ("x-should-retry", "false"), Effect::Done),
+            ("", 202, ("retry-after", "1"), Effect::Done),
+            ("done = [503]", 503, ("retry-after", "1"), Effect::InDoubt),
+            (
+                "idempotent_for = '1h'",
+                409,
+                ("server", "a"),
+                Effect::NotDone,
+            ),
+        ] {
+            let effects = EffectTable::new(&Settings::parse(rule).unwrap().rule).unwrap();
+            let answer = hyper::Response::builder()
+                .status(status)
+                .header(name, value);
+            let (head, ()) = answer.body(()).unwrap().into_parts();
+            assert_eq!(effects.of_answer(&head), effect, "{case:?}");
+        }
+    }
+
+    #[test]
+    fn an_error_ends_a_repeated_call_only_if_it_is_the_keys_result() {
+        for case @ (status, is_replayed, effect) in [
+            (400, "false", Effect::InDoubt),
+            (404, "true", Effect::Done),
+            (402, "false", Effect::Done),
+            (500, "true", Effect::InDoubt),
+        ] {
+            let answer = hyper::Response::builder()
+                .status(status)
+                .header("idempotent-replayed", is_replayed);
+            let (head, ()) = answer.body(()).unwrap().into_parts();
+            assert_eq!(
+                EffectTable::default().of_repetition(&head),
+                effect,
+                "{case:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_status_has_its_default_meaning_unless_the_rule_lists_it() {
+        let lists = "done = [500]\nnot_done = [400, 503]";
+        for (rule, statuses, effect) in [
+            ("", "200 201 303 400 402 409", Effect::Done),
+            (
+                "",
+                "307 308 401 403 404 408 413 422 425 429",
+                Effect::NotDone,
+            ),
+            ("", "500 502 503 504", Effect::InDoubt),
+            (lists, "500 200", Effect::Done),
+            (lists, "400 503 429", Effect::NotDone),
+        ] {
+            let effects = EffectTable::new(&Settings::parse(rule).unwrap().rule).unwrap();
+            for status in statuses.split(' ') {
+                assert_eq!(effects.of(status), effect, "{status} under {rule:?}");
+            }
+        }
+    }
+}

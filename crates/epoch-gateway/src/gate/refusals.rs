@@ -1,0 +1,50 @@
+//! Reports refusals to the operator: in a metric, in the log and in the ledger.
+//!
+//! No decision depends on these records, so a failure to write one is only logged.
+
+use epoch_clock::unix_ms;
+use epoch_core::{Reason, error_chain};
+use epoch_guard::ledger::{Entry, RefusalRecord};
+use metrics::counter;
+
+use super::{Gate, LOG_TARGET};
+use crate::refusal::Refusal;
+
+impl Gate {
+    /// Counts, logs and records a refusal. `entry` is known once the certificate has verified.
+    pub(crate) async fn report_refusal(
+        &self,
+        refusal: &Refusal,
+        operation: &str,
+        entry: Option<&Entry>,
+    ) {
+        let reason = refusal.reason.as_str();
+        let detail = &refusal.detail;
+        let scope = entry.map_or("", |entry| entry.scope.as_str());
+        counter!("epoch_gateway_refusals_total", "reason" => reason).increment(1);
+        tracing::info!(target: LOG_TARGET, reason, operation, scope, detail, "refused");
+        // This is an outage, often of the ledger itself, and no decision about the caller.
+        if refusal.reason == Reason::NotForwarded {
+            return;
+        }
+        let certificate = entry.map(|entry| &entry.certificate);
+        let grant = certificate.and_then(|certificate| certificate.grant());
+        let call = entry.and_then(|entry| entry.call.as_ref());
+        let intent = call.and_then(|call| call.intent.as_ref());
+        let record = RefusalRecord {
+            at_ms: unix_ms(),
+            operation: operation.to_owned(),
+            scope: scope.to_owned(),
+            reason: reason.to_owned(),
+            message: detail.clone(),
+            holder: grant.map(|grant| grant.holder.as_str().to_owned()),
+            incarnation: certificate.map(|certificate| certificate.incarnation().to_string()),
+            epoch: certificate.map(|certificate| certificate.epoch().get()),
+            intent: intent.map(|intent| intent.as_str().to_owned()),
+        };
+        if let Err(error) = self.ledger.record_refusal(record).await {
+            let error = error_chain(&error);
+            tracing::warn!(target: LOG_TARGET, "the refusal is not recorded: {error}");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The checks of a caller's credentials that need no ledger.
+//!
+//! **Invariant:** only a verified certificate reaches the ledger. The SQLite ledger checks no
+//! signature, so a forged epoch would raise the fence and lock the real holder out.
+
+use epoch_clock::unix_ms;
+use epoch_core::{Presented, ProofVerifier, VerifyError};
+use epoch_guard::ledger::Entry;
+
+use super::action::{Action, Target};
+use crate::cluster::Cluster;
+use crate::refusal::{Refusal, Result};
+
+/// Verifies the certificate, and builds the request to the ledger. The ledger compares the
+/// certificate's scope with the one that is chosen here.
+pub(super) async fn verify(cluster: &dyn Cluster, action: &Action) -> Result<Entry> {
+    let presented = action.credentials.certificate.as_deref();
+    let token = epoch_core::trimmed(presented.unwrap_or_default());
+    if token.is_empty() {
+        return Err(Refusal::uncertified(
+            "no certificate came with the write, in Epoch-Certificate or a tool call's _meta",
+        ));
+    }
+    let certificate = cluster.verify(token).await;
+    let certificate = certificate.map_err(|error| unverified(&error))?;
+    Ok(Entry {
+        scope: match &action.target {
+            Target::Exactly(scope) => scope.clone(),
+            Target::Under(_) => certificate.scope().clone(),
+        },
+        token: token.into(),
+        certificate,
+        confirmed: None,
+        call: action.call.clone(),
+    })
+}
+
+/// The refusal for a failed verification. Without a trust bundle the fault is the gateway's, so the
+/// caller is told to retry.
+pub(super) fn unverified(error: &VerifyError) -> Refusal {
+    match error {
+        VerifyError::NoBundle | VerifyError::BundleExpired { .. } => Refusal::not_forwarded(
+            "the gateway has no valid trust bundle: its pin or endpoints are wrong, or the cluster is down",
+        ),
+        _ => Refusal::new(
+            error.reason(),
+            format!("the certificate does not verify: {error}"),
+        ),
+    }
+}
+
+/// Checks the scope's prefix and the proof. The ledger refuses a proof's replay.
+pub(super) fn authorize(action: &Action, entry: &mut Entry) -> Result<()> {
+    let scope = entry.scope.as_str();
+    if let Target::Under(prefix) = &action.target
+        && !scope.starts_with(prefix)
+    {
+        let detail =
+            format!("the certificate is for the scope {scope:?}, which is not under {prefix:?}");
+        return Err(Refusal::uncertified(detail));
+    }
+    if action.demands_proof
+        && let Some(call) = &mut entry.call
+    {
+        let missing = "no proof of possession came with the write; give the session a holder's key";
+        let Some(proof) = &action.credentials.proof else {
+            return Err(Refusal::uncertified(missing));
+        };
+        let presented = Presented {
+            certificate: &entry.certificate,
+            text: &entry.token,
+            method: &proof.method,
+            url: &proof.url,
+        };
+        let used = ProofVerifier::default().check(&proof.text, presented, unix_ms());
+        call.proof = Some(used.map_err(|error| match error {
+            epoch_core::ProofError::Url { .. } => {
+                Refusal::uncertified(format!("{error}, or set the gateway's public_url"))
+            }
+            _ => Refusal::uncertified(error),
+        })?);
+    }
+    Ok(())
+}

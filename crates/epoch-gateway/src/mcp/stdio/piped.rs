@@ -1,0 +1,75 @@
+//! The transport of one fenced call wait_ended stdio.
+//!
+//! A call can wait at the gate for seconds. So just before it is sent, this checks that its client,
+//! the front and the grant of `epochctl run` are still there.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::front::Front;
+use super::pipes::Pipes;
+use super::run_folder::RunFolder;
+use crate::gate::Failure;
+use crate::mcp::transport::{Request, Response, Transport};
+
+pub(super) struct Piped {
+    pub(super) pipes: Arc<Pipes>,
+    /// Takes the response that names a task, while the call goes on.
+    pub(super) early: mpsc::Sender<Bytes>,
+    pub(super) front: Front,
+    pub(super) run: Option<RunFolder>,
+    /// Cancelled once the client no longer waits for the call.
+    pub(super) wait_ended: CancellationToken,
+    /// Set once the gate has given the call its permit.
+    pub(super) is_admitted: Arc<AtomicBool>,
+}
+
+impl Piped {
+    /// The wrapper outlives its client and its grant only for the calls that it has forwarded.
+    fn check_wanted(&self) -> Result<(), Failure> {
+        let cause = if self.wait_ended.is_cancelled() {
+            "the client has cancelled the call"
+        } else if !self.front.is_alive() {
+            "the wrapper was told to end"
+        } else if self.run.as_ref().is_some_and(RunFolder::is_lost) {
+            "`epochctl run` has lost its scope"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::NotSent(cause.into()))
+    }
+}
+
+impl Transport for Piped {
+    type Rejection = std::convert::Infallible;
+
+    async fn exchange(
+        &mut self,
+        request: Request<'_>,
+        _: &Value,
+        message: Bytes,
+    ) -> Result<Response<Self::Rejection>, Failure> {
+        let permit = match request {
+            Request::Call(permit) => {
+                // In this order, a cancellation either stops the call or waits for its outcome.
+                self.is_admitted.store(true, Ordering::SeqCst);
+                self.check_wanted()?;
+                Some(permit)
+            }
+            Request::Poll { .. } => None,
+        };
+        self.pipes
+            .exchange(&message, permit)
+            .await
+            .map(Response::Message)
+    }
+
+    async fn answer_early(&mut self, response: Bytes) {
+        drop(self.early.send(response).await);
+    }
+}

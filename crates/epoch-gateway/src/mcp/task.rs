@@ -1,0 +1,73 @@
+//! Follows a task: a tool call that goes on after the server has responded.
+//!
+//! The gateway polls by itself, because the client may die or never ask. Only a completed or failed
+//! task has an outcome. A cancelled or forgotten one may have acted in part, so its call is in
+//! doubt.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::json;
+use uuid::Uuid;
+
+use super::message::{Message, text_at};
+use super::transport::{Request, Response, Transport};
+use crate::json::Object;
+
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A poll may be lost on a connection that has died in silence.
+const POLL_WITHIN: Duration = Duration::from_secs(15);
+/// Any other error says nothing about the task.
+const NO_SUCH_TASK: &[&str] = &["-32600", "-32601", "-32602"];
+
+/// Polls a task, and returns the response that the call would have had without it. `None` if the
+/// task was cancelled or lost. A failed poll is repeated until the gate gives the call up.
+pub(super) async fn follow<T: Transport>(
+    transport: &mut T,
+    call: &Message,
+    task: &str,
+) -> Option<Bytes> {
+    let envelope = Object::parse(&call.bytes)?;
+    let params = envelope.object("params").ok()?;
+    let mut meta = params.object("_meta").ok()?;
+    meta.retain(|name| name.starts_with("io.modelcontextprotocol/"));
+    let mut method = "tasks/get";
+    let mut pause = Duration::from_millis(25);
+    loop {
+        pause = POLL_PAUSE_MAX.min(pause * 2);
+        tokio::time::sleep(pause).await;
+        let id = json!(Uuid::new_v4());
+        let params = json!({"taskId": task, "_meta": meta});
+        let poll = json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params});
+        let asked =
+            transport.exchange(Request::Poll { method, task }, &id, poll.to_string().into());
+        let response = match tokio::time::timeout(POLL_WITHIN, asked).await {
+            Ok(Ok(Response::Message(response))) => response,
+            Ok(Ok(Response::Rejected(_))) => return None,
+            Ok(Err(_)) if !T::CAN_RECOVER => return None,
+            Ok(Err(_)) | Err(_) => continue,
+        };
+        if method == "tasks/result" {
+            return Some(response);
+        }
+        if text_at(&response, "error.code")
+            .is_some_and(|code| !NO_SUCH_TASK.contains(&code.as_str()))
+        {
+            continue;
+        }
+        match text_at(&response, "result.status")?.as_str() {
+            "cancelled" => return None,
+            "completed" | "failed" => method = "tasks/result",
+            _ => continue,
+        }
+        // The newer revision has the result in the task.
+        let response = Object::parse(&response)?;
+        let mut ended = response.object("result").ok()?;
+        ended.retain(|name| name == "result" || name == "error");
+        let result = ended.member("result").ok()?;
+        let error = ended.member("error").ok()?;
+        if result.is_some() || error.is_some() {
+            return Some(ended.with("jsonrpc", "2.0").to_vec().into());
+        }
+    }
+}
