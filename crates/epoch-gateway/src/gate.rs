@@ -26,6 +26,8 @@ mod barrier;
 mod caller;
 mod forward;
 mod permit;
+#[cfg(feature = "planted-bugs")]
+pub(crate) mod planted;
 mod readiness;
 mod refusals;
 mod resend;
@@ -75,7 +77,7 @@ impl Gate {
         let connecting = RemoteCluster::prepare(settings)?;
         let ledger = Ledger::open(settings, true).await?;
         #[cfg(feature = "planted-bugs")]
-        crate::planted::forget_doubts(&ledger).await?;
+        planted::forget_doubts(&ledger).await?;
         Ok(Self::new(ledger, connecting.await?))
     }
 
@@ -102,7 +104,7 @@ impl Gate {
         F: Future<Output = Sent<A>> + Send + 'static,
     {
         #[cfg(feature = "planted-bugs")]
-        let send = crate::planted::forward_early(&action, send);
+        let send = planted::forward_early(&action, send);
         let work = async move |gate: Arc<Self>, caller: Caller<A>| {
             let admission = gate.admit(&action, || caller.has_left()).await;
             match admission {

@@ -44,7 +44,7 @@
 //! | The program | `main.rs`, `cli.rs`, `operate.rs` | Commands, the log and exit codes; listing and resolving doubts. |
 //! | | `settings.rs`, `settings/` | Flags and the file. A new setting that a reload cannot change is also listed in `http/site.rs`. |
 //! | | `clock.rs`, `platform.rs` | The clock that the simulation replaces; what differs on macOS. |
-//! | Tests | `simulation.rs`, `simulation/`, `planted.rs`, `fuzz.rs` | Callers, gateways and APIs from a seed; planted bugs; the fuzz target. |
+//! | Tests | `simulation.rs`, `simulation/`, `gate/planted.rs`, `fuzz.rs` | Callers, gateways and APIs from a seed; planted bugs; the fuzz target. |
 
 mod addressee;
 mod check;
@@ -60,8 +60,6 @@ mod json;
 mod ledger;
 mod mcp;
 mod operate;
-#[cfg(feature = "planted-bugs")]
-mod planted;
 mod platform;
 mod refusal;
 mod rule;

@@ -188,7 +188,7 @@ impl Rule {
         let caller_key = write.intent.filter(|key| !UNSET.contains(key));
         matching.caller_key = caller_key.and_then(|key| IntentId::parse(key).ok());
         #[cfg(feature = "planted-bugs")]
-        crate::planted::widen(&mut matching);
+        crate::gate::planted::widen(&mut matching);
         matching
     }
 

@@ -4,9 +4,11 @@
 //! a crash drops the runtime. `judge.rs` compares what callers were told with what the APIs did.
 
 mod api;
+mod faults;
 mod issuer;
 mod job;
 mod judge;
+mod worker;
 mod world;
 
 use std::time::Duration;

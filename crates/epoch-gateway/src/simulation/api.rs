@@ -1,19 +1,11 @@
 //! The APIs, which fail in every way. Only `/pay` honours idempotency keys.
 
 use hyper::Response;
-use uuid::Uuid;
 
-use super::job::{Attempt, PAY};
+use super::job::{AppliedWrite, Attempt, PAY};
 use super::world::World;
 use crate::gate::{Failure, Permit};
 use crate::http::answer::Answer;
-
-#[derive(Debug)]
-pub(super) struct AppliedWrite {
-    pub(super) attempt: Attempt,
-    pub(super) call: Uuid,
-    key: Vec<u8>,
-}
 
 fn error(status: u16, asks_for_retry: bool) -> Result<Answer, Failure> {
     let mut answer = Response::builder().status(status);

@@ -1,23 +1,12 @@
-//! The callers. A job is a list of writes. Each of its workers makes them all, from the first, and
-//! repeats each until it has a final answer.
-
-use std::sync::Arc;
-use std::time::Duration;
+//! A job is a list of writes. A run records each attempt at one: what its caller was told, and what
+//! the API did.
 
 use fastrand::Rng;
-use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use super::world::World;
-use super::{api, issuer};
-use crate::gate::{Gate, Permit};
-use crate::http::answer::{self, Answer};
-use crate::http::keying::Keying;
-use crate::http::request::tests::head;
-use crate::http::request::{Content, segments};
-use crate::http::{action, write};
+use crate::http::answer::Answer;
 
-const MAIL: &str = "/mail";
+pub(super) const MAIL: &str = "/mail";
 const SCALE: &str = "/scale";
 pub(super) const PAY: &str = "/pay";
 
@@ -35,7 +24,7 @@ pub(super) struct Step {
     pub(super) path: &'static str,
     pub(super) api: usize,
     pub(super) party: usize,
-    value: usize,
+    pub(super) value: usize,
     /// Whether it repeats the step before it, but for another API or party.
     pub(super) is_twin: bool,
 }
@@ -108,95 +97,10 @@ impl Told {
     }
 }
 
-/// A worker learns of its successor only from a refusal.
-pub(super) async fn work(world: World, gates: [Arc<Gate>; 2], job: usize, worker: usize) {
-    let epoch = u64::try_from(worker).unwrap() + 1;
-    let certificate = issuer::certificate(&format!("jobs/{job}"), epoch);
-    loop {
-        let place = world.lock().jobs[job].workers[worker];
-        let Some(step) = world.lock().jobs[job].steps.get(place).copied() else {
-            return;
-        };
-        world.delay().await;
-        world.lock().calls += 1;
-        let gate = Arc::clone(&gates[usize::from(world.draw(2) == 0)]);
-        let attempt = Attempt {
-            job,
-            worker,
-            place,
-            step,
-        };
-        let patience = Duration::from_millis(if world.draw(8) == 0 { 30 } else { 60_000 });
-        let Ok(told) = timeout(patience, call(&world, gate, attempt, &certificate)).await else {
-            continue;
-        };
-        let next = match told.header("epoch-reason") {
-            Some("EPOCH_SUPERSEDED") => usize::MAX,
-            Some("INTENT_REUSED") => place + 1,
-            _ if told.answer.status() == 200 || told.header("idempotent-replayed").is_some() => {
-                place + 1
-            }
-            _ => place,
-        };
-        world.lock().told.push(told);
-        world.lock().jobs[job].workers[worker] = next;
-        if next == place {
-            sleep(Duration::from_millis(world.draw(5_000))).await;
-        }
-    }
-}
-
-/// What `http/write.rs` does, without the sockets.
-async fn call(world: &World, gate: Arc<Gate>, attempt: Attempt, certificate: &str) -> Told {
-    let Step {
-        path,
-        api,
-        party,
-        value,
-        ..
-    } = attempt.step;
-    // Where the route has the intent, the key is an SDK's random one.
-    let key = match path {
-        MAIL => format!("mail-{value}"),
-        _ => world.draw(u64::MAX).to_string(),
-    };
-    let headers = format!(
-        "Epoch-Certificate: {certificate}\nIdempotency-Key: {key}\nStripe-Account: {party}"
-    );
-    let mut head = head(&format!("POST {path}?value={value}"), &headers);
-    let site = &world.sites[api];
-    let path = segments(path, false).unwrap();
-    let route = site
-        .routes
-        .iter()
-        .find(|route| route.matches(&head.method, &path).is_some());
-    let rule = route.unwrap().rule.as_ref().unwrap();
-    let content = Content::of(&head, b"").unwrap();
-    let credentials = site.credentials(&head).unwrap();
-    let action = action::of_write(credentials, rule, &head, &content, &Vec::new()).unwrap();
-
-    let call = action.call.as_ref().unwrap().id;
-    let keying = Keying::of(rule, &action);
-    let effects = rule.effects.clone();
-    let world = world.clone();
-    let send = async move |permit: Permit| {
-        keying.apply(&mut head.headers, &permit);
-        let key = head.headers["idempotency-key"].as_bytes().to_vec();
-        let is_repetition = permit.is_repetition;
-        let answer = api::send(world, attempt, key, permit).await?;
-        Ok(write::with_outcome(answer, &effects, is_repetition))
-    };
-    let passed = match action.idempotent_for {
-        Some(_) => {
-            gate.pass_idempotent(action, move |permit| send.clone()(permit))
-                .await
-        }
-        None => gate.pass(action, send).await,
-    };
-    let answer = passed.map_or_else(|refusal| answer::refused(&refusal), answer::passed);
-    Told {
-        attempt,
-        call,
-        answer,
-    }
+/// A write that has taken effect at an API.
+#[derive(Debug)]
+pub(super) struct AppliedWrite {
+    pub(super) attempt: Attempt,
+    pub(super) call: Uuid,
+    pub(super) key: Vec<u8>,
 }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::api::AppliedWrite;
-use super::job::Told;
+use super::job::{AppliedWrite, Told};
 use super::world::State;
 
 /// What the runs have covered.

@@ -5,7 +5,8 @@ use epoch_lab::planted::Bug;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::gate::{Action, Failure, Permit, Sent};
+use super::action::Action;
+use super::permit::{Failure, Permit, Sent};
 use crate::ledger::Ledger;
 
 pub(crate) fn forward_early<A: Send + 'static, F: Future<Output = Sent<A>> + Send + 'static>(
