@@ -1,6 +1,7 @@
 //! The README and the docs: their commands run as printed, and their code is code that is tested.
 
 mod assurance;
+mod code_map;
 mod fencing;
 pub(crate) mod links;
 mod page;
