@@ -28,7 +28,8 @@ pub(crate) fn document() -> Result<&'static str> {
 
 fn build() -> Option<Value> {
     let proto = Proto::read()?;
-    let (mut paths, mut schemas) = (other_paths(), schemas::shared(&proto));
+    let mut paths = other_paths();
+    let mut schemas = schemas::shared(&proto);
     for route in rpcs::JSON_ROUTES {
         paths[route.path][route.method] = rpc_operation(&proto, route, &mut schemas)?;
     }
@@ -77,9 +78,11 @@ fn rpc_operation(proto: &Proto, route: &JsonRoute, schemas: &mut Value) -> Optio
         ),
         _ => (JSON, reply),
     };
-    let (name, needs) = (route.rpc.name, route.rpc.needs);
+    let name = route.rpc.name;
+    let needs = route.rpc.needs;
     let mut operation = operation(name, needs, &method.comment, media_type, &reply);
-    let (mut parameters, mut body) = (Vec::new(), Vec::new());
+    let mut parameters = Vec::new();
+    let mut body = Vec::new();
     let writes_record = matches!(route.rpc, rpcs::PUT_RECORD | rpcs::DELETE_RECORD);
     for field in &proto.messages.get(&method.request)?.fields {
         match field.name() {
@@ -118,7 +121,8 @@ fn other_paths() -> Value {
         &schemas::reference("KeepAliveResponse"),
     );
     losses["parameters"] = json!([session_parameter()]);
-    let (object, text) = (json!({"type": "object"}), json!({"type": "string"}));
+    let object = json!({"type": "object"});
+    let text = json!({"type": "string"});
     let keys = json!({"type": "array", "items": object});
     let keys = json!({"type": "object", "required": ["keys"], "properties": {"keys": keys}});
     let ready = "Succeeds if an acquire through this node would.";

@@ -199,7 +199,8 @@ impl Drop for UnprovenRequest {
     fn drop(&mut self) {
         let connection = &self.connection;
         if !connection.is_proven() {
-            let (id, now) = (connection.id, Instant::now());
+            let id = connection.id;
+            let now = Instant::now();
             connection
                 .connections
                 .update(|table| table.end(id, self.completed, now));

@@ -82,7 +82,9 @@ mod tests {
         drop(anonymous);
         assert!(take(&a).is_none(), "it has its half");
         drop(a1);
-        drop((take(&a).unwrap(), a2, b1));
+        drop(take(&a).unwrap());
+        drop(a2);
+        drop(b1);
         assert!(quota.usage.lock().by_principal.is_empty());
         assert!(
             [None, None, None, None]

@@ -131,7 +131,8 @@ impl Schedule {
         &self,
         work: impl FnOnce(BackupFolder) -> T + Send + 'static,
     ) -> anyhow::Result<T> {
-        let (folder, (done, result)) = (self.folder.clone(), oneshot::channel());
+        let folder = self.folder.clone();
+        let (done, result) = oneshot::channel();
         std::thread::Builder::new().spawn(move || drop(done.send(work(folder))))?;
         Ok(result.await?)
     }

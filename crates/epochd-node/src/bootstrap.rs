@@ -1,8 +1,8 @@
-//! A node's bootstrap file: its cluster, its id and the first voters. Also the join token, from which a new
-//! member's bootstrap file is made.
+//! A node's bootstrap file: its cluster, its id and the first voters. Also the join token, from
+//! which a new member's bootstrap file is made.
 //!
-//! Only a folder with a bootstrap file may start a node, so that a mistyped path is an error and not a new,
-//! empty member.
+//! Only a folder with a bootstrap file may start a node, so that a mistyped path is an error and
+//! not a new, empty member.
 //!
 //! On disk it is `seed.json`, and messages and the command line call it a seed.
 
@@ -199,7 +199,8 @@ impl BootstrapFile {
         }
         const REPAIR: &str = "or copy another node's and change its \"node\"";
         let path = folder.join(FILE_NAME);
-        let (file, dir) = (path.display(), folder.display());
+        let file = path.display();
+        let dir = folder.display();
         let bytes = match read_bounded(&RealFs, &path, FILE_BYTES_MAX) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

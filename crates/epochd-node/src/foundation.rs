@@ -34,10 +34,8 @@ pub struct Foundation {
 impl Foundation {
     /// Locks a data folder, and reads its bootstrap file, keys and certificate.
     pub fn open(folder: &Path) -> anyhow::Result<(Self, PeerTls)> {
-        let (bootstrap, lock) = (
-            BootstrapFile::read(folder)?,
-            FolderLock::acquire(&RealFs, folder)?,
-        );
+        let bootstrap = BootstrapFile::read(folder)?;
+        let lock = FolderLock::acquire(&RealFs, folder)?;
         let begun = clock::boot();
         let keys = Keys::open(folder, bootstrap.node)?;
         let place = || format!("node {} in {}", bootstrap.node, folder.display());

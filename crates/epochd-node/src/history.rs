@@ -57,7 +57,7 @@ pub struct NodeHistory {
     settings: HistorySettings,
     checkpoints: Checkpoints,
     rollbacks: Rollbacks,
-    /// The lacking entries that no peer gave at the last attempt.
+    /// The lacking leaves that no peer gave at the last attempt.
     unavailable: ArcSwap<Vec<Range<u64>>>,
     /// By kind, and a number for each of its sources, such as a witness.
     findings: Mutex<BTreeMap<(&'static str, usize), HistoryFinding>>,
@@ -98,7 +98,7 @@ impl NodeHistory {
         }
     }
 
-    /// Blocks until all entries are durable. If the history's disk hangs, snapshots go on without that.
+    /// Blocks until all leaves are durable. If the history's disk hangs, snapshots go on without that.
     pub(crate) fn flush(&self) {
         // A simulation has one thread, which cannot wait for itself.
         if let Worker::Simulated(_) = self.writer {
@@ -122,16 +122,20 @@ impl NodeHistory {
         &self,
         work: impl FnOnce(&History) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (store, permit) = (
-            Arc::clone(&self.store),
-            Arc::clone(&self.threads).acquire_owned().await,
-        );
-        blocking(move || (work(&store), permit).0).await?
+        let store = Arc::clone(&self.store);
+        let permit = Arc::clone(&self.threads).acquire_owned().await;
+        let working = blocking(move || {
+            // The thread owns the permit, so it stays taken if the caller gives up.
+            let _permit = permit;
+            work(&store)
+        });
+        working.await?
     }
 
-    /// Whether entries are lacking that a peer may still bring.
+    /// Whether leaves are lacking that a peer may still bring.
     pub fn is_fetching(&self) -> bool {
-        let (lacking, unavailable) = (self.store.report().lacking, self.unavailable.load());
+        let lacking = self.store.report().lacking;
+        let unavailable = self.unavailable.load();
         lacking.iter().any(|numbers| !unavailable.contains(numbers))
     }
 }
@@ -148,7 +152,7 @@ impl Node {
             self.consensus
                 .other_members()
                 .keys()
-                .all(|it| self.consensus.version_of(*it).is_some())
+                .all(|peer| self.consensus.version_of(*peer).is_some())
         };
         let is_due = is_due(&self.state.read());
         if is_due
@@ -160,7 +164,8 @@ impl Node {
     }
 
     pub(crate) fn history_status(&self) -> Option<v1::HistoryStatus> {
-        let (state, report) = (self.state.read(), self.history.store.report());
+        let state = self.state.read();
+        let report = self.history.store.report();
         Some(v1::HistoryStatus {
             entries: state.history()?.size(),
             since_ms: report.since_ms.unwrap_or(state.now_ms()),
@@ -180,7 +185,8 @@ impl Node {
             if !was_known {
                 tracing::warn!("{problem}");
             }
-            let (kind, action) = (key.0.to_owned(), action.to_owned());
+            let kind = key.0.to_owned();
+            let action = action.to_owned();
             findings.insert(
                 key,
                 HistoryFinding {

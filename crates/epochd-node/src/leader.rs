@@ -150,8 +150,8 @@ fn still_leads(node: &Node, leadership: Leadership) -> bool {
     node.consensus.leading() == Some(leadership)
 }
 
-/// Commits an empty batch, and then the bootstrap file's first commands if the state has no trust bundle.
-/// Returns early if the leadership ends.
+/// Commits an empty batch, and then the bootstrap file's first commands if the state has no trust
+/// bundle. Returns early if the leadership ends.
 async fn establish(node: &Node, leadership: Leadership) {
     let mut commands = Vec::new();
     while still_leads(node, leadership) {

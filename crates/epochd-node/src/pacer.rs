@@ -29,7 +29,8 @@ mod tests {
 
     #[test]
     fn only_work_above_the_rate_is_paused_and_a_rest_ends_that() {
-        let (mut pacer, interval) = (Pacer::default(), Duration::from_millis(10));
+        let mut pacer = Pacer::default();
+        let interval = Duration::from_millis(10);
         let mut pause_ms = |at_ms| {
             pacer
                 .count(interval, Duration::from_millis(at_ms))

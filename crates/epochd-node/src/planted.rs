@@ -75,7 +75,8 @@ pub fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
             .request(scope, session, *request_id, terms)
         && let Ok(unused) = RequestId::new(request_id.get() + 1_000_000)
     {
-        (acquire.request_id, acquire.reissue) = (unused, true);
+        acquire.request_id = unused;
+        acquire.reissue = true;
     }
     acquire
 }

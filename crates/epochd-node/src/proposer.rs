@@ -2,6 +2,12 @@
 //!
 //! openraft appends one entry at a time and waits for its flush, so throughput comes from putting
 //! many commands into one entry.
+//!
+//! Commands enter the log in the order in which they were queued, so a batch that was void goes back
+//! to the front. Otherwise a write could fall behind the removal of its credential (`access/gate.rs`).
+//!
+//! A caller gets `NotLeader` or `Overloaded` only if its command certainly took no effect. Every doubt
+//! is `Unknown`, because the next leader may still commit the entry.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -135,7 +141,7 @@ async fn wait_for_commands(
         return std::future::pending().await;
     }
     let urgent = async {
-        let mut is_urgent = commands.iter().any(|it| it.2 == Urgency::Now);
+        let mut is_urgent = commands.iter().any(|queued| queued.2 == Urgency::Now);
         while !is_urgent && let Some(next) = queue.recv().await {
             is_urgent = next.2 == Urgency::Now;
             commands.push(next);
@@ -152,7 +158,8 @@ fn gather(
     queue: &mut mpsc::Receiver<QueuedCommand>,
 ) -> Vec<QueuedCommand> {
     let mut room = BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX;
-    let (mut batch, mut weight) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut weight = 0;
     let mut earlier = std::mem::take(left).into_iter();
     while weight < BATCH_WEIGHT_MAX {
         let Some(next) = earlier.next().or_else(|| queue.try_recv().ok()) else {
@@ -226,7 +233,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_command_in_no_hurry_waits_for_the_next_one_but_not_forever() {
         let (proposer, mut queue) = Proposer::new();
-        let (scope, epoch, by) = (Scope::parse("s").unwrap(), None, None);
+        let scope = Scope::parse("s").unwrap();
+        let epoch = None;
+        let by = None;
         let command = EncodedCommand::from(&Revoke { scope, epoch, by }.into());
         let send = |urgency| {
             let queued = (command.clone(), oneshot::channel().0, urgency);
@@ -240,7 +249,8 @@ mod tests {
             send(Urgency::Now);
             send(Urgency::WithNext);
         };
-        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut second = Vec::new();
         tokio::join!(wait_for_commands(&mut first, &mut queue), later);
         let urgencies: Vec<_> = first.iter().map(|(.., urgency)| *urgency).collect();
         assert_eq!(urgencies, [Urgency::WithNext, Urgency::Now]);
@@ -251,7 +261,9 @@ mod tests {
     #[test]
     fn a_batch_stays_within_its_bytes_and_nothing_is_left_out() {
         let (proposer, mut queue) = Proposer::new();
-        let (scope, epoch, by) = (Scope::parse(&"s".repeat(512)).unwrap(), None, None);
+        let scope = Scope::parse(&"s".repeat(512)).unwrap();
+        let epoch = None;
+        let by = None;
         let command = EncodedCommand::from(&Revoke { scope, epoch, by }.into());
         for _ in 0..2_000 {
             proposer

@@ -42,17 +42,12 @@ impl Node {
         tasks: &TaskTracker,
         stop: &CancellationToken,
     ) -> anyhow::Result<Arc<Self>> {
-        let Foundation {
-            bootstrap,
-            keys,
-            paths,
-            lock,
-            begun,
-            dialer,
-        } = foundation;
+        let bootstrap = foundation.bootstrap;
+        let paths = foundation.paths;
         let metrics = Metrics::new(bootstrap.node, &config.timed_calls);
         let traces = Traces::start(config.collector.as_ref(), &bootstrap, &metrics).await?;
-        let (watches, notices) = (Watches::default(), Notices::default());
+        let watches = Watches::default();
+        let notices = Notices::default();
         let history = Arc::new(NodeHistory::new(&paths, &bootstrap, &config.history));
         let (timers, events) = mpsc::unbounded_channel();
         let host = NodeHost {
@@ -67,11 +62,11 @@ impl Node {
         let starting = Consensus::start(Config {
             bootstrap: bootstrap.for_consensus(),
             paths,
-            begun,
+            begun: foundation.begun,
             timing: config.timing,
             storage: config.storage,
             host: Arc::new(host),
-            dialer,
+            dialer: foundation.dialer,
         });
         let (consensus, consensus_tasks) = starting.await.context(place)?;
         let (serving, is_serving) = watch::channel(None);
@@ -83,7 +78,7 @@ impl Node {
             bootstrap,
             state: consensus.state.clone(),
             consensus,
-            keys,
+            keys: foundation.keys,
             denials: Denials::default(),
             rates: Rates::default(),
             workload_tokens: WorkloadTokens::default(),
@@ -101,7 +96,7 @@ impl Node {
             quotas: Quotas::new(),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
-            renewals: Mutex::new(RenewalTable::new(begun)),
+            renewals: Mutex::new(RenewalTable::new(foundation.begun)),
             notes: PeerStreams::default(),
             filling: Mutex::default(),
             sweeping: Arc::default(),
@@ -112,11 +107,17 @@ impl Node {
             serving,
             stopping: stop.clone(),
             program: config.program,
-            _lock: lock,
+            _lock: foundation.lock,
         });
-        let (consensus, metrics) = (|| node.consensus.clone(), node.metrics.clone());
-        let proposing = proposer::run(consensus(), is_serving.clone(), proposals, metrics);
-        let checking = leadership_checks::run(consensus(), is_serving.clone(), read_queue);
+
+        let proposing = proposer::run(
+            node.consensus.clone(),
+            is_serving.clone(),
+            proposals,
+            node.metrics.clone(),
+        );
+        let checking =
+            leadership_checks::run(node.consensus.clone(), is_serving.clone(), read_queue);
         let renewing = keepalives::run(Arc::clone(&node), is_serving, keepalive_queue);
         let own_tasks = [
             ("timers", timers::run(Arc::clone(&node), events).boxed()),

@@ -120,7 +120,7 @@ impl<'a> NewFolders<'a> {
         Ok(())
     }
 
-    /// Calls `fill` for each folder and then writes its bootstrap file, so that a folder with a bootstrap file is
+    /// Calls `fill` for each folder and then writes its bootstrap file, so that a folder with one is
     /// complete. Returns the folders.
     pub(crate) fn write_bootstrap_files(
         self,

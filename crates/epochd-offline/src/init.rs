@@ -129,7 +129,8 @@ pub fn on_one_host(
 /// Creates a new cluster, and returns its nodes' folders.
 ///
 /// # Errors
-/// A folder already has a bootstrap file or certificates, or cannot be written; or the CA cannot be used.
+/// A folder already has a bootstrap file or certificates, or cannot be written; or the CA cannot be
+/// used.
 pub fn create_cluster(
     out: &Path,
     nodes: &BTreeMap<NodeId, Addresses>,

@@ -73,7 +73,7 @@ fn read(folder: &Path, index: Option<u64>) -> anyhow::Result<InspectReport> {
         at_most: index.unwrap_or(u64::MAX),
     };
     let intact = inspect_snapshots(folder, &mut report, &mut base);
-    inspect_checkpoint(folder, &intact, &fresh, &mut report, &mut base)?;
+    inspect_state_cache(folder, &intact, &fresh, &mut report, &mut base)?;
     let log = report.check(inspect_log(&RealFs, &folder.join("log")));
     let log_is_new = log.as_ref().is_some_and(|(log, _)| {
         log.vote.is_none() && log.last_index.is_none() && log.purged.is_none()
@@ -109,16 +109,16 @@ fn inspect_small_files(
 ) {
     let keys = report.check(Keys::open(folder, bootstrap.node));
     if keys.is_some_and(|keys| keys.is_empty()) {
-        let note =
+        let remark =
             "it has no signing key: it will make one, which the root key has to put in a bundle";
-        report.notes.push(note.to_owned());
+        report.notes.push(remark.to_owned());
     }
     report.check(PeerTls::open(folder, bootstrap.peer_name()));
     report.check(check_owner(folder, &bootstrap.for_consensus(), log_is_new));
     report.check(check_rollbacks_file(folder));
     if let Some(Some(why)) = report.check(remembered_loss(folder)) {
-        let note = format!("it neither votes nor leads: {why}");
-        report.notes.push(note);
+        let remark = format!("it neither votes nor leads: {why}");
+        report.notes.push(remark);
     }
 }
 
@@ -167,8 +167,9 @@ fn inspect_snapshots(
     intact
 }
 
-/// sled writes when it opens a table, so it gets a copy.
-fn inspect_checkpoint(
+/// sled writes when it opens a table, so it gets a copy. The folder, the report and the messages
+/// call the state cache "checkpoint".
+fn inspect_state_cache(
     folder: &Path,
     intact: &[SnapshotFile],
     fresh: &State,
@@ -185,10 +186,10 @@ fn inspect_checkpoint(
     let space = "the checkpoint is read from a copy: TMPDIR must name a folder with room for it";
     let temporary = tempfile::tempdir().context(space)?;
     let copy = temporary.path().join("checkpoint");
-    let bytes = copy_checkpoint(&original, &copy)
+    let bytes = copy_state_cache(&original, &copy)
         .with_context(|| format!("{} cannot be copied", original.display()))
         .context(space)?;
-    match load_checkpoint(&copy, intact, fresh)? {
+    match load_state_cache(&copy, intact, fresh)? {
         Ok(Some((state, meta))) => {
             report.checkpoint = Some(StoredState::of(&original, bytes, &state, &meta));
             base.offer(state, meta);
@@ -212,12 +213,12 @@ fn inspect_checkpoint(
     Ok(())
 }
 
-fn load_checkpoint(
+fn load_state_cache(
     folder: &Path,
     intact: &[SnapshotFile],
     fresh: &State,
 ) -> anyhow::Result<Result<Option<(State, SnapshotMeta)>, Unusable>> {
-    let (mut checkpoint, found) = StateCache::open(folder, fresh)?;
+    let (mut cache, found) = StateCache::open(folder, fresh)?;
     let chain = match found {
         Ok(chain) => chain,
         Err(why) => return Ok(Err(why)),
@@ -226,11 +227,11 @@ fn load_checkpoint(
     let file = intact
         .iter()
         .find(|file| Some(state_cache::Base::from(&file.meta)) == begins_at);
-    Ok(checkpoint.load(&RealFs, file)?)
+    Ok(cache.load(&RealFs, file)?)
 }
 
 /// Copies the folder and its marker file. Returns the folder's size in bytes.
-fn copy_checkpoint(from: &Path, to: &Path) -> io::Result<u64> {
+fn copy_state_cache(from: &Path, to: &Path) -> io::Result<u64> {
     let marker = state_cache::marker_file(from);
     if marker.exists() {
         std::fs::copy(marker, state_cache::marker_file(to))?;

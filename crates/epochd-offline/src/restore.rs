@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use epoch_consensus::offline::{voters_of, write_restored_folder};
 use epoch_consensus::{Addresses, clock};
+use epoch_core::epoch_time::{floor_at, ms_of};
 use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
 use epoch_history::Block;
 use epoch_machine::{AHEAD_MS_MAX, NewIncarnation, State};
@@ -170,7 +171,10 @@ fn read_root_key(path: &Path) -> anyhow::Result<RootKey> {
 fn check_not_ahead(args: &RestoreArgs, known_ms: u64) -> anyhow::Result<()> {
     let limit_ms = known_ms.saturating_add(AHEAD_MS_MAX);
     let times = [
-        ("--min-epoch", args.min_epoch.map(|epoch| epoch.get() >> 10)),
+        (
+            "--min-epoch",
+            args.min_epoch.map(|epoch| ms_of(epoch.get())),
+        ),
         ("--after", args.after.map(incarnation_ms)),
     ];
     for (flag, ms) in times {
@@ -180,7 +184,7 @@ fn check_not_ahead(args: &RestoreArgs, known_ms: u64) -> anyhow::Result<()> {
                 "nothing was restored: the time in {flag} is {ahead} ahead of this machine's clock and of the \
                  backup, and a cluster grants nothing while its time is over an hour ahead. Check the value \
                  and the clock. The highest epoch that can be given now is {}",
-                (limit_ms << 10).saturating_sub(1)
+                floor_at(limit_ms).saturating_sub(1)
             );
         }
     }
@@ -190,7 +194,7 @@ fn check_not_ahead(args: &RestoreArgs, known_ms: u64) -> anyhow::Result<()> {
 /// The lowest replicated time of the new incarnation.
 fn now_ms(state: &State, wall_ms: u64, min_epoch: Option<Epoch>) -> anyhow::Result<u64> {
     match min_epoch {
-        Some(epoch) => Ok(wall_ms.max((epoch.get() >> 10).saturating_add(1))),
+        Some(epoch) => Ok(wall_ms.max(ms_of(epoch.get()).saturating_add(1))),
         None if wall_ms >= state.now_ms() => Ok(wall_ms),
         None => Err(anyhow!(
             "this machine's clock is {} behind the backup's time: correct it. If the cluster's time \

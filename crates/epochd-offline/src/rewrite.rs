@@ -13,7 +13,8 @@ use tempfile::NamedTempFile;
 /// file is a mount point, it is overwritten, while a complete copy is on the disk beside it.
 pub(crate) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
-    let (old, folder) = (fs::metadata(&path)?, path.parent().unwrap_or(&path));
+    let old = fs::metadata(&path)?;
+    let folder = path.parent().unwrap_or(&path);
     let mut new = NamedTempFile::new_in(folder)?;
     new.write_all(bytes)?;
     let is_alike = fchown(&new, Some(old.uid()), Some(old.gid()))

@@ -88,7 +88,8 @@ impl Caller {
     }
 
     pub(crate) fn connection(&self, node: NodeId, token: &str) -> Connection {
-        let (network, machine) = (self.network.clone(), self.machine);
+        let network = self.network.clone();
+        let machine = self.machine;
         let connector = tower::service_fn(move |uri| {
             let connecting = network.clone().connect(machine, uri);
             async { connecting.await.map(TokioIo::new) }
@@ -126,25 +127,25 @@ impl Caller {
         token: Option<&str>,
         operation: Operation,
     ) -> Option<Outcome> {
-        let number = recording::with(|it| {
-            it.ledger.calls.push(Call {
+        let number = recording::with(|recording| {
+            recording.ledger.calls.push(Call {
                 operation: operation.clone(),
                 token: token.map(str::to_owned),
                 sent: self.network.now(),
-                from: it.ledger.last_step(),
+                from: recording.ledger.last_step(),
                 answered: None,
             });
-            it.ledger.calls.len() - 1
+            recording.ledger.calls.len() - 1
         });
         let to = self.connection(node, token.unwrap_or(OPERATOR));
         let is_open = matches!(operation, Operation::Write(Write::Open { .. }));
         let answer = match operation {
-            Operation::Read(it) => {
-                self.bounded(node, ANSWER_WITHIN, Box::pin(read(to, it)))
+            Operation::Read(query) => {
+                self.bounded(node, ANSWER_WITHIN, Box::pin(read(to, query)))
                     .await
             }
-            Operation::Write(it) => {
-                self.bounded(node, self.ttl, Box::pin(self.write(to, it)))
+            Operation::Write(write) => {
+                self.bounded(node, self.ttl, Box::pin(self.write(to, write)))
                     .await
             }
         };
@@ -152,10 +153,11 @@ impl Caller {
             Ok(answer) => Ok(answer),
             // It was opened, and has ended before the reply.
             Err(Some(Reason::SessionExpired | Reason::SessionStalled)) if is_open => return None,
-            Err(reason) => Err(reason.filter(|it| !UNKNOWN.contains(it))?),
+            Err(reason) => Err(reason.filter(|reason| !UNKNOWN.contains(reason))?),
         };
-        recording::with(|it| {
-            it.ledger.calls[number].answered = Some((it.ledger.last_step(), outcome.clone()));
+        recording::with(|recording| {
+            recording.ledger.calls[number].answered =
+                Some((recording.ledger.last_step(), outcome.clone()));
         });
         Some(outcome)
     }
@@ -210,8 +212,8 @@ fn has_key(certificate: &str) -> bool {
 
 fn granted(grants: &[v1::Grant]) -> Answer {
     Answer::Granted {
-        epochs: grants.iter().map(|it| it.epoch).collect(),
-        has_key: grants.iter().all(|it| has_key(&it.certificate)),
+        epochs: grants.iter().map(|grant| grant.epoch).collect(),
+        has_key: grants.iter().all(|grant| has_key(&grant.certificate)),
     }
 }
 
@@ -253,7 +255,8 @@ async fn acquire(to: Connection, write: Write) -> tonic::Result<Answer> {
             ))
         }
         Write::CancelWait(session, request_id, scope) => {
-            let (scope, session_id) = (scope.to_string(), session.to_string());
+            let scope = scope.to_string();
+            let session_id = session.to_string();
             let request = v1::CancelWaitRequest {
                 scope,
                 session_id,
@@ -272,7 +275,8 @@ async fn end_grant(to: Connection, write: Write) -> tonic::Result<Answer> {
     let mut client = EpochServiceClient::new(to);
     match write {
         Write::Release(session, scope, epoch) => {
-            let (scope, session_id) = (scope.to_string(), session.to_string());
+            let scope = scope.to_string();
+            let session_id = session.to_string();
             let reply = client
                 .release(v1::ReleaseRequest {
                     scope,
@@ -289,7 +293,9 @@ async fn end_grant(to: Connection, write: Write) -> tonic::Result<Answer> {
                 .ok_or_else(ended)
         }
         Write::Transfer(session, scope, epoch, to) => {
-            let (scope, session_id, to) = (scope.to_string(), session.to_string(), to.to_string());
+            let scope = scope.to_string();
+            let session_id = session.to_string();
+            let to = to.to_string();
             let reply = client
                 .transfer(v1::TransferRequest {
                     scope,
@@ -301,7 +307,8 @@ async fn end_grant(to: Connection, write: Write) -> tonic::Result<Answer> {
             Ok(Answer::Epoch(reply.get_ref().epoch))
         }
         Write::Revoke(_, scope, epoch) => {
-            let (scope, signatures) = (scope.to_string(), 0);
+            let scope = scope.to_string();
+            let signatures = 0;
             let reply = client
                 .revoke(v1::RevokeRequest {
                     scope,
@@ -328,7 +335,9 @@ async fn write_record(to: Connection, write: Write) -> tonic::Result<Answer> {
     else {
         unreachable!()
     };
-    let (scope, session_id, expected_revision) = (scope.to_string(), session.to_string(), expected);
+    let scope = scope.to_string();
+    let session_id = session.to_string();
+    let expected_revision = expected;
     let Some(value) = value else {
         let request = v1::DeleteRecordRequest {
             scope,
@@ -341,7 +350,8 @@ async fn write_record(to: Connection, write: Write) -> tonic::Result<Answer> {
             client.delete(request).await?.get_ref().revision,
         ));
     };
-    let (value, intent_id) = (value.bytes(), has_intent.then(|| value.number.to_string()));
+    let intent_id = has_intent.then(|| value.number.to_string());
+    let value = value.bytes();
     let request = v1::PutRecordRequest {
         scope,
         epoch,
@@ -357,11 +367,13 @@ async fn write_record(to: Connection, write: Write) -> tonic::Result<Answer> {
 }
 
 async fn change_access(to: Connection, write: Write) -> tonic::Result<Answer> {
-    let (mut client, prefix) = (PermissionServiceClient::new(to), Some(PREFIX.to_owned()));
+    let mut client = PermissionServiceClient::new(to);
+    let prefix = Some(PREFIX.to_owned());
     let changed = match write {
         Write::AddToken(label) => {
             let principal = tenant_of_token(&label).to_owned();
-            let (hash, ttl) = (encode_hash(&hash_of_token(&label)), None);
+            let hash = encode_hash(&hash_of_token(&label));
+            let ttl = None;
             client
                 .add_token(v1::AddTokenRequest {
                     principal,
@@ -405,18 +417,21 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
     let mut client = EpochServiceClient::new(to.clone());
     Ok(match read {
         Read::Scope(scope) => {
-            let (scope, queue_limit) = (scope.to_string(), 100);
+            let scope = scope.to_string();
+            let queue_limit = 100;
             let state = client
                 .get(v1::GetRequest { scope, queue_limit })
                 .await?
                 .into_inner();
             Answer::Scope {
-                held: state.epoch.zip(state.session.map(|it| it.parse().unwrap())),
+                held: state
+                    .epoch
+                    .zip(state.session.map(|session| session.parse().unwrap())),
                 is_delayed: state.delayed,
                 queue: state
                     .queue
                     .iter()
-                    .map(|it| it.session.parse().unwrap())
+                    .map(|waiter| waiter.session.parse().unwrap())
                     .collect(),
             }
         }
@@ -430,7 +445,8 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
                 .await?;
             let held = listed.get_ref().scopes.iter();
             Answer::Grants(
-                held.map(|it| (scope(&it.scope), it.epoch())).collect(),
+                held.map(|state| (scope(&state.scope), state.epoch()))
+                    .collect(),
                 Vec::new(),
             )
         }
@@ -443,9 +459,13 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
                 .get(request)
                 .await?
                 .into_inner();
-            let mut held =
-                Vec::from_iter(state.grants.iter().map(|it| (scope(&it.scope), it.epoch)));
-            let mut waited = Vec::from_iter(state.waits.iter().map(|it| scope(&it.scope)));
+            let mut held = Vec::from_iter(
+                state
+                    .grants
+                    .iter()
+                    .map(|grant| (scope(&grant.scope), grant.epoch)),
+            );
+            let mut waited = Vec::from_iter(state.waits.iter().map(|wait| scope(&wait.scope)));
             held.sort();
             waited.sort();
             Answer::Grants(held, waited)
@@ -454,7 +474,8 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
             .await
             .map(|()| Answer::Done(true))?,
         Read::Certify(id, scope, epoch) => {
-            let (scope, session_id) = (scope.to_string(), id.to_string());
+            let scope = scope.to_string();
+            let session_id = id.to_string();
             let request = v1::CertifyRequest {
                 scope,
                 epoch,
@@ -475,7 +496,11 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
                 .get(request)
                 .await?
                 .into_inner();
-            Answer::Record(record.value.map(|it| (Value::of(&it), record.revision)))
+            Answer::Record(
+                record
+                    .value
+                    .map(|bytes| (Value::of(&bytes), record.revision)),
+            )
         }
         Read::Backup => back_up(to).await?,
     })
@@ -504,7 +529,8 @@ pub(crate) async fn keep_alive(to: Connection, session_id: String) -> tonic::Res
 
 /// Keeps the backup for a restore.
 async fn back_up(to: Connection) -> tonic::Result<Answer> {
-    let (mut client, mut bytes) = (ClusterServiceClient::new(to), Vec::new());
+    let mut client = ClusterServiceClient::new(to);
+    let mut bytes = Vec::new();
     let mut chunks = client
         .backup(v1::BackupRequest::default())
         .await?
@@ -513,13 +539,14 @@ async fn back_up(to: Connection) -> tonic::Result<Answer> {
         bytes.extend(chunk.data);
     }
     let Backup { state, .. } = Backup::read(std::io::Cursor::new(bytes.clone())).unwrap();
-    recording::with(|it| it.backup = Some(bytes));
+    recording::with(|recording| recording.backup = Some(bytes));
     let held = state.list(PREFIX, None, None, 1_000).items.into_iter();
-    let held = held.map(|it| (it.scope, it.held.unwrap().epoch.get()));
+    let held = held.map(|state| (state.scope, state.held.unwrap().epoch.get()));
     let records = state
         .records()
         .filter(|(scope, _)| scope.as_str().starts_with(PREFIX));
-    let records = records
-        .filter_map(|(scope, it)| Some((scope.clone(), Value::of(it.value.as_ref()?.as_bytes()))));
+    let records = records.filter_map(|(scope, record)| {
+        Some((scope.clone(), Value::of(record.value.as_ref()?.as_bytes())))
+    });
     Ok(Answer::Backup(held.collect(), records.collect()))
 }

@@ -123,7 +123,8 @@ pub(crate) struct NodeMachine {
 
 impl NodeMachine {
     pub(crate) fn new(bootstrap: BootstrapFile, flush: Millis) -> Self {
-        let (keys, key) = (tempfile::tempdir().unwrap(), signing_key(bootstrap.node));
+        let keys = tempfile::tempdir().unwrap();
+        let key = signing_key(bootstrap.node);
         let file = keys.path().join(format!("keys/{}.p8", key.id()));
         std::fs::create_dir(file.parent().unwrap()).unwrap();
         std::fs::write(file, key.to_pkcs8().unwrap()).unwrap();
@@ -198,13 +199,19 @@ impl NodeMachine {
 
     /// Ends the process. `disk` is what the next one finds.
     pub(crate) fn crash(&mut self, disk: SimFs) {
-        (self.process, self.node, self.disk) = (None, Arc::default(), disk);
-        (self.may_have_failed, self.seen) = Default::default();
+        self.process = None;
+        self.node = Arc::default();
+        self.disk = disk;
+        self.may_have_failed = false;
+        self.seen = Inspection::default();
     }
 
     /// Ends its faults.
     pub(crate) fn heal(&mut self, flush: Millis) {
-        (self.flush, self.disk_hangs, self.stall, self.clock_ahead_ms) = (flush, false, 0, 0);
+        self.flush = flush;
+        self.disk_hangs = false;
+        self.stall = 0;
+        self.clock_ahead_ms = 0;
         self.disk
             .fail_at(u64::MAX / 2, DiskFault::Broken, Repeat::Once);
     }
@@ -230,7 +237,8 @@ impl NodeMachine {
 fn copy_in(real: &Path, disk: &SimFs, to: &Path) {
     disk.create_folder(to).unwrap();
     for entry in std::fs::read_dir(real).unwrap().map(Result::unwrap) {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         match from.is_dir() {
             true => copy_in(&from, disk, &to),
             false => disk.put(&to, &std::fs::read(from).unwrap()).unwrap(),
@@ -250,7 +258,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
         timed_calls: epochd_api::timed_calls().collect(),
         program: &SimulatedProgram,
     };
-    let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+    let tasks = TaskTracker::new();
+    let stop = CancellationToken::new();
     let node = Node::start(foundation, config, &tasks, &stop).await;
     let node = node.unwrap_or_else(|error| SimulatedProgram.stop(&format!("{error:#}")));
     let own = addresses(node.id);
@@ -263,7 +272,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
             .clone()
             .respond_to(PeerName { cluster_id, node }, request)
     };
-    let (limits, accepted) = (Http2Limits::PEER, listen(&own.peer));
+    let limits = Http2Limits::PEER;
+    let accepted = listen(&own.peer);
     tokio::spawn(serve(
         accepted,
         limits,
@@ -274,7 +284,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
 
     let clients = ClientService::new(&node, Routes::default());
     let respond = move |_, request| clients.clone().respond(request);
-    let (limits, accepted) = (Http2Limits::CLIENT, listen(&own.client));
+    let limits = Http2Limits::CLIENT;
+    let accepted = listen(&own.client);
     tokio::spawn(serve(accepted, limits, respond, tasks, stop));
     started.set(node).unwrap();
 }

@@ -47,8 +47,10 @@ impl Scenario {
         // A shorter session could not even be opened and used.
         let ttl = pick(random, &[2_000, 4_000, 10_000]).max(scenario.commit_time() * 8);
         let work = &mut scenario.work;
-        (work.ttl, work.hold) = (ttl, pick(random, &[100, 300, 600]));
-        (work.scopes, work.reads) = (random.u64(1..=4), pick(random, &[0, 0, 4]));
+        work.ttl = ttl;
+        work.hold = pick(random, &[100, 300, 600]);
+        work.scopes = random.u64(1..=4);
+        work.reads = pick(random, &[0, 0, 4]);
         match random.u8(0..12) {
             0 | 1 if scenario.commit_time() < 50 => add_laggard(random, &mut scenario),
             2 if scenario.tenants > 0 => scenario.ends = UNCLAIMED_END_BY,
@@ -134,9 +136,11 @@ fn passing_faults(random: &mut Rng, scenario: &Scenario) -> Vec<Fault> {
             &[Elected, Elected, Elected, Sent, Overtaken, Installing],
         )
     });
-    let (aimed_of_4, count) = (random.u8(0..=4), pick(random, &[2, 5, 8, 16]));
+    let aimed_of_4 = random.u8(0..=4);
+    let count = pick(random, &[2, 5, 8, 16]);
     let fault = |_| {
-        let (kind, during) = (pick(random, &kinds), during(random));
+        let kind = pick(random, &kinds);
+        let during = during(random);
         if random.u8(0..4) < aimed_of_4 {
             // It waits from early on, so that one fault's election sets off the next.
             let at = pick(random, &[0, FAULTS.start, during.start]);
@@ -175,11 +179,13 @@ fn begin_with_elections(random: &mut Rng, scenario: &mut Scenario) {
 
 /// Each of these is withstood only without the others: see the promises.
 fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
-    let (nodes, faults) = (scenario.nodes, &mut scenario.faults);
+    let nodes = scenario.nodes;
+    let faults = &mut scenario.faults;
     match random.u8(0..12) {
         0 | 1 => {
             // The model cannot follow a log that is rolled back.
-            (scenario.may_contradict, scenario.tenants) = (true, 0);
+            scenario.may_contradict = true;
+            scenario.tenants = 0;
             for _ in 0..random.u8(1..=3) {
                 let one = node(random, nodes);
                 let target = pick(random, &[one, one, one, Target::All]);
@@ -211,7 +217,8 @@ fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
 
 /// A node is away until the others have purged what it lacks, and fails again while it installs a snapshot.
 fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
-    (scenario.workers, scenario.work.hold) = (3, 40);
+    scenario.workers = 3;
+    scenario.work.hold = 40;
     let away = pick(random, &[FaultKind::Kill, FaultKind::Isolate]);
     let laggard = Target::Node(random.u64(1..=scenario.nodes));
     let kinds = [
@@ -228,7 +235,8 @@ fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
 /// Mostly on a minority. If all nodes have one, only the status must be true.
 fn add_lasting_faults(random: &mut Rng, scenario: &mut Scenario) {
     for _ in 0..random.u64(1..=scenario.nodes / 2) {
-        let (mut kind, mut at) = (machine_fault(random, scenario.nodes), during(random).start);
+        let mut kind = machine_fault(random, scenario.nodes);
+        let mut at = during(random).start;
         // An operator mostly changes the members because something is broken, and may blame the wrong node.
         if let Some(change) = scenario.change_of_members()
             && random.u8(0..4) > 0

@@ -22,9 +22,9 @@ pub(crate) struct ActiveFault {
 
 impl World<'_> {
     pub(crate) fn begin_and_end_faults(&mut self, now: Millis) {
-        let is_over = |it: &mut ActiveFault| it.fault.at + it.fault.lasts == now;
+        let is_over = |active: &mut ActiveFault| active.fault.at + active.fault.lasts == now;
         let ended: Vec<_> = self.active.extract_if(.., is_over).collect();
-        let is_due = |it: &mut Fault| it.at == now && !matches!(it.target, Target::At(_));
+        let is_due = |fault: &mut Fault| fault.at == now && !matches!(fault.target, Target::At(_));
         let due: Vec<_> = self.planned.extract_if(.., is_due).collect();
         if ended.is_empty() && due.is_empty() {
             return;
@@ -44,13 +44,13 @@ impl World<'_> {
 
     /// Sets off the first fault that waits for this moment.
     pub(crate) fn aim(&mut self, moment: Moment, node: NodeId, now: Millis) {
-        let waits = |it: &Fault| it.target == Target::At(moment) && it.at <= now;
+        let waits = |fault: &Fault| fault.target == Target::At(moment) && fault.at <= now;
         if let Some(position) = self.planned.iter().position(waits)
             && now < self.scenario.ends
         {
             let fault = self.planned.remove(position);
             if matches!(fault.kind, FaultKind::Kill | FaultKind::PowerCut) {
-                recording::with(|it| it.reach(&format!("a crash when {moment:?}")));
+                recording::with(|recording| recording.reach(&format!("a crash when {moment:?}")));
             }
             let ends = self.scenario.ends.min(now + fault.lasts);
             self.begin(fault.kind.of(Target::Node(node), now..ends));
@@ -67,15 +67,23 @@ impl World<'_> {
         for (bootstrap, machine) in machines {
             let bundle = bootstrap.bundle().unwrap().unwrap();
             let keys = bundle.bundle().keys().iter();
-            self.restored_keys = keys.map(|it| it.key.clone()).collect();
-            recording::with(|it| it.restored = Some(bootstrap.incarnation));
+            self.restored_keys = keys.map(|key| key.key.clone()).collect();
+            recording::with(|recording| recording.restored = Some(bootstrap.incarnation));
             self.nodes.insert(bootstrap.node, machine);
         }
-        recording::with(|it| it.on_restore(index, now));
+        recording::with(|recording| recording.on_restore(index, now));
     }
 
     fn begin(&mut self, fault: Fault) {
-        let leader = || recording::with(|it| it.leaderships.keys().last().map_or(1, |it| it.node));
+        let leader = || {
+            recording::with(|recording| {
+                recording
+                    .leaderships
+                    .keys()
+                    .last()
+                    .map_or(1, |leadership| leadership.node)
+            })
+        };
         let machines = match fault.target {
             Target::Leader => vec![leader()],
             Target::Follower => {
@@ -88,13 +96,15 @@ impl World<'_> {
             Target::At(_) => unreachable!("`aim` names the node"),
         };
         tracing::info!(?machines, "begins: {:?}", fault.kind);
-        let (mut copies, mut backup, first) = (Vec::new(), None, machines[0]);
+        let mut copies = Vec::new();
+        let mut backup = None;
+        let first = machines[0];
         match fault.kind {
             FaultKind::Rollback => {
-                copies.extend(machines.iter().map(|it| self.nodes[it].copy_disk()))
+                copies.extend(machines.iter().map(|id| self.nodes[id].copy_disk()))
             }
             FaultKind::Restore if self.scenario.tenants > 0 => {
-                backup = recording::with(|it| it.backup.take())
+                backup = recording::with(|recording| recording.backup.take())
             }
             FaultKind::Restore => backup = Some(newest_snapshot(&self.nodes[&first].disk)),
             FaultKind::Pace(pace) => self.pace = pace,
@@ -127,14 +137,14 @@ impl World<'_> {
     /// Puts the network and all machines into the state that the active faults describe.
     pub(crate) fn apply_faults(&mut self) {
         let network = self.network.clone();
-        let (mut links, mut down) = (network.links(), self.stopped.clone());
-        (links.round_trip, links.jitter) = (self.pace.round_trip, self.pace.jitter);
-        (
-            links.cut,
-            links.off,
-            links.cannot_connect,
-            links.write_bytes_max,
-        ) = Default::default();
+        let mut links = network.links();
+        let mut down = self.stopped.clone();
+        links.round_trip = self.pace.round_trip;
+        links.jitter = self.pace.jitter;
+        links.cut.clear();
+        links.off.clear();
+        links.cannot_connect.clear();
+        links.write_bytes_max.clear();
         for machine in self.nodes.values_mut() {
             machine.heal(self.pace.flush);
         }
@@ -157,7 +167,7 @@ impl World<'_> {
                         down.push(id);
                     }
                     (FaultKind::Pause, machine) => {
-                        let of_node = machine.and_then(|it| it.process.as_mut());
+                        let of_node = machine.and_then(|machine| machine.process.as_mut());
                         if let Some(process) = of_node.or(self.clients.get_mut(&id)) {
                             process.paused_until = process.paused_until.max(fault.at + fault.lasts);
                         }
@@ -165,10 +175,12 @@ impl World<'_> {
                     (FaultKind::Isolate, _) => {
                         links
                             .cut
-                            .extend(others.iter().flat_map(|it| [(id, *it), (*it, id)]));
+                            .extend(others.iter().flat_map(|other| [(id, *other), (*other, id)]));
                     }
                     (FaultKind::Cut(other), _) => links.cut.extend([(id, other), (other, id)]),
-                    (FaultKind::Mute, _) => links.cut.extend(nodes.iter().map(|it| (id, *it))),
+                    (FaultKind::Mute, _) => {
+                        links.cut.extend(nodes.iter().map(|other| (id, *other)))
+                    }
                     (FaultKind::NoNewConnections { is_silent }, _) => {
                         links.cannot_connect.insert(id, is_silent);
                     }
@@ -188,12 +200,12 @@ impl World<'_> {
             }
         }
         // A process that is started must not begin inside a pause.
-        let is_pause = |it: &&ActiveFault| matches!(it.fault.kind, FaultKind::Pause);
+        let is_pause = |active: &&ActiveFault| matches!(active.fault.kind, FaultKind::Pause);
         down.extend(
             self.active
                 .iter()
                 .filter(is_pause)
-                .flat_map(|it| &it.machines),
+                .flat_map(|active| &active.machines),
         );
         for (id, machine) in &mut self.nodes {
             if machine.process.is_none() && !down.contains(id) {

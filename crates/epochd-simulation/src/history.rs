@@ -26,12 +26,12 @@ pub(crate) enum Release {
     Confirmed,
 }
 
-/// How many entries the node's state counts.
+/// How many leaves the node's state counts.
 pub(crate) fn size(node: &Node) -> u64 {
     node.state.read().history().map_or(0, |edge| edge.size())
 }
 
-/// Whether the node has every entry, and at least `size_min` of them.
+/// Whether the node has every leaf, and at least `size_min` of them.
 pub(crate) fn is_whole(node: &Node, size_min: u64) -> bool {
     let numbers = node.history.store.read(|view| Ok(view.unbroken())).unwrap();
     numbers.start == 0 && numbers.end >= size_min
@@ -40,7 +40,8 @@ pub(crate) fn is_whole(node: &Node, size_min: u64) -> bool {
 /// The blocks after the last gap.
 fn blocks(node: &Node) -> Vec<Block> {
     let read = node.history.store.read(|view| {
-        let (mut blocks, mut next) = (Vec::new(), view.unbroken().start);
+        let mut blocks = Vec::new();
+        let mut next = view.unbroken().start;
         while let Some(block) = view.block(next)? {
             next = blocks.push_mut(block).numbers().end;
         }
@@ -51,7 +52,8 @@ fn blocks(node: &Node) -> Vec<Block> {
 
 /// Returns how many grants it compared. A node that `may_forget` can lack what workers saw.
 pub(crate) fn check(node: &Node, seen: &Recording, may_forget: bool) -> Result<usize, String> {
-    let (blocks, state) = (blocks(node), node.state.read());
+    let blocks = blocks(node);
+    let state = node.state.read();
     let Some(mut edge) = blocks.first().map(|block| block.start().clone()) else {
         return Ok(0);
     };
@@ -63,17 +65,21 @@ pub(crate) fn check(node: &Node, seen: &Recording, may_forget: bool) -> Result<u
     if Some(&edge) != state.history() {
         return Err("does not hash to the edge in its state".to_owned());
     }
-    let key = |it: &LoggedGrant| {
+    let key = |grant: &LoggedGrant| {
         (
-            it.incarnation != node.bootstrap.incarnation,
-            it.scope.to_string(),
-            it.epoch.get(),
+            grant.incarnation != node.bootstrap.incarnation,
+            grant.scope.to_string(),
+            grant.epoch.get(),
         )
     };
-    let applied: BTreeMap<_, _> = seen.logged.keys().map(|it| (key(it), it)).collect();
+    let applied: BTreeMap<_, _> = seen
+        .logged
+        .keys()
+        .map(|grant| (key(grant), grant))
+        .collect();
     let mut causes = BTreeMap::new();
-    for (_, entry) in blocks.iter().flat_map(Block::leaves) {
-        let (listed, cause) = match entry {
+    for (_, leaf) in blocks.iter().flat_map(Block::leaves) {
+        let (listed, cause) = match leaf {
             Leaf::Begun { .. } => continue,
             Leaf::Granted { grant, .. } => (grant, None),
             Leaf::Ended(ended) => (ended.grant, Some(ended.cause)),
@@ -86,12 +92,12 @@ pub(crate) fn check(node: &Node, seen: &Recording, may_forget: bool) -> Result<u
         let grant = *grant.ok_or_else(|| format!("invents {listed:?}"))?;
         let receipt = seen.receipts.get(grant);
         if listed.holder != seen.holders[&grant.session].as_str()
-            || receipt.is_some_and(|it| it.position != listed.position)
+            || receipt.is_some_and(|receipt| receipt.position != listed.position)
         {
             return Err(format!("has {listed:?}, and its worker has {receipt:?}"));
         }
-        let release = receipt.map(|it| it.release);
-        if cause.is_some_and(|it| !fits(it, release, grant.session, seen, may_forget)) {
+        let release = receipt.map(|receipt| receipt.release);
+        if cause.is_some_and(|cause| !fits(cause, release, grant.session, seen, may_forget)) {
             return Err(format!(
                 "gives the cause {cause:?} for {grant}, with {receipt:?}"
             ));

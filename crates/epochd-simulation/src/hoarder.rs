@@ -39,7 +39,9 @@ async fn take_and_end(to: Connection, ttl: u64) -> tonic::Result<()> {
     let lock_delay = fastrand::bool().then(|| duration::from_ms(500));
     let take = |call: u64| {
         let request = v1::AcquireManyRequest {
-            scopes: (0..64).map(|it| format!("{PREFIX}{call}/{it}")).collect(),
+            scopes: (0..64)
+                .map(|number| format!("{PREFIX}{call}/{number}"))
+                .collect(),
             session_id: session_id.clone(),
             request_id: 1 + call * 64,
             lock_delay,
@@ -53,7 +55,7 @@ async fn take_and_end(to: Connection, ttl: u64) -> tonic::Result<()> {
         .buffered(8)
         .try_collect::<()>()
         .await?;
-    recording::with(|it| it.reach("a hoard"));
+    recording::with(|recording| recording.reach("a hoard"));
     if fastrand::bool() {
         sessions.close(v1::CloseRequest { session_id }).await?;
         let list = v1::ListRequest {
@@ -69,7 +71,7 @@ async fn take_and_end(to: Connection, ttl: u64) -> tonic::Result<()> {
             held.is_empty(),
             "a session that was closed still holds scopes"
         );
-        recording::with(|it| it.reach("a hoard that is closed"));
+        recording::with(|recording| recording.reach("a hoard that is closed"));
     }
     Ok(())
 }

@@ -98,7 +98,7 @@ impl Ledger {
         let wall_ms = batch.wall_ms;
         self.model.advance(wall_ms);
         for (command, offset) in batch.commands.into_iter().zip(0..) {
-            let is_unclaimed = matches!(&command, Command::Release(it) if it.unclaimed);
+            let is_unclaimed = matches!(&command, Command::Release(release) if release.unclaimed);
             let Some(write) = Write::of(command, &self.model) else {
                 continue;
             };
@@ -150,8 +150,8 @@ impl Ledger {
         }
         (1..self.steps.len()).try_for_each(|step| self.check_cause(step, ttl))?;
         let wrong = self.watches.iter().find(|watch| !self.is_whole(watch));
-        wrong.map_or(Ok(()), |it| {
-            Err(format!("this watch differs from the model: {it:?}"))
+        wrong.map_or(Ok(()), |wrong| {
+            Err(format!("this watch differs from the model: {wrong:?}"))
         })
     }
 
@@ -180,7 +180,9 @@ impl Ledger {
             }
             Some(refusal) => refusal == *outcome,
             // Only the leader knows of a stall.
-            None if *outcome == Err(Reason::SessionStalled) => read().is_some_and(|it| it.is_ok()),
+            None if *outcome == Err(Reason::SessionStalled) => {
+                read().is_some_and(|answer| answer.is_ok())
+            }
             None => read().as_ref() == Some(outcome),
         }
     }
@@ -197,7 +199,8 @@ impl Ledger {
 
     /// A write has a call that was allowed to make it, or is a timer's. No session expires early.
     fn check_cause(&self, at: usize, ttl: Millis) -> Result<(), String> {
-        let (step, before) = (&self.steps[at], &self.steps[at - 1].model);
+        let step = &self.steps[at];
+        let before = &self.steps[at - 1].model;
         let write = match &step.write {
             Some((Write::Expire(id), _)) => {
                 return match self.renewals(*id).find(|sent| sent + ttl > step.at + DRIFT) {
@@ -211,7 +214,10 @@ impl Ledger {
         let calls = self.calls.iter().filter(|call| {
             matches!(&call.operation, Operation::Write(asked) if asked == write)
                 && call.from < at
-                && call.token.as_ref().is_none_or(|it| before.has_token(it))
+                && call
+                    .token
+                    .as_ref()
+                    .is_none_or(|token| before.has_token(token))
                 && !is_foreign(before, call)
         });
         match calls.count() {
@@ -225,10 +231,13 @@ impl Ledger {
         (watch.begun.0..=watch.begun.1).any(|start| {
             let steps = self.steps[start + 1..].iter();
             let steps = steps.take_while(|step| step.write.is_some());
-            let mut events = steps.flat_map(|step| step.events.iter().map(move |it| (step, it)));
+            let mut events =
+                steps.flat_map(|step| step.events.iter().map(move |event| (step, event)));
             let is_next = |seen| {
                 let next = events.next();
-                next.is_some_and(|(step, it)| it == seen && step.model.has_token(&watch.token))
+                next.is_some_and(|(step, event)| {
+                    event == seen && step.model.has_token(&watch.token)
+                })
             };
             watch.events.iter().all(is_next)
                 && events

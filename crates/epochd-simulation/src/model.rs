@@ -85,30 +85,30 @@ impl Model {
 
     /// The owner of a live session.
     pub(crate) fn tenant_of(&self, id: SessionId) -> Option<&str> {
-        self.session(id).ok().map(|it| it.tenant.as_str())
+        self.session(id).ok().map(|session| session.tenant.as_str())
     }
 
     /// The live session that was opened there.
     pub(crate) fn session_at(&self, index: u64, offset: u32) -> Option<SessionId> {
-        let mut ids = self.sessions.iter().map(|it| it.id);
+        let mut ids = self.sessions.iter().map(|session| session.id);
         ids.find(|id| (id.index, id.offset) == (index, offset))
     }
 
     pub(crate) fn last_epoch(&self, scope: &Scope) -> u64 {
-        self.scopes.get(scope).map_or(0, |it| it.epoch)
+        self.scopes.get(scope).map_or(0, |scope| scope.epoch)
     }
 
     /// Whether it is too early to end this lock delay.
     pub(crate) fn is_delayed_at(&self, scope: &Scope, epoch: u64, at: Millis) -> bool {
-        let scope = self.scopes.get(scope).filter(|it| it.epoch == epoch);
-        scope.is_some_and(|it| it.delayed_until > Some(at))
+        let scope = self.scopes.get(scope).filter(|scope| scope.epoch == epoch);
+        scope.is_some_and(|scope| scope.delayed_until > Some(at))
     }
 
     /// All sessions end. Their lock delays apply.
     pub(crate) fn restore(&mut self) {
         self.sessions.clear();
         for scope in self.scopes.values_mut() {
-            let delayed = scope.grant.take().filter(|it| it.lock_delay > 0);
+            let delayed = scope.grant.take().filter(|grant| grant.lock_delay > 0);
             scope.delayed_until = scope.delayed_until.or(delayed.map(|_| 0));
             scope.queue.clear();
         }
@@ -136,15 +136,15 @@ impl Model {
             Read::Scope(scope) => {
                 let scope = self.scopes.get(scope).unwrap_or(&unused);
                 Answer::Scope {
-                    held: scope.grant.map(|it| (scope.epoch, it.session.hash())),
+                    held: scope.grant.map(|grant| (scope.epoch, grant.session.hash())),
                     is_delayed: scope.delayed_until.is_some(),
-                    queue: scope.queue.iter().map(|it| it.session.hash()).collect(),
+                    queue: scope.queue.iter().map(|wait| wait.session.hash()).collect(),
                 }
             }
             Read::Held => Answer::Grants(self.grants(|_| true), Vec::new()),
             Read::Session(id) => {
                 self.session(*id)?;
-                let waits = |scope: &ScopeState| scope.queue.iter().any(|it| it.session == *id);
+                let waits = |scope: &ScopeState| scope.queue.iter().any(|wait| wait.session == *id);
                 let waited = self.scopes.iter().filter(|(_, scope)| waits(scope));
                 let waited = waited.map(|(name, _)| name.clone()).collect();
                 Answer::Grants(self.grants(|session| session == *id), waited)
@@ -156,20 +156,23 @@ impl Model {
             }
             Read::Record(scope) => {
                 let record = self.records.get(scope);
-                Answer::Record(record.and_then(|it| Some((it.value?, it.revision))))
+                Answer::Record(record.and_then(|record| Some((record.value?, record.revision))))
             }
             Read::Backup => {
                 let records = self.records.iter();
-                let records = records.filter_map(|(scope, it)| Some((scope.clone(), it.value?)));
+                let records =
+                    records.filter_map(|(scope, record)| Some((scope.clone(), record.value?)));
                 Answer::Backup(self.grants(|_| true), records.collect())
             }
         })
     }
 
     fn grants(&self, is_wanted: impl Fn(SessionId) -> bool) -> Vec<(Scope, u64)> {
-        let is_held = |scope: &ScopeState| scope.grant.is_some_and(|it| is_wanted(it.session));
+        let is_held =
+            |scope: &ScopeState| scope.grant.is_some_and(|grant| is_wanted(grant.session));
         let held = self.scopes.iter().filter(|(_, scope)| is_held(scope));
-        held.map(|(name, it)| (name.clone(), it.epoch)).collect()
+        held.map(|(name, scope)| (name.clone(), scope.epoch))
+            .collect()
     }
 
     pub(crate) fn write(&mut self, write: &Write, place: Place) -> Outcome {
@@ -180,10 +183,16 @@ impl Model {
                 has_key,
             } => {
                 self.check_permits(&tenant)?;
-                if let Some(live) = self.sessions.iter().find(|it| it.id.open_id == open_id) {
+                if let Some(live) = self
+                    .sessions
+                    .iter()
+                    .find(|session| session.id.open_id == open_id)
+                {
                     return Ok(Answer::Opened(live.id));
                 }
-                let (index, offset, spent) = (place.index, place.offset, BTreeMap::new());
+                let index = place.index;
+                let offset = place.offset;
+                let spent = BTreeMap::new();
                 let id = SessionId {
                     open_id,
                     index,
@@ -221,8 +230,11 @@ impl Model {
             } => self.acquire_many(session, request, &scopes, place),
             Write::CancelWait(id, request, scope) => self.cancel_wait(id, request, &scope),
             Write::EndWait(id, request) => {
-                let is_it = |it: &Claim| (it.session, it.request) == (id, request);
-                Ok(Answer::Done(self.end_waits(is_it, Reason::WaitExpired)))
+                let is_this_request =
+                    |claim: &Claim| (claim.session, claim.request) == (id, request);
+                Ok(Answer::Done(
+                    self.end_waits(is_this_request, Reason::WaitExpired),
+                ))
             }
             Write::EndDelay(scope, epoch) => {
                 let state = self.scope(&scope);
@@ -266,9 +278,12 @@ impl Model {
                 true
             }
             Write::Forbid(tenant) => {
-                let theirs = self.sessions.iter().filter(|it| it.tenant == tenant);
-                let theirs = Vec::from_iter(theirs.map(|it| it.id));
-                self.end_waits(|it| theirs.contains(&it.session), Reason::WaitCancelled);
+                let theirs = self
+                    .sessions
+                    .iter()
+                    .filter(|session| session.tenant == tenant);
+                let theirs = Vec::from_iter(theirs.map(|session| session.id));
+                self.end_waits(|wait| theirs.contains(&wait.session), Reason::WaitCancelled);
                 self.permitted.remove(&tenant)
             }
             _ => unreachable!(),
@@ -276,7 +291,7 @@ impl Model {
     }
 
     fn session(&self, id: SessionId) -> Result<&Session, Reason> {
-        let found = self.sessions.iter().find(|it| it.id == id);
+        let found = self.sessions.iter().find(|session| session.id == id);
         found.ok_or(Reason::SessionExpired)
     }
 
@@ -295,8 +310,8 @@ impl Model {
 
     fn grant(&self, id: SessionId, scope: &Scope, epoch: u64) -> Result<Claim, Reason> {
         self.session(id)?;
-        let scope = self.scopes.get(scope).filter(|it| it.epoch == epoch);
-        let grant = scope.and_then(|it| it.grant);
+        let scope = self.scopes.get(scope).filter(|scope| scope.epoch == epoch);
+        let grant = scope.and_then(|scope| scope.grant);
         grant.ok_or(Reason::EpochSuperseded)
     }
 
@@ -315,10 +330,12 @@ impl Model {
         if let Some(why) = self.session(id)?.spent.get(&request) {
             return Err(*why);
         }
-        let is_it = |it: &Claim| (it.session, it.request) == (id, request);
+        let is_this_request = |claim: &Claim| (claim.session, claim.request) == (id, request);
         match self.scopes.get(scope) {
-            Some(it) if it.grant.iter().any(is_it) => self.granted(id, vec![it.epoch]).map(Some),
-            Some(it) if it.queue.iter().any(is_it) => Ok(Some(Answer::Waiting)),
+            Some(state) if state.grant.iter().any(is_this_request) => {
+                self.granted(id, vec![state.epoch]).map(Some)
+            }
+            Some(state) if state.queue.iter().any(is_this_request) => Ok(Some(Answer::Waiting)),
             _ => Ok(None),
         }
     }
@@ -327,7 +344,7 @@ impl Model {
         let scope = self.scope(scope);
         match scope.grant {
             Some(grant) if grant.session == id => Err(Reason::AlreadyHeld),
-            _ if scope.queue.iter().any(|it| it.session == id) => Err(Reason::AlreadyWaiting),
+            _ if scope.queue.iter().any(|wait| wait.session == id) => Err(Reason::AlreadyWaiting),
             Some(_) => Err(Reason::ScopeHeld),
             None if scope.delayed_until.is_some() => Err(Reason::LockDelayed),
             None => Ok(()),
@@ -391,8 +408,8 @@ impl Model {
             // The acquire may still be on its way.
             self.spend(id, request, Reason::WaitCancelled);
         }
-        let is_it = |it: &Claim| (it.session, it.request) == (id, request);
-        let cancelled = self.end_waits(is_it, Reason::WaitCancelled);
+        let is_this_request = |claim: &Claim| (claim.session, claim.request) == (id, request);
+        let cancelled = self.end_waits(is_this_request, Reason::WaitCancelled);
         Ok(match known {
             Ok(Some(Answer::Granted { epochs, .. })) => Answer::Epoch(epochs[0]),
             _ => Answer::Done(cancelled),
@@ -409,17 +426,21 @@ impl Model {
     ) -> Outcome {
         self.session(id)?;
         let state = self.scope(scope);
-        if state.from == Some((id, epoch)) && state.grant.is_some_and(|it| it.session.hash() == to)
+        if state.from == Some((id, epoch))
+            && state.grant.is_some_and(|grant| grant.session.hash() == to)
         {
             return Ok(Answer::Epoch(state.epoch));
         }
         let grant = self.grant(id, scope, epoch)?;
-        let mut targets = self.sessions.iter().filter(|it| self.permits(&it.tenant));
-        let target = targets.find(|it| it.id.hash() == to);
+        let mut targets = self
+            .sessions
+            .iter()
+            .filter(|session| self.permits(&session.tenant));
+        let target = targets.find(|session| session.id.hash() == to);
         let session = target.ok_or(Reason::TargetExpired)?.id;
         let next = self.next_epoch(scope, place)?;
         let queue = &mut self.scope(scope).queue;
-        let wait = queue.iter().position(|it| it.session == session);
+        let wait = queue.iter().position(|wait| wait.session == session);
         let claim = wait.map_or(
             Claim {
                 session,
@@ -471,8 +492,11 @@ impl Model {
         if value.is_none() && current == 0 {
             return Ok(Answer::Written(0));
         }
-        (record.value, record.revision) = (value, record.revision.max(self.now_ms * 1_024) + 1);
-        let intent = value.filter(|_| has_intent).map(|it| (it, record.revision));
+        record.value = value;
+        record.revision = record.revision.max(self.now_ms * 1_024) + 1;
+        let intent = value
+            .filter(|_| has_intent)
+            .map(|value| (value, record.revision));
         record.intents.extend(intent);
         record
             .intents
@@ -481,25 +505,26 @@ impl Model {
     }
 
     fn spend(&mut self, id: SessionId, request: u64, why: Reason) {
-        let session = self.sessions.iter_mut().find(|it| it.id == id);
-        session.map(|it| it.spent.insert(request, why));
+        let session = self.sessions.iter_mut().find(|session| session.id == id);
+        session.map(|session| session.spent.insert(request, why));
     }
 
     /// Returns whether there was any.
     fn end_waits(&mut self, ends: impl Fn(&Claim) -> bool, why: Reason) -> bool {
         let mut ended = Vec::new();
         for scope in self.scopes.values_mut() {
-            ended.extend(scope.queue.extract_if(.., |it| ends(it)));
+            ended.extend(scope.queue.extract_if(.., |wait| ends(wait)));
         }
         ended
             .iter()
-            .for_each(|it| self.spend(it.session, it.request, why));
+            .for_each(|wait| self.spend(wait.session, wait.request, why));
         !ended.is_empty()
     }
 
     fn take_grant(&mut self, scope: &Scope) -> Option<Claim> {
         let state = self.scope(scope);
-        (state.from, state.delayed_until) = (None, None);
+        state.from = None;
+        state.delayed_until = None;
         let grant = state.grant.take()?;
         self.spend(grant.session, grant.request, Reason::EpochSuperseded);
         Some(grant)
@@ -508,7 +533,8 @@ impl Model {
     fn begin_grant(&mut self, scope: &Scope, epoch: u64, claim: Claim, kind: &str) {
         self.take_grant(scope);
         let state = self.scope(scope);
-        (state.epoch, state.grant) = (epoch, Some(claim));
+        state.epoch = epoch;
+        state.grant = Some(claim);
         self.report(kind, scope, Some(claim));
     }
 
@@ -522,7 +548,7 @@ impl Model {
             kind: kind.to_owned(),
             scope: scope.clone(),
             epoch: self.scope(scope).epoch,
-            session: grant.map(|it| it.session.hash()),
+            session: grant.map(|grant| grant.session.hash()),
         };
         self.events.push(event);
     }
@@ -544,10 +570,10 @@ impl Model {
 
     fn end_session(&mut self, id: SessionId, kind: &str, place: Place) -> bool {
         let was_live = self.session(id).is_ok();
-        self.sessions.retain(|it| it.id != id);
-        self.end_waits(|it| it.session == id, Reason::SessionExpired);
+        self.sessions.retain(|session| session.id != id);
+        self.end_waits(|wait| wait.session == id, Reason::SessionExpired);
         let held = self.scopes.iter().filter_map(|(name, scope)| {
-            let grant = scope.grant.filter(|it| it.session == id)?;
+            let grant = scope.grant.filter(|grant| grant.session == id)?;
             Some((grant.request, name.clone(), grant.lock_delay))
         });
         for (_, scope, lock_delay) in BTreeSet::from_iter(held) {

@@ -189,7 +189,8 @@ impl Links {
         random: &mut fastrand::Rng,
     ) -> bool {
         // Drawn once, so that the size of a message changes nothing.
-        let (mut jitter, mut written) = (None, 0);
+        let mut jitter = None;
+        let mut written = 0;
         while from.is_readable.0.load(Relaxed) {
             let Some(bytes) = from.read() else { break };
             // It was written in the last step, so a millisecond has passed already.
@@ -243,11 +244,13 @@ impl std::fmt::Debug for SimDialer {
 
 impl Dialer for SimDialer {
     fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel {
-        let (network, me) = (self.0.clone(), self.1);
+        let network = self.0.clone();
+        let me = self.1;
         endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
             let network = network.clone();
             attempts.clone().run(move || {
-                let (network, uri) = (network.clone(), uri.clone());
+                let network = network.clone();
+                let uri = uri.clone();
                 async move {
                     let stream =
                         timeout(CONNECT_WITHIN, network.clone().connect(me, uri)).await??;

@@ -165,49 +165,66 @@ impl Write {
         let is_theirs = |id: &OpenId| id.0.as_u64_pair().0 == TENANT_MARK;
         let session = |key: SessionKey| model.session_at(key.index, key.offset);
         let write = match command {
-            Command::Open(it) if is_theirs(&it.open_id) => Self::Open {
-                open_id: it.open_id,
-                tenant: it.principal?.to_string(),
-                has_key: it.holder_key.is_some(),
+            Command::Open(command) if is_theirs(&command.open_id) => Self::Open {
+                open_id: command.open_id,
+                tenant: command.principal?.to_string(),
+                has_key: command.holder_key.is_some(),
             },
-            Command::Close(it) => Self::Close(it.session),
-            Command::Acquire(it) => Self::Acquire {
-                session: it.session,
-                request: it.request_id.get(),
-                scope: it.scope,
-                lock_delay: it.terms.lock_delay.ms(),
-                waits: !it.wait.is_zero(),
-                reissues: it.reissue,
+            Command::Close(command) => Self::Close(command.session),
+            Command::Acquire(command) => Self::Acquire {
+                session: command.session,
+                request: command.request_id.get(),
+                scope: command.scope,
+                lock_delay: command.terms.lock_delay.ms(),
+                waits: !command.wait.is_zero(),
+                reissues: command.reissue,
             },
-            Command::AcquireMany(it) => Self::AcquireMany {
-                session: it.session,
-                request: it.request_id.get(),
-                scopes: it.scopes.iter().cloned().collect(),
+            Command::AcquireMany(command) => Self::AcquireMany {
+                session: command.session,
+                request: command.request_id.get(),
+                scopes: command.scopes.iter().cloned().collect(),
             },
-            Command::CancelWait(it) => Self::CancelWait(it.session, it.request_id.get(), it.scope),
-            Command::Release(it) => Self::Release(it.session, it.scope, it.epoch.get()),
-            Command::Transfer(it) => Self::Transfer(it.session, it.scope, it.epoch.get(), it.to),
-            Command::Revoke(it) => {
-                Self::Revoke(it.by?.to_string(), it.scope, it.epoch.map(u64::from))
+            Command::CancelWait(command) => {
+                Self::CancelWait(command.session, command.request_id.get(), command.scope)
             }
-            Command::WriteRecord(it) => Self::Record {
-                session: it.session,
-                scope: it.scope,
-                epoch: it.epoch.get(),
-                value: it.value.map(|value| Value::of(value.as_bytes())),
-                expected: it.expected_revision,
-                has_intent: it.intent.is_some(),
-            },
-            Command::AddToken(it) if it.by.is_some() => Self::AddToken(it.label.to_string()),
-            Command::RemoveToken(it) => Self::RemoveToken(it.label.to_string()),
-            Command::GrantPermission(it) if it.permission.prefix.to_string() == PREFIX => {
-                Self::Permit(it.permission.principal.to_string())
+            Command::Release(command) => {
+                Self::Release(command.session, command.scope, command.epoch.get())
             }
-            Command::RevokePermission(it) => Self::Forbid(it.principal.to_string()),
-            Command::Expire(it) => Self::Expire(session(it.session)?),
-            Command::EndWait(it) => Self::EndWait(session(it.session)?, it.request_id.get()),
-            Command::EndDelay(it) if it.scope.as_str().starts_with(PREFIX) => {
-                Self::EndDelay(it.scope, it.epoch.get())
+            Command::Transfer(command) => Self::Transfer(
+                command.session,
+                command.scope,
+                command.epoch.get(),
+                command.to,
+            ),
+            Command::Revoke(command) => Self::Revoke(
+                command.by?.to_string(),
+                command.scope,
+                command.epoch.map(u64::from),
+            ),
+            Command::WriteRecord(command) => Self::Record {
+                session: command.session,
+                scope: command.scope,
+                epoch: command.epoch.get(),
+                value: command.value.map(|value| Value::of(value.as_bytes())),
+                expected: command.expected_revision,
+                has_intent: command.intent.is_some(),
+            },
+            Command::AddToken(command) if command.by.is_some() => {
+                Self::AddToken(command.label.to_string())
+            }
+            Command::RemoveToken(command) => Self::RemoveToken(command.label.to_string()),
+            Command::GrantPermission(command)
+                if command.permission.prefix.to_string() == PREFIX =>
+            {
+                Self::Permit(command.permission.principal.to_string())
+            }
+            Command::RevokePermission(command) => Self::Forbid(command.principal.to_string()),
+            Command::Expire(command) => Self::Expire(session(command.session)?),
+            Command::EndWait(command) => {
+                Self::EndWait(session(command.session)?, command.request_id.get())
+            }
+            Command::EndDelay(command) if command.scope.as_str().starts_with(PREFIX) => {
+                Self::EndDelay(command.scope, command.epoch.get())
             }
             _ => return None,
         };

@@ -34,9 +34,12 @@ impl World<'_> {
             let job_within = probe::job_within(scenario.commit_time() + self.unavoidable_flush());
             within += 2 * job_within;
             let is_whole = scenario.changes_members()
-                || !self.active.iter().any(|it| it.fault.kind.disables());
+                || !self
+                    .active
+                    .iter()
+                    .any(|active| active.fault.kind.disables());
             let doubted = (1..=scenario.nodes).map(|node| (node, "is never probed".to_owned()));
-            recording::with(|it| it.probes.doubted = doubted.collect());
+            recording::with(|recording| recording.probes.doubted = doubted.collect());
             self.add_client(|caller| probe::probe(caller, job_within, is_whole));
         }
         let stride = if scenario.is_probed { 50 } else { 1 };
@@ -47,44 +50,48 @@ impl World<'_> {
             self.advance(stride)?;
         }
         if !self.active.is_empty() && scenario.is_probed {
-            let serves = recording::with(|it| it.probes.has_served);
+            let serves = recording::with(|recording| recording.probes.has_served);
             let state = if serves {
                 "service beside a lasting fault"
             } else {
                 "a lasting outage"
             };
-            recording::with(|it| it.reach(state));
+            recording::with(|recording| recording.reach(state));
         }
         Ok(())
     }
 
     /// The flush time of a disk that stays slow, if a majority may need that disk.
     fn unavoidable_flush(&self) -> Millis {
-        let flushes = self.active.iter().filter_map(|it| match it.fault.kind {
-            FaultKind::SlowDisk(flush) => Some(flush),
-            _ => None,
-        });
+        let flushes = self
+            .active
+            .iter()
+            .filter_map(|active| match active.fault.kind {
+                FaultKind::SlowDisk(flush) => Some(flush),
+                _ => None,
+            });
         let is_needed = |_: &Millis| self.scenario.changes_members() || !self.must_serve();
         flushes.max().filter(is_needed).unwrap_or(0)
     }
 
     fn lack(&self) -> Option<String> {
-        let (scenario, must_serve) = (self.scenario, self.must_serve());
+        let scenario = self.scenario;
+        let must_serve = self.must_serve();
         let is_hoarded = |node: &Arc<Node>| {
             let state = node.state.read();
             let mut delayed = state.delays().map(|(scope, ..)| scope);
             !state.list(hoarder::PREFIX, None, None, 1).items.is_empty()
-                || delayed.any(|it| it.as_str().starts_with(hoarder::PREFIX))
+                || delayed.any(|scope| scope.as_str().starts_with(hoarder::PREFIX))
         };
         let is_hoarded = scenario.has_hoarder && self.most_advanced().is_some_and(is_hoarded);
-        recording::with(|it| {
+        recording::with(|recording| {
             let has_resumed = scenario.work.until <= scenario.ends
-                || it.grants_since(scenario.ends).next().is_some();
-            let has_served = it.probes.has_served || !scenario.is_probed;
+                || recording.grants_since(scenario.ends).next().is_some();
+            let has_served = recording.probes.has_served || !scenario.is_probed;
             if must_serve && !(has_resumed && has_served) {
-                return Some(format!("service has not resumed: {:?}", it.probes));
+                return Some(format!("service has not resumed: {:?}", recording.probes));
             }
-            let doubted = it.probes.doubted.first_key_value();
+            let doubted = recording.probes.doubted.first_key_value();
             let doubted = doubted.map(|(node, why)| format!("the status of node {node} {why}"));
             doubted.or((must_serve && is_hoarded)
                 .then(|| "a dead client's scopes are not free".to_owned()))
@@ -92,8 +99,11 @@ impl World<'_> {
     }
 
     fn most_advanced(&self) -> Option<&Arc<Node>> {
-        let running = self.nodes.values().filter(|it| it.node().is_some());
-        running.max_by_key(|it| it.seen.stored)?.node()
+        let running = self
+            .nodes
+            .values()
+            .filter(|machine| machine.node().is_some());
+        running.max_by_key(|machine| machine.seen.stored)?.node()
     }
 
     /// Whether a majority of the voters is well, or would be without a change that had to be refused.
@@ -103,15 +113,15 @@ impl World<'_> {
         if !self.scenario.is_probed {
             return unwell.len() * 2 <= self.nodes.len();
         }
-        unwell.extend(self.active.iter().flat_map(|it| &it.machines));
+        unwell.extend(self.active.iter().flat_map(|active| &active.machines));
         // A first leader that has sent nothing looks like the only disk that was not wiped.
         let mut well = self.nodes.iter().filter(|(id, _)| !unwell.contains(id));
-        if self.has_had_leader && well.all(|(_, it)| it.seen.stored.is_none()) {
+        if self.has_had_leader && well.all(|(_, machine)| machine.seen.stored.is_none()) {
             return false;
         }
         let was_evident = self.scenario.change_of_members().is_some_and(|change| {
-            let mut lasting = self.active.iter().map(|it| it.fault);
-            lasting.all(|it| it.kind.disables() && it.at < change.at)
+            let mut lasting = self.active.iter().map(|active| active.fault);
+            lasting.all(|fault| fault.kind.disables() && fault.at < change.at)
         });
         if was_evident {
             return (unwell.len() as u64) * 2 < self.scenario.nodes;
@@ -122,7 +132,7 @@ impl World<'_> {
             Some(machine.node()?.consensus.view_now().voters)
         });
         unwell.len() < self.nodes.len()
-            && views.all(|voters| voters.has_majority(|it| !unwell.contains(&it)))
+            && views.all(|voters| voters.has_majority(|voter| !unwell.contains(&voter)))
     }
 
     pub(crate) fn lost(&self) -> impl Iterator<Item = NodeId> {
@@ -135,20 +145,20 @@ impl World<'_> {
     }
 
     /// Goes on until every member has the history so far, without a gap. A lasting fault may prevent
-    /// that, and a rollback or a failing disk may take the last copy of an entry.
+    /// that, and a rollback or a failing disk may take the last copy of a leaf.
     pub(crate) fn fetch_histories(&mut self) -> Result<(), String> {
         let mut faults = self.scenario.faults.iter();
-        let has_failed = faults.any(|it| matches!(it.kind, FaultKind::FailingDisk(_)));
+        let has_failed = faults.any(|fault| matches!(fault.kind, FaultKind::FailingDisk(_)));
         if !self.active.is_empty() || self.scenario.may_forget() || has_failed {
             return Ok(());
         }
         let nodes = self.nodes.values().filter_map(NodeMachine::node);
-        let size = nodes.map(|it| history::size(it)).fold(1, u64::max);
+        let size = nodes.map(|node| history::size(node)).fold(1, u64::max);
         let within = FETCHES_WITHIN.0 + FETCHES_WITHIN.1 * self.scenario.commit_time();
         let until = self.network.now() + within;
         loop {
             let lacking = self.nodes.iter().find(|(id, machine)| {
-                let is_whole = machine.node().map(|it| history::is_whole(it, size));
+                let is_whole = machine.node().map(|node| history::is_whole(node, size));
                 is_whole != Some(true) && self.removed != Some(**id)
             });
             match lacking {

@@ -20,22 +20,28 @@ const EARLY_LOSS: &str = "P6 no early loss";
 /// Two workers that take new scopes from 1.5 s on.
 fn scenario<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = Scenario::steady(Pace::default(), ends);
-    (scenario.workers, scenario.faults) = (2, faults.into());
-    (scenario.work.from, scenario.work.hold) = (1_500, 20);
+    scenario.workers = 2;
+    scenario.faults = faults.into();
+    scenario.work.from = 1_500;
+    scenario.work.hold = 20;
     scenario
 }
 
 /// One worker that takes the same scope again and again, from 2 s on.
 fn on_one_scope<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = scenario(ends, faults);
-    (scenario.workers, scenario.work.scopes, scenario.work.from) = (1, 1, 2_000);
+    scenario.workers = 1;
+    scenario.work.scopes = 1;
+    scenario.work.from = 2_000;
     scenario
 }
 
 /// One worker that only keeps a session with a TTL of 2 s.
 fn idle<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = scenario(ends, faults);
-    (scenario.workers, scenario.work.ttl, scenario.work.until) = (1, 2_000, 0);
+    scenario.workers = 1;
+    scenario.work.ttl = 2_000;
+    scenario.work.until = 0;
     scenario
 }
 
@@ -66,7 +72,8 @@ bugs! {
     leader_without_election: LeaderWithoutElection, "leads twice", idle(2_500, [Kill.of(Node(1), 2_000..2_100)]);
     snapshot_without_queue: SnapshotWithoutQueue, "differs", {
         let mut scenario = on_one_scope(8_500, [Kill.of(Node(3), 1_500..7_000), SlowDisk(20).of(Node(3), 7_000..NEVER)]);
-        (scenario.workers, scenario.work.hold) = (6, 40);
+        scenario.workers = 6;
+        scenario.work.hold = 40;
         scenario
     };
 
@@ -77,7 +84,8 @@ bugs! {
     };
     expiry_as_stall: ExpiryAsStall, "the cause Some(StallLimit)", {
         let mut scenario = scenario(4_000, [Isolate.of(Worker(0), 1_600..NEVER)]);
-        (scenario.work.ttl, scenario.work.until) = (2_000, 1_600);
+        scenario.work.ttl = 2_000;
+        scenario.work.until = 1_600;
         scenario
     };
 
@@ -169,6 +177,7 @@ fn deposed_until(rolled_back: Millis) -> Scenario {
 /// The workers begin at `from`.
 fn far<const N: usize>(from: Millis, ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = scenario(ends, faults);
-    (scenario.pace.round_trip, scenario.work.from) = (100, from);
+    scenario.pace.round_trip = 100;
+    scenario.work.from = from;
     scenario
 }

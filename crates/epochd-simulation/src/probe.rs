@@ -41,8 +41,8 @@ pub(crate) async fn probe(caller: Caller, within: Millis, is_whole: bool) {
                 Ok(()) => verdict == health::DEGRADED || verdict == health::HEALTHY && is_whole,
                 Err(_) => verdict == health::UNAVAILABLE,
             });
-            let is_done = recording::with(|it| {
-                let probes = &mut it.probes;
+            let is_done = recording::with(|recording| {
+                let probes = &mut recording.probes;
                 match probes.doubted.get_mut(&node) {
                     Some(why) if !is_true => {
                         *why = format!("is {verdict:?}, and a probe gives {served:?}")
@@ -74,8 +74,8 @@ async fn attempt(
             .bounded(node, within, Box::pin(job(to(), scope, writes)))
             .await
     };
-    if !recording::with(|it| it.probes.has_served) && run(BURST).await.is_ok() {
-        recording::with(|it| it.probes.has_served = true);
+    if !recording::with(|recording| recording.probes.has_served) && run(BURST).await.is_ok() {
+        recording::with(|recording| recording.probes.has_served = true);
     }
     let served = run(1).await;
     let mut cluster = ClusterServiceClient::new(to());
@@ -84,7 +84,7 @@ async fn attempt(
         .await;
     let verdict = status
         .ok()
-        .and_then(|it| Some(it.into_inner().health?.verdict));
+        .and_then(|status| Some(status.into_inner().health?.verdict));
     (
         verdict,
         served.map_err(|status| status.message().to_owned()),

@@ -36,15 +36,15 @@ impl RaftRules {
         log: &Consensus,
     ) -> bool {
         let before = self.stored.insert(node, last).flatten();
-        let mut entry = last.filter(|it| !self.bases.contains_key(&it.leadership));
+        let mut entry = last.filter(|entry| !self.bases.contains_key(&entry.leadership));
         while let Some(later) = entry {
             entry = later
                 .index
                 .checked_sub(1)
                 .and_then(|index| log.entry_id(index));
-            if let Some(base) = entry.filter(|it| it.leadership != later.leadership) {
+            if let Some(base) = entry.filter(|entry| entry.leadership != later.leadership) {
                 self.bases.insert(later.leadership, base);
-                entry.take_if(|it| self.bases.contains_key(&it.leadership));
+                entry.take_if(|entry| self.bases.contains_key(&entry.leadership));
             }
         }
         before.is_some_and(|before| self.lacks(last, before))
@@ -85,7 +85,7 @@ impl RaftRules {
     /// Whether the log that ends at `last` is known to lack `entry`.
     fn lacks(&self, last: Option<EntryId>, entry: EntryId) -> bool {
         let mut last = last;
-        while let Some(later) = last.filter(|it| it.leadership > entry.leadership) {
+        while let Some(later) = last.filter(|last| last.leadership > entry.leadership) {
             last = self.bases.get(&later.leadership).copied();
             if last.is_none() {
                 return false;

@@ -72,7 +72,8 @@ fn explore(
     bug: Option<Bug>,
     is_enough: impl Fn(&Findings) -> bool + Sync,
 ) -> Findings {
-    let (seeds, findings) = (Mutex::new(seeds), Mutex::new(Findings::default()));
+    let seeds = Mutex::new(seeds);
+    let findings = Mutex::new(Findings::default());
     let next = || seeds.lock().next().filter(|_| !is_enough(&findings.lock()));
     let work = || {
         while let Some(seed) = next() {
@@ -135,7 +136,7 @@ fn a_seed_repeats_exactly() {
         faults: Vec::new(),
         is_probed: false,
         ..scenarios
-            .find(|it| it.tenants > 0 && it.commit_time() < 20)
+            .find(|scenario| scenario.tenants > 0 && scenario.commit_time() < 20)
             .unwrap()
     };
     let scenario = match std::env::var("EPOCH_SEED") {
@@ -152,11 +153,11 @@ mod drawn_seeds_find {
 
     fn is_found(bug: Bug, broken: &str) {
         let (seeds, _) = seeds("EPOCH_CLUSTERS", 20_000);
-        let finder = |it: &Findings| {
-            let mut failures = it.failures.iter();
+        let finder = |findings: &Findings| {
+            let mut failures = findings.failures.iter();
             failures.find_map(|(seed, why)| why.contains(broken).then_some(*seed))
         };
-        let findings = explore(seeds, Some(bug), |it| finder(it).is_some());
+        let findings = explore(seeds, Some(bug), |findings| finder(findings).is_some());
         let seed = finder(&findings).expect("no seed finds it");
         println!("seed {seed} finds {bug:?}, among {} runs", findings.runs);
         run(&Scenario::draw(seed), None).expect("that seed fails without the bug too");

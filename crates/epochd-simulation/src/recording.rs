@@ -82,7 +82,7 @@ pub(crate) fn observe(events: &[StateEvent]) {
     RECORDING.with_borrow_mut(|recording| {
         if let Some(recording) = recording {
             events.iter().for_each(|event| recording.applied(event));
-            let ends = |it: &&StateEvent| matches!(it, StateEvent::Grant(it) if it.ended.is_some());
+            let ends = |event: &&StateEvent| matches!(event, StateEvent::Grant(event) if event.ended.is_some());
             let ends = events.iter().filter(ends).count();
             assert!(ends <= ENDS_MAX, "one log entry ends {ends} grants");
         }
@@ -149,7 +149,8 @@ impl Recording {
                     session: event.who.as_ref().unwrap().1.hash(),
                     request_id: None,
                 };
-                let (index, entry) = (event.cursor.index, self.logged.entry(grant.clone()));
+                let index = event.cursor.index;
+                let entry = self.logged.entry(grant.clone());
                 self.has_granted |= matches!(entry, Entry::Vacant(_));
                 if *entry.or_insert(index) != index {
                     self.repeated.get_or_insert(grant);
@@ -194,7 +195,8 @@ impl Recording {
         node: NodeId,
         state: &StateRead<'_>,
     ) -> Result<(), String> {
-        let (index, hash) = (state.index(), state.hash());
+        let index = state.index();
+        let hash = state.hash();
         match *self.hashes.entry(index).or_insert(hash) == hash {
             true => Ok(()),
             false => Err(format!("the state of node {node} differs at index {index}")),
@@ -221,7 +223,7 @@ impl Recording {
                 return Err(format!("P4 is broken: {grant} is at another index"));
             }
             let fence = fences.get(&grant.scope);
-            match decide_advance(&grant.scope, fence.map(|it| &it.0), &verified) {
+            match decide_advance(&grant.scope, fence.map(|fence| &fence.0), &verified) {
                 Advance::Raise(raised) => drop(fences.insert(&grant.scope, (raised, *returned))),
                 _ if fence.is_some_and(|(_, raised)| raised < sent) => {
                     return Err(format!(
@@ -238,8 +240,10 @@ impl Recording {
     pub(crate) fn check_expiries(&mut self, now: Millis) -> Result<(), String> {
         for key in self.expired.drain(..) {
             if let Some(held) = self.sessions.remove(&key) {
-                let (session, ttl_ms) = (held.hash(), clock::ms(held.left()));
-                let (sent_ms, seen_ms) = (now, now);
+                let session = held.hash();
+                let ttl_ms = clock::ms(held.left());
+                let sent_ms = now;
+                let seen_ms = now;
                 let lease = KeepaliveAck {
                     session,
                     sent_ms,
@@ -285,6 +289,8 @@ impl Recording {
 
     /// The grants that were asked for at `since` or later.
     pub(crate) fn grants_since(&self, since: Millis) -> impl Iterator<Item = &AnsweredGrant> {
-        self.answered.iter().filter(move |it| it.sent >= since)
+        self.answered
+            .iter()
+            .filter(move |answered| answered.sent >= since)
     }
 }

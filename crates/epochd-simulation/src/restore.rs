@@ -18,8 +18,15 @@ struct CommandLine {
 }
 
 pub(crate) fn newest_snapshot(disk: &SimFs) -> Vec<u8> {
-    let is_snapshot = |file: &Path| file.parent().is_some_and(|it| it.ends_with("snapshots"));
-    let newest = disk.files().into_iter().filter(|it| is_snapshot(it)).max();
+    let is_snapshot = |file: &Path| {
+        file.parent()
+            .is_some_and(|folder| folder.ends_with("snapshots"))
+    };
+    let newest = disk
+        .files()
+        .into_iter()
+        .filter(|file| is_snapshot(file))
+        .max();
     disk.read(&newest.expect("no snapshot")).unwrap()
 }
 
@@ -49,6 +56,10 @@ pub(crate) fn restore(bytes: Vec<u8>) -> (u64, Vec<(BootstrapFile, NodeMachine)>
     };
     (
         index,
-        created.folders.iter().map(|it| machine(it)).collect(),
+        created
+            .folders
+            .iter()
+            .map(|folder| machine(folder))
+            .collect(),
     )
 }

@@ -183,7 +183,9 @@ impl Scenario {
             FaultKind::Pace(pace) => Some((fault.at, pace)),
             _ => None,
         });
-        let last = paces.max_by_key(|(at, _)| *at).map_or(self.pace, |it| it.1);
+        let last = paces
+            .max_by_key(|(at, _)| *at)
+            .map_or(self.pace, |change| change.1);
         last.round_trip + last.jitter * 2 + last.flush + self.flush_jitter
     }
 
@@ -202,7 +204,7 @@ impl Scenario {
 
     pub(crate) fn change_of_members(&self) -> Option<Fault> {
         let mut faults = self.faults.iter().copied();
-        faults.find(|it| matches!(it.kind, FaultKind::Replace | FaultKind::Remove))
+        faults.find(|fault| matches!(fault.kind, FaultKind::Replace | FaultKind::Remove))
     }
 
     pub(crate) fn changes_members(&self) -> bool {

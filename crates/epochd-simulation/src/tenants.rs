@@ -134,7 +134,8 @@ impl Tenant {
         loop {
             let opening = self.call(self.caller.any_node(), Operation::Write(open.clone()));
             if let Some(Ok(Answer::Opened(session))) = opening.await {
-                (self.grants, self.last) = (Vec::new(), None);
+                self.grants = Vec::new();
+                self.last = None;
                 self.board
                     .posted()
                     .sessions
@@ -171,7 +172,12 @@ impl Tenant {
             }
         };
         let node = self.caller.any_node();
-        let outcomes = join_all(operations.iter().map(|it| self.call(node, it.clone()))).await;
+        let outcomes = join_all(
+            operations
+                .iter()
+                .map(|operation| self.call(node, operation.clone())),
+        )
+        .await;
         let mut is_live = true;
         for (operation, outcome) in operations.into_iter().zip(outcomes) {
             is_live &= outcome != Some(Err(Reason::SessionExpired))
@@ -186,7 +192,8 @@ impl Tenant {
     /// Hangs up on an acquire that waits, lets it be granted, and does not ask what became of it. The
     /// scope is its own, because the others would revoke a shared one long before the grant is given up.
     async fn doze(&mut self, session: SessionId) {
-        let (machine, node) = (self.caller.machine, self.caller.any_node());
+        let machine = self.caller.machine;
+        let node = self.caller.any_node();
         let scope = Scope::parse(&format!("{PREFIX}doze-{machine}")).unwrap();
         let blocker = self.open().await;
         self.board.posted().sessions.insert(machine, session);
@@ -245,7 +252,8 @@ impl Tenant {
     }
 
     fn record(&mut self, session: SessionId, size: usize) -> Write {
-        let ((scope, epoch), number) = (self.grant().unwrap(), self.count(1));
+        let (scope, epoch) = self.grant().unwrap();
+        let number = self.count(1);
         let value = (!one_in(8)).then_some(Value { number, size });
         let expected = one_in(3).then_some(self.revision);
         let has_intent = value.is_some() && fastrand::bool();
@@ -291,8 +299,8 @@ impl Tenant {
     }
 
     fn last_acquire(&self, id: SessionId) -> Option<(u64, Scope)> {
-        recording::with(|it| {
-            let mut calls = it.ledger.calls.iter().rev();
+        recording::with(|recording| {
+            let mut calls = recording.ledger.calls.iter().rev();
             calls.find_map(|call| match &call.operation {
                 Operation::Write(Write::Acquire {
                     session,
@@ -321,10 +329,8 @@ impl Tenant {
 /// Returns once the session is lost.
 async fn renew(caller: &Caller, board: &Board, tenant: &str, session: SessionId) {
     loop {
-        let (token, renewal) = (
-            board.token(tenant),
-            Operation::Read(Read::KeepAlive(session)),
-        );
+        let token = board.token(tenant);
+        let renewal = Operation::Read(Read::KeepAlive(session));
         match caller.call(caller.any_node(), Some(&token), renewal).await {
             Some(Err(Reason::SessionExpired | Reason::SessionStalled)) => return,
             Some(Ok(_)) => pause(caller.ttl / 2).await,
@@ -338,10 +344,8 @@ async fn watch(caller: &Caller, token: String) {
     let mut known: Option<(usize, String)> = None;
     loop {
         pause(400).await;
-        let (node, called) = (
-            caller.any_node(),
-            recording::with(|it| it.ledger.last_step()),
-        );
+        let node = caller.any_node();
+        let called = recording::with(|recording| recording.ledger.last_step());
         let mut client = EpochServiceClient::new(caller.connection(node, &token));
         let request = v1::WatchRequest {
             prefix: PREFIX.to_owned(),
@@ -361,7 +365,7 @@ async fn watch(caller: &Caller, token: String) {
             tonic::Result::Ok(())
         };
         let reason = reading.await.err().as_ref().and_then(reason_of);
-        if reason.is_some_and(|it| !matches!(it, Reason::NoLeader | Reason::NoQuorum)) {
+        if reason.is_some_and(|reason| !matches!(reason, Reason::NoLeader | Reason::NoQuorum)) {
             return;
         }
     }
@@ -369,10 +373,11 @@ async fn watch(caller: &Caller, token: String) {
 
 /// Adds a reply to the watch of that number in the ledger, or to a new one. Returns the number.
 fn enter(number: Option<usize>, token: &str, called: usize, reply: &v1::WatchResponse) -> usize {
-    recording::with(|it| {
-        let ledger = &mut it.ledger;
+    recording::with(|recording| {
+        let ledger = &mut recording.ledger;
         let number = number.unwrap_or_else(|| {
-            let (token, begun) = (token.to_owned(), (called, ledger.last_step()));
+            let token = token.to_owned();
+            let begun = (called, ledger.last_step());
             ledger.watches.push(Watch {
                 token,
                 begun,
@@ -381,16 +386,19 @@ fn enter(number: Option<usize>, token: &str, called: usize, reply: &v1::WatchRes
             });
             ledger.watches.len() - 1
         });
-        let (watch, cursor) = (
-            &mut ledger.watches[number],
-            reply.cursor.parse::<Cursor>().unwrap(),
-        );
+        let watch = &mut ledger.watches[number];
+        let cursor = reply.cursor.parse::<Cursor>().unwrap();
         watch.reached = cursor.index + u64::from(cursor.offset == u32::MAX);
-        watch.events.extend(reply.events.iter().map(|event| Event {
-            kind: event.kind.clone(),
-            scope: Scope::parse(&event.scope).unwrap(),
-            epoch: event.epoch,
-            session: event.session.as_ref().map(|it| it.parse().unwrap()),
+        watch.events.extend(reply.events.iter().map(|event| {
+            Event {
+                kind: event.kind.clone(),
+                scope: Scope::parse(&event.scope).unwrap(),
+                epoch: event.epoch,
+                session: event
+                    .session
+                    .as_ref()
+                    .map(|session| session.parse().unwrap()),
+            }
         }));
         number
     })

@@ -5,7 +5,8 @@ use crate::world::run;
 #[test]
 fn a_node_that_lagged_and_one_that_joined_have_the_whole_history() {
     let mut scenario = Scenario::steady(Pace::default(), 7_500);
-    (scenario.work.scopes, scenario.work.hold) = (2, 40);
+    scenario.work.scopes = 2;
+    scenario.work.hold = 40;
     scenario.work.until = 6_000;
     scenario.faults = vec![
         FaultKind::PowerCut.of(Target::Node(3), 2_000..7_000),
@@ -21,8 +22,10 @@ fn a_node_that_lagged_and_one_that_joined_have_the_whole_history() {
 /// idle for the last 2 s.
 fn is_undisturbed(pace: Pace, begun: Millis, faults: Vec<Fault>) {
     let mut scenario = Scenario::steady(pace, begun + 6_000);
-    (scenario.work.from, scenario.work.until) = (begun, begun + 4_000);
-    (scenario.work.hold, scenario.faults) = (100, faults);
+    scenario.work.from = begun;
+    scenario.work.until = begun + 4_000;
+    scenario.work.hold = 100;
+    scenario.faults = faults;
     let recording = run(&scenario, None).unwrap();
     assert!(recording.grants_since(begun + 1_000).next().is_some());
     let harm = (recording.failed_calls, recording.lost_sessions);
@@ -57,7 +60,8 @@ fn a_leader_with_a_slow_disk_hands_over_only_if_the_others_reach_each_other() {
             FaultKind::Cut(cut.0).of(Target::Node(cut.1), 1_500..Millis::MAX),
             FaultKind::SlowDisk(1_500).of(Target::Node(1), 2_500..Millis::MAX),
         ];
-        (scenario.work.from, scenario.work.hold) = (2_500, 100);
+        scenario.work.from = 2_500;
+        scenario.work.hold = 100;
         let recording = run(&scenario, None).unwrap();
         assert_eq!(recording.leaderships.len(), leaderships, "{cut:?}");
     }
@@ -77,7 +81,8 @@ fn a_leader_that_fails_or_has_a_slow_disk_is_replaced_in_one_election() {
         };
         let mut scenario = Scenario::steady(pace, 3_010);
         scenario.faults = vec![kind.of(Target::Leader, 3_000..Millis::MAX)];
-        (scenario.work.from, scenario.work.hold) = (2_500, 10);
+        scenario.work.from = 2_500;
+        scenario.work.hold = 10;
         let recording = run(&scenario, None).unwrap();
         let resumed = recording.grants_since(3_010).next().unwrap().returned;
         assert!(resumed < 3_000 + within, "{kind:?}: at {resumed} ms");
@@ -94,5 +99,10 @@ fn the_others_begin_the_cluster_if_the_first_candidate_dies_after_their_votes() 
     let mut scenario = Scenario::steady(pace, 5_700);
     scenario.faults = vec![FaultKind::Kill.of(Target::Node(1), 5_600..Millis::MAX)];
     let recording = run(&scenario, None).unwrap();
-    assert!(recording.leaderships.keys().all(|it| it.node != 1));
+    assert!(
+        recording
+            .leaderships
+            .keys()
+            .all(|leadership| leadership.node != 1)
+    );
 }

@@ -41,8 +41,11 @@ pub(crate) struct Work {
 }
 
 fn connect(caller: &Caller) -> Client {
-    let (network, machine, nodes) = (&caller.network, caller.machine, caller.nodes);
-    let (links, time) = (network.clone(), network.clone());
+    let network = &caller.network;
+    let machine = caller.machine;
+    let nodes = caller.nodes;
+    let links = network.clone();
+    let time = network.clone();
     let options = Options {
         clock: Clock::given(move || time.now()),
         connector: Some(Connector::new(move |uri| {
@@ -62,12 +65,10 @@ fn connect(caller: &Caller) -> Client {
 
 /// Works in one session after another, forever.
 pub(crate) async fn work(caller: Caller, work: Work) {
-    let (
-        client,
-        Caller {
-            network, machine, ..
-        },
-    ) = (connect(&caller), caller);
+    let client = connect(&caller);
+    let Caller {
+        network, machine, ..
+    } = caller;
     let holder: Holder = format!("{OPERATOR}/{machine}").parse().unwrap();
     // A session that the cluster has not ended yet is taken over, as by a restarted worker.
     let open_id = OpenId(Uuid::from_u64_pair(machine, 1));
@@ -77,8 +78,12 @@ pub(crate) async fn work(caller: Caller, work: Work) {
             sleep(RETRY_AFTER).await;
             continue;
         };
-        recording::with(|it| it.sessions.insert((&session.id()).into(), session.clone()));
-        recording::with(|it| it.holders.insert(session.hash(), holder.clone()));
+        recording::with(|recording| {
+            recording
+                .sessions
+                .insert((&session.id()).into(), session.clone())
+        });
+        recording::with(|recording| recording.holders.insert(session.hash(), holder.clone()));
         let working = async {
             sleep(Duration::from_millis(
                 work.from.saturating_sub(network.now()),
@@ -89,11 +94,11 @@ pub(crate) async fn work(caller: Caller, work: Work) {
                     .await
                     .is_err()
                 {
-                    recording::with(|it| it.failed_calls += 1);
+                    recording::with(|recording| recording.failed_calls += 1);
                     // A rollback brings back grants that this worker has released.
                     for holding in session.unclaimed() {
                         if let Ok(Some(dropped)) = session.adopt(&holding.scope).await {
-                            note(&dropped, Release::Sent);
+                            record_receipt(&dropped, Release::Sent);
                         }
                     }
                     sleep(RETRY_AFTER).await;
@@ -103,7 +108,7 @@ pub(crate) async fn work(caller: Caller, work: Work) {
         };
         tokio::select! {
             biased;
-            () = session.lost() => recording::with(|it| it.lost_sessions += 1),
+            () = session.lost() => recording::with(|recording| recording.lost_sessions += 1),
             () = working => {}
         }
     }
@@ -120,8 +125,9 @@ async fn take_a_scope(
         shared => (fastrand::u64(0..shared), fastrand::u64(0..2) * 2_000),
     };
     let scope = Scope::parse(&format!("{PREFIX}{name}")).unwrap();
-    let (sent, hash) = (network.now(), session.hash());
-    recording::with(|it| *it.acquires.entry((hash, scope.clone())).or_default() += 1);
+    let sent = network.now();
+    let hash = session.hash();
+    recording::with(|recording| *recording.acquires.entry((hash, scope.clone())).or_default() += 1);
     let request = session.request(&scope).wait(Duration::from_millis(wait));
     let reading = async {
         let get = v1::GetRequest {
@@ -137,21 +143,21 @@ async fn take_a_scope(
         grant = request.send() => grant?,
     };
     let answered = AnsweredGrant {
-        grant: note(&grant, Release::NotSent),
+        grant: record_receipt(&grant, Release::NotSent),
         sent,
         returned: network.now(),
     };
-    recording::with(|it| {
-        it.answered.push(answered);
-        it.certificates.push(grant.certificate());
+    recording::with(|recording| {
+        recording.answered.push(answered);
+        recording.certificates.push(grant.certificate());
     });
     sleep(Duration::from_millis(work.hold)).await;
     match work.scopes {
         0 => grant.keep(),
         _ => {
-            note(&grant, Release::Sent);
+            record_receipt(&grant, Release::Sent);
             if grant.release().await? {
-                note(&grant, Release::Confirmed);
+                record_receipt(&grant, Release::Confirmed);
             }
         }
     }
@@ -159,7 +165,7 @@ async fn take_a_scope(
 }
 
 /// Records that the worker has a grant, and how far its release has come.
-fn note(grant: &Grant, release: Release) -> LoggedGrant {
+fn record_receipt(grant: &Grant, release: Release) -> LoggedGrant {
     let logged = LoggedGrant {
         scope: grant.scope().clone(),
         incarnation: grant.incarnation(),
@@ -167,8 +173,9 @@ fn note(grant: &Grant, release: Release) -> LoggedGrant {
         session: grant.session().hash(),
         request_id: None,
     };
-    recording::with(|it| {
-        let (known, position) = (it.receipts.entry(logged.clone()), grant.position());
+    recording::with(|recording| {
+        let known = recording.receipts.entry(logged.clone());
+        let position = grant.position();
         let known = known.or_insert(Receipt { position, release });
         known.release = release.max(known.release);
     });
@@ -219,12 +226,13 @@ pub(crate) async fn replace(
     };
     let token = JoinToken::parse(&added.join_token).unwrap();
     *joining.lock() = Some(BootstrapFile::joining(&token));
-    let (node, replaces) = (added.node, Some(old));
+    let node = added.node;
+    let replaces = Some(old);
     let request = v1::PromoteMemberRequest { node, replaces };
     while client.promote_member(request).await.is_err() {
         sleep(RETRY_AFTER).await;
     }
-    recording::with(|it| it.reach("a member that is replaced"));
+    recording::with(|recording| recording.reach("a member that is replaced"));
 }
 
 /// Removes a voter, as soon as the cluster agrees.
@@ -237,5 +245,5 @@ pub(crate) async fn remove(caller: Caller, node: NodeId) {
     {
         sleep(RETRY_AFTER).await;
     }
-    recording::with(|it| it.reach("a member that is removed"));
+    recording::with(|recording| recording.reach("a member that is removed"));
 }

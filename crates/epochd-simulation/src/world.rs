@@ -48,7 +48,11 @@ pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, St
         recording.ledger.check(scenario.work.ttl)?;
         recording.reached.extend(recording.ledger.reached());
         fetched?;
-        for (id, machine) in world.nodes.iter().filter(|(_, it)| !it.may_have_failed) {
+        for (id, machine) in world
+            .nodes
+            .iter()
+            .filter(|(_, machine)| !machine.may_have_failed)
+        {
             if let Some(node) = machine.node() {
                 let compared = history::check(node, &recording, scenario.may_forget());
                 let compared = compared.map_err(|why| format!("the history of node {id} {why}"))?;
@@ -119,7 +123,8 @@ impl<'a> World<'a> {
             has_had_leader: false,
             next: 0,
         };
-        let (board, until) = (Board::default(), scenario.ends);
+        let board = Board::default();
+        let until = scenario.ends;
         cluster::bootstrap_files(scenario.nodes, scenario.tenants > 0)
             .for_each(|bootstrap| world.add_node(bootstrap));
         for _ in 0..scenario.workers {
@@ -139,7 +144,8 @@ impl<'a> World<'a> {
     }
 
     fn add_node(&mut self, bootstrap: BootstrapFile) {
-        let (id, mut machine) = (bootstrap.node, NodeMachine::new(bootstrap, self.pace.flush));
+        let id = bootstrap.node;
+        let mut machine = NodeMachine::new(bootstrap, self.pace.flush);
         machine.drift_ppm = self.random.u64(0..500);
         machine.start(&self.network, self.random.u64(..));
         self.nodes.insert(id, machine);
@@ -163,7 +169,10 @@ impl<'a> World<'a> {
     fn step(&mut self, now: Millis) -> Result<(), String> {
         self.next = now + 1;
         for id in self.network.step(now, &mut self.random) {
-            let of_node = self.nodes.get_mut(&id).and_then(|it| it.process.as_mut());
+            let of_node = self
+                .nodes
+                .get_mut(&id)
+                .and_then(|machine| machine.process.as_mut());
             if let Some(process) = of_node.or(self.clients.get_mut(&id)) {
                 process.is_woken = true;
             }
@@ -172,40 +181,55 @@ impl<'a> World<'a> {
         if let Some(bootstrap) = { self.joining.lock().take() } {
             self.add_node(bootstrap);
         }
-        let is_due =
-            |machine: &NodeMachine| machine.process.as_ref().is_some_and(|it| it.is_due(now));
+        let is_due = |machine: &NodeMachine| {
+            machine
+                .process
+                .as_ref()
+                .is_some_and(|process| process.is_due(now))
+        };
         let due = self.nodes.iter().filter(|(_, machine)| is_due(machine));
         for id in Vec::from_iter(due.map(|(id, _)| *id)) {
             self.step_node(id, now)?;
         }
-        for client in self.clients.values_mut().filter(|it| it.is_due(now)) {
+        for client in self
+            .clients
+            .values_mut()
+            .filter(|client| client.is_due(now))
+        {
             client.step(now, self.scenario.slack)?;
         }
-        if self.scenario.expiry_by == Some(now) && recording::with(|it| it.expiries) == 0 {
+        if self.scenario.expiry_by == Some(now)
+            && recording::with(|recording| recording.expiries) == 0
+        {
             return Err("the session of a dead worker is still alive".to_owned());
         }
         let is_any_lost = now.is_multiple_of(100) && self.lost().next().is_some();
         match self.scenario.has_rollback() {
-            true if is_any_lost => recording::with(|it| it.reach("a lost node")),
+            true if is_any_lost => recording::with(|recording| recording.reach("a lost node")),
             // A rolled-back log gives a session's position to another one.
             true => {}
             false if is_any_lost => {
                 return Err("a node that has lost nothing counts as lost".to_owned());
             }
-            false => recording::with(|it| it.check_expiries(now))?,
+            false => recording::with(|recording| recording.check_expiries(now))?,
         }
         Ok(())
     }
 
     fn step_node(&mut self, id: NodeId, now: Millis) -> Result<(), String> {
-        let (scenario, machine) = (self.scenario, self.nodes.get_mut(&id).unwrap());
+        let scenario = self.scenario;
+        let machine = self.nodes.get_mut(&id).unwrap();
         if scenario.flush_jitter > 0 {
             let jitter = self.random.u64(0..scenario.flush_jitter * 2);
             machine.flush_jitter = jitter.saturating_sub(scenario.flush_jitter);
         }
         machine.enter(now);
         // An aimed fault may have ended it since.
-        let Some(process) = machine.process.as_mut().filter(|it| it.is_due(now)) else {
+        let Some(process) = machine
+            .process
+            .as_mut()
+            .filter(|process| process.is_due(now))
+        else {
             return Ok(());
         };
         let stepped =
@@ -214,7 +238,7 @@ impl<'a> World<'a> {
             .iter()
             .filter(|_| !scenario.may_forget())
         {
-            recording::with(|it| it.on_entry(id, entry, now))?;
+            recording::with(|recording| recording.on_entry(id, entry, now))?;
         }
         let has_stopped = match stepped {
             Ok(false) => return Ok(()),
@@ -224,7 +248,7 @@ impl<'a> World<'a> {
                 true
             }
             Err(why) if why.contains(STOPS) && machine.may_have_failed => {
-                recording::with(|it| it.reach("a stop for a failing disk"));
+                recording::with(|recording| recording.reach("a stop for a failing disk"));
                 true
             }
             Err(why) => return Err(format!("node {id} {why}")),
@@ -242,18 +266,19 @@ impl<'a> World<'a> {
 
     /// Returns the node before and after its step.
     fn check_node(&mut self, id: NodeId, now: Millis) -> Result<(Inspection, Inspection), String> {
-        let (scenario, machine) = (self.scenario, self.nodes.get_mut(&id).unwrap());
+        let scenario = self.scenario;
+        let machine = self.nodes.get_mut(&id).unwrap();
         machine.enter(now);
         let seen = machine
             .node()
-            .map(|it| it.consensus.inspect())
+            .map(|node| node.consensus.inspect())
             .unwrap_or_default();
         let before = std::mem::replace(&mut machine.seen, seen);
         // A leadership may begin and end within one step. Then only its first entry shows it.
         let has_leaders_entry = seen.stored.is_some_and(|entry| entry.index > 0);
         self.has_had_leader |= seen.leading.is_some() || has_leaders_entry;
-        recording::with(|it| {
-            it.check_leader(
+        recording::with(|recording| {
+            recording.check_leader(
                 id,
                 [before.leading, seen.leading],
                 now,
@@ -263,16 +288,18 @@ impl<'a> World<'a> {
                 return Ok(());
             };
             if seen.stored != before.stored || seen.leading != before.leading {
-                if it.raft.on_stored(id, seen.stored, &node.consensus) {
-                    it.reach("a truncated log");
+                if recording.raft.on_stored(id, seen.stored, &node.consensus) {
+                    recording.reach("a truncated log");
                 }
-                seen.leading.map_or(Ok(()), |own| it.raft.on_elected(own))?;
+                seen.leading
+                    .map_or(Ok(()), |own| recording.raft.on_elected(own))?;
             }
             if !scenario.changes_members() {
-                it.raft
+                recording
+                    .raft
                     .check_electable(usize::try_from(scenario.nodes).unwrap())?;
             }
-            it.check_state(id, &node.state.read())
+            recording.check_state(id, &node.state.read())
         })?;
         Ok((before, seen))
     }
@@ -282,25 +309,27 @@ impl<'a> World<'a> {
         let writer = seen
             .stored
             .filter(|_| seen.stored != before.stored)
-            .map(|it| it.leadership);
+            .map(|entry| entry.leadership);
         let overtaken = writer.filter(|writer| {
-            let leader = self.nodes.get(&writer.node).map(|it| it.seen);
-            leader.is_some_and(|it| it.leading == Some(*writer) && it.stored < seen.stored)
+            let leader = self.nodes.get(&writer.node).map(|machine| machine.seen);
+            leader.is_some_and(|leader| {
+                leader.leading == Some(*writer) && leader.stored < seen.stored
+            })
         });
         let is_new = |has: fn(Inspection) -> bool| has(seen) && !has(before);
         let own = [
-            (Moment::Elected, is_new(|it| it.leading.is_some())),
+            (Moment::Elected, is_new(|node| node.leading.is_some())),
             (
                 Moment::Sent,
-                is_new(|it| it.leading.is_some() && it.is_flushing),
+                is_new(|node| node.leading.is_some() && node.is_flushing),
             ),
-            (Moment::Installing, is_new(|it| it.is_installing)),
-            (Moment::Joint, is_new(|it| it.is_joint)),
+            (Moment::Installing, is_new(|node| node.is_installing)),
+            (Moment::Joint, is_new(|node| node.is_joint)),
         ];
         let own = own
             .into_iter()
             .filter_map(|(moment, has_come)| has_come.then_some((moment, id)));
-        own.chain(overtaken.map(|it| (Moment::Overtaken, it.node)))
+        own.chain(overtaken.map(|writer| (Moment::Overtaken, writer.node)))
             .collect()
     }
 }

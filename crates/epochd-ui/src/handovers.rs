@@ -20,13 +20,18 @@ pub(crate) struct Handover {
 
 /// Joins each grant with the end of the one before it. Both lists are newest first.
 pub(crate) fn of(events: &[WatchEvent], now_ms: u64) -> Vec<Handover> {
-    let holder = |event: &WatchEvent| event.who.as_deref().map(|(it, _)| text::name(it.as_str()));
+    let holder = |event: &WatchEvent| {
+        event
+            .who
+            .as_deref()
+            .map(|(holder, _)| text::name(holder.as_str()))
+    };
     let cause = |event: &WatchEvent| event.cause.map_or(event.kind.as_str(), Cause::as_str);
     let mut older: Vec<&WatchEvent> = events.iter().rev().collect();
     let mut handovers = Vec::new();
     while let Some(event) = older.pop() {
         let mut earlier = older.iter().copied().enumerate();
-        let previous = earlier.rfind(|(_, it)| it.scope == event.scope);
+        let previous = earlier.rfind(|(_, other)| other.scope == event.scope);
         let (cause, from, to) = match (event.kind, previous) {
             (Granted, _) if event.ended.is_some() => ("reissued", None, holder(event)),
             (Granted, Some((at, end))) if matches!(end.kind, Released | Expired | Revoked) => {
@@ -60,7 +65,8 @@ mod tests {
 
     #[test]
     fn a_grant_is_joined_with_the_end_before_it_in_its_own_scope() {
-        let (index, offset) = (1, 1);
+        let index = 1;
+        let offset = 1;
         let open_id = OpenId(uuid::Uuid::from_u128(7));
         let session = SessionKey { index, offset }.with(open_id);
         let newest_first = [

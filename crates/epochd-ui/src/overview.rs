@@ -87,14 +87,16 @@ impl Overview {
         let _turn = node.scans.acquire().await;
         let viewer = api.readmit(PAGE, AccessTarget::Nothing)?;
         let viewer = viewer.as_ref();
-        let (mut status, now_ms) = (node.status(viewer), node.now_ms());
+        let mut status = node.status(viewer);
+        let now_ms = node.now_ms();
 
         // Permissions and rows come from one state, so no row is newer than the right to see it.
         let state = node.state.read();
         let visible = VisibleScopes::of(&state, viewer, &selection.prefix);
         let (scopes, last) = held_scopes(&state, &visible, selection.after.as_ref());
         let queues = longest_queues(&state, &visible);
-        let (totals, is_operator) = (totals(&state, viewer), state.may_operate(viewer));
+        let totals = totals(&state, viewer);
+        let is_operator = state.may_operate(viewer);
         let index = state.index();
         drop(state);
 
@@ -103,7 +105,9 @@ impl Overview {
         let events = node.watches.latest(index, 2 * HANDOVER_ROWS, wanted);
         let mut handovers = handovers::of(&events, now_ms);
         handovers.truncate(HANDOVER_ROWS);
-        let scopes = scopes.iter().filter_map(|it| ScopeRow::of(it, now_ms));
+        let scopes = scopes
+            .iter()
+            .filter_map(|scope| ScopeRow::of(scope, now_ms));
         let is_later_page = selection.after.is_some();
         Ok(Self {
             health: status.health.take().unwrap_or_default(),
@@ -123,7 +127,11 @@ impl Overview {
 
     /// How far a node's clock is ahead of this node's.
     fn clock_offset(&self, node: &v1::Node) -> String {
-        let peers = self.status.clock.as_ref().map(|it| &it.peers_ahead_ms);
+        let peers = self
+            .status
+            .clock
+            .as_ref()
+            .map(|clock| &clock.peers_ahead_ms);
         match peers.and_then(|peers| peers.get(&node.id)) {
             Some(ms) => format!("{ms:+} ms"),
             None if node.id == self.status.node => "0 ms".to_owned(),
@@ -145,7 +153,7 @@ fn held_scopes(
         scopes.extend(page.items);
         if scopes.len() > SCOPE_ROWS {
             scopes.truncate(SCOPE_ROWS);
-            let last = scopes.last().map(|it| it.scope.clone());
+            let last = scopes.last().map(|last| last.scope.clone());
             return (scopes, last);
         }
         if page.next.is_some() {
@@ -194,10 +202,16 @@ impl ScopeRow {
 
 impl QueueRow {
     fn of(scope: &ScopeState) -> Self {
-        let next = scope.queue.iter().map(|it| text::name(it.holder.as_str()));
+        let next = scope
+            .queue
+            .iter()
+            .map(|waiter| text::name(waiter.holder.as_str()));
         Self {
             scope: scope.scope.clone(),
-            holder: scope.held.as_ref().map(|it| text::name(it.holder.as_str())),
+            holder: scope
+                .held
+                .as_ref()
+                .map(|held| text::name(held.holder.as_str())),
             waiting: scope.waiting,
             next: next.collect(),
         }
@@ -208,10 +222,11 @@ impl RefusalRows {
     fn of(node: &Node) -> Self {
         let mut reasons: Vec<_> = node.metrics.refusals().collect();
         // By the second that is shown, so that busy reasons do not trade places all the time.
-        reasons.sort_by_key(|it| it.age_ms / 1_000);
-        let reasons = reasons.into_iter().map(|it| {
-            let (count, age) = (text::count(it.count), text::age(0, it.age_ms));
-            (it.reason.as_str(), count, age)
+        reasons.sort_by_key(|refusals| refusals.age_ms / 1_000);
+        let reasons = reasons.into_iter().map(|refusals| {
+            let count = text::count(refusals.count);
+            let age = text::age(0, refusals.age_ms);
+            (refusals.reason.as_str(), count, age)
         });
         let (denials, _more) = node.denials.latest(None, DENIAL_ROWS);
         let now_ms = epoch_consensus::clock::wall_ms();

@@ -72,7 +72,8 @@ impl<'a> ScopePage<'a> {
     /// What a pasted name probably means. Spaces are valid in a scope, so it is only offered.
     fn trimmed(&self) -> Option<&str> {
         let name = self.state.scope.as_str();
-        let trimmed = name.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+        let trimmed =
+            name.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}');
         (trimmed != name && !trimmed.is_empty()).then_some(trimmed)
     }
 }

@@ -40,9 +40,9 @@ impl Selection {
         let scope = scope.trim_end_matches(['\r', '\n']);
         Ok(Self {
             prefix: parse::prefix(prefix.trim_end_matches(['\r', '\n']))?.to_owned(),
-            after: parse::optional("after", Some(&*after).filter(|it| !it.is_empty()))?,
-            scope: parse::optional("scope", Some(scope).filter(|it| !it.is_empty()))?,
-            page: Some(page).filter(|it| !it.is_empty()),
+            after: parse::optional("after", Some(&*after).filter(|after| !after.is_empty()))?,
+            scope: parse::optional("scope", Some(scope).filter(|scope| !scope.is_empty()))?,
+            page: Some(page).filter(|page| !page.is_empty()),
         })
     }
 
@@ -70,7 +70,10 @@ pub(crate) fn scope_query(scope: &str, page: &str) -> String {
 
 fn query(parameters: [(&str, &str); 2]) -> String {
     let mut query = String::new();
-    for (name, value) in parameters.into_iter().filter(|(_, it)| !it.is_empty()) {
+    for (name, value) in parameters
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+    {
         let separator = if query.is_empty() { '?' } else { '&' };
         let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
         query += &format!("{separator}{name}={value}");
@@ -105,8 +108,12 @@ impl VisibleScopes {
 
     pub(crate) fn contains(&self, scope: &Scope) -> bool {
         let scope = scope.as_str();
-        let (before, _) = self.0.split_at(self.0.partition_point(|it| **it <= *scope));
-        before.last().is_some_and(|it| scope.starts_with(it))
+        let (before, _) = self
+            .0
+            .split_at(self.0.partition_point(|prefix| **prefix <= *scope));
+        before
+            .last()
+            .is_some_and(|prefix| scope.starts_with(prefix))
     }
 }
 

@@ -62,7 +62,8 @@ impl SignInCookie {
     }
 
     fn seal(&self, hash: &TokenHash) -> Option<String> {
-        let (cipher, mut sealed) = (self.cipher()?, hash.0.to_vec());
+        let cipher = self.cipher()?;
+        let mut sealed = hash.0.to_vec();
         let nonce = cipher.seal_in_place_append_tag(Aad::empty(), &mut sealed);
         let bytes = [nonce.ok()?.as_ref().as_slice(), &sealed].concat();
         Some(self.header(&URL_SAFE_NO_PAD.encode(bytes)))
@@ -180,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_cookie_opens_only_unchanged_and_in_the_process_that_made_it() {
-        let (own, hash) = (SignInCookie::new(1, true), hash_of_token("secret"));
+        let own = SignInCookie::new(1, true);
+        let hash = hash_of_token("secret");
         let set = own.seal(&hash).unwrap();
         assert!(set.ends_with("; HttpOnly; SameSite=Lax; Secure"), "{set}");
         let pair = set.split(';').next().unwrap();

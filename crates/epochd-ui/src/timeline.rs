@@ -84,7 +84,8 @@ impl Timeline {
         let extent = (report.since_ms, report.lacking, api.node.lost_periods());
         let has_changed = self.changes.take(&api.node.watches, extent);
         if has_changed || !matches!(self.found, Found::Grants(_)) {
-            let (mut api, request) = (api.clone(), self.request.clone());
+            let mut api = api.clone();
+            let request = self.request.clone();
             // The call would reserve a large reply on the connection, for as long as the stream lasts.
             api.connection = None;
             let search = tokio::spawn(async move { api.list_history(request).await });
@@ -93,7 +94,7 @@ impl Timeline {
     }
 }
 
-/// How far back a history reaches, which entries it lacks, and what rollbacks have erased.
+/// How far back a history reaches, which leaves it lacks, and what rollbacks have erased.
 type Extent = (Option<u64>, Vec<Range<u64>>, Vec<LostPeriod>);
 
 /// Tells from memory whether a search could find something else than before.
@@ -113,7 +114,10 @@ impl Changes {
 
     /// Whether there was a change since the last call.
     fn take(&mut self, watches: &Watches, extent: Extent) -> bool {
-        let is_quiet = self.events.read().is_ok_and(|it| it.events.is_empty());
+        let is_quiet = self
+            .events
+            .read()
+            .is_ok_and(|batch| batch.events.is_empty());
         if is_quiet && extent == self.extent {
             return false;
         }

@@ -125,7 +125,8 @@ impl Server {
         let report = move |in_use| consensus.set_tls_certificates(in_use);
         server.spawn(tls::reload_on_change(reloadable, hangup, report));
         server.serve_peers(peer, peer_tls, files.peer);
-        let (metrics, clients) = (&server.node.metrics, server.client_service()?);
+        let metrics = &server.node.metrics;
+        let clients = server.client_service()?;
         server.serve(
             Connections::new(metrics.client_connections.clone(), files.client),
             client,
@@ -253,7 +254,8 @@ impl Server {
     ) {
         let failed = self.node.metrics.handshakes_failed.clone();
         let incoming = tls::incoming(listener, tls, connections, failed);
-        let (tasks, stop) = (self.tasks.clone(), self.stop.clone());
+        let tasks = self.tasks.clone();
+        let stop = self.stop.clone();
         self.tasks
             .spawn(connections::serve(incoming, limits, respond, tasks, stop));
     }

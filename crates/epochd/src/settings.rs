@@ -191,7 +191,8 @@ impl NodeArgs {
     }
 
     fn or(self, file: Self) -> Self {
-        let (tuning, in_file) = (self.tuning, file.tuning);
+        let tuning = self.tuning;
+        let in_file = file.tuning;
         Self {
             data_dir: self.data_dir.or(file.data_dir),
             client_listen: self.client_listen.or(file.client_listen),
@@ -339,7 +340,7 @@ mod tests {
         let file = "data_dir = '/d'\nbackup.dir = '/b'";
         let of = |flags| {
             let backups = parse(flags).or(parse(file)).settings().unwrap().backups;
-            backups.map(|it| (it.interval.as_secs(), it.keep))
+            backups.map(|backups| (backups.interval.as_secs(), backups.keep))
         };
         assert_eq!(of(""), Some((3_600, 24)));
         assert_eq!(

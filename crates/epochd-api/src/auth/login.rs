@@ -129,7 +129,9 @@ impl Api {
                 "token"
             }
             (Credential::Jwt { token, .. }, None) => {
-                let login = token.result(&state).map_err(|it| jwt_error(&it, false))?;
+                let login = token
+                    .result(&state)
+                    .map_err(|refusal| jwt_error(&refusal, false))?;
                 reply.rule = Some(login.rule.name.to_string());
                 reply.issuer = Some(login.rule.issuer.to_string());
                 reply.subject = Some(login.subject.clone());

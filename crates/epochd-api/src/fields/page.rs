@@ -48,7 +48,8 @@ impl PageKey for SessionKey {
 
     fn from_text(text: &str) -> Option<Self> {
         let (index, offset) = text.split_once('.')?;
-        let (index, offset) = (index.parse().ok()?, offset.parse().ok()?);
+        let index = index.parse().ok()?;
+        let offset = offset.parse().ok()?;
         Some(Self { index, offset })
     }
 }

@@ -87,7 +87,8 @@ impl Api {
     }
 
     fn is_queued(&self, acquire: &Acquire) -> bool {
-        let (session, request_id) = (&acquire.session, acquire.request_id);
+        let session = &acquire.session;
+        let request_id = acquire.request_id;
         let state = self.node.state.read();
         let status = state.request(&acquire.scope, session, request_id, &acquire.terms);
         matches!(status, Ok(RequestStatus::Waiting))

@@ -1,4 +1,6 @@
 //! The history of grants. Any node answers from its own copy; only checkpoints are the leader's.
+//!
+//! The API and its messages call the history's leaves "entries".
 
 use std::ops::ControlFlow;
 
@@ -19,16 +21,16 @@ use crate::fields::reply::position;
 use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
-/// Entries name every tenant's scopes.
+/// Leaves name every tenant's scopes.
 const ALL_SCOPES: AccessTarget<'_> = AccessTarget::Prefix("");
-/// A reply of entries is complete at this size.
-const ENTRIES_BYTES: usize = 1 << 20;
+/// A reply of leaves is complete at this size.
+const LEAVES_BYTES: usize = 1 << 20;
 
 /// Where a list continues.
 enum HistoryPage {
     /// With the held grants after this scope.
     Held(Option<Scope>),
-    /// With the grants that ended before the entry of this number.
+    /// With the grants that ended before the leaf of this number.
     Ended(u64),
 }
 
@@ -79,19 +81,25 @@ impl Api {
         mut page: HistoryPage,
         limit: usize,
     ) -> Result<v1::ListHistoryResponse> {
-        let (node, mut grants) = (&self.node, Vec::new());
+        let node = &self.node;
+        let mut grants = Vec::new();
         if let HistoryPage::Held(after) = &page {
             let _turn = node.scans.acquire().await;
             let state = node.state.read();
             let held = state.held_grants(query, after.as_ref(), limit);
-            grants.extend(held.items.iter().map(|it| held_message(it, state.now_ms())));
+            grants.extend(
+                held.items
+                    .iter()
+                    .map(|scope| held_message(scope, state.now_ms())),
+            );
             // Under the same lock, so that a grant which ends now is neither lost nor shown twice.
             let ended = HistoryPage::Ended(state.history().map_or(0, |edge| edge.size()));
             page = held
                 .next
                 .map_or(ended, |last| HistoryPage::Held(Some(last.clone())));
         }
-        let (wanted, room) = (query.clone(), limit - grants.len());
+        let wanted = query.clone();
+        let room = limit - grants.len();
         let reading = self.read_history(move |view| {
             let mut found = Vec::new();
             let HistoryPage::Ended(before) = page else {
@@ -168,7 +176,7 @@ impl Api {
         self.require_history()?;
         let was_fetching = self.node.history.is_fetching();
         let reply = self
-            .read_history(move |view| entries(view, request.first))
+            .read_history(move |view| leaves_from(view, request.first))
             .await?;
         if reply.first > request.first {
             self.refuse_while_fetching(was_fetching)?;
@@ -244,21 +252,23 @@ fn query(filter: &WatchFilter, request: &v1::ListHistoryRequest) -> Result<Query
     })
 }
 
-fn entries(
+fn leaves_from(
     view: &View,
     first: u64,
 ) -> std::result::Result<v1::HistoryEntriesResponse, SegmentError> {
     let unbroken = view.unbroken();
     let first = first.clamp(unbroken.start, unbroken.end);
     let edge = view.edge_at(first)?.unwrap_or_default();
-    let (mut entries, mut next, mut bytes) = (Vec::new(), first, 0);
-    while bytes < ENTRIES_BYTES
+    let mut leaves = Vec::new();
+    let mut next = first;
+    let mut bytes = 0;
+    while bytes < LEAVES_BYTES
         && let Some(block) = view.block(next)?
     {
-        for (_, entry) in block.leaves().filter(|(number, _)| *number >= next) {
-            bytes += entries
-                .push_mut(serde_json::to_string(&entry).unwrap_or_default())
-                .len();
+        for (_, leaf) in block.leaves().filter(|(number, _)| *number >= next) {
+            let json = serde_json::to_string(&leaf).unwrap_or_default();
+            bytes += json.len();
+            leaves.push(json);
         }
         next = block.numbers().end;
     }
@@ -266,7 +276,7 @@ fn entries(
     Ok(v1::HistoryEntriesResponse {
         first,
         edge,
-        entries,
+        entries: leaves,
     })
 }
 

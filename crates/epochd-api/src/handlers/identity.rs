@@ -29,7 +29,8 @@ impl Api {
         }
         let by = self.admit(rpcs::PUT_IDENTITY_RULE, AccessTarget::Nothing)?;
         self.require_format(Format::THIRD, "name", "an identity rule")?;
-        let (name, known) = (rule.issuer.clone(), self.node.state.read().identity());
+        let name = rule.issuer.clone();
+        let known = self.node.state.read().identity();
         let replaced = known.rules().any(|old| old.name == rule.name);
         let source = source.or_else(|| known.issuer(&name).is_none().then(IssuerSource::default));
         let to_fetch = source.clone().filter(|source| !source.is_fixed);
@@ -47,7 +48,7 @@ impl Api {
         if let Some(issuer) = &to_fetch {
             self.node
                 .key_fetches
-                .note_success(&issuer.name, self.node.now_ms());
+                .record_success(&issuer.name, self.node.now_ms());
         }
         Ok(v1::PutIdentityRuleResponse { replaced })
     }
@@ -115,7 +116,7 @@ impl Api {
             rules: known.rules().map(rule_message).collect(),
             issuers: known
                 .issuers()
-                .map(|it| self.issuer_message(it, &known))
+                .map(|issuer| self.issuer_message(issuer, &known))
                 .collect(),
         })
     }
@@ -145,8 +146,9 @@ fn text(field: &str, given: &str) -> Result<IdentityText> {
 }
 
 fn parse_rule(request: &v1::PutIdentityRuleRequest) -> Result<IdentityRule> {
-    let claims = request.claims.iter().map(|it| {
-        let (claim, value) = (text("claims", &it.claim)?, text("claims", &it.value)?);
+    let claims = request.claims.iter().map(|given| {
+        let claim = text("claims", &given.claim)?;
+        let value = text("claims", &given.value)?;
         Ok(ClaimMatch { claim, value })
     });
     let rule = IdentityRule {
@@ -192,9 +194,9 @@ fn parse_source(
 }
 
 fn rule_message(rule: &IdentityRule) -> v1::IdentityRule {
-    let claims = rule.claims.iter().map(|it| v1::ClaimMatch {
-        claim: it.claim.to_string(),
-        value: it.value.to_string(),
+    let claims = rule.claims.iter().map(|required| v1::ClaimMatch {
+        claim: required.claim.to_string(),
+        value: required.value.to_string(),
     });
     v1::IdentityRule {
         name: rule.name.to_string(),

@@ -41,8 +41,10 @@ impl Api {
             ready(item)
         });
         let (subscription, notices) = self.node.notices.subscribe();
-        let (api, notified) = (self.clone(), Arc::new(Notified::new(subscription)));
-        let (receiver, of_receiver) = (self.clone(), Arc::clone(&notified));
+        let api = self.clone();
+        let notified = Arc::new(Notified::new(subscription));
+        let receiver = self.clone();
+        let of_receiver = Arc::clone(&notified);
         // Replies keep the order of the requests. A follower that forwards relies on that.
         let replies = in_batches(requests.map(|received| received.map(Keepalive::try_from)))
             .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&notified)))
@@ -93,8 +95,8 @@ impl Api {
             .collect();
         let wanted = keepalives
             .iter()
-            .filter(|it| it.notify)
-            .map(|it| it.session);
+            .filter(|keepalive| keepalive.notify)
+            .map(|keepalive| keepalive.session);
         let unsettled = notified.subscribe(&self, wanted);
         let mut results = self.renew_all(keepalives).await.into_iter();
         let replies = sessions.into_iter().map(|session| {
@@ -103,7 +105,7 @@ impl Api {
                 Ok(session) => (Some(session), results.next().unwrap_or_else(missing_reply)),
                 Err(malformed) => (None, Err(malformed)),
             };
-            if let Some(session) = session.filter(|it| unsettled.contains(it)) {
+            if let Some(session) = session.filter(|session| unsettled.contains(session)) {
                 notified.settle(&self, session, result.is_ok());
             }
             let result = self.count_refusal(result);
@@ -151,7 +153,8 @@ impl Api {
             let state = self.node.state.read();
             let mut leases = self.node.leases();
             let renew = |keepalive: &Keepalive| {
-                let (session, progress) = (&keepalive.session, keepalive.request.progress);
+                let session = &keepalive.session;
+                let progress = keepalive.request.progress;
                 check_session_owner(&state, principal.as_ref(), session).ok()?;
                 renew(&state, &mut leases, leadership, session, progress, arrived)
             };

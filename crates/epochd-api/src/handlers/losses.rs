@@ -41,7 +41,9 @@ impl Api {
             .admit_current(LOSSES, AccessTarget::Nothing, false)
             .await?;
         let connection = self.connection.as_ref();
-        let Some(permit) = connection.and_then(|it| it.reserve_loss_stream(caller.as_ref())) else {
+        let Some(permit) =
+            connection.and_then(|connection| connection.reserve_loss_stream(caller.as_ref()))
+        else {
             let why =
                 "this node is at its limit of loss streams, or this principal has half of them";
             return Err(ApiError::new(Reason::WatchLimit, why));

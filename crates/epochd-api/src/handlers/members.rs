@@ -48,7 +48,9 @@ impl Api {
                 role: role(is_me, member.voter),
                 state: consensus.state_of(id).to_owned(),
                 matched: own.or_else(|| progress.matched.get(&id).copied()),
-                process: consensus.process_of(id).map(|it| format!("{it:016x}")),
+                process: consensus
+                    .process_of(id)
+                    .map(|process| format!("{process:016x}")),
             }
         };
         let members = self.node.state.read().members();
@@ -365,13 +367,14 @@ impl Api {
         voters: &BTreeSet<NodeId>,
         newcomer: Option<NodeId>,
     ) -> Result<()> {
-        let (consensus, since) = (&self.node.consensus, clock::boot());
+        let consensus = &self.node.consensus;
+        let since = clock::boot();
         let probe = self.node.commit_probe().await?;
         let probe = epoch_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(epoch_consensus::ReplicationProgress::LAG_MAX));
         let follows = |id: &NodeId| {
             let matched = consensus
                 .progress()
-                .and_then(|it| it.matched.get(id).copied());
+                .and_then(|progress| progress.matched.get(id).copied());
             *id == self.node.id || matched >= Some(probe) && consensus.answered_since(*id, since)
         };
         if let Some(node) = newcomer
@@ -384,7 +387,8 @@ impl Api {
         if eventually(&self.node, || following() * 2 > voters.len()).await {
             return Ok(());
         }
-        let (following, all) = (following(), voters.len());
+        let following = following();
+        let all = voters.len();
         let others = voters.iter().filter(|id| !follows(id));
         let others = Vec::from_iter(others.map(|id| format!("node {id}"))).join(" and ");
         let why = format!(

@@ -74,7 +74,9 @@ impl Api {
     }
 
     async fn write_record(&self, rpc: Rpc, write: RecordWrite) -> Result<Outcome> {
-        let (scope, session, epoch) = (write.scope, write.session, write.epoch);
+        let scope = write.scope;
+        let session = write.session;
+        let epoch = write.epoch;
         self.admit_in(&session, rpc, AccessTarget::Scope(&scope))?;
         let current = self
             .node

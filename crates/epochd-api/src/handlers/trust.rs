@@ -176,8 +176,10 @@ fn check_root_bundle(
     if state.bundles_after(0).any(|known| known == signed) {
         return Ok(());
     }
-    let (bundle, current) = (signed.bundle(), current.bundle());
-    let (sequence, newest) = (bundle.terms().sequence, current.terms().sequence);
+    let bundle = signed.bundle();
+    let current = current.bundle();
+    let sequence = bundle.terms().sequence;
+    let newest = current.terms().sequence;
     if sequence != newest.saturating_add(1) {
         return Err(format!(
             "it is bundle {sequence}, and the newest is {newest}: fetch the chain (epochctl key \
@@ -198,7 +200,8 @@ fn check_root_bundle(
         return Err("none of its keys signs soon: there would be no certificates".to_owned());
     }
     for key in bundle.keys() {
-        let (kid, node) = (key.key.id(), key.node);
+        let kid = key.key.id();
+        let node = key.node;
         let is_known = current.find(kid).is_some_and(|known| known.node == node);
         if !is_known && state.offered(node) != Some(kid) {
             return Err(format!(

@@ -33,7 +33,8 @@ impl Api {
         let handler = Box::pin(handler).with_context(context.clone());
         Either::Right(handler.inspect(move |reply| {
             let Err(error) = reply else { return };
-            let (span, reason) = (context.span(), error.reason.as_str());
+            let span = context.span();
+            let reason = error.reason.as_str();
             span.set_attribute(KeyValue::new("epochd.reason", reason));
             // A held scope or an ended wait is an answer, not a failure of this node.
             if matches!(http_status(error.reason), 500 | 503) {

@@ -104,7 +104,8 @@ impl Proto {
             }
         }
         let fields = (0..).zip(&message.field);
-        let fields = fields.map(|(member, it)| field(it, comment(&[MEMBERS, member])));
+        let fields =
+            fields.map(|(member, descriptor)| field(descriptor, comment(&[MEMBERS, member])));
         let message = Message {
             comment: comment(&[]),
             fields: fields.collect(),
@@ -113,12 +114,15 @@ impl Proto {
     }
 
     pub(super) fn is_request(&self, message: &str) -> bool {
-        self.methods.values().any(|it| it.request == message)
+        self.methods
+            .values()
+            .any(|method| method.request == message)
     }
 
     /// Whether the message is a request, or part of one. No message contains itself.
     pub(super) fn is_input(&self, message: &str) -> bool {
-        let contains = |outer: &Message| outer.fields.iter().any(|it| it.message() == message);
+        let contains =
+            |outer: &Message| outer.fields.iter().any(|field| field.message() == message);
         let mut outers = self.messages.iter().filter(|(_, outer)| contains(outer));
         self.is_request(message) || outers.any(|(name, _)| self.is_input(name))
     }

@@ -94,7 +94,8 @@ pub(super) fn of_field(proto: &Proto, field: &Field) -> Value {
 
 fn beyond_the_proto() -> Value {
     let row = |&reason: &Reason| {
-        let (status, next_step) = (http_status(reason), reason.next_step());
+        let status = http_status(reason);
+        let next_step = reason.next_step();
         format!("\n- `{reason}` ({status}): {next_step}")
     };
     let reasons: String = Reason::ALL.iter().map(row).collect();

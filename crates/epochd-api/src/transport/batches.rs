@@ -45,7 +45,10 @@ impl BatchService for Api {
         let caller = caller.ok_or_else(|| send_alone("this credential has no permission"))?;
         let permit = self.node.quotas.batch_streams.try_acquire(caller.as_ref());
         let permit = permit.ok_or_else(|| send_alone("this node has too many streams of calls"))?;
-        let share = self.connection.as_ref().map(|it| Arc::clone(&it.share));
+        let share = self
+            .connection
+            .as_ref()
+            .map(|connection| Arc::clone(&connection.share));
         let stream = CallStream {
             api: Arc::new(Self {
                 is_batched: true,
@@ -125,7 +128,9 @@ impl CallStream {
                 Some(answer) = self.running.join_next() => break answer,
             }
         };
-        let (mut answers, mut bytes, mut next) = (Vec::new(), 0, Some(first));
+        let mut answers = Vec::new();
+        let mut bytes = 0;
+        let mut next = Some(first);
         while let Some(answer) = next.take() {
             let answer = answer.map_err(|error| Status::unavailable(error.to_string()))?;
             bytes += answer.encoded_len();

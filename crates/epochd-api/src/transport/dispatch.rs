@@ -165,7 +165,9 @@ async fn answer_client(
     let jwt = |text: &str| node.workload_token(text);
     let credential = Credential::of_client(request.headers(), uris.unwrap_or_default(), &jwt);
     let connection = client.map(|client| client.connection);
-    let in_flight = connection.as_ref().and_then(|it| it.begin_request());
+    let in_flight = connection
+        .as_ref()
+        .and_then(|connection| connection.begin_request());
     let large_reply = LargeReply::default();
     let mut api = Api {
         node: Arc::clone(node),

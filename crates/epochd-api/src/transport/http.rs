@@ -136,7 +136,10 @@ fn set_from_url(name: &str, field: &mut String, in_url: String) -> Result<()> {
 /// Behind a proxy, a long wait takes several calls.
 pub(crate) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> Response {
     let request = body.parse::<v1::AcquireRequest>();
-    let wait = request.as_ref().ok().and_then(|it| it.wait.as_ref());
+    let wait = request
+        .as_ref()
+        .ok()
+        .and_then(|request| request.wait.as_ref());
     let wait = Duration::from_millis(wait.and_then(duration::to_ms).unwrap_or(0));
     if !proxy.cuts(wait) {
         return reply(&api, request).await;

@@ -70,7 +70,7 @@ fn silence_max(headers: &HeaderMap) -> Result<Duration, BadTimeout> {
             let text = value.to_str().ok();
             let parsed = text.and_then(|text| epoch_proto::duration::parse(text).ok());
             parsed
-                .filter(|it| TIMEOUTS.contains(it))
+                .filter(|timeout| TIMEOUTS.contains(timeout))
                 .ok_or(BadTimeout)?
         }
     };

@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 const OPEN_MAX: usize = 16_384;
 /// The fewest. Eight peers open four connections each.
 const OPEN_MIN: usize = 40;
-/// The least that is kept for the log, snapshots, the checkpoint and connections to peers. An idle
+/// The least that is kept for the log, snapshots, the state cache and connections to peers. An idle
 /// node of three has about 30 files open.
 const RESERVE_MIN: usize = 96;
 
@@ -28,8 +28,9 @@ impl FileBudget {
     /// The budget of one of `nodes` that run in this process.
     pub fn of_process(nodes: usize) -> Self {
         let limit = getrlimit(Resource::Nofile).current;
-        let limit = limit.map_or(usize::MAX, |it| it.try_into().unwrap_or(usize::MAX));
-        let (files, needed) = (limit / nodes, RESERVE_MIN + 3 * OPEN_MIN);
+        let limit = limit.map_or(usize::MAX, |files| files.try_into().unwrap_or(usize::MAX));
+        let files = limit / nodes;
+        let needed = RESERVE_MIN + 3 * OPEN_MIN;
         if files < needed {
             tracing::warn!(
                 limit,

@@ -90,7 +90,9 @@ mod tests {
         let broken = CancellationToken::new();
         let [begun, ended] = [(); 2].map(|()| Arc::new(Semaphore::new(0)));
         for _ in 0..CALLS {
-            let (begun, broken, ended) = (Arc::clone(&begun), broken.clone(), Arc::clone(&ended));
+            let begun = Arc::clone(&begun);
+            let broken = broken.clone();
+            let ended = Arc::clone(&ended);
             executor.execute(async move {
                 begun.add_permits(1);
                 broken.cancelled().await;

@@ -70,10 +70,8 @@ impl LargeReply {
         let Some(reservation) = self.0.get() else {
             return;
         };
-        let (sent, closing) = (
-            reservation.sent.token().clone(),
-            reservation.closing.clone(),
-        );
+        let sent = reservation.sent.token().clone();
+        let closing = reservation.closing.clone();
         tokio::spawn(async move {
             let read = tokio::time::timeout(READ_WITHIN, sent.cancelled());
             if read.await.is_err() {

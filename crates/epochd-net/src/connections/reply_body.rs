@@ -122,7 +122,8 @@ mod tests {
             large: Some(LargeReply::default()),
         };
         let mut context = Context::from_waker(std::task::Waker::noop());
-        let (mut got, mut pieces) = (Vec::new(), 0);
+        let mut got = Vec::new();
+        let mut pieces = 0;
         assert_eq!(reply.size_hint().exact(), Some(50_000));
         while !reply.is_end_stream() {
             let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut reply).poll_frame(&mut context) else {

@@ -95,7 +95,8 @@ pub async fn serve<I, F>(
 {
     let mut connections = pin!(connections.take_until(stop.cancelled()));
     while let Some((connection, caller)) = connections.next().await {
-        let (respond, closing) = (respond.clone(), stop.child_token());
+        let respond = respond.clone();
+        let closing = stop.child_token();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             respond(caller.clone(), request.map(Body::new)).map(Ok::<_, Infallible>)
         });
@@ -149,11 +150,13 @@ mod tests {
             let waiting = awaited.clone().cancelled_owned();
             waiting.map(|()| Response::new(Body::empty()))
         };
-        let (tasks, stop) = Default::default();
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         tokio::spawn(serve(connections, limits, respond, tasks, stop));
 
         let mut channel = Channel::from_shared(address).unwrap().connect_lazy();
-        let (mut callers, mut calls) = (Vec::new(), Vec::new());
+        let mut callers = Vec::new();
+        let mut calls = Vec::new();
         for _ in 0..CROWD + 100 {
             poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
             let mut call = Box::pin(channel.call(Request::new(Body::empty())));

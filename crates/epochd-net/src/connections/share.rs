@@ -64,7 +64,7 @@ impl Share {
 
     fn calls_max(&self, unanswered: usize, load: impl FnOnce() -> WriteLoad) -> usize {
         let mut latest = self.latest.lock();
-        if let Some(recent) = latest.filter(|it| it.at.elapsed() < PERIOD) {
+        if let Some(recent) = latest.filter(|latest| latest.at.elapsed() < PERIOD) {
             return recent.calls_max;
         }
         let load = load();
@@ -72,7 +72,7 @@ impl Share {
         let flooded = match unanswered > FLOOD_CALLS {
             true => Some(Instant::now()),
             false => latest
-                .and_then(|it| it.flooded)
+                .and_then(|before| before.flooded)
                 .filter(|at| at.elapsed() < FLOOD_LASTS),
         };
         // The two counts are not read at the same moment, so a difference of one means nothing.
@@ -139,7 +139,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_floods_share_follows_what_the_others_write_and_grows_on_slow_links() {
-        let (share, mut load) = (Share::default(), WriteLoad::default());
+        let share = Share::default();
+        let mut load = WriteLoad::default();
         assert_eq!(share.calls_max(FLOOD_CALLS + 1, || load), USUAL);
         for (others_in_each, commit_ms, expected) in [
             (0, 0, USUAL),
@@ -158,7 +159,8 @@ mod tests {
             assert_eq!(share.calls_max(FLOOD_CALLS + 1, || load), expected);
         }
         for (later, expected) in [(PERIOD, LEAST + 1), (FLOOD_LASTS, USUAL)] {
-            (load.commands, load.entries) = (load.commands + 10, load.entries + 10);
+            load.commands += 10;
+            load.entries += 10;
             tokio::time::advance(later).await;
             assert_eq!(share.calls_max(FLOOD_CALLS, || load), expected);
         }

@@ -27,13 +27,13 @@ pub(super) struct ConnectionTable {
     next: u64,
     proven: BTreeMap<u64, QuotaPermit>,
     quota: Quota,
-    unproven: BTreeMap<u64, UnprovenEntry>,
+    unproven: BTreeMap<u64, UnprovenConnection>,
     /// Requests in flight on all unproven connections.
     in_flight: usize,
 }
 
 #[derive(Debug)]
-struct UnprovenEntry {
+struct UnprovenConnection {
     /// When it was opened, or last completed a request.
     since: Instant,
     in_flight: usize,
@@ -42,13 +42,13 @@ struct UnprovenEntry {
     closing: CancellationToken,
 }
 
-impl UnprovenEntry {
+impl UnprovenConnection {
     fn is_idle(&self, now: Instant, within: Duration) -> bool {
         self.in_flight == 0 && now.saturating_duration_since(self.since) >= within
     }
 }
 
-/// A new connection's entry in the table.
+/// A new connection's place in the table.
 #[derive(Debug)]
 pub(super) struct TableSlot {
     pub(super) id: u64,
@@ -91,7 +91,7 @@ impl ConnectionTable {
         let id = self.next;
         self.next += 1;
         let closing = CancellationToken::new();
-        let unproven = UnprovenEntry {
+        let unproven = UnprovenConnection {
             since: now,
             in_flight: 0,
             is_over_quota: false,
@@ -108,7 +108,7 @@ impl ConnectionTable {
     /// The connection that has been idle longest. If none is idle, the one whose last completed
     /// request is oldest.
     fn victim(&self, now: Instant) -> Option<u64> {
-        let spared = |unproven: &UnprovenEntry| !unproven.is_idle(now, FIRST_REQUEST_WITHIN);
+        let spared = |unproven: &UnprovenConnection| !unproven.is_idle(now, FIRST_REQUEST_WITHIN);
         self.unproven
             .iter()
             .min_by_key(|(_, unproven)| (spared(unproven), unproven.since))
@@ -186,7 +186,7 @@ impl ConnectionTable {
         })
     }
 
-    fn remove_unproven(&mut self, id: u64) -> Option<UnprovenEntry> {
+    fn remove_unproven(&mut self, id: u64) -> Option<UnprovenConnection> {
         let unproven = self.unproven.remove(&id)?;
         self.in_flight = self.in_flight.saturating_sub(unproven.in_flight);
         Some(unproven)

@@ -51,7 +51,8 @@ impl CertificateAuthority {
             let text = String::from_utf8(files::read(path)?).ok();
             anyhow::Ok(text.ok_or_else(|| files::TlsError::NoCertificate(path.into()))?)
         };
-        let (pem, key) = (text(certificate)?, text(key)?);
+        let pem = text(certificate)?;
+        let key = text(key)?;
         let issuer = KeyPair::from_pem(&key).and_then(|key| Issuer::from_ca_cert_pem(&pem, key));
         let issuer = issuer.with_context(|| {
             format!(

@@ -62,7 +62,8 @@ impl FromStr for PeerName {
     fn from_str(uri: &str) -> Result<Self, PeerNameError> {
         let parse = || {
             let (cluster_id, node) = uri.strip_prefix(SCHEME)?.split_once(NODE)?;
-            let (cluster_id, node) = (cluster_id.parse().ok()?, node.parse().ok()?);
+            let cluster_id = cluster_id.parse().ok()?;
+            let node = node.parse().ok()?;
             Some(Self { cluster_id, node })
         };
         // Accept only the canonical spelling, because other tools compare the URI as text.

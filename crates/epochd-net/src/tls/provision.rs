@@ -57,7 +57,8 @@ impl PeerCertificates {
             };
             let trial = ca.peer(name)?.certificate;
             peer::check(name, &trial, &ca.certificate).with_context(|| {
-                let (certificate, key) = (certificate.display(), key.display());
+                let certificate = certificate.display();
+                let key = key.display();
                 format!("{certificate} and {key} do not belong together, or are not a CA's")
             })?;
             return Ok(Self { cluster_id, ca });

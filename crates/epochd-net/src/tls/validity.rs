@@ -21,13 +21,13 @@ pub(super) fn of_chain(listener: &str, chain: &[CertificateDer<'_>]) -> Option<T
     chain
         .iter()
         .filter_map(dates)
-        .min_by_key(|it| it.not_after_s)
+        .min_by_key(|dates| dates.not_after_s)
 }
 
 /// Whether this host's time is within the dates, if they are known.
 pub(super) fn holds_now(dates: Option<&TlsValidity>) -> bool {
     let now_s = epoch_consensus::clock::wall_ms() / 1_000;
-    dates.is_none_or(|it| (it.not_before_s..=it.not_after_s).contains(&now_s))
+    dates.is_none_or(|dates| (dates.not_before_s..=dates.not_after_s).contains(&now_s))
 }
 
 #[cfg(test)]

@@ -107,7 +107,7 @@ impl KeyFetches {
     }
 
     /// Records a fetch that an operator's call has made and stored.
-    pub fn note_success(&self, issuer: &IdentityText, now_ms: u64) {
+    pub fn record_success(&self, issuer: &IdentityText, now_ms: u64) {
         self.with(issuer, |state| {
             state.begun = Some(Instant::now());
             state.report = FetchReport {
@@ -127,13 +127,15 @@ pub async fn run(node: Arc<Node>) {
     let mut tick = ticks(POLL_INTERVAL);
     loop {
         tick.tick().await;
-        let (known, leads) = (node.state.read().identity(), node.serving().is_some());
+        let known = node.state.read().identity();
+        let leads = node.serving().is_some();
         let is_fetched = |issuer: &TokenIssuer| leads && !issuer.source.is_fixed;
         let mut states = node.key_fetches.lock();
-        states
-            .retain(|name, it| it.running.is_some() || known.issuer(name).is_some_and(is_fetched));
+        states.retain(|name, state| {
+            state.running.is_some() || known.issuer(name).is_some_and(is_fetched)
+        });
         let mut failing = 0_u32;
-        for issuer in known.issuers().filter(|it| is_fetched(it)) {
+        for issuer in known.issuers().filter(|issuer| is_fetched(issuer)) {
             let state = states.entry(issuer.name.clone()).or_default();
             let has_failed = state.report.error.is_some();
             failing += u32::from(has_failed);
@@ -185,17 +187,21 @@ impl Node {
             };
             let _late = timeout_at(begun + patience, ended.cancelled()).await;
         }
-        !self.key_fetches.with(name, |it| it.looked_for.contains(id))
+        !self
+            .key_fetches
+            .with(name, |state| state.looked_for.contains(id))
     }
 
     /// The fetch has its own task, so it ends even if its caller goes away.
     fn begin_fetch(self: &Arc<Self>, issuer: TokenIssuer, state: &mut FetchState) {
-        let (node, wanted) = (Arc::clone(self), std::mem::take(&mut state.wanted));
+        let node = Arc::clone(self);
+        let wanted = std::mem::take(&mut state.wanted);
         let ended = state.running.insert(CancellationToken::new()).clone();
         state.begun = Some(Instant::now());
         tokio::spawn(self.stopping.clone().run_until_cancelled_owned(async move {
-            let error = node.refresh_keys(&issuer).await.err().map(|it| format!("{it:#}"));
-            let (name, fetched_ms) = (&issuer.name, error.is_none().then(|| node.now_ms()));
+            let error = node.refresh_keys(&issuer).await.err().map(|error| format!("{error:#}"));
+let name = &issuer.name;
+let fetched_ms = error.is_none().then(|| node.now_ms());
             node.key_fetches.with(name, |state| {
                 match (&error, &state.report.error) {
                     (Some(why), None) => tracing::warn!(%name, why, "an issuer's keys cannot be fetched; the last ones stay in use"),
@@ -223,7 +229,7 @@ impl Node {
         }
         let keys = self
             .key_fetches
-            .with(&issuer.name, |it| it.with_new_keys(&known, fetched));
+            .with(&issuer.name, |state| state.with_new_keys(&known, fetched));
         if *keys != *known {
             let command = PutIssuerKeys {
                 issuer: issuer.clone(),

@@ -69,10 +69,10 @@ impl NoticeStreams {
             match subscribed {
                 Subscribed::Claimed { has_missed } => *has_missed = true,
                 Subscribed::Owned(_)
-                    if is_implied && sender.is_some_and(|it| it.capacity() <= unread_max() / 2) => {
-                }
+                    if is_implied
+                        && sender.is_some_and(|sender| sender.capacity() <= unread_max() / 2) => {}
                 Subscribed::Owned(id)
-                    if sender.is_some_and(|it| it.try_send(notice(*id)).is_err()) =>
+                    if sender.is_some_and(|sender| sender.try_send(notice(*id)).is_err()) =>
                 {
                     self.senders.remove(stream);
                 }
@@ -84,14 +84,16 @@ impl NoticeStreams {
     /// Whether a session has the most subscribers without `stream`.
     fn is_crowded(&self, session: SessionKey, stream: u64) -> bool {
         let all = self.sessions.range((session, 0)..=(session, u64::MAX));
-        let mut others =
-            all.filter(|((_, other), it)| *other != stream && matches!(it, Subscribed::Owned(_)));
+        let mut others = all.filter(|((_, other), subscribed)| {
+            *other != stream && matches!(subscribed, Subscribed::Owned(_))
+        });
         others.nth(STREAMS_OF_SESSION_MAX - 1).is_some()
     }
 
     fn end_session(&mut self, session: SessionKey) {
         self.send(session, false, Notice::Session);
-        let is_owned = |_: &_, it: &mut Subscribed| matches!(it, Subscribed::Owned(_));
+        let is_owned =
+            |_: &_, subscribed: &mut Subscribed| matches!(subscribed, Subscribed::Owned(_));
         for ((_, stream), _) in self
             .sessions
             .extract_if((session, 0)..=(session, u64::MAX), is_owned)
@@ -199,7 +201,8 @@ impl NoticeSubscription {
 
     /// Subscribes to the losses of a session that the stream's caller owns, unless too many streams have.
     pub fn add(&self, session: SessionId) {
-        let (mut streams, key) = (self.register(&session), SessionKey::from(&session));
+        let mut streams = self.register(&session);
+        let key = SessionKey::from(&session);
         if streams.is_crowded(key, self.stream) {
             streams.sessions.remove(&(key, self.stream));
             streams.by_stream.remove(&(self.stream, key));
@@ -223,7 +226,8 @@ impl NoticeSubscription {
 
     /// Withdraws such a claim.
     pub fn withdraw(&self, session: &SessionId) {
-        let (mut streams, key) = (self.notices.streams(), SessionKey::from(session));
+        let mut streams = self.notices.streams();
+        let key = SessionKey::from(session);
         if matches!(
             streams.sessions.get(&(key, self.stream)),
             Some(Subscribed::Claimed { .. })
@@ -246,7 +250,8 @@ impl NoticeSubscription {
 
 impl Drop for NoticeSubscription {
     fn drop(&mut self) {
-        let (notices, stream) = (self.notices.clone(), self.stream);
+        let notices = self.notices.clone();
+        let stream = self.stream;
         notices.streams().senders.remove(&stream);
         if notices.streams().unsubscribe(stream) {
             std::thread::spawn(move || {
@@ -323,7 +328,8 @@ mod tests {
         notices.end_all();
         assert_eq!(current.1.try_recv(), Err(Disconnected));
         assert_eq!(unsubscribed.1.try_recv(), Err(Empty));
-        drop((slow, current));
+        drop(slow);
+        drop(current);
         let streams = notices.streams();
         assert!(streams.sessions.is_empty() && streams.by_stream.is_empty());
     }
@@ -348,9 +354,9 @@ mod tests {
     fn a_session_has_only_so_many_subscribers_at_a_time() {
         let notices = Notices::default();
         let mut all = Vec::from_iter((0..=STREAMS_OF_SESSION_MAX).map(|_| notices.subscribe().0));
-        all.iter().for_each(|it| it.add(id(1)));
+        all.iter().for_each(|subscription| subscription.add(id(1)));
         let last = all.pop().unwrap();
-        assert!(all.iter().all(|it| it.has(&id(1))) && !last.has(&id(1)));
+        assert!(all.iter().all(|subscription| subscription.has(&id(1))) && !last.has(&id(1)));
         assert_eq!(notices.streams().by_stream.len(), all.len());
         all.pop();
         last.add(id(1));
@@ -368,7 +374,7 @@ mod tests {
         refused.0.withdraw(&id(1));
         assert_eq!(notices.streams().by_stream.len(), 1);
         late.0.add(id(1));
-        let got = [&mut refused, &mut late, &mut owner].map(|it| it.1.try_recv());
+        let got = [&mut refused, &mut late, &mut owner].map(|stream| stream.1.try_recv());
         assert_eq!(
             got,
             [Err(Empty), Err(Disconnected), Ok(Notice::Session(id(1)))]

@@ -56,7 +56,7 @@ pub struct WatchEvent {
 impl WatchEvent {
     /// Consecutive events of one session share its names.
     pub fn new(event: GrantEvent, previous: Option<&Self>) -> Self {
-        let previous = previous.and_then(|it| it.who.as_ref());
+        let previous = previous.and_then(|previous| previous.who.as_ref());
         Self {
             cursor: event.cursor,
             time_ms: event.time_ms,
@@ -255,7 +255,7 @@ impl WatchReader {
             batch.cursor = searched
                 .clone()
                 .next_back()
-                .map_or(self.after, |it| it.cursor);
+                .map_or(self.after, |event| event.cursor);
             batch.more = true;
         }
         for event in &mut searched {

@@ -48,16 +48,18 @@ impl Node {
     /// Why checkpoints keep failing, and what to do.
     pub fn why_unsigned(&self) -> Option<String> {
         let findings = self.consensus.history_findings(self.id);
-        let finding = findings.iter().find(|it| it.kind == UNSIGNED.0)?;
+        let finding = findings.iter().find(|finding| finding.kind == UNSIGNED.0)?;
         Some(format!("{}; {}", finding.problem, finding.action))
     }
 
     /// On the leader: a checkpoint of at least this node's state, if a majority signs in time.
     pub async fn current_checkpoint(&self) -> Option<v1::HistoryCheckpointResponse> {
-        let (checkpoints, (size, sequence)) = (&self.history.checkpoints, current(self)?);
+        let checkpoints = &self.history.checkpoints;
+        let (size, sequence) = current(self)?;
         checkpoints.wanted.notify_one();
         let mut latest = checkpoints.latest.subscribe();
-        let signing = latest.wait_for(|it| it.size >= size && it.bundle_sequence >= sequence);
+        let signing =
+            latest.wait_for(|signed| signed.size >= size && signed.bundle_sequence >= sequence);
         let signed = timeout(self.consensus.stretch(SIGN_WITHIN), signing)
             .await
             .ok()?
@@ -65,7 +67,9 @@ impl Node {
             .clone();
         let mut witnessed = checkpoints.witnessed.subscribe();
         let cosigning = witnessed.wait_for(|notes| {
-            let current = notes.values().filter(|it| it.size >= signed.size);
+            let current = notes
+                .values()
+                .filter(|cosigned| cosigned.size >= signed.size);
             current.count() == self.history.settings.witnesses.len()
         });
         drop(timeout(COSIGN_WITHIN, cosigning).await);
@@ -75,13 +79,13 @@ impl Node {
             witnessed: witnessed
                 .borrow()
                 .values()
-                .map(|it| it.note.clone())
+                .map(|cosigned| cosigned.note.clone())
                 .collect(),
         })
     }
 }
 
-/// The log's size, and the newest bundle's sequence number.
+/// The history's size, and the newest bundle's sequence number.
 fn current(node: &Node) -> Option<(u64, u64)> {
     let state = node.state.read();
     Some((
@@ -92,7 +96,8 @@ fn current(node: &Node) -> Option<(u64, u64)> {
 
 /// Never returns.
 pub(super) async fn run(node: &Node) {
-    let (checkpoints, mut succeeded) = (&node.history.checkpoints, Instant::now());
+    let checkpoints = &node.history.checkpoints;
+    let mut succeeded = Instant::now();
     loop {
         sleep(PAUSE).await;
         let _ = timeout(INTERVAL, checkpoints.wanted.notified()).await;
@@ -103,11 +108,11 @@ pub(super) async fn run(node: &Node) {
             ..
         } = *checkpoints.latest.borrow();
         let is_due = node.serving().is_some()
-            && current(node).is_some_and(|it| it != (size, bundle_sequence));
+            && current(node).is_some_and(|current| current != (size, bundle_sequence));
         let failure = match is_due {
             true => collect(node)
                 .await
-                .map(|it| checkpoints.latest.send_replace(it))
+                .map(|signed| checkpoints.latest.send_replace(signed))
                 .err(),
             false => None,
         };
@@ -140,10 +145,12 @@ async fn collect(node: &Node) -> Result<Signed> {
         asked.push(async move { (peer, ask(node, peer, &member, checkpoint).await) });
     }
     let mut answers = stream::iter([(node.id, sign(node, checkpoint))]).chain(asked);
-    let (mut lines, mut refusals) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut refusals = Vec::new();
     while lines.len() < bundle.majority() {
         let Some((signer, answer)) = answers.next().await else {
-            let (count, needed) = (lines.len(), bundle.majority());
+            let count = lines.len();
+            let needed = bundle.majority();
             bail!(
                 "{count} of the {needed} nodes needed have signed{}",
                 refusals.concat()
@@ -151,7 +158,7 @@ async fn collect(node: &Node) -> Result<Signed> {
         };
         let line = answer.and_then(|vouched| {
             let mut keys = bundle.keys_of(signer);
-            let line = keys.find_map(|it| checkpoint.signature_line(&it.key, &vouched.signature));
+            let line = keys.find_map(|key| checkpoint.signature_line(&key.key, &vouched.signature));
             line.context("its signature is invalid")
         });
         match line {

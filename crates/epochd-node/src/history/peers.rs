@@ -1,4 +1,4 @@
-//! What nodes ask each other about the history: entries that they lack, and signatures.
+//! What nodes ask each other about the history: leaves that they lack, and signatures.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use crate::node::Node;
 use crate::signing::cosigning::Cosigner;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often the peers are asked again for entries that none of them had.
+/// How often the peers are asked again for leaves that none of them had.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// A reply takes less over the slowest link that carries appends.
 const FETCH_WITHIN: Duration = Duration::from_secs(30);
@@ -52,7 +52,8 @@ impl PeerHistoryService for HistoryServer {
         &self,
         request: Request<FetchHistoryRequest>,
     ) -> tonic::Result<Response<FetchHistoryResponse>> {
-        let (Self(node), wanted) = (self, request.get_ref());
+        let Self(node) = self;
+        let wanted = request.get_ref();
         node.consensus.check_from(&request, &wanted.envelope)?;
         let numbers = wanted.first..wanted.end;
         let blocks = node
@@ -63,9 +64,10 @@ impl PeerHistoryService for HistoryServer {
     }
 }
 
-/// Fetches the entries that this node lacks. Never returns.
+/// Fetches the leaves that this node lacks. Never returns.
 pub(super) async fn fetch(node: &Node) {
-    let (history, mut asked) = (&node.history, Instant::now());
+    let history = &node.history;
+    let mut asked = Instant::now();
     loop {
         // Until there is a leader, the peers that could help may still be starting.
         let is_connected = node.leader().is_ok() && node.consensus.reaches_quorum();
@@ -85,7 +87,7 @@ pub(super) async fn fetch(node: &Node) {
 enum Fetched {
     Some,
     None,
-    /// A peer has the entries, so callers are still better off there.
+    /// A peer has the leaves, so callers are still better off there.
     Unwritable,
 }
 

@@ -24,7 +24,8 @@ const REPAIR_DISK: &str =
 
 /// Never returns.
 pub(super) async fn tend(node: &Node) {
-    let (history, mut is_low) = (&node.history, false);
+    let history = &node.history;
+    let mut is_low = false;
     let unwritable = |why: Option<String>| {
         let problem = why.map(|why| format!("cannot be written: {why}"));
         node.report_history(("history_unwritable", 0), problem, REPAIR_DISK);
@@ -91,7 +92,8 @@ impl SteadyTime {
 
 fn is_low_on_space(data_dir: &Path, was_low: bool) -> bool {
     rustix::fs::statvfs(data_dir.join(History::FOLDER)).is_ok_and(|disk| {
-        let [free, all] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
+        let [free, all] =
+            [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         let reserve = RESERVE_BYTES.min(all / 2);
         // The margin keeps a pruned segment from ending the condition.
         free < reserve + u64::from(was_low) * reserve / 4

@@ -41,12 +41,14 @@ pub(super) async fn run(node: &Node, number: usize, url: &Url) {
         client: None,
         size: 0,
     };
-    let (mut latest, mut done, mut failures) =
-        (checkpoints.latest.subscribe(), String::new(), 0_u32);
+    let mut latest = checkpoints.latest.subscribe();
+    let mut done = String::new();
+    let mut failures = 0_u32;
     let mut is_fork_recorded = false;
     loop {
         let _ = timeout(RETRY_AFTER, latest.changed()).await;
-        let (mut signed, mut failure) = (latest.borrow_and_update().clone(), None);
+        let mut signed = latest.borrow_and_update().clone();
+        let mut failure = None;
         if node.serving().is_some() && signed.note != done {
             match witness.cosign(&signed).await {
                 Ok(lines) => {
@@ -107,7 +109,8 @@ impl Witness<'_> {
 
     /// Forgets the witness's size, so that the next attempt after a failure asks for it again.
     async fn submit(&mut self, signed: &Signed) -> Result<(StatusCode, String)> {
-        let (old, size) = (std::mem::take(&mut self.size), signed.size);
+        let old = std::mem::take(&mut self.size);
+        let size = signed.size;
         let logged = self
             .node
             .state
@@ -120,7 +123,7 @@ impl Witness<'_> {
             "it has cosigned a later checkpoint than this node's last"
         );
         let history = &self.node.history;
-        let proof = history.with_store(move |store| store.read(|it| it.consistency(old, size)));
+        let proof = history.with_store(move |store| store.read(|view| view.consistency(old, size)));
         let proof = proof.await?.with_context(|| {
             format!("it is at entry {old}, and this node lacks the entries for a proof from there")
         })?;

@@ -14,7 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 impl Node {
     /// How this node's clock compares with the others', and what that means for epochs.
     pub(crate) fn clock_status(&self) -> v1::Clock {
-        let (time, peers_ahead_ms) = (self.consensus.time(), self.consensus.peers_ahead_ms());
+        let time = self.consensus.time();
+        let peers_ahead_ms = self.consensus.peers_ahead_ms();
         let state = self.state.read();
         let real_ms = real_ms(&time);
         // Even agreeing clocks differ, but by less than the quiet second, which covers that.
@@ -67,7 +68,8 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 fn log_changes(node: &Node, before: &v1::Clock, clock: &v1::Clock) {
     let node = node.id;
-    let (ahead_ms, standing) = (clock.ahead_ms, &clock.standing);
+    let ahead_ms = clock.ahead_ms;
+    let standing = &clock.standing;
     if clock.poisoned && !before.poisoned {
         tracing::error!(
             node,

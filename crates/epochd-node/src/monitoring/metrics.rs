@@ -190,13 +190,18 @@ impl Metrics {
 
     /// Starts timing one of the configuration's `timed_calls`.
     pub fn time_call(&self, name: &str) -> Option<CallTimer<'_>> {
-        let (histogram, begun) = (self.calls.get(name)?, clock::boot());
+        let histogram = self.calls.get(name)?;
+        let begun = clock::boot();
         Some(CallTimer { histogram, begun })
     }
 
     /// Counts a refused call.
     pub fn refused(&self, reason: Reason) {
-        if let Some(counter) = self.refusals.iter().find(|it| it.reason == reason) {
+        if let Some(counter) = self
+            .refusals
+            .iter()
+            .find(|counter| counter.reason == reason)
+        {
             counter.exported.increment(1);
             counter.latest_ms.store(clock::ms(clock::boot()), Relaxed);
             counter.count.fetch_add(1, Relaxed);

@@ -121,10 +121,10 @@ impl Node {
         // TLS goes by the host's clock, not by the cluster's time.
         let now_s = clock::wall_ms() / 1_000;
         let reported = self.consensus.tls_certificates(node).into_iter();
-        let status = |it: TlsValidity| v1::TlsCertificate {
-            listener: it.listener,
-            left_s: it.not_after_s.saturating_sub(now_s),
-            lifetime_s: it.not_after_s.saturating_sub(it.not_before_s),
+        let status = |validity: TlsValidity| v1::TlsCertificate {
+            listener: validity.listener,
+            left_s: validity.not_after_s.saturating_sub(now_s),
+            lifetime_s: validity.not_after_s.saturating_sub(validity.not_before_s),
         };
         reported.map(status).collect()
     }

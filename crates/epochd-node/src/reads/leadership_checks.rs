@@ -1,4 +1,7 @@
 //! Shared leadership checks: one check answers all callers that were waiting when it began.
+//!
+//! A caller never joins a check that is under way. The quorum may have answered before the caller
+//! arrived, and elected another leader since. A read would then miss that leader's writes.
 
 use epoch_consensus::Consensus;
 use epoch_machine::Leadership;

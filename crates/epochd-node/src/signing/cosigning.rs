@@ -1,4 +1,7 @@
 //! Signs certificates and bundles for peers, but only what this node finds in its own state.
+//!
+//! If it signed on a peer's word, one faulty node could collect a majority's signatures for a grant
+//! that was never made.
 
 use std::sync::Arc;
 use std::time::Duration;

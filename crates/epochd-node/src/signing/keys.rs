@@ -203,7 +203,8 @@ fn make(folder: &Path) -> Result<SigningKey, KeysError> {
     rand::fill(&mut secret).map_err(|_unspecified| KeysError::NoRandomness)?;
     let malformed = |source| KeysError::Malformed(folder.to_owned(), source);
     let key = SigningKey::from_seed(&secret).map_err(malformed)?;
-    let (path, document) = (file(folder, key.id()), key.to_pkcs8().map_err(malformed)?);
+    let path = file(folder, key.id());
+    let document = key.to_pkcs8().map_err(malformed)?;
     std::fs::create_dir_all(folder)
         .and_then(|()| write_durably(&RealFs, &path, &document))
         .map_err(|source| KeysError::Io(path, source))?;

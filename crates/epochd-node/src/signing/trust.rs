@@ -192,7 +192,8 @@ async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
         signatures.extend(signature.ok().flatten());
     }
     drop(asked);
-    let (sequence, count) = (next.terms().sequence, signatures.len());
+    let sequence = next.terms().sequence;
+    let count = signatures.len();
     if count < needed {
         bail!("bundle {sequence} has {count} of the {needed} signatures it needs");
     }

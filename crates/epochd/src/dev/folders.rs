@@ -13,8 +13,9 @@ use crate::server::BoundSockets;
 const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";
 
-/// Returns the nodes' folders, and creates them at the first start. New bootstrap files fix their ports for
-/// good, so those are bound first, and stay in `bound`: no other process can take one meanwhile.
+/// Returns the nodes' folders, and creates them at the first start. New bootstrap files fix their
+/// ports for good, so those are bound first, and stay in `bound`: no other process can take one
+/// meanwhile.
 pub(super) async fn open(
     data_dir: &Path,
     count: Option<u16>,
@@ -37,11 +38,9 @@ pub(super) async fn open(
         return create_cluster(data_dir, &nodes, &InitOptions::default());
     }
     let bootstrap = BootstrapFile::read(&folder(1))?;
-    let (made, nodes, data_dir) = (
-        bootstrap.addresses(),
-        bootstrap.nodes.len(),
-        data_dir.display(),
-    );
+    let made = bootstrap.addresses();
+    let nodes = bootstrap.nodes.len();
+    let data_dir = data_dir.display();
     ensure!(
         ports.match_node(&made),
         "{data_dir} was made for {}, {} and {}: omit the port flags, or choose another --data-dir",

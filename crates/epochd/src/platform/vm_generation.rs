@@ -51,7 +51,8 @@ const NO_BUFFERS: i32 = rustix::io::Errno::NOBUFS.raw_os_error();
 
 fn open() -> Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let (family, kind) = (AddressFamily::NETLINK, SocketType::DGRAM);
+    let family = AddressFamily::NETLINK;
+    let kind = SocketType::DGRAM;
     let socket = socket_with(family, kind, flags, Some(KOBJECT_UEVENT))?;
     bind(&socket, &SocketAddrNetlink::new(0, FROM_KERNEL))?;
     Ok(socket)

@@ -73,7 +73,8 @@ impl Cluster {
         let incoming = incoming(peers, tls, connections, failed);
         let service = PeerService::new(&node);
         let respond = move |peer, request| service.clone().respond_to(peer, request);
-        let (tasks, stop) = Default::default();
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         tokio::spawn(serve(incoming, Http2Limits::PEER, respond, tasks, stop));
         self.nodes.push(node);
     }
@@ -105,8 +106,8 @@ impl Cluster {
 async fn the_next_leader_finishes_a_change_of_the_voters() {
     let cluster = Cluster::start(3).await;
     let (leader, leadership) = cluster.wait_for(Node::serving).await;
-    let others = cluster.nodes.iter().filter(|it| it.id != leader.id);
-    let others: Vec<_> = others.map(|it| it.id).collect();
+    let others = cluster.nodes.iter().filter(|node| node.id != leader.id);
+    let others: Vec<_> = others.map(|node| node.id).collect();
     let voters = BTreeSet::from([leader.id, others[0]]);
     leader.consensus.half_change_voters(voters.clone());
     let sets = |node: &Node| node.consensus.view_now().voters.sets().to_vec();
@@ -117,7 +118,9 @@ async fn the_next_leader_finishes_a_change_of_the_voters() {
     }
     leader.consensus.step_down(leadership).await;
     let is_finished = |node: &Node| node.id == leader.id && sets(node) == [voters.clone()];
-    cluster.wait_for(|it| is_finished(it).then_some(())).await;
+    cluster
+        .wait_for(|node| is_finished(node).then_some(()))
+        .await;
 
     // Only an operator may end the trust in the dropped node's keys.
     let is_applied = |node: &Node| node.id == leader.id && node.state.read().members().len() == 2;
@@ -137,7 +140,8 @@ async fn the_next_leader_finishes_a_change_of_the_voters() {
 async fn a_change_that_was_planned_on_an_outdated_view_is_refused() {
     let cluster = Cluster::start(1).await;
     let (node, first) = cluster.wait_for(Node::serving).await;
-    let (consensus, voters) = (&node.consensus, BTreeSet::from([node.id]));
+    let consensus = &node.consensus;
+    let voters = BTreeSet::from([node.id]);
 
     let planned_on = consensus.view_now();
     consensus
@@ -167,7 +171,7 @@ async fn a_recall_that_outlasts_its_leadership_does_not_stop_the_next() {
     let cluster = Cluster::start(1).await;
     let (node, ended) = cluster.wait_for(Node::serving).await;
     node.consensus.step_down(ended).await;
-    let later = |node: &Node| node.serving().filter(|it| *it > ended);
+    let later = |node: &Node| node.serving().filter(|leadership| *leadership > ended);
     let (_, current) = cluster.wait_for(later).await;
 
     assert!(!try_to_serve(node, ended));

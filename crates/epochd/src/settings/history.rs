@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::SettingsError;
 
-/// A lagging node must still find the entries of a checkpoint that it is asked to sign.
+/// A lagging node must still find the leaves of a checkpoint that it is asked to sign.
 const AGE_MS_MIN: u64 = 10_000;
 const BYTES_MIN: u64 = 1 << 20;
 
