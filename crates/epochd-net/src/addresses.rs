@@ -10,6 +10,31 @@ const IN_BRACKETS: &str = "put an IPv6 address in brackets, as in [::1]:7600";
 /// Longest host name, as in DNS.
 const HOST_BYTES_MAX: usize = 253;
 
+/// Why a node cannot have an address.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    /// It lacks a host or a valid port.
+    #[error("{0:?} is not of the form host:port")]
+    Malformed(String),
+    /// Two of one node's addresses are equal.
+    #[error("the client, peer and admin addresses must differ")]
+    Repeated,
+    /// It stands for every interface, and a peer is on another host.
+    #[error(
+        "other hosts cannot dial {0}: give the node's own name or address. To listen on every \
+         interface, start it with --peer-listen {0}"
+    )]
+    Wildcard(String),
+    /// It names no single host and port.
+    #[error("{address:?} cannot be dialled: {advice}")]
+    Undialable {
+        /// As given.
+        address: String,
+        /// What to write instead.
+        advice: &'static str,
+    },
+}
+
 /// The client, peer and admin addresses, in that order.
 pub fn all(addresses: &Addresses) -> [&String; 3] {
     [&addresses.client, &addresses.peer, &addresses.admin]
@@ -17,7 +42,7 @@ pub fn all(addresses: &Addresses) -> [&String; 3] {
 
 /// Parses the addresses of a new node, as an operator typed them. Each must be dialable, and
 /// all must differ.
-pub fn parse(client: &str, peer: &str, admin: &str) -> Result<Addresses, String> {
+pub fn parse(client: &str, peer: &str, admin: &str) -> Result<Addresses, AddressError> {
     let addresses = Addresses {
         client: dialable(client)?,
         peer: dialable(peer)?,
@@ -29,20 +54,20 @@ pub fn parse(client: &str, peer: &str, admin: &str) -> Result<Addresses, String>
 
 /// Checks the addresses of a bootstrap file. This is laxer than [`parse`]: the first release stored
 /// addresses that can only be listened on, and its folders must still open.
-pub fn check_stored(addresses: &Addresses) -> Result<(), String> {
+pub fn check_stored(addresses: &Addresses) -> Result<(), AddressError> {
     let all = all(addresses);
     if let Some(address) = all.iter().find(|address| host_of(address).is_none()) {
-        return Err(format!("{address:?} is not of the form host:port"));
+        return Err(AddressError::Malformed((*address).clone()));
     }
     if BTreeSet::from(all).len() < all.len() {
-        return Err("the client, peer and admin addresses must differ".to_owned());
+        return Err(AddressError::Repeated);
     }
     Ok(())
 }
 
 /// Refuses a peer address such as `0.0.0.0:7610` in a cluster on several hosts: each node that
 /// dials it would reach itself.
-pub fn check_wildcards<'a>(nodes: impl Iterator<Item = &'a Addresses>) -> Result<(), String> {
+pub fn check_wildcards<'a>(nodes: impl Iterator<Item = &'a Addresses>) -> Result<(), AddressError> {
     let ip = |peer: &str| peer.parse::<SocketAddr>().ok().map(|peer| peer.ip());
     let is_wildcard = |peer: &str| ip(peer).is_some_and(|ip| ip.is_unspecified());
     let is_local = |peer: &str| {
@@ -52,10 +77,9 @@ pub fn check_wildcards<'a>(nodes: impl Iterator<Item = &'a Addresses>) -> Result
     };
     let peers: Vec<_> = nodes.map(|node| node.peer.as_str()).collect();
     match peers.iter().find(|peer| is_wildcard(peer)) {
-        Some(wildcard) if !peers.iter().all(|peer| is_local(peer)) => Err(format!(
-            "other hosts cannot dial {wildcard}: give the node's own name or address. To listen on every \
-             interface, start it with --peer-listen {wildcard}"
-        )),
+        Some(wildcard) if !peers.iter().all(|peer| is_local(peer)) => {
+            Err(AddressError::Wildcard((*wildcard).to_owned()))
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -66,7 +90,7 @@ fn host_of(address: &str) -> Option<&str> {
 }
 
 /// Trims an address, and checks that it names one host and a port.
-pub fn dialable(address: &str) -> Result<String, String> {
+pub fn dialable(address: &str) -> Result<String, AddressError> {
     let address = address.trim();
     let is_name = |host: &str| {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
@@ -93,7 +117,10 @@ pub fn dialable(address: &str) -> Result<String, String> {
         }
         Some(_) | None => "write host:port, as in node-a:7600 or 10.0.0.1:7600",
     };
-    Err(format!("{address:?} cannot be dialled: {advice}"))
+    Err(AddressError::Undialable {
+        address: address.to_owned(),
+        advice,
+    })
 }
 
 #[cfg(test)]
@@ -107,7 +134,10 @@ mod tests {
         }
         let assert_refused = |advice, addresses: &[&str]| {
             for address in addresses {
-                assert!(dialable(address).unwrap_err().contains(advice), "{address}");
+                assert!(
+                    dialable(address).unwrap_err().to_string().contains(advice),
+                    "{address}"
+                );
             }
         };
         assert_refused("brackets", &["::1:7700", "::1:17700"]);
@@ -129,7 +159,12 @@ mod tests {
         for here in ["0.0.0.0:5", "[::1]:5", "localhost:5"] {
             assert_eq!(check(here), Ok(()));
         }
-        assert!(check("node-b:2").unwrap_err().contains("--peer-listen"));
+        assert!(
+            check("node-b:2")
+                .unwrap_err()
+                .to_string()
+                .contains("--peer-listen")
+        );
     }
 
     #[test]

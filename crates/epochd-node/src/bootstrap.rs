@@ -237,7 +237,7 @@ impl BootstrapFile {
         let is_member = node != 0 && bootstrap.nodes.contains_key(&node);
         ensure!(is_member, "node {node} is not among the nodes");
         for addresses in bootstrap.nodes.values() {
-            epochd_net::addresses::check_stored(addresses).map_err(anyhow::Error::msg)?;
+            epochd_net::addresses::check_stored(addresses)?;
         }
         if let Some(signed) = bootstrap.bundle()? {
             let terms = signed.bundle().terms();

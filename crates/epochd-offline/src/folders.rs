@@ -31,14 +31,15 @@ pub(crate) fn parse_node(text: &str) -> Result<(NodeId, Addresses), String> {
     let [client, peer, admin] = addresses[..] else {
         return Err(wrong());
     };
-    Ok((id, epochd_net::addresses::parse(client, peer, admin)?))
+    let addresses = epochd_net::addresses::parse(client, peer, admin);
+    Ok((id, addresses.map_err(|error| error.to_string())?))
 }
 
 /// Collects the `--node` flags. Fails if two have one id, or the others could not dial one.
 pub(crate) fn by_id(given: &[(NodeId, Addresses)]) -> Result<BTreeMap<NodeId, Addresses>> {
     let nodes: BTreeMap<_, _> = given.iter().cloned().collect();
     ensure!(nodes.len() == given.len(), "two nodes have one id");
-    check_wildcards(nodes.values()).map_err(anyhow::Error::msg)?;
+    check_wildcards(nodes.values())?;
     Ok(nodes)
 }
 

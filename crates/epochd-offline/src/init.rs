@@ -119,8 +119,7 @@ pub fn on_one_host(
     (0..count)
         .map(|n| {
             let [client, peer, admin] = ports.of_node(n)?.map(|port| format!("{host}:{port}"));
-            let addresses =
-                epochd_net::addresses::parse(&client, &peer, &admin).map_err(anyhow::Error::msg)?;
+            let addresses = epochd_net::addresses::parse(&client, &peer, &admin)?;
             Ok((NodeId::from(n) + 1, addresses))
         })
         .collect()

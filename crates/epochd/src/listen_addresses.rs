@@ -25,18 +25,18 @@ pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
         let address = given.clone().unwrap_or(own);
         match port_of(&address) {
             None if given.is_some() => {
-                return Err(SettingsError(format!(
-                    "{name} is {address:?}; write host:port, as in 0.0.0.0:7600 or [::]:7600"
-                )));
+                return Err(SettingsError::ListenAddress { name, address });
             }
             // Port 0 is any free port.
             None | Some(0) => continue,
             Some(_) => {}
         }
-        if let Some((other, _)) = taken.iter().find(|(_, other)| *other == address) {
-            return Err(SettingsError(format!(
-                "{other} and {name} would both be {address}: give each its own port"
-            )));
+        if let Some(&(other, _)) = taken.iter().find(|(_, other)| *other == address) {
+            return Err(SettingsError::SharedAddress {
+                other,
+                name,
+                address,
+            });
         }
         taken.push((name, address));
     }

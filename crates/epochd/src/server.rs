@@ -282,12 +282,7 @@ async fn check_plaintext(address: &str, allowed: bool) -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    anyhow::bail!(SettingsError(format!(
-        "{address} can be reached from other hosts, and there is no certificate to serve with: give \
-         --tls-cert and --tls-key (or [tls] in the settings file, or tls/server.pem and \
-         tls/server-key.pem in the data folder), or listen on 127.0.0.1. --allow-plaintext serves \
-         without TLS, for networks that are secured otherwise"
-    )))
+    anyhow::bail!(SettingsError::ExposedPlaintext(address.to_owned()))
 }
 
 /// Keeps the standard health service in step with `/readyz`. Never returns.

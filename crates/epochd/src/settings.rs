@@ -1,6 +1,7 @@
 //! Settings. A flag overrides the environment (`EPOCHD_*`), which overrides the file.
 
 mod backups;
+mod error;
 mod history;
 
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use epoch_store::LogOptions;
 use serde::Deserialize;
 
 use self::backups::BackupArgs;
+pub use self::error::SettingsError;
 pub(crate) use self::history::HistoryArgs;
 use epochd_login::fetch::IssuerCredentials;
 use epochd_net::tls::TlsFiles;
@@ -20,11 +22,6 @@ use epochd_node::{BackupSettings, HistorySettings, NodeConfig};
 use crate::fatal::Epochd;
 pub use epoch_consensus::Storage;
 pub use epoch_consensus::timing::Timing;
-
-/// A setting is invalid, or conflicts with another.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct SettingsError(pub(crate) String);
 
 /// A node's settings as given on the command line or in the file. Each is optional in both.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
@@ -236,8 +233,7 @@ impl NodeArgs {
     /// fit.
     pub fn settings(self) -> Result<Settings, SettingsError> {
         let Some(data_dir) = self.data_dir else {
-            let why = "no data folder: give --data-dir, EPOCHD_DATA_DIR, or data_dir in the file";
-            return Err(SettingsError(why.to_owned()));
+            return Err(SettingsError::NoDataDir);
         };
         Ok(Settings {
             data_dir,
@@ -261,16 +257,8 @@ impl TlsArgs {
         match (self.cert, self.key, self.client_ca) {
             (Some(cert), Some(key), ca) => Ok(Some(TlsFiles { cert, key, ca })),
             (None, None, None) => Ok(None),
-            (None, None, Some(_)) => Err(SettingsError(
-                "client_ca is given without cert and key: give all three (--tls-cert, --tls-key, \
-                 --tls-client-ca, or [tls] in the file)"
-                    .to_owned(),
-            )),
-            (Some(_), None, _) | (None, Some(_), _) => Err(SettingsError(
-                "certificate and key belong together: give both (--tls-cert and --tls-key, or cert \
-                 and key under [tls] in the file)"
-                    .to_owned(),
-            )),
+            (None, None, Some(_)) => Err(SettingsError::ClientCaAlone),
+            (Some(_), None, _) | (None, Some(_), _) => Err(SettingsError::CertOrKeyAlone),
         }
     }
 }
@@ -280,7 +268,7 @@ impl TraceArgs {
         let given = self.otlp_endpoint.as_deref();
         let given = given.filter(|text| !text.trim().is_empty());
         let parsed = given.map(Collector::parse).transpose();
-        parsed.map_err(|why| SettingsError(format!("otlp_endpoint: {why}")))
+        parsed.map_err(SettingsError::Collector)
     }
 }
 
@@ -291,11 +279,11 @@ impl Tuning {
             .unwrap_or_else(|| LogOptions::default().segment_bytes_max);
         let bounds = LogOptions::SEGMENT_BYTES;
         if !bounds.contains(&log_segment_bytes) {
-            return Err(SettingsError(format!(
-                "log_segment_bytes is {log_segment_bytes}; it must be from {} to {}",
-                bounds.start(),
-                bounds.end()
-            )));
+            return Err(SettingsError::SegmentBytes {
+                given: log_segment_bytes,
+                min: *bounds.start(),
+                max: *bounds.end(),
+            });
         }
         Ok(Storage {
             snapshot_log_bytes: self.snapshot_log_bytes,
@@ -307,7 +295,7 @@ impl Tuning {
         let election_ms = self.election_ms.unwrap_or(Timing::ELECTION_MS);
         let fitting_ms = (election_ms / 3).clamp(60, Timing::HEARTBEAT_MS);
         let heartbeat_ms = self.heartbeat_ms.unwrap_or(fitting_ms);
-        Timing::new(heartbeat_ms, election_ms).map_err(SettingsError)
+        Timing::new(heartbeat_ms, election_ms).map_err(SettingsError::Timing)
     }
 }
 

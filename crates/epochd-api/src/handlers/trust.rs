@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use epoch_core::{KeySet, Pin, Reason, SignedBundle, Statement, error_chain};
+use epoch_core::{KeyId, KeySet, NodeId, Pin, Reason, SignedBundle, Statement, error_chain};
 use epoch_machine::commands::{PutBundle, PutStatement, RetireKey, RotateKeys};
 use epoch_machine::{KeyStatus, Outcome, State};
 use epoch_proto::{duration, v1};
@@ -161,6 +161,28 @@ impl Api {
 /// How far the clock of the machine that has the root key may be ahead, in seconds.
 const AHEAD_S_MAX: u64 = 60;
 
+/// Why a bundle that the root key signed is refused.
+#[derive(Debug, thiserror::Error)]
+enum RootBundleError {
+    #[error(
+        "it is bundle {sequence}, and the newest is {newest}: fetch the chain (epochctl key \
+         bundle) and sign the one that follows it"
+    )]
+    NotNext { sequence: u64, newest: u64 },
+    #[error(
+        "it was signed {ahead_s} s from now, and no bundle could follow it until then: correct \
+         the clock of the machine that has the root key, and sign it again"
+    )]
+    FromTheFuture { ahead_s: u64 },
+    #[error("none of its keys signs soon: there would be no certificates")]
+    NoSigner,
+    #[error(
+        "it has the key {kid} for node {node}, which that node neither has nor offers: \
+         epochctl key list shows what nodes offer"
+    )]
+    UnknownKey { kid: KeyId, node: NodeId },
+}
+
 /// Catches an operator's mistakes that the state machine would accept: an old bundle, one from the
 /// future (no bundle could follow it until then), or a key that no node has (later bundles would
 /// lack its signature).
@@ -168,7 +190,7 @@ fn check_root_bundle(
     state: &State,
     signed: &SignedBundle,
     now_s: u64,
-) -> std::result::Result<(), String> {
+) -> std::result::Result<(), RootBundleError> {
     let Some(current) = state.bundle() else {
         return Ok(());
     };
@@ -181,33 +203,24 @@ fn check_root_bundle(
     let sequence = bundle.terms().sequence;
     let newest = current.terms().sequence;
     if sequence != newest.saturating_add(1) {
-        return Err(format!(
-            "it is bundle {sequence}, and the newest is {newest}: fetch the chain (epochctl key \
-             bundle) and sign the one that follows it"
-        ));
+        return Err(RootBundleError::NotNext { sequence, newest });
     }
     // If wrong clocks dated the newest bundle in the future, its successor cannot be dated earlier.
     let now_s = now_s.max(current.terms().issued_at_s);
     let ahead_s = bundle.terms().issued_at_s.saturating_sub(now_s);
     if ahead_s > AHEAD_S_MAX {
-        return Err(format!(
-            "it was signed {ahead_s} s from now, and no bundle could follow it until then: correct \
-             the clock of the machine that has the root key, and sign it again"
-        ));
+        return Err(RootBundleError::FromTheFuture { ahead_s });
     }
     let soon_s = now_s.saturating_add(current.terms().max_age_s + AHEAD_S_MAX);
     if !bundle.keys().iter().any(|key| key.since_s <= soon_s) {
-        return Err("none of its keys signs soon: there would be no certificates".to_owned());
+        return Err(RootBundleError::NoSigner);
     }
     for key in bundle.keys() {
         let kid = key.key.id();
         let node = key.node;
         let is_known = current.find(kid).is_some_and(|known| known.node == node);
         if !is_known && state.offered(node) != Some(kid) {
-            return Err(format!(
-                "it has the key {kid} for node {node}, which that node neither has nor offers: \
-                 epochctl key list shows what nodes offer"
-            ));
+            return Err(RootBundleError::UnknownKey { kid, node });
         }
     }
     Ok(())

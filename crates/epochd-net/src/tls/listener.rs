@@ -129,7 +129,7 @@ impl<T: ListenerTls> Acceptor<T> {
                     Ok(connection) => drop(acceptor.ready.send(connection).await),
                     Err(why) => {
                         acceptor.failed.increment(1);
-                        acceptor.report(from, &why);
+                        acceptor.report(from, &why.to_string());
                     }
                 }
             });
@@ -150,15 +150,14 @@ impl<T: ListenerTls> Acceptor<T> {
         &self,
         stream: TcpStream,
         guard: ConnectionGuard,
-    ) -> Result<(AcceptedConnection, T::Identity), String> {
+    ) -> Result<(AcceptedConnection, T::Identity), HandshakeError> {
         let stream = match self.tls.server_config() {
             None => Either::Left(stream),
             Some(config) => {
                 let handshake = TlsAcceptor::from(config).accept(stream);
                 let done = guard.handle.closing.run_until_cancelled(handshake).await;
-                let done = done.ok_or("the handshake took too long, or its slot was needed")?;
-                let describe = |error| refusal(&error).unwrap_or_else(|| error_chain(&error));
-                Either::Right(Box::new(done.map_err(describe)?))
+                let done = done.ok_or(HandshakeError::Evicted)?;
+                Either::Right(Box::new(done.map_err(HandshakeError::Tls)?))
             }
         };
         let chain = match &stream {
@@ -166,8 +165,7 @@ impl<T: ListenerTls> Acceptor<T> {
             Either::Right(tls) => tls.get_ref().1.peer_certificates(),
         };
         let identity = T::identify(chain.and_then(<[_]>::first), &guard.handle);
-        let identity =
-            identity.ok_or("the certificate names no caller that this listener serves")?;
+        let identity = identity.ok_or(HandshakeError::UnknownCaller)?;
         let connection = AcceptedConnection {
             stream,
             closing: Box::pin(guard.handle.closing.clone().cancelled_owned()),
@@ -188,6 +186,17 @@ impl<T: ListenerTls> Acceptor<T> {
             );
         }
     }
+}
+
+/// Why an accepted connection is not served.
+#[derive(Debug, thiserror::Error)]
+enum HandshakeError {
+    #[error("the handshake took too long, or its slot was needed")]
+    Evicted,
+    #[error("{}", refusal(.0).unwrap_or_else(|| error_chain(.0)))]
+    Tls(io::Error),
+    #[error("the certificate names no caller that this listener serves")]
+    UnknownCaller,
 }
 
 /// The causes that were logged recently, and when.

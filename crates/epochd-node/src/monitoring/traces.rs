@@ -18,8 +18,8 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
 use tonic::metadata::MetadataMap;
 
-pub use self::exporter::Collector;
 use self::exporter::Exporter;
+pub use self::exporter::{Collector, CollectorError};
 use super::metrics::Metrics;
 use crate::bootstrap::BootstrapFile;
 

@@ -7,7 +7,7 @@ use clap::Args;
 use epochd_node::BackupSettings;
 use serde::Deserialize;
 
-use super::SettingsError;
+use super::error::SettingsError;
 
 const INTERVAL_DEFAULT: Duration = Duration::from_hours(1);
 /// A backup's name has its time in seconds.
@@ -47,14 +47,11 @@ impl BackupArgs {
             return Ok(None);
         }
         let Some(dir) = self.dir.filter(|dir| !dir.as_os_str().is_empty()) else {
-            let why = "backups have no folder: give --backup-dir, EPOCHD_BACKUP_DIR, or dir under \
-                       [backup] in the file";
-            return Err(SettingsError(why.to_owned()));
+            return Err(SettingsError::NoBackupDir);
         };
         let keep = self.keep.unwrap_or(KEEP_DEFAULT);
         if keep == 0 {
-            let why = "the number of backups to keep is 0; it must be at least 1";
-            return Err(SettingsError(why.to_owned()));
+            return Err(SettingsError::NoBackupsKept);
         }
         let interval = self.interval.as_deref().map(interval).transpose()?;
         Ok(Some(BackupSettings {
@@ -66,14 +63,10 @@ impl BackupArgs {
 }
 
 fn interval(text: &str) -> Result<Duration, SettingsError> {
-    let why = match epoch_proto::duration::parse(text) {
-        Ok(time) if time.subsec_nanos() == 0 && INTERVAL_S.contains(&time.as_secs()) => {
-            return Ok(time);
-        }
-        Ok(_) => "it must be from 1s to 366d, in whole seconds".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    Err(SettingsError(format!(
-        "the backup interval is {text:?}; {why}"
-    )))
+    let time = epoch_proto::duration::parse(text)
+        .map_err(|error| SettingsError::BackupIntervalMalformed(text.to_owned(), error))?;
+    if time.subsec_nanos() != 0 || !INTERVAL_S.contains(&time.as_secs()) {
+        return Err(SettingsError::BackupIntervalOutOfBounds(text.to_owned()));
+    }
+    Ok(time)
 }

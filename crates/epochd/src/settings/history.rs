@@ -5,7 +5,7 @@ use epochd_node::HistorySettings;
 use reqwest::Url;
 use serde::{Deserialize, Deserializer};
 
-use super::SettingsError;
+use super::error::SettingsError;
 
 /// A lagging node must still find the leaves of a checkpoint that it is asked to sign.
 const AGE_MS_MIN: u64 = 10_000;
@@ -92,8 +92,12 @@ fn witness(text: &str) -> Result<Url, SettingsError> {
     Ok(url)
 }
 
-fn invalid(name: &str, value: &str, wanted: &str) -> SettingsError {
-    SettingsError(format!("the history's {name} is {value:?}; give {wanted}"))
+fn invalid(name: &'static str, value: &str, wanted: &'static str) -> SettingsError {
+    SettingsError::History {
+        name,
+        value: value.to_owned(),
+        wanted,
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use epochd_net::addresses::dialable;
+use epochd_net::addresses::{AddressError, dialable};
 use metrics::Counter;
 use opentelemetry_otlp::WithExportConfig as _;
 use opentelemetry_sdk::Resource;
@@ -23,18 +23,29 @@ const EXPORT_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Collector(String);
 
+/// Why a text is no collector's address.
+#[derive(Debug, thiserror::Error)]
+pub enum CollectorError {
+    /// It begins with `https://`.
+    #[error(
+        "{0:?} needs TLS, and traces are sent in plaintext: run a collector on this \
+         host, and let that one forward them"
+    )]
+    NeedsTls(String),
+    /// It is not `host:port`.
+    #[error(transparent)]
+    Address(#[from] AddressError),
+}
+
 impl Collector {
     /// Also takes the `http://host:port` that other programs' settings have.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, CollectorError> {
         let text = text.trim();
         if text.starts_with("https://") {
-            return Err(format!(
-                "{text:?} needs TLS, and traces are sent in plaintext: run a collector on this \
-                 host, and let that one forward them"
-            ));
+            return Err(CollectorError::NeedsTls(text.to_owned()));
         }
         let address = text.strip_prefix("http://").unwrap_or(text);
-        dialable(address.trim_end_matches('/')).map(Self)
+        Ok(Self(dialable(address.trim_end_matches('/'))?))
     }
 }
 
@@ -115,7 +126,7 @@ mod tests {
         for text in ["otel:4317", " http://otel:4317/\r\n"] {
             assert_eq!(Collector::parse(text).unwrap().0, "otel:4317");
         }
-        let refused = |text| Collector::parse(text).unwrap_err();
+        let refused = |text| Collector::parse(text).unwrap_err().to_string();
         assert!(refused("https://otel:4317").contains("needs TLS"));
         for text in ["otel", "http://otel:4318/v1/traces", "a:b@otel:4317"] {
             refused(text);
