@@ -3,3 +3,4 @@
 pub(crate) mod access;
 pub(crate) mod credential;
 pub(crate) mod login;
+pub(crate) mod needs;

@@ -25,13 +25,14 @@
 //! | Operators' calls | `handlers/cluster.rs`, `handlers/members.rs` | Status, leader transfer, format, audit and backup; membership. |
 //! | | `handlers/permissions.rs`, `handlers/identity.rs`, `handlers/lockout.rs` | Permissions, tokens and limits; rules for outside JWTs; refusing to lock everyone out. |
 //! | | `handlers/trust.rs` | Trust bundles, signing keys and statements. |
-//! | Callers | `auth/credential.rs`, `auth/login.rs`, `auth/access.rs` | A token or certificate; its principal; the permission check. |
-//! | Transport | `transport/dispatch.rs` | What each of the three listeners serves. |
+//! | Callers | `auth/credential.rs`, `auth/login.rs`, `auth/needs.rs`, `auth/access.rs` | A token or certificate; its principal; what a call requires; the permission check. |
+//! | Transport | `transport/dispatch.rs`, `transport/routers.rs`, `transport/call.rs` | What each of the three listeners serves; their HTTP routers; the types of a call. |
 //! | | `transport/http.rs`, `transport/body.rs` | The JSON form of the RPCs; reading a body. |
 //! | | `transport/batches.rs`, `transport/forward.rs` | A busy client's stream of calls; forwarding to the leader. |
 //! | | `transport/deadline.rs`, `transport/proxies.rs` | A call's deadline; replies that must begin before a proxy's time-out. |
 //! | Fields | `fields/parse.rs`, `fields/page.rs`, `fields/reply.rs` | Parsing fields; page tokens; shared parts of replies. |
 //! | Monitoring | `monitoring/latency.rs`, `monitoring/spans.rs` | Timing calls; what a span may contain. |
+//! | Tests | `planted.rs` | The planted bugs of test builds. |
 //!
 //! # Adding an RPC
 //!
@@ -47,15 +48,17 @@ pub mod fields;
 mod handlers;
 mod monitoring;
 mod openapi;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod rpcs;
 mod transport;
 
-pub use self::auth::access::{AccessTarget, Needs};
+pub use self::auth::access::AccessTarget;
 pub use self::auth::credential::Credential;
+pub use self::auth::needs::{Needs, Rpc};
 pub use self::context::Api;
 pub use self::error::{ApiError, Result};
-pub use self::monitoring::latency::timed_calls;
-pub use self::rpcs::Rpc;
+pub use self::rpcs::timed_calls;
 pub use self::transport::body::JsonBody;
 pub use self::transport::dispatch::{AdminService, ClientService, PeerService};
 pub use self::transport::http::{UNBUFFERED, query};

@@ -9,7 +9,7 @@ use epoch_core::Reason;
 use serde_json::{Value, json};
 
 use self::proto::{Field, Proto};
-use crate::auth::access::Needs;
+use crate::auth::needs::Needs;
 use crate::error::{ApiError, Result};
 use crate::rpcs::{self, JsonRoute};
 use crate::transport::http::NDJSON;

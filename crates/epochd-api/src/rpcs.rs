@@ -4,44 +4,30 @@
 //! To add an RPC: declare it in the proto, add a row here, and write its handler as a method of
 //! [`Api`] in the file of its subject.
 
-use std::convert::Infallible;
-
 use axum::Router;
 use axum::routing::{delete, get, post, put};
 use epoch_machine::Verb::{Acquire, Operate, Read, Revoke};
 use epoch_proto::batch;
 use epoch_proto::v1::*;
 use futures::TryFutureExt as _;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tonic::codegen::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Streaming};
 use tower::Service as _;
 
-use crate::auth::access::Needs::{self, AnyPermission, Nothing, OwnSession, Verb};
+use crate::auth::needs::Needs::{self, AnyPermission, Nothing, OwnSession, Verb};
+use crate::auth::needs::Rpc;
 use crate::context::Api;
 use crate::error::Result;
 use crate::fields::reply::ReplyStream;
 use crate::monitoring::latency;
-use crate::transport::{dispatch, http};
+use crate::transport::call::{self, Call, Unary};
+use crate::transport::http;
 
 /// The largest gRPC request: every field fits at its longest, as in JSON.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// A request that is being answered.
-pub(crate) type Call = BoxFuture<dispatch::Response, Infallible>;
 /// Starts a call of one gRPC service.
-pub(crate) type GrpcService = fn(Api, dispatch::Request) -> Call;
-
-/// What the access check knows of an RPC.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rpc {
-    /// `Service.Method`, or the path of a route that is not in the proto.
-    pub name: &'static str,
-    /// What it requires of its caller.
-    pub needs: Needs,
-}
+pub(crate) type GrpcService = fn(Api, call::Request) -> Call;
 
 /// Where an RPC is served as JSON.
 #[derive(Debug)]
@@ -50,20 +36,6 @@ pub(crate) struct JsonRoute {
     /// In lower case.
     pub(crate) method: &'static str,
     pub(crate) path: &'static str,
-}
-
-/// The request of an RPC that has one request and one reply.
-pub(crate) trait Unary: DeserializeOwned + Send + 'static {
-    type Reply: Serialize;
-
-    /// Runs the handler on this node.
-    fn handle(self, api: &Api) -> impl Future<Output = Result<Self::Reply>> + Send;
-
-    /// Sends the request to another node.
-    fn send(
-        request: Request<Self>,
-        to: Channel,
-    ) -> impl Future<Output = tonic::Result<Response<Self::Reply>>> + Send;
 }
 
 /// Expands the table below. A row reads:
@@ -303,6 +275,13 @@ pub(crate) fn json_routes() -> Router<Api> {
         .route(JWKS, get(http::jwks))
         .route(LIVE, get(|| async { "ok" }))
         .route(READY, get(http::ready))
+}
+
+/// The values of the label `rpc`. Watches and backups last as long as their callers read.
+pub fn timed_calls() -> impl Iterator<Item = &'static str> {
+    let is_timed = |rpc: &&Rpc| ![WATCH, BACKUP].contains(rpc);
+    let names = ALL.iter().filter(is_timed).map(|rpc| rpc.name);
+    names.chain([latency::WAITING_ACQUIRE])
 }
 
 #[cfg(test)]

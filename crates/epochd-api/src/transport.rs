@@ -2,8 +2,10 @@
 
 pub(crate) mod batches;
 pub(crate) mod body;
+pub(crate) mod call;
 pub(crate) mod deadline;
 pub(crate) mod dispatch;
 pub(crate) mod forward;
 pub(crate) mod http;
 pub(crate) mod proxies;
+pub(crate) mod routers;

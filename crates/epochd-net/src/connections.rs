@@ -8,6 +8,7 @@
 //!
 //! - `serve.rs`: HTTP on each connection. `coalesce.rs` joins its writes, and `executor.rs` runs its calls.
 //! - `budget.rs`: how many sockets each listener may have.
+//! - `open.rs`: [`Connections`], and the handles of a connection and of a request.
 //! - `table.rs`: which connections are open, and which to close.
 //! - `share.rs`: how many of a connection's batched calls run at once.
 //! - `large_reply.rs`: limits on replies that take much memory.
@@ -18,192 +19,19 @@ mod coalesce;
 mod executor;
 mod large_reply;
 mod metrics;
+mod open;
 mod reply_body;
 mod serve;
 mod share;
 mod table;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-
-use epoch_core::Principal;
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-
 pub use self::budget::FileBudget;
 pub(crate) use self::coalesce::Coalescing;
 pub use self::large_reply::LargeReply;
 pub use self::metrics::ConnectionMetrics;
+pub(crate) use self::open::ConnectionGuard;
+pub use self::open::{ConnectionHandle, Connections, UnprovenRequest};
 pub use self::reply_body::ReplyBody;
 pub use self::serve::{Http2Limits, serve};
-use self::share::Share;
 pub use self::share::{Participant, WriteLoad};
-use self::table::ConnectionTable;
 pub(crate) use self::table::Evicted;
-use crate::quotas::{Quota, QuotaPermit};
-
-/// How often idle unproven connections are closed.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The connections of one listener.
-#[derive(Debug)]
-pub struct Connections {
-    table: Mutex<ConnectionTable>,
-    /// A permit for each socket. The table forgets an evicted connection before its socket closes.
-    sockets: Arc<Semaphore>,
-    large_replies: Quota,
-    /// Over HTTP/1.1 each takes a socket, and keepalives need the others.
-    loss_streams: Quota,
-    pub(crate) metrics: ConnectionMetrics,
-}
-
-impl Connections {
-    /// For a listener that may have `sockets` open.
-    pub fn new(metrics: ConnectionMetrics, sockets: usize) -> Arc<Self> {
-        // The rest is for the next connection, and for evicted ones that are still closing.
-        let open_max = sockets - sockets.div_ceil(32);
-        Arc::new(Self {
-            table: Mutex::new(ConnectionTable::new(open_max)),
-            sockets: Arc::new(Semaphore::new(sockets)),
-            large_replies: Quota::new(large_reply::PER_LISTENER_MAX),
-            loss_streams: Quota::new(sockets / 2),
-            metrics,
-        })
-    }
-
-    /// Waits until the listener may open another socket.
-    pub(crate) async fn reserve_socket(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.sockets).acquire_owned().await.ok()
-    }
-
-    /// Registers a new connection, and names the one that was evicted for it.
-    pub(crate) fn open(
-        self: &Arc<Self>,
-        socket: OwnedSemaphorePermit,
-    ) -> (ConnectionGuard, Option<Evicted>) {
-        let slot = self.update(|table| table.open(Instant::now()));
-        match slot.evicted {
-            Some(Evicted::Stranger) => self.metrics.displaced.increment(1),
-            Some(Evicted::OverQuota) => self.metrics.turned_away.increment(1),
-            None => {}
-        }
-        let handle = Arc::new(ConnectionHandle {
-            id: slot.id,
-            connections: Arc::clone(self),
-            proven: AtomicBool::new(false),
-            large_replies: Arc::new(Semaphore::new(large_reply::PER_CONNECTION_MAX)),
-            share: Arc::default(),
-            closing: slot.closing,
-        });
-        (
-            ConnectionGuard {
-                handle,
-                _socket: socket,
-            },
-            slot.evicted,
-        )
-    }
-
-    /// Closes idle unproven connections. Never returns.
-    pub(crate) async fn sweep(&self) {
-        let mut ticks = epoch_consensus::clock::ticks(SWEEP_INTERVAL);
-        loop {
-            ticks.tick().await;
-            let closed = self.update(|table| table.close_idle(Instant::now()));
-            self.metrics.silent.increment(closed as u64);
-        }
-    }
-
-    fn update<T>(&self, change: impl FnOnce(&mut ConnectionTable) -> T) -> T {
-        let mut table = self.table.lock();
-        let result = change(&mut table);
-        self.metrics.unproven.set(table.unproven() as f64);
-        result
-    }
-}
-
-/// Owned by the socket. Removes the connection from the table when dropped.
-#[derive(Debug)]
-pub(crate) struct ConnectionGuard {
-    pub(crate) handle: Arc<ConnectionHandle>,
-    _socket: OwnedSemaphorePermit,
-}
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        let handle = &self.handle;
-        handle.connections.update(|table| table.remove(handle.id));
-    }
-}
-
-/// A connection as its requests see it.
-#[derive(Debug)]
-pub struct ConnectionHandle {
-    id: u64,
-    connections: Arc<Connections>,
-    /// A copy of the table's state, so that requests on proven connections take no lock.
-    proven: AtomicBool,
-    large_replies: Arc<Semaphore>,
-    /// How many of its batched calls may run at once.
-    pub share: Arc<Share>,
-    /// Cancelled when the connection must close.
-    pub(crate) closing: CancellationToken,
-}
-
-impl ConnectionHandle {
-    /// Whether [`prove`](Self::prove) has succeeded.
-    pub fn is_proven(&self) -> bool {
-        self.proven.load(Ordering::Relaxed)
-    }
-
-    /// Lets the connection stay open for as long as its caller wants, within the caller's quota.
-    pub fn prove(&self, who: Option<&Principal>) {
-        if !self.is_proven() && self.connections.update(|table| table.prove(self.id, who)) {
-            self.proven.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// `None` if the listener, or `who`, has too many loss streams.
-    pub fn reserve_loss_stream(&self, who: Option<&Principal>) -> Option<QuotaPermit> {
-        self.connections.loss_streams.try_acquire(who)
-    }
-
-    /// Counts a request as in flight. Requests on a proven connection are not counted.
-    pub fn begin_request(self: &Arc<Self>) -> Option<UnprovenRequest> {
-        if self.is_proven() {
-            return None;
-        }
-        let displaced = self.connections.update(|table| table.begin(self.id));
-        self.connections
-            .metrics
-            .displaced
-            .increment(displaced.into());
-        Some(UnprovenRequest {
-            connection: Arc::clone(self),
-            completed: false,
-        })
-    }
-}
-
-/// A request on an unproven connection. It is in flight until this is dropped.
-#[derive(Debug)]
-pub struct UnprovenRequest {
-    connection: Arc<ConnectionHandle>,
-    completed: bool,
-}
-
-impl Drop for UnprovenRequest {
-    fn drop(&mut self) {
-        let connection = &self.connection;
-        if !connection.is_proven() {
-            let id = connection.id;
-            let now = Instant::now();
-            connection
-                .connections
-                .update(|table| table.end(id, self.completed, now));
-        }
-    }
-}

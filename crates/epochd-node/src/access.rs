@@ -3,5 +3,6 @@
 pub(crate) mod denials;
 pub(crate) mod gate;
 pub mod issuer_keys;
+pub(crate) mod key_fetches;
 pub(crate) mod quotas;
 pub(crate) mod rate_limits;

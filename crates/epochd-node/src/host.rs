@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::events::notices::Notices;
 use crate::events::watch::Watches;
-use crate::history::NodeHistory;
+use crate::history::shared::NodeHistory;
 use crate::monitoring::metrics::Metrics;
 use crate::program::Program;
 

@@ -18,7 +18,7 @@
 //! | History | `history/` | Pruning and checking it, fetching it from peers, signing its root, witnesses, and what rollbacks erased. `history.rs` lists its files. |
 //! | Access | `access/gate.rs`, `access/denials.rs` | No write after its credential's removal; the latest denied calls. |
 //! | | `access/rate_limits.rs`, `access/quotas.rs` | Request rates; how many streams a node serves. |
-//! | | `access/issuer_keys.rs` | When the leader fetches the keys of JWT issuers. |
+//! | | `access/issuer_keys.rs`, `access/key_fetches.rs` | When the leader fetches the keys of JWT issuers; how its fetches went. |
 //! | Operation | `monitoring/status.rs`, `monitoring/readiness.rs`, `monitoring/clock_status.rs` | The node's view of the cluster; the readiness check; the state of the clocks. |
 //! | | `monitoring/metrics.rs`, `monitoring/traces.rs` | The table of metrics; OTLP traces. |
 //! | | `backup_schedule.rs` | Scheduled backups. |
@@ -52,7 +52,7 @@ pub mod monitoring;
 mod node;
 mod pacer;
 #[cfg(feature = "planted-bugs")]
-pub mod planted;
+mod planted;
 mod program;
 mod proposer;
 pub mod reads;
@@ -66,7 +66,7 @@ pub use self::access::rate_limits::Rates;
 #[cfg(feature = "test-util")]
 pub use self::bounds::use_tiny_bounds;
 pub use self::config::{BackupSettings, HistorySettings, NodeConfig};
-#[cfg(feature = "test-util")]
+#[cfg(any(test, feature = "test-util"))]
 pub use self::events::test_events::grant_event;
 pub use self::foundation::Foundation;
 pub use self::history::{HistoryServer, check_rollbacks_file};

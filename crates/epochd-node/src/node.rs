@@ -19,13 +19,13 @@ use tonic::transport::{Channel, Error as ChannelError};
 
 use crate::access::denials::Denials;
 use crate::access::gate::AccessGate;
-use crate::access::issuer_keys::KeyFetches;
+use crate::access::key_fetches::KeyFetches;
 use crate::access::quotas::Quotas;
 use crate::access::rate_limits::Rates;
 use crate::bootstrap::BootstrapFile;
 use crate::events::notices::Notices;
 use crate::events::watch::Watches;
-use crate::history::NodeHistory;
+use crate::history::shared::NodeHistory;
 use crate::leases::lock_delays::LockDelays;
 use crate::leases::queues::Queues;
 use crate::leases::renewals::{RenewalTable, RenewalTimes};

@@ -3,15 +3,8 @@
 use std::time::Duration;
 
 use epoch_consensus::{CommitError, Consensus};
-use epoch_core::RequestId;
-use epoch_machine::commands::Acquire;
-use epoch_machine::{
-    Batch, EncodedCommand, EntryId, ForeignLeadership, Outcome, RequestStatus, State,
-};
+use epoch_machine::{Batch, EncodedCommand, EntryId, ForeignLeadership, Outcome, State};
 use tokio::sync::oneshot;
-
-use crate::node::Node;
-use crate::proposer::ProposeError;
 
 type Written = Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError>;
 
@@ -47,10 +40,10 @@ pub(crate) async fn write_or_pretend(
 }
 
 /// `Bug::GrantBeforeApply`: answers the callers whose commands will be granted, and then writes.
-pub(crate) async fn answer_and_write(
+pub(crate) async fn answer_and_write<E>(
     consensus: &Consensus,
     batch: &Batch<EncodedCommand>,
-    callers: &mut [oneshot::Sender<Result<Outcome, ProposeError>>],
+    callers: &mut [oneshot::Sender<Result<Outcome, E>>],
 ) -> Written {
     for (caller, outcome) in callers.iter_mut().zip(foreseen(consensus, batch)) {
         if matches!(outcome, Outcome::Granted { .. }) {
@@ -58,25 +51,4 @@ pub(crate) async fn answer_and_write(
         }
     }
     write_impatiently(consensus, batch).await
-}
-
-/// `Bug::RetryReissues`.
-pub fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
-    let Acquire {
-        scope,
-        session,
-        request_id,
-        terms,
-        ..
-    } = &acquire;
-    if let Ok(RequestStatus::Granted(_)) =
-        node.state
-            .read()
-            .request(scope, session, *request_id, terms)
-        && let Ok(unused) = RequestId::new(request_id.get() + 1_000_000)
-    {
-        acquire.request_id = unused;
-        acquire.reissue = true;
-    }
-    acquire
 }

@@ -14,16 +14,15 @@ use tokio_util::task::TaskTracker;
 
 use crate::access::denials::Denials;
 use crate::access::gate::AccessGate;
-use crate::access::issuer_keys::KeyFetches;
+use crate::access::key_fetches::KeyFetches;
 use crate::access::quotas::Quotas;
 use crate::access::rate_limits::Rates;
 use crate::config::NodeConfig;
 use crate::events::notices::Notices;
 use crate::events::watch::Watches;
 use crate::foundation::Foundation;
-use crate::history::{self, NodeHistory};
+use crate::history::shared::NodeHistory;
 use crate::host::NodeHost;
-use crate::leader;
 use crate::leases::renewals::RenewalTable;
 use crate::leases::{keepalives, timers};
 use crate::monitoring::clock_status;
@@ -33,6 +32,7 @@ use crate::node::Node;
 use crate::proposer::{self, Proposer};
 use crate::reads::leadership_checks::{self, LeadershipChecks};
 use crate::signing::trust;
+use crate::{history, leader};
 
 impl Node {
     /// Recovers the data folder, and starts everything but the listeners.

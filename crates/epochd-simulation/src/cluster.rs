@@ -8,8 +8,7 @@ use std::time::Duration;
 use epoch_consensus::timing::Timing;
 use epoch_consensus::{Addresses, Inspection, Simulated, Storage, clock};
 use epoch_core::{
-    BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, RootKey, SigningKey, Verifier,
-    VerifyingKey,
+    BundleKey, ClusterId, FirstTerms, NodeId, RootKey, SigningKey, Verifier, VerifyingKey,
 };
 use epoch_machine::Format;
 use epoch_store::recovery::StorePaths;
@@ -28,16 +27,15 @@ use tonic::service::Routes;
 use uuid::Uuid;
 
 use crate::Millis;
+use crate::constants::{FIRST_WALL, INCARNATION};
 use crate::network::{Network, SimDialer};
 use crate::process::{Process, SimulatedProgram};
 
-pub(crate) const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
 /// The operator's name, and also its token.
 pub(crate) const OPERATOR: &str = "root";
 const FOLDER: &str = "/data";
-/// The wall clock and the boot clock when a run begins.
-pub(crate) const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
+/// The boot clock when a run begins.
 const FIRST_BOOT: Duration = Duration::from_secs(1_000);
 /// Small, so that nodes write snapshots, purge their logs and send snapshots within one run.
 const STORAGE: Storage = Storage {

@@ -3,22 +3,12 @@
 use std::sync::Arc;
 
 use epoch_core::NodeId;
-use epoch_store::SimFs;
 
+use crate::constants::FIRST_WORKER;
 use crate::restore::{newest_snapshot, restore};
 use crate::scenario::{Fault, FaultKind, Moment, Target};
-use crate::world::World;
-use crate::{MachineId, Millis, recording, workers};
-
-/// A fault that has begun.
-pub(crate) struct ActiveFault {
-    pub(crate) fault: Fault,
-    pub(crate) machines: Vec<MachineId>,
-    /// For a rollback: the disks as they were at its beginning.
-    copies: Vec<SimFs>,
-    /// For a restore.
-    backup: Option<Vec<u8>>,
-}
+use crate::world::{ActiveFault, World};
+use crate::{Millis, recording, workers};
 
 impl World<'_> {
     pub(crate) fn begin_and_end_faults(&mut self, now: Millis) {
@@ -92,7 +82,7 @@ impl World<'_> {
             }
             Target::Node(node) => vec![node],
             Target::All => self.nodes.keys().copied().collect(),
-            Target::Worker(number) => vec![workers::FIRST + number],
+            Target::Worker(number) => vec![FIRST_WORKER + number],
             Target::At(_) => unreachable!("`aim` names the node"),
         };
         tracing::info!(?machines, "begins: {:?}", fault.kind);

@@ -3,28 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use epoch_core::{Position, SessionHash};
+use epoch_core::SessionHash;
 use epoch_history::{Block, Cause, Leaf, Query, Scopes};
 use epoch_lab::LoggedGrant;
 use epochd_node::Node;
 
-use crate::recording::Recording;
-use crate::workers;
-
-/// What a worker knows of one grant.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Receipt {
-    pub(crate) position: Position,
-    pub(crate) release: Release,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Release {
-    NotSent,
-    Sent,
-    /// The answer said that this call ended the grant.
-    Confirmed,
-}
+use crate::constants::WORK_PREFIX;
+use crate::recording::{Recording, Release};
 
 /// How many leaves the node's state counts.
 pub(crate) fn size(node: &Node) -> u64 {
@@ -84,7 +69,7 @@ pub(crate) fn check(node: &Node, seen: &Recording, may_forget: bool) -> Result<u
             Leaf::Granted { grant, .. } => (grant, None),
             Leaf::Ended(ended) => (ended.grant, Some(ended.cause)),
         };
-        if !listed.scope.starts_with(workers::PREFIX) {
+        if !listed.scope.starts_with(WORK_PREFIX) {
             continue;
         }
         let is_restored = cause == Some(Cause::Restore);

@@ -6,12 +6,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use epoch_core::{Reason, SessionId};
-use epoch_machine::{Batch, Command};
+use epoch_core::{OpenId, Reason, SessionId};
+use epoch_machine::{Batch, Command, SessionKey};
 
 use crate::Millis;
 use crate::model::{Model, Place};
-use crate::operations::{Answer, Event, Operation, Read, Write, name, tenant_of_token};
+use crate::operations::{
+    Answer, Event, Operation, PREFIX, Read, TENANT_MARK, Value, Write, name, tenant_of_token,
+};
 
 /// The most that a node's clock gains within a TTL or a lock delay, and its rounding.
 const DRIFT: Millis = 8;
@@ -286,5 +288,81 @@ fn refusal(model: &Model, call: &Call) -> Option<Outcome> {
         is_foreign(model, call).then_some(Ok(Answer::Done(false)))
     } else {
         is_foreign(model, call).then_some(Err(Reason::SessionExpired))
+    }
+}
+
+impl Write {
+    /// What a command in the log asks for, if it concerns the tenants.
+    pub(crate) fn of(command: Command, model: &Model) -> Option<Self> {
+        let is_theirs = |id: &OpenId| id.0.as_u64_pair().0 == TENANT_MARK;
+        let session = |key: SessionKey| model.session_at(key.index, key.offset);
+        let write = match command {
+            Command::Open(command) if is_theirs(&command.open_id) => Self::Open {
+                open_id: command.open_id,
+                tenant: command.principal?.to_string(),
+                has_key: command.holder_key.is_some(),
+            },
+            Command::Close(command) => Self::Close(command.session),
+            Command::Acquire(command) => Self::Acquire {
+                session: command.session,
+                request: command.request_id.get(),
+                scope: command.scope,
+                lock_delay: command.terms.lock_delay.ms(),
+                waits: !command.wait.is_zero(),
+                reissues: command.reissue,
+            },
+            Command::AcquireMany(command) => Self::AcquireMany {
+                session: command.session,
+                request: command.request_id.get(),
+                scopes: command.scopes.iter().cloned().collect(),
+            },
+            Command::CancelWait(command) => {
+                Self::CancelWait(command.session, command.request_id.get(), command.scope)
+            }
+            Command::Release(command) => {
+                Self::Release(command.session, command.scope, command.epoch.get())
+            }
+            Command::Transfer(command) => Self::Transfer(
+                command.session,
+                command.scope,
+                command.epoch.get(),
+                command.to,
+            ),
+            Command::Revoke(command) => Self::Revoke(
+                command.by?.to_string(),
+                command.scope,
+                command.epoch.map(u64::from),
+            ),
+            Command::WriteRecord(command) => Self::Record {
+                session: command.session,
+                scope: command.scope,
+                epoch: command.epoch.get(),
+                value: command.value.map(|value| Value::of(value.as_bytes())),
+                expected: command.expected_revision,
+                has_intent: command.intent.is_some(),
+            },
+            Command::AddToken(command) if command.by.is_some() => {
+                Self::AddToken(command.label.to_string())
+            }
+            Command::RemoveToken(command) => Self::RemoveToken(command.label.to_string()),
+            Command::GrantPermission(command)
+                if command.permission.prefix.to_string() == PREFIX =>
+            {
+                Self::Permit(command.permission.principal.to_string())
+            }
+            Command::RevokePermission(command) => Self::Forbid(command.principal.to_string()),
+            Command::Expire(command) => Self::Expire(session(command.session)?),
+            Command::EndWait(command) => {
+                Self::EndWait(session(command.session)?, command.request_id.get())
+            }
+            Command::EndDelay(command) if command.scope.as_str().starts_with(PREFIX) => {
+                Self::EndDelay(command.scope, command.epoch.get())
+            }
+            _ => return None,
+        };
+        let acts_in = Operation::Write(write.clone()).session();
+        acts_in
+            .is_none_or(|id| is_theirs(&id.open_id))
+            .then_some(write)
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! | File | Holds |
 //! | --- | --- |
-//! | `scenario.rs`, `draw.rs` | What happens in a run; how a seed chooses it. |
+//! | `scenario.rs`, `draw.rs`, `constants.rs` | What happens in a run; how a seed chooses it; what is the same in all. |
 //! | `random.rs`, `tests.rs`, `planted.rs` | The tests: many seeds; written scenarios; for each planted bug, a scenario that finds it. |
 //! | `world.rs`, `faults.rs`, `outcome.rs` | Running a scenario; its faults; what must hold after them. |
 //! | `process.rs`, `network.rs`, `cluster.rs` | A process with its own runtime; connections; nodes and disks. |
@@ -22,6 +22,7 @@
 
 mod caller;
 mod cluster;
+mod constants;
 mod draw;
 mod faults;
 mod history;
@@ -51,5 +52,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Simulated time, in milliseconds since the run began.
 type Millis = u64;
 
-/// A machine: a node's id, or a worker's number from [`workers::FIRST`] on.
+/// A machine: a node's id, or a worker's number from [`constants::FIRST_WORKER`] on.
 type MachineId = u64;

@@ -21,7 +21,8 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::{MachineId, Millis, workers};
+use crate::constants::FIRST_WORKER;
+use crate::{MachineId, Millis};
 
 /// More than HTTP/2 has in flight, so a delivery never waits for its reader.
 const BUFFER_BYTES: usize = 64 << 20;
@@ -103,7 +104,7 @@ impl Network {
             .iter()
             .enumerate()
             .filter(|(_, [one, other])| {
-                one.machine < workers::FIRST && [one.machine, other.machine].contains(&node)
+                one.machine < FIRST_WORKER && [one.machine, other.machine].contains(&node)
             });
         let Some(chosen) = random.choice(Vec::from_iter(own.map(|(number, _)| number))) else {
             return;
@@ -174,7 +175,7 @@ impl Links {
     }
 
     fn delay(&self, from: MachineId, to: MachineId) -> Millis {
-        match from.max(to) < workers::FIRST {
+        match from.max(to) < FIRST_WORKER {
             true => self.round_trip / 2,
             false => 0,
         }
@@ -199,7 +200,7 @@ impl Links {
             written += bytes.len();
             let bytes_max = self.write_bytes_max.get(&from.machine);
             from.is_stalled |=
-                to.machine < workers::FIRST && bytes_max.is_some_and(|max| written > *max);
+                to.machine < FIRST_WORKER && bytes_max.is_some_and(|max| written > *max);
             from.in_flight.push_back((arrives, bytes));
         }
         while let Some((arrives, bytes)) = from.in_flight.front() {

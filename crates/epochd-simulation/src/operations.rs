@@ -1,16 +1,14 @@
 //! The terms in which tenants, the log and the model are compared.
 
 use epoch_core::{OpenId, Scope, SessionHash, SessionId};
-use epoch_machine::{Command, SessionKey};
 use uuid::Uuid;
 
 use crate::Millis;
-use crate::model::Model;
 
 /// The tenants' scopes begin with this.
 pub(crate) const PREFIX: &str = "api/";
 /// The first half of the tenants' open ids.
-const TENANT_MARK: u64 = 7;
+pub(crate) const TENANT_MARK: u64 = 7;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -156,82 +154,6 @@ impl Operation {
             ) => Some(*id),
             _ => None,
         }
-    }
-}
-
-impl Write {
-    /// What a command in the log asks for, if it concerns the tenants.
-    pub(crate) fn of(command: Command, model: &Model) -> Option<Self> {
-        let is_theirs = |id: &OpenId| id.0.as_u64_pair().0 == TENANT_MARK;
-        let session = |key: SessionKey| model.session_at(key.index, key.offset);
-        let write = match command {
-            Command::Open(command) if is_theirs(&command.open_id) => Self::Open {
-                open_id: command.open_id,
-                tenant: command.principal?.to_string(),
-                has_key: command.holder_key.is_some(),
-            },
-            Command::Close(command) => Self::Close(command.session),
-            Command::Acquire(command) => Self::Acquire {
-                session: command.session,
-                request: command.request_id.get(),
-                scope: command.scope,
-                lock_delay: command.terms.lock_delay.ms(),
-                waits: !command.wait.is_zero(),
-                reissues: command.reissue,
-            },
-            Command::AcquireMany(command) => Self::AcquireMany {
-                session: command.session,
-                request: command.request_id.get(),
-                scopes: command.scopes.iter().cloned().collect(),
-            },
-            Command::CancelWait(command) => {
-                Self::CancelWait(command.session, command.request_id.get(), command.scope)
-            }
-            Command::Release(command) => {
-                Self::Release(command.session, command.scope, command.epoch.get())
-            }
-            Command::Transfer(command) => Self::Transfer(
-                command.session,
-                command.scope,
-                command.epoch.get(),
-                command.to,
-            ),
-            Command::Revoke(command) => Self::Revoke(
-                command.by?.to_string(),
-                command.scope,
-                command.epoch.map(u64::from),
-            ),
-            Command::WriteRecord(command) => Self::Record {
-                session: command.session,
-                scope: command.scope,
-                epoch: command.epoch.get(),
-                value: command.value.map(|value| Value::of(value.as_bytes())),
-                expected: command.expected_revision,
-                has_intent: command.intent.is_some(),
-            },
-            Command::AddToken(command) if command.by.is_some() => {
-                Self::AddToken(command.label.to_string())
-            }
-            Command::RemoveToken(command) => Self::RemoveToken(command.label.to_string()),
-            Command::GrantPermission(command)
-                if command.permission.prefix.to_string() == PREFIX =>
-            {
-                Self::Permit(command.permission.principal.to_string())
-            }
-            Command::RevokePermission(command) => Self::Forbid(command.principal.to_string()),
-            Command::Expire(command) => Self::Expire(session(command.session)?),
-            Command::EndWait(command) => {
-                Self::EndWait(session(command.session)?, command.request_id.get())
-            }
-            Command::EndDelay(command) if command.scope.as_str().starts_with(PREFIX) => {
-                Self::EndDelay(command.scope, command.epoch.get())
-            }
-            _ => return None,
-        };
-        let acts_in = Operation::Write(write.clone()).session();
-        acts_in
-            .is_none_or(|id| is_theirs(&id.open_id))
-            .then_some(write)
     }
 }
 

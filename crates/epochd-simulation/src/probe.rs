@@ -1,6 +1,5 @@
 //! After the faults: whether the cluster serves, and whether each node's status says so.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::NodeId;
@@ -18,14 +17,6 @@ use crate::tenants::BURST;
 use crate::{Millis, recording};
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-
-#[derive(Debug, Default)]
-pub(crate) struct Probes {
-    /// Whether every kind of call has worked through some node.
-    pub(crate) has_served: bool,
-    /// The nodes whose status has not agreed with a probe yet, and how they differ.
-    pub(crate) doubted: BTreeMap<NodeId, String>,
-}
 
 /// How long a job may take. Each of its calls is forwarded, and may wait for another entry and a purge.
 pub(crate) fn job_within(commit_time: Millis) -> Millis {

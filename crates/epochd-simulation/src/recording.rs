@@ -8,7 +8,8 @@ use std::sync::Arc;
 use epoch_client::Session;
 use epoch_consensus::{AppliedEntry, StateRead, clock};
 use epoch_core::{
-    Advance, Fence, Holder, Incarnation, NodeId, Scope, SessionHash, Verifier, decide_advance,
+    Advance, Fence, Holder, Incarnation, NodeId, Position, Scope, SessionHash, Verifier,
+    decide_advance,
 };
 use epoch_lab::{
     AnsweredGrant, KeepaliveAck, LoggedGrant, ObservedExpiry, committed_before_seen, no_early_loss,
@@ -16,15 +17,36 @@ use epoch_lab::{
 };
 use epoch_machine::{Batch, GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
 
-use crate::cluster::{FIRST_WALL, INCARNATION};
-use crate::history::Receipt;
+use crate::Millis;
+use crate::constants::{FIRST_WALL, INCARNATION, WORK_PREFIX};
 use crate::ledger::Ledger;
-use crate::probe::Probes;
 use crate::raft_rules::RaftRules;
-use crate::{Millis, workers};
 
 /// More grants than this must not end in one log entry.
 const ENDS_MAX: usize = 1_200;
+
+#[derive(Debug, Default)]
+pub(crate) struct Probes {
+    /// Whether every kind of call has worked through some node.
+    pub(crate) has_served: bool,
+    /// The nodes whose status has not agreed with a probe yet, and how they differ.
+    pub(crate) doubted: BTreeMap<NodeId, String>,
+}
+
+/// What a worker knows of one grant.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Receipt {
+    pub(crate) position: Position,
+    pub(crate) release: Release,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Release {
+    NotSent,
+    Sent,
+    /// The answer said that this call ended the grant.
+    Confirmed,
+}
 
 thread_local! {
     static RECORDING: RefCell<Option<Recording>> = const { RefCell::new(None) };
@@ -130,7 +152,7 @@ impl Recording {
 
     fn applied(&mut self, event: &StateEvent) {
         match event {
-            StateEvent::Grant(event) if !event.scope.as_str().starts_with(workers::PREFIX) => {}
+            StateEvent::Grant(event) if !event.scope.as_str().starts_with(WORK_PREFIX) => {}
             StateEvent::SessionEnded {
                 session,
                 expired: true,

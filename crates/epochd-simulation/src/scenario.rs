@@ -6,10 +6,24 @@ use epoch_core::NodeId;
 use epoch_store::DiskFault;
 
 use crate::Millis;
-use crate::workers::Work;
 
 /// The end of a fault that stays.
 pub(crate) const NEVER: Millis = Millis::MAX;
+
+/// What each worker does.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Work {
+    pub(crate) ttl: Millis,
+    /// How long it holds a grant.
+    pub(crate) hold: Millis,
+    /// The number of scopes that all workers share. With 0, each acquire is for a new one.
+    pub(crate) scopes: u64,
+    /// Reads that are sent with each acquire. From four on, the acquire shares a batch with some.
+    pub(crate) reads: u64,
+    /// Before and after these times it only keeps its session.
+    pub(crate) from: Millis,
+    pub(crate) until: Millis,
+}
 
 /// How slow the network and all disks are.
 #[derive(Debug, Clone, Copy, Default)]

@@ -15,30 +15,12 @@ use uuid::Uuid;
 
 use crate::caller::Caller;
 use crate::cluster::{OPERATOR, addresses};
-use crate::history::{Receipt, Release};
+use crate::constants::WORK_PREFIX;
 use crate::network::Network;
-use crate::{MachineId, Millis, recording};
+use crate::recording::{self, Receipt, Release};
+use crate::scenario::Work;
 
-/// The first machine that is no node.
-pub(crate) const FIRST: MachineId = 100;
-/// The workers' scopes begin with this.
-pub(crate) const PREFIX: &str = "work/";
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-
-/// What each worker does.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Work {
-    pub(crate) ttl: Millis,
-    /// How long it holds a grant.
-    pub(crate) hold: Millis,
-    /// The number of scopes that all workers share. With 0, each acquire is for a new one.
-    pub(crate) scopes: u64,
-    /// Reads that are sent with each acquire. From four on, the acquire shares a batch with some.
-    pub(crate) reads: u64,
-    /// Before and after these times it only keeps its session.
-    pub(crate) from: Millis,
-    pub(crate) until: Millis,
-}
 
 fn connect(caller: &Caller) -> Client {
     let network = &caller.network;
@@ -124,7 +106,7 @@ async fn take_a_scope(
         0 => (fastrand::u64(..), 0),
         shared => (fastrand::u64(0..shared), fastrand::u64(0..2) * 2_000),
     };
-    let scope = Scope::parse(&format!("{PREFIX}{name}")).unwrap();
+    let scope = Scope::parse(&format!("{WORK_PREFIX}{name}")).unwrap();
     let sent = network.now();
     let hash = session.hash();
     recording::with(|recording| *recording.acquires.entry((hash, scope.clone())).or_default() += 1);

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use epoch_consensus::{AppliedEntry, Inspection};
 use epoch_core::{NodeId, VerifyingKey};
 use epoch_lab::planted::Bug;
+use epoch_store::SimFs;
 use epochd_node::bootstrap::BootstrapFile;
 use parking_lot::Mutex;
 
 use crate::caller::Caller;
 use crate::cluster::{self, NodeMachine};
-use crate::faults::ActiveFault;
+use crate::constants::FIRST_WORKER;
 use crate::network::Network;
 use crate::process::{Process, STOPS};
 use crate::recording::{self, Recording};
@@ -23,6 +24,16 @@ use crate::{MachineId, Millis, history, hoarder, workers};
 
 /// What a node says when it stops because a majority has lost what it has applied.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
+
+/// A fault that has begun.
+pub(crate) struct ActiveFault {
+    pub(crate) fault: Fault,
+    pub(crate) machines: Vec<MachineId>,
+    /// For a rollback: the disks as they were at its beginning.
+    pub(crate) copies: Vec<SimFs>,
+    /// For a restore.
+    pub(crate) backup: Option<Vec<u8>>,
+}
 
 /// Runs a scenario on a thread of its own, and checks the promises.
 pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, String> {
@@ -155,7 +166,7 @@ impl<'a> World<'a> {
         &mut self,
         main: impl FnOnce(Caller) -> F,
     ) {
-        let machine = workers::FIRST + self.clients.len() as u64;
+        let machine = FIRST_WORKER + self.clients.len() as u64;
         let main = main(Caller::new(self.network.clone(), machine, self.scenario));
         let process = Process::start(self.random.u64(..), self.network.now(), main);
         self.clients.insert(machine, process);

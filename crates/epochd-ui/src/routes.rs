@@ -17,7 +17,8 @@ use crate::content::Content;
 use crate::html::{home, refusal, render};
 use crate::selection::Selection;
 use crate::sign_in::{self, SignInCookie, Viewer};
-use crate::{stream, text};
+use crate::stream::{self, PageStreams};
+use crate::text;
 
 /// On every reply. Nothing inline and nothing from elsewhere may run, so a name that escaped its
 /// escaping would still do nothing.
@@ -32,14 +33,6 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// What the page's handlers share.
-#[derive(Debug)]
-pub(crate) struct Ui {
-    pub(crate) cookie: SignInCookie,
-    pub(crate) streams: Quota,
-    pub(crate) stop: CancellationToken,
-}
-
 /// The page's routes. `is_tls` says whether the listener has TLS. The page's streams end at `stop`.
 pub fn router(node: NodeId, is_tls: bool, stop: CancellationToken) -> Router<Api> {
     macro_rules! asset {
@@ -50,9 +43,9 @@ pub fn router(node: NodeId, is_tls: bool, stop: CancellationToken) -> Router<Api
             })
         };
     }
-    let ui = Ui {
-        cookie: SignInCookie::new(node, is_tls),
-        streams: Quota::new(stream::STREAMS_MAX),
+    let cookie = SignInCookie::new(node, is_tls);
+    let streams = PageStreams {
+        quota: Quota::new(stream::STREAMS_MAX),
         stop,
     };
     let to_page = get(async || Redirect::to("../ui"));
@@ -69,7 +62,8 @@ pub fn router(node: NodeId, is_tls: bool, stop: CancellationToken) -> Router<Api
             asset!("ui.js", "text/javascript; charset=utf-8"),
         )
         .route("/ui/icon.svg", asset!("icon.svg", "image/svg+xml"))
-        .route_layer(Extension(Arc::new(ui)))
+        .route_layer(Extension(Arc::new(cookie)))
+        .route_layer(Extension(Arc::new(streams)))
         .route_layer(middleware::map_response(async |mut reply: Response| {
             let headers = HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
             reply.headers_mut().extend(headers);

@@ -23,7 +23,6 @@ use serde::Deserialize;
 
 use crate::access::PAGE;
 use crate::html::refusal;
-use crate::routes::Ui;
 use crate::selection::Selection;
 
 /// Makes and reads this node's cookie.
@@ -100,8 +99,8 @@ impl FromRequestParts<Api> for Viewer {
         api: &Api,
     ) -> std::result::Result<Self, Self::Rejection> {
         let mut api = api.for_caller(&parts.extensions);
-        let ui = parts.extensions.get::<Arc<Ui>>();
-        let hash = ui.and_then(|ui| ui.cookie.open(&parts.headers));
+        let sign_in_cookie = parts.extensions.get::<Arc<SignInCookie>>();
+        let hash = sign_in_cookie.and_then(|cookie| cookie.open(&parts.headers));
         let hash = hash.filter(|_| !parts.headers.contains_key(header::AUTHORIZATION));
         if let Some(hash) = hash {
             api.credential = Credential::Token(hash);
@@ -113,7 +112,7 @@ impl FromRequestParts<Api> for Viewer {
 
 pub(crate) async fn sign_in(
     mut api: Api,
-    Extension(ui): Extension<Arc<Ui>>,
+    Extension(sign_in_cookie): Extension<Arc<SignInCookie>>,
     uri: Uri,
     headers: HeaderMap,
     body: JsonBody,
@@ -130,7 +129,7 @@ pub(crate) async fn sign_in(
         api.credential = Credential::Token(hash);
         api.admit_locally(PAGE, AccessTarget::Nothing).await?;
         let failed = || ApiError::new(Reason::Internal, "the cookie cannot be encrypted");
-        let cookie = ui.cookie.seal(&hash).ok_or_else(failed)?;
+        let cookie = sign_in_cookie.seal(&hash).ok_or_else(failed)?;
         Ok(to_page(cookie, &Selection::of(&uri)?))
     };
     let reply = signing_in.await;
@@ -139,11 +138,11 @@ pub(crate) async fn sign_in(
 }
 
 pub(crate) async fn sign_out(
-    Extension(ui): Extension<Arc<Ui>>,
+    Extension(sign_in_cookie): Extension<Arc<SignInCookie>>,
     headers: HeaderMap,
 ) -> Result<Response> {
     check_own_form(&headers)?;
-    let expired = ui.cookie.header("") + "; Max-Age=0";
+    let expired = sign_in_cookie.header("") + "; Max-Age=0";
     Ok(to_page(expired, &Selection::default()))
 }
 

@@ -12,12 +12,12 @@ use axum::response::sse::{Event, Sse};
 use epoch_consensus::clock::ticks;
 use epoch_core::Reason;
 use epochd_api::{Api, ApiError, Result, UNBUFFERED};
-use epochd_net::quotas::QuotaPermit;
+use epochd_net::quotas::{Quota, QuotaPermit};
 use futures::StreamExt as _;
 use tokio::time::Interval;
+use tokio_util::sync::CancellationToken;
 
 use crate::content::Content;
-use crate::routes::Ui;
 use crate::selection::Selection;
 use crate::sign_in::Viewer;
 
@@ -25,6 +25,13 @@ use crate::sign_in::Viewer;
 pub(crate) const STREAMS_MAX: usize = 32;
 /// `ui.js` takes a few of these without an event as a lost connection.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The page's open streams, and what ends them.
+#[derive(Debug)]
+pub(crate) struct PageStreams {
+    pub(crate) quota: Quota,
+    pub(crate) stop: CancellationToken,
+}
 
 /// Renders only when the connection takes more, so nothing piles up for a slow viewer.
 struct PageStream {
@@ -36,10 +43,10 @@ struct PageStream {
 
 pub(crate) async fn events(
     Viewer { api, .. }: Viewer,
-    Extension(ui): Extension<Arc<Ui>>,
+    Extension(streams): Extension<Arc<PageStreams>>,
     uri: Uri,
 ) -> Result<impl IntoResponse> {
-    let stream = api.count_refusal(PageStream::start(&api, &ui, &uri).await)?;
+    let stream = api.count_refusal(PageStream::start(&api, &streams, &uri).await)?;
     let events = futures::stream::unfold(Some(stream), async |stream| {
         let mut stream = stream?;
         let (event, rest) = match stream.next_html().await {
@@ -48,14 +55,14 @@ pub(crate) async fn events(
         };
         Some((Ok::<_, Infallible>(event), rest))
     });
-    let events = events.take_until(ui.stop.clone().cancelled_owned());
+    let events = events.take_until(streams.stop.clone().cancelled_owned());
     Ok((UNBUFFERED, Sse::new(events)))
 }
 
 impl PageStream {
-    async fn start(api: &Api, ui: &Ui, uri: &Uri) -> Result<Self> {
+    async fn start(api: &Api, streams: &PageStreams, uri: &Uri) -> Result<Self> {
         let (caller, content) = Content::admit(api, Selection::of(uri)?).await?;
-        let permit = ui.streams.try_acquire(caller.as_ref()).ok_or_else(|| {
+        let permit = streams.quota.try_acquire(caller.as_ref()).ok_or_else(|| {
             let why = format!(
                 "this node updates {STREAMS_MAX} pages at most, and half of them for one \
                  principal; close one, or use another node's page"

@@ -9,28 +9,13 @@ use epoch_machine::{CommandError, State, Verb};
 use tokio::sync::SemaphorePermit;
 
 use super::credential::Credential;
+use super::needs::{Needs, Rpc};
 use crate::context::Api;
 use crate::error::{ApiError, Result};
-use crate::rpcs::Rpc;
 
 /// How often, and how far apart, a follower checks a token that it may not have applied yet.
 const TOKEN_TRIES: u32 = 6;
 const TOKEN_RETRY_AFTER: Duration = Duration::from_millis(50);
-
-/// What a call requires of its caller, once the cluster has permissions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Needs {
-    /// Not even a credential.
-    Nothing,
-    /// A valid credential, with or without permissions.
-    Credential,
-    /// Any permission other than `metrics`.
-    AnyPermission,
-    /// As `AnyPermission`. The handler also checks that the session is the caller's.
-    OwnSession,
-    /// This verb on the call's target. `operate` and `metrics` apply to the whole cluster.
-    Verb(Verb),
-}
 
 /// What a call acts on.
 #[derive(Debug, Clone, Copy)]

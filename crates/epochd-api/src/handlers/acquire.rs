@@ -52,7 +52,7 @@ impl Api {
             wait,
             reissue: request.reissue,
         };
-        let acquire = epoch_consensus::plant!(RetryReissues, acquire => epochd_node::planted::retry(acquire, &self.node));
+        let acquire = epoch_consensus::plant!(RetryReissues, acquire => crate::planted::retry(acquire, &self.node));
         // A request that will only join the queue must not hold up the release that it waits for.
         let will_queue =
             wait.ms() > 0 && !request.reissue && self.node.state.read().held(&scope).is_some();

@@ -17,6 +17,7 @@ use epochd_node::bootstrap::JoinToken;
 use epochd_node::role;
 
 use crate::auth::access::AccessTarget;
+use crate::auth::needs::Rpc;
 use crate::context::Api;
 use crate::error::{ApiError, Result, unexpected};
 use crate::rpcs;
@@ -106,7 +107,7 @@ impl Api {
         F: Future<Output = Result<T>> + Send + 'static,
     >(
         &self,
-        rpc: rpcs::Rpc,
+        rpc: Rpc,
         change: impl FnOnce(Self, ClusterView) -> F + Send + 'static,
     ) -> Result<T> {
         let node = Arc::clone(&self.node);

@@ -6,10 +6,11 @@ use epoch_machine::{IntentDigest, Outcome, Value};
 use epoch_proto::v1;
 
 use crate::auth::access::AccessTarget;
+use crate::auth::needs::Rpc;
 use crate::context::Api;
 use crate::error::{Result, unexpected};
 use crate::fields::parse::{self, InField as _};
-use crate::rpcs::{self, Rpc};
+use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 /// A parsed put or delete.

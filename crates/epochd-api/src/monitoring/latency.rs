@@ -5,18 +5,11 @@ use std::any::Any;
 use epoch_proto::v1;
 use futures::FutureExt as _;
 
+use crate::auth::needs::Rpc;
 use crate::context::Api;
-use crate::rpcs::{self, Rpc};
 
 /// The series of acquires that may wait in a queue. Their times would hide those of the others.
-const WAITING_ACQUIRE: &str = "EpochService.Acquire/wait";
-
-/// The values of the label `rpc`. Watches and backups last as long as their callers read.
-pub fn timed_calls() -> impl Iterator<Item = &'static str> {
-    let is_timed = |rpc: &&Rpc| ![rpcs::WATCH, rpcs::BACKUP].contains(rpc);
-    let names = rpcs::ALL.iter().filter(is_timed).map(|rpc| rpc.name);
-    names.chain([WAITING_ACQUIRE])
-}
+pub(crate) const WAITING_ACQUIRE: &str = "EpochService.Acquire/wait";
 
 /// The series that a request counts in.
 pub(crate) fn series(rpc: Rpc, request: &impl Any) -> &'static str {

@@ -14,9 +14,9 @@ use opentelemetry::context::FutureExt as _;
 use opentelemetry::trace::{SpanKind, Status, TraceContextExt as _, get_active_span};
 
 use crate::auth::access::AccessTarget;
+use crate::auth::needs::Rpc;
 use crate::context::Api;
 use crate::error::Result;
-use crate::rpcs::Rpc;
 
 /// An AcquireMany names up to 32 KiB of scopes, and collectors refuse large batches.
 const TARGET_BYTES_MAX: usize = 512;

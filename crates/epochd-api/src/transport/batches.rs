@@ -20,12 +20,13 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::call::Unary;
 use super::deadline;
 use crate::auth::access::AccessTarget;
 use crate::context::Api;
 use crate::error::ApiError;
 use crate::fields::reply::ReplyStream;
-use crate::rpcs::{self, Unary};
+use crate::rpcs;
 
 /// A stream is not read while its calls that have not begun take this much memory.
 const WAITING_BYTES_MAX: usize = 512 << 10;

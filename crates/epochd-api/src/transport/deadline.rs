@@ -6,11 +6,9 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use tonic::Status;
 
-use super::dispatch::{Request, Response};
-use super::http::is_grpc;
+use super::call::{Call, Request, Response, is_grpc};
 use super::proxies::{BadTimeout, EarlyHead, early_reply};
 use crate::error::ApiError;
-use crate::rpcs::Call;
 
 /// How long a caller waits for the head of its reply.
 #[derive(Debug, Clone, Copy)]

@@ -25,8 +25,9 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service as _, ServiceExt as _};
 
+use super::call::{Request, Response, is_grpc};
 use super::deadline::Deadline;
-use super::{http, proxies};
+use super::{proxies, routers};
 use crate::auth::credential::Credential;
 use crate::context::Api;
 use crate::error::ApiError;
@@ -36,9 +37,6 @@ use crate::rpcs;
 const LEADER_HEADER: HeaderName = HeaderName::from_static("epochd-leader");
 /// Names the cluster that a request is for, and the one that a reply is from.
 const CLUSTER_HEADER: HeaderName = HeaderName::from_static(epoch_proto::CLUSTER_HEADER);
-
-pub(crate) type Request = axum::http::Request<Body>;
-pub(crate) type Response = axum::http::Response<Body>;
 
 /// What the client listener serves.
 #[derive(Debug, Clone)]
@@ -54,7 +52,7 @@ impl ClientService {
         Self {
             node: Arc::clone(node),
             cluster: Arc::new(OwnCluster::of(node)),
-            router: http::client_router(node, others),
+            router: routers::client_router(node, others),
         }
     }
 
@@ -72,7 +70,7 @@ impl ClientService {
         } = self;
         if let Err(refusal) = cluster.check(&request) {
             // Without a leader hint, which would lead the client further into this cluster.
-            return match http::is_grpc(request.headers()) {
+            return match is_grpc(request.headers()) {
                 true => Status::from(refusal).into_http(),
                 false => refusal.into_response().map(Body::new),
             };
@@ -143,7 +141,7 @@ impl AdminService {
     pub fn new(node: &Arc<Node>, page: Router<Api>) -> Self {
         Self {
             node: Arc::clone(node),
-            router: http::admin_router(node, page),
+            router: routers::admin_router(node, page),
         }
     }
 

@@ -10,11 +10,11 @@ use epoch_proto::v1::session_service_client::SessionServiceClient;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
+use super::call::Unary;
 use super::proxies;
 use crate::auth::credential::Credential;
 use crate::context::Api;
 use crate::error::{ApiError, Result};
-use crate::rpcs::Unary;
 
 /// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
 const TIMEOUT: Duration = OUTCOME_WITHIN.saturating_add(Duration::from_secs(1));

@@ -1,60 +1,31 @@
-//! The HTTP routers of the client and admin listeners, and the JSON form of the RPCs.
+//! The JSON form of the RPCs.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{FromRequestParts, Path, Query, Request};
+use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router};
-use epoch_core::Reason;
-use epoch_machine::Verb;
 use epoch_proto::{duration, v1};
-use epochd_node::Node;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tonic::Status;
-use tonic::service::Routes;
 
 use super::body::JsonBody;
+use super::call::Unary;
 use super::proxies::JsonProxy;
-use crate::auth::access::{AccessTarget, Needs};
 use crate::context::Api;
 use crate::error::{ApiError, Result};
-use crate::rpcs::{self, Rpc, Unary};
-
-const METRICS: Rpc = Rpc {
-    name: "/metrics",
-    needs: Needs::Verb(Verb::Metrics),
-};
 
 /// The media type of a stream with one JSON object a line.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
 
 /// For a stream. Without this header, nginx holds it back until a buffer is full.
 pub const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
-
-/// The JSON routes, and the gRPC services in `others`.
-pub(crate) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
-    rpcs::json_routes()
-        .method_not_allowed_fallback(no_such_method)
-        .with_state(Api::new(node))
-        .merge(others.prepare().into_axum_router())
-        .fallback(no_such_path)
-}
-
-/// Metrics, and the routes of `page`.
-pub(crate) fn admin_router(node: &Arc<Node>, page: Router<Api>) -> Router {
-    Router::new()
-        .route(METRICS.name, axum::routing::get(metrics))
-        .merge(page)
-        .with_state(Api::new(node))
-}
 
 impl FromRequestParts<Self> for Api {
     type Rejection = Infallible;
@@ -65,30 +36,6 @@ impl FromRequestParts<Self> for Api {
     ) -> std::result::Result<Self, Infallible> {
         Ok(api.for_caller(&parts.extensions))
     }
-}
-
-pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-}
-
-async fn no_such_path(request: Request) -> Response {
-    let path = request.uri().path();
-    if is_grpc(request.headers()) {
-        let why = format!("the method {path} is not offered by this version");
-        return Status::from(ApiError::new(Reason::Unimplemented, why)).into_http();
-    }
-    if path == "/ui" {
-        let why = "/ui is on the admin port, by default 7620; `epochctl member list` shows it";
-        return ApiError::verbatim(Reason::NotFound, why.to_owned()).into_response();
-    }
-    ApiError::new(Reason::NotFound, format_args!("there is no {path}")).into_response()
-}
-
-async fn no_such_method(method: Method, uri: Uri) -> Response {
-    let path = uri.path();
-    let why = format!("{method} is not a method of {path}; the Allow header lists its methods");
-    ApiError::verbatim(Reason::NotFound, why).problem(StatusCode::METHOD_NOT_ALLOWED)
 }
 
 /// Runs the handler of a parsed request, and replies in JSON.
@@ -290,9 +237,4 @@ fn cacheable(api: &Api, response: Response) -> Response {
 pub(crate) async fn ready(api: Api) -> Result<&'static str> {
     api.node.readiness()?;
     Ok("ok")
-}
-
-async fn metrics(api: Api) -> Result<String> {
-    let caller = api.count_refusal(api.admit(METRICS, AccessTarget::Nothing))?;
-    Ok(api.node.render_metrics(caller.as_ref()))
 }

@@ -25,7 +25,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap, MetadataValue};
 
-use super::dispatch::{Request, Response};
+use super::call::{Request, Response};
 use crate::error::ApiError;
 
 /// A proxy or its client names the proxy's time-out in this header, if it is not nginx's.

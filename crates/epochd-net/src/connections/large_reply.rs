@@ -8,13 +8,9 @@ use epoch_core::Principal;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::ConnectionHandle;
+use super::open::ConnectionHandle;
 use crate::quotas::QuotaPermit;
 
-/// Large replies of one connection that are being built or are unread.
-pub(super) const PER_CONNECTION_MAX: usize = 4;
-/// The same for a listener, not counting public replies. The largest take about 2 MiB each.
-pub(super) const PER_LISTENER_MAX: usize = 128;
 /// A connection that has not read a large reply after this time is closed.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 

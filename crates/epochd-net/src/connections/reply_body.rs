@@ -9,7 +9,8 @@ use http_body::{Frame, SizeHint};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::{LargeReply, UnprovenRequest};
+use super::large_reply::LargeReply;
+use super::open::UnprovenRequest;
 
 fn is_denial<B>(reply: &Response<B>) -> bool {
     if let Some(status) = reply.headers().get(Status::GRPC_STATUS) {

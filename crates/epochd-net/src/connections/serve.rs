@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::body::Body;
 
-use super::Coalescing;
+use super::coalesce::Coalescing;
 use super::executor::CallExecutor;
 
 /// The HTTP/2 library keeps a connection's calls in one array, and copies it under a lock when it doubles.

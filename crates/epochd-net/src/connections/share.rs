@@ -58,6 +58,7 @@ struct Measured {
 
 impl Share {
     /// Call it next to the node's own count.
+    #[inline]
     pub fn count_command(&self) {
         self.commands.fetch_add(1, Relaxed);
     }

@@ -1,24 +1,20 @@
 //! When the leader fetches an issuer's keys: at intervals, and sooner for a token that none of them
 //! verifies. A failed fetch changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_consensus::clock::ticks;
 use epoch_machine::commands::PutIssuerKeys;
-use epoch_machine::{IdentityText, IssuerKey, IssuerKeys, TokenIssuer};
-use epochd_login::LoginRefusal;
-use epochd_login::fetch::{self, IssuerCredentials};
-use parking_lot::{Mutex, MutexGuard};
+use epoch_machine::{IssuerKeys, TokenIssuer};
+use epochd_login::{LoginRefusal, fetch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::key_fetches::{FetchReport, FetchState, REFRESH_INTERVAL};
 use crate::node::Node;
 use crate::proposer::Urgency;
 
-/// Bounds how long a withdrawn key still works.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The least time between two fetches that strangers or failures cause. Clients retry for longer.
 pub const COOL_DOWN: Duration = Duration::from_secs(5);
 /// The least time between two fetches for keepalives of live sessions. Strangers' fetches do not
@@ -39,83 +35,6 @@ pub enum KeyAsker {
     Stranger,
     /// It knows the secret id of a live session.
     Holder,
-}
-
-/// How this leader's fetches from an issuer went.
-#[derive(Debug, Clone, Default)]
-pub struct FetchReport {
-    /// The last success, in milliseconds since 1970.
-    pub fetched_ms: Option<u64>,
-    /// Why the latest fetch failed.
-    pub error: Option<String>,
-}
-
-#[derive(Debug, Default)]
-struct FetchState {
-    begun: Option<Instant>,
-    begun_for_holder: Option<Instant>,
-    /// Cancelled when the running fetch ends.
-    running: Option<CancellationToken>,
-    /// Ids of keys and signatures that were presented since the latest fetch began.
-    wanted: BTreeSet<String>,
-    /// Those that were presented before the last successful fetch began.
-    looked_for: BTreeSet<String>,
-    /// The keys that fetches have added lately, and when.
-    new_keys: BTreeMap<IssuerKey, Instant>,
-    report: FetchReport,
-}
-
-impl FetchState {
-    /// A replica or a cache of the issuer may lack a new key for a while, which does not withdraw it.
-    fn with_new_keys(&mut self, known: &[IssuerKey], fetched: IssuerKeys) -> IssuerKeys {
-        self.new_keys
-            .retain(|key, added| known.contains(key) && added.elapsed() < REFRESH_INTERVAL);
-        let added = fetched.iter().filter(|key| !known.contains(key));
-        self.new_keys
-            .extend(added.map(|key| (key.clone(), Instant::now())));
-        let all = BTreeSet::from_iter(fetched.iter().chain(self.new_keys.keys()).cloned());
-        IssuerKeys::new(Vec::from_iter(all)).unwrap_or(fetched)
-    }
-}
-
-/// The fetches of one node.
-#[derive(Debug)]
-pub struct KeyFetches {
-    credentials: Vec<IssuerCredentials>,
-    issuers: Mutex<BTreeMap<IdentityText, FetchState>>,
-}
-
-impl KeyFetches {
-    pub(crate) fn new(credentials: Vec<IssuerCredentials>) -> Self {
-        Self {
-            credentials,
-            issuers: Mutex::default(),
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<IdentityText, FetchState>> {
-        self.issuers.lock()
-    }
-
-    fn with<T>(&self, issuer: &IdentityText, f: impl FnOnce(&mut FetchState) -> T) -> T {
-        f(self.lock().entry(issuer.clone()).or_default())
-    }
-
-    /// How the fetches from `issuer` went.
-    pub fn report(&self, issuer: &IdentityText) -> FetchReport {
-        self.with(issuer, |state| state.report.clone())
-    }
-
-    /// Records a fetch that an operator's call has made and stored.
-    pub fn record_success(&self, issuer: &IdentityText, now_ms: u64) {
-        self.with(issuer, |state| {
-            state.begun = Some(Instant::now());
-            state.report = FetchReport {
-                fetched_ms: Some(now_ms),
-                error: None,
-            };
-        });
-    }
 }
 
 fn is_over(pause: Duration, since: Option<Instant>) -> bool {
@@ -200,8 +119,8 @@ impl Node {
         state.begun = Some(Instant::now());
         tokio::spawn(self.stopping.clone().run_until_cancelled_owned(async move {
             let error = node.refresh_keys(&issuer).await.err().map(|error| format!("{error:#}"));
-let name = &issuer.name;
-let fetched_ms = error.is_none().then(|| node.now_ms());
+            let name = &issuer.name;
+            let fetched_ms = error.is_none().then(|| node.now_ms());
             node.key_fetches.with(name, |state| {
                 match (&error, &state.report.error) {
                     (Some(why), None) => tracing::warn!(%name, why, "an issuer's keys cannot be fetched; the last ones stay in use"),

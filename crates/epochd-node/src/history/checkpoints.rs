@@ -1,6 +1,5 @@
 //! The leader has a majority sign the history's root. A node signs only a root of its own tree.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -11,9 +10,9 @@ use epoch_proto::raft::peer_history_service_client::PeerHistoryServiceClient;
 use epoch_proto::raft::{SignCheckpointRequest, Vouched};
 use epoch_proto::v1;
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
-use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::shared::Signed;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -27,22 +26,6 @@ const COSIGN_WITHIN: Duration = Duration::from_millis(1_500);
 /// A shorter failure is part of an election or a restart.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 const UNSIGNED: (&str, usize) = ("history_unsigned", 0);
-
-/// A checkpoint with a majority's signatures.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Signed {
-    pub(super) size: u64,
-    pub(super) note: String,
-    bundle_sequence: u64,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Checkpoints {
-    pub(super) latest: watch::Sender<Signed>,
-    /// The latest note that each witness has cosigned, by its number.
-    pub(super) witnessed: watch::Sender<BTreeMap<usize, Signed>>,
-    wanted: Notify,
-}
 
 impl Node {
     /// Why checkpoints keep failing, and what to do.

@@ -9,27 +9,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use epoch_consensus::{blocking, clock};
+use epoch_consensus::clock;
 use epoch_proto::raft::LostPeriod;
 use epoch_store::recovery::StorePaths;
-use epoch_store::{FileSystem, RealFs, read_sealed, write_sealed};
+use epoch_store::{FileSystem, RealFs, read_sealed};
 use parking_lot::Mutex;
 
-use crate::node::Node;
-
 /// Exists only after a rollback. It is not in `history/`, whose files an operator may delete.
-const FILE: &str = "rollbacks.json";
+pub(super) const FILE: &str = "rollbacks.json";
 const FILE_BYTES_MAX: usize = 4 << 10;
 /// Every answer to a ping carries them. Beyond this, the oldest are joined.
 const PERIODS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Rollbacks {
-    fs: Arc<dyn FileSystem>,
-    path: PathBuf,
-    known: Mutex<Vec<LostPeriod>>,
+    pub(super) fs: Arc<dyn FileSystem>,
+    pub(super) path: PathBuf,
+    pub(super) known: Mutex<Vec<LostPeriod>>,
     /// What the file has. Locked during a write.
-    stored: Arc<tokio::sync::Mutex<Vec<LostPeriod>>>,
+    pub(super) stored: Arc<tokio::sync::Mutex<Vec<LostPeriod>>>,
 }
 
 impl Rollbacks {
@@ -55,57 +53,6 @@ impl Rollbacks {
     }
 }
 
-impl Node {
-    /// The periods that this node or a peer knows of, oldest first.
-    pub fn lost_periods(&self) -> Vec<LostPeriod> {
-        self.add_lost_periods(self.consensus.lost_periods_of_peers())
-    }
-
-    /// Records that a rollback has erased history at some time between `since_ms` and now.
-    pub async fn record_lost_history(&self, since_ms: u64) {
-        let applied_ms = self.state.read().now_ms();
-        let until_ms = self.now_ms().max(applied_ms);
-        self.add_lost_periods(vec![LostPeriod { since_ms, until_ms }]);
-        self.store_lost_periods().await;
-    }
-
-    /// Returns all that are known now.
-    fn add_lost_periods(&self, mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
-        let mut known = self.history.rollbacks.known.lock();
-        periods.extend_from_slice(&known);
-        *known = joined(periods);
-        self.consensus.set_lost_periods(known.clone());
-        known.clone()
-    }
-
-    /// Writes the file if it lacks a period. A failure is a finding until a later call succeeds.
-    pub(super) async fn store_lost_periods(&self) {
-        let rollbacks = &self.history.rollbacks;
-        let mut stored = Arc::clone(&rollbacks.stored).lock_owned().await;
-        let periods = self.lost_periods();
-        let mut failure = None;
-        if periods != *stored {
-            let fs = Arc::clone(&rollbacks.fs);
-            let path = rollbacks.path.clone();
-            // The write owns the lock, so that no second one begins if this call is cancelled.
-            let writing = blocking(move || {
-                write_sealed(&*fs, &path, &encode(&periods))?;
-                *stored = periods;
-                io::Result::Ok(())
-            });
-            failure = writing
-                .await
-                .unwrap_or_else(|error| Err(error.into()))
-                .err();
-        }
-        self.report_history(
-            ("history_unwritable", 1),
-            failure.map(|why| format!("cannot record a rollback in {FILE}: {why}")),
-            "grants go on; check that node's disk, and the owner and mode of its data folder",
-        );
-    }
-}
-
 /// Fails if a data folder has the file, and a node could not read it.
 pub fn check_rollbacks_file(folder: &Path) -> anyhow::Result<()> {
     let path = folder.join(FILE);
@@ -122,7 +69,7 @@ fn read_periods(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<LostPeriod>>
 }
 
 /// Sorted and disjoint. The result covers every given period.
-fn joined(mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
+pub(super) fn joined(mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
     periods.sort_by_key(|period| period.since_ms);
     let mut joined: Vec<LostPeriod> = Vec::new();
     for period in periods {
@@ -140,7 +87,7 @@ fn joined(mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
     joined
 }
 
-fn encode(periods: &[LostPeriod]) -> String {
+pub(super) fn encode(periods: &[LostPeriod]) -> String {
     let pairs = periods
         .iter()
         .map(|period| [period.since_ms, period.until_ms]);

@@ -7,7 +7,7 @@ use epoch_consensus::clock;
 use epoch_store::history::History;
 use tokio::time::{sleep, timeout};
 
-use super::HANGS_AFTER;
+use super::shared::HANGS_AFTER;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(1);

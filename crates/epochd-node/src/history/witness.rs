@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use reqwest::{Client, StatusCode, Url, redirect};
 use tokio::time::timeout;
 
-use super::checkpoints::Signed;
+use super::shared::Signed;
 use crate::node::Node;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

@@ -61,23 +61,27 @@ impl Traces {
     }
 
     /// Whether there is a collector.
+    #[inline]
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
     /// The caller's span, from a request's W3C header.
+    #[inline]
     pub fn parent(&self, headers: &HeaderMap) -> Option<Context> {
         let header = self.is_on().then(|| headers.get(PARENT_HEADER))??;
         self.parent_named(header.to_str().ok()?)
     }
 
     /// The same from that header's value.
+    #[inline]
     pub fn parent_named(&self, traceparent: &str) -> Option<Context> {
         self.is_on()
             .then(|| TraceContextPropagator::new().extract(&Incoming(traceparent)))
     }
 
     /// Names the current span as the parent in a request to another node.
+    #[inline]
     pub fn propagate(&self, metadata: &mut MetadataMap) {
         if self.is_on() {
             TraceContextPropagator::new().inject(&mut Outgoing(metadata));
@@ -85,6 +89,7 @@ impl Traces {
     }
 
     /// Starts a child of the current span. It ends when the last clone of the context is dropped.
+    #[inline]
     pub fn span(&self, name: &'static str, kind: SpanKind) -> Option<Context> {
         let (_, tracer) = self.0.as_ref()?;
         let span = tracer.span_builder(name).with_kind(kind).start(tracer);

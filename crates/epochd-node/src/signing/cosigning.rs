@@ -6,19 +6,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use epoch_core::{
     Bundle, Claims, GrantHash, KeyId, KeyOffer, NodeId, Signature, SigningKey, TextKind,
     Thumbprint, error_chain,
 };
-use epoch_machine::{CERTIFICATE_LIFE_S, State};
+use epoch_machine::commands::OfferKey;
+use epoch_machine::{CERTIFICATE_LIFE_S, Command, Outcome, State};
 use epoch_proto::raft::vouch_service_server::VouchService;
 use epoch_proto::raft::{
     CertifyByPeerRequest, Envelope, OfferKeyRequest, OfferKeyResponse, SignBundleRequest, Vouched,
 };
 use tonic::{Request, Response, Status};
 
-use super::trust;
 use crate::node::Node;
+use crate::proposer::Urgency;
 
 /// How far the requester's clock may differ from this node's, in seconds.
 const CLOCKS_APART_S_MAX: u64 = 30;
@@ -112,7 +114,7 @@ impl VouchService for Cosigner {
         if self.0.serving().is_none() {
             return Err(Status::unavailable("this node does not lead any more"));
         }
-        let proposed = trust::propose_offer(&self.0, offer).await;
+        let proposed = propose_offer(&self.0, offer).await;
         proposed.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         Ok(Response::new(OfferKeyResponse {}))
     }
@@ -195,4 +197,15 @@ fn is_granted(state: &State, claims: &Claims) -> bool {
         && named.holder == grant.holder
         && named.hash == GrantHash::of(&grant.session, grant.request_id)
         && claims.confirmation() == grant.holder_key.map(Thumbprint::from_bytes)
+}
+
+/// Proposes an offer, on the leader.
+pub(crate) async fn propose_offer(node: &Node, offer: KeyOffer) -> anyhow::Result<()> {
+    let command = Command::OfferKey(OfferKey {
+        offer: Arc::new(offer),
+    });
+    match node.proposer.propose(command, Urgency::Now).await? {
+        Outcome::Done { .. } => Ok(()),
+        other => bail!("the key offer had the outcome {other:?}"),
+    }
 }

@@ -11,13 +11,13 @@ use anyhow::{Result, bail};
 use epoch_consensus::KeyReport;
 use epoch_consensus::clock::ticks;
 use epoch_core::{Bundle, KeyId, KeyOffer, NodeId, Signature, SignedBundle, TextKind};
-use epoch_machine::commands::{OfferKey, PutBundle};
+use epoch_machine::commands::PutBundle;
 use epoch_machine::{BUNDLES_MAX, Command, Leadership, Outcome};
 use epoch_proto::raft::{OfferKeyRequest, SignBundleRequest};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use super::cosigning::{own_signature, verified};
+use super::cosigning::{own_signature, propose_offer, verified};
 use super::keys::KeysError;
 use crate::node::Node;
 use crate::proposer::Urgency;
@@ -150,17 +150,6 @@ async fn offer_key(node: &Node, offer: KeyOffer) -> Result<()> {
         Ok(Ok(_taken)) => Ok(()),
         Ok(Err(status)) => bail!("the leader refused the key offer: {}", status.message()),
         Err(_elapsed) => bail!("the leader has not answered the key offer"),
-    }
-}
-
-/// Proposes an offer, on the leader.
-pub(crate) async fn propose_offer(node: &Node, offer: KeyOffer) -> Result<()> {
-    let command = Command::OfferKey(OfferKey {
-        offer: Arc::new(offer),
-    });
-    match node.proposer.propose(command, Urgency::Now).await? {
-        Outcome::Done { .. } => Ok(()),
-        other => bail!("the key offer had the outcome {other:?}"),
     }
 }
 

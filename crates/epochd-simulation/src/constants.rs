@@ -1,0 +1,19 @@
+//! What is the same in every run.
+
+use std::time::Duration;
+
+use epoch_core::Incarnation;
+use uuid::Uuid;
+
+use crate::MachineId;
+
+/// The first machine that is no node.
+pub(crate) const FIRST_WORKER: MachineId = 100;
+
+/// The workers' scopes begin with this.
+pub(crate) const WORK_PREFIX: &str = "work/";
+
+pub(crate) const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
+
+/// The wall clock when a run begins.
+pub(crate) const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
