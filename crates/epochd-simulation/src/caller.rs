@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_core::{NodeId, Reason, Scope};
+use epoch_core::{NodeId, Reason, Scope, SessionId};
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
 use epoch_proto::v1::permission_service_client::PermissionServiceClient;
@@ -450,26 +450,7 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
                 Vec::new(),
             )
         }
-        Read::Session(id) => {
-            let request = v1::GetSessionRequest {
-                session_id: id.to_string(),
-                ..v1::GetSessionRequest::default()
-            };
-            let state = SessionServiceClient::new(to)
-                .get(request)
-                .await?
-                .into_inner();
-            let mut held = Vec::from_iter(
-                state
-                    .grants
-                    .iter()
-                    .map(|grant| (scope(&grant.scope), grant.epoch)),
-            );
-            let mut waited = Vec::from_iter(state.waits.iter().map(|wait| scope(&wait.scope)));
-            held.sort();
-            waited.sort();
-            Answer::Grants(held, waited)
-        }
+        Read::Session(id) => read_session(to, id).await?,
         Read::KeepAlive(id) => keep_alive(to, id.to_string())
             .await
             .map(|()| Answer::Done(true))?,
@@ -504,6 +485,27 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
         }
         Read::Backup => back_up(to).await?,
     })
+}
+
+async fn read_session(to: Connection, id: SessionId) -> tonic::Result<Answer> {
+    let request = v1::GetSessionRequest {
+        session_id: id.to_string(),
+        ..v1::GetSessionRequest::default()
+    };
+    let state = SessionServiceClient::new(to)
+        .get(request)
+        .await?
+        .into_inner();
+    let mut held = Vec::from_iter(
+        state
+            .grants
+            .iter()
+            .map(|grant| (scope(&grant.scope), grant.epoch)),
+    );
+    let mut waited = Vec::from_iter(state.waits.iter().map(|wait| scope(&wait.scope)));
+    held.sort();
+    waited.sort();
+    Ok(Answer::Grants(held, waited))
 }
 
 pub(crate) async fn keep_alive(to: Connection, session_id: String) -> tonic::Result<()> {
