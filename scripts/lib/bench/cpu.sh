@@ -16,7 +16,7 @@ total=$(awk '/^servers. CPU/ { gsub(",", ""); print $6; exit }' "$work/tables")
 perf script -i "$work/perf.data" -F ip,sym,dso | awk -v RS= -F '\n' -v total="$total" '
     function part_of(frame) {
         if (frame ~ /kernel\.kallsyms/) return "kernel"
-        if (frame ~ /25519|sha512|epoch_core::(sign|claims)|api::certify/) return "signing"
+        if (frame ~ /25519|sha512|epoch_core::(sign|claims)|handlers::certify/) return "signing"
         if (frame ~ /epoch_store::(state_cache|snapshot)|sled::|zstd|ZSTD/) return "checkpoints"
         if (frame ~ /epoch_store::|storage::log/) return "log"
         if (frame ~ /epoch_consensus::state::(apply|machine)/) return "apply"
