@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use epoch_machine::Leadership;
+use epoch_machine::{EntryId, Leadership};
 use openraft::EntryPayload;
 
 use crate::type_config::LogEntry;
@@ -14,21 +14,10 @@ thread_local! {
     static APPLIED: RefCell<Vec<AppliedEntry>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The id of a log entry. Ids are ordered as in an election.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EntryId {
-    /// The leadership that appended it.
-    pub leadership: Leadership,
-    /// The log index.
-    pub index: u64,
-}
-
-impl From<LogId> for EntryId {
-    fn from(id: LogId) -> Self {
-        Self {
-            leadership: leadership(&id.leader_id),
-            index: id.index,
-        }
+fn entry_id(id: LogId) -> EntryId {
+    EntryId {
+        leadership: leadership(&id.leader_id),
+        index: id.index,
     }
 }
 
@@ -53,7 +42,7 @@ impl AppliedEntry {
                 EntryPayload::Normal(batch) => Some(batch.0.clone()),
                 EntryPayload::Blank | EntryPayload::Membership(_) => None,
             };
-            let id = entry.log_id.into();
+            let id = entry_id(entry.log_id);
             APPLIED.with_borrow_mut(|all| all.push(Self { id, batch }));
         }
     }
@@ -86,7 +75,7 @@ impl Consensus {
         let stored = log.on_disk().last.max(self.state.last_applied());
         Inspection {
             leading,
-            stored: stored.map(EntryId::from),
+            stored: stored.map(entry_id),
             is_flushing,
             is_installing: self.inbox.is_busy(),
             is_joint: voters.len() > 1,
@@ -96,6 +85,6 @@ impl Consensus {
     /// The id of the entry at `index`, if the log on disk has it.
     pub fn entry_id(&self, index: u64) -> Option<EntryId> {
         let (_, bytes) = self.log.read(index..index + 1, u64::MAX).ok()?.pop()?;
-        Some(wire::decode::<LogEntry>(&bytes).ok()?.log_id.into())
+        Some(entry_id(wire::decode::<LogEntry>(&bytes).ok()?.log_id))
     }
 }

@@ -97,7 +97,7 @@ pub use config::{Bootstrap, Config, Storage};
 pub use consensus::{CommitError, Consensus, GROUP};
 pub use host::{Dialer, Host};
 #[cfg(feature = "test-util")]
-pub use inspection::{AppliedEntry, EntryId, Inspection};
+pub use inspection::{AppliedEntry, Inspection};
 pub use members::{ChangeError, ReplicationProgress};
 pub use openraft_09::leader_transfer::{HandOverError, NoSuccessor};
 #[cfg(feature = "test-util")]

@@ -26,8 +26,8 @@ pub struct Leadership {
     pub node: NodeId,
 }
 
-/// The id of a log entry, according to the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The id of a log entry, according to the log. Ids are ordered as in an election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
     /// The leadership that wrote the entry.
     pub leadership: Leadership,
