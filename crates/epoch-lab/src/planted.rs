@@ -89,7 +89,7 @@ bugs! {
     /// A new leader does not ask when sessions were last renewed.
     ForgetfulLeader,
     /// A leader acknowledges renewals without replicating them.
-    RenewalsUnnoted,
+    RenewalsUnreplicated,
     /// A gateway replays an intent for any upstream and any party.
     ReplayForAnyone,
     /// A gateway takes an equal request for a retry, whatever was written since.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use epoch_consensus::{clock, plant};
 use epoch_machine::{Leadership, Outcome};
 
-use crate::leases::recall::{Recall, Recalled};
+use crate::leases::renewals::{RecoveredRenewals, RenewalRecovery};
 use crate::leases::takeover::Takeover;
 use crate::node::Node;
 
@@ -52,7 +52,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
             if let Some(begun) = view.leading {
                 tracing::info!(node = node.id, term = begun.term, "leading");
-                node.renewals().elected(begun);
+                node.renewals().on_elected(begun);
                 tokio::spawn(start_serving(Arc::clone(&node), begun));
             }
             current = view.leading;
@@ -79,7 +79,7 @@ fn stop_serving(node: &Node) {
 
 /// Prepares a new leadership and starts serving, or steps down.
 async fn start_serving(node: Arc<Node>, leadership: Leadership) {
-    let recall = Recall::begin(&node, leadership);
+    let recovery = RenewalRecovery::begin(&node, leadership);
     tokio::select! {
         () = establish(&node, leadership) => {}
         () = wait_for_standstill(&node) => {
@@ -99,20 +99,24 @@ async fn start_serving(node: Arc<Node>, leadership: Leadership) {
     if !still_leads(&node, leadership) {
         return;
     }
-    let recalled = plant!(ForgetfulLeader, recall.finish(&node).await => None);
-    if let Some(takeover) = serve(&node, leadership, recalled) {
+    let recovered = plant!(ForgetfulLeader, recovery.finish(&node).await => None);
+    if let Some(takeover) = serve(&node, leadership, recovered) {
         tokio::join!(takeover.finish(&node), finish_change(&node, leadership));
     }
 }
 
 /// Starts the timers and serves, unless the leadership has ended.
-fn serve(node: &Node, leadership: Leadership, recalled: Option<Recalled>) -> Option<Takeover> {
+fn serve(
+    node: &Node,
+    leadership: Leadership,
+    recovered: Option<RecoveredRenewals>,
+) -> Option<Takeover> {
     // `stop_serving` takes this lock too, so it cannot come between the check and the start.
     let mut renewals = node.renewals();
     if !still_leads(node, leadership) {
         return None;
     }
-    let takeover = Takeover::begin(node, &mut renewals, leadership, recalled);
+    let takeover = Takeover::begin(node, &mut renewals, leadership, recovered);
     node.serving.send_replace(Some(leadership));
     node.metrics.is_leader.set(1.0);
     tracing::info!(node = node.id, term = leadership.term, "serving");

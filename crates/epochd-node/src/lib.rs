@@ -72,9 +72,9 @@ pub use self::foundation::Foundation;
 pub use self::history::{HistoryServer, check_rollbacks_file};
 #[cfg(feature = "test-util")]
 pub use self::leader::try_to_serve;
-pub use self::leases::queues::Attached;
-pub use self::leases::renewal_service::RenewalServer;
+pub use self::leases::renewals::RenewalServer;
 pub use self::leases::table::{Leases, RenewError, Renewal};
+pub use self::leases::waiting_calls::Attached;
 pub use self::monitoring::metrics::{CallTimer, Metrics, Refusals};
 pub use self::monitoring::readiness::Unready;
 pub use self::monitoring::status::role;

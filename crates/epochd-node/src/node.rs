@@ -84,7 +84,7 @@ pub struct Node {
     pub(crate) leases: Mutex<Leases>,
     /// If both are needed, lock this before the state.
     pub(crate) renewals: Mutex<RenewalTable>,
-    pub(crate) notes: PeerStreams<NoteRequest, NoteResponse>,
+    pub(crate) renewal_streams: PeerStreams<NoteRequest, NoteResponse>,
     /// The peers that are being sent the renewals of all sessions, or the lock delays.
     pub(crate) filling: Mutex<BTreeSet<NodeId>>,
     /// Held while ended sessions are being swept.

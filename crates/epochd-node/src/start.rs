@@ -97,7 +97,7 @@ impl Node {
             scans: Semaphore::new(1),
             leases: Mutex::default(),
             renewals: Mutex::new(RenewalTable::new(foundation.begun)),
-            notes: PeerStreams::default(),
+            renewal_streams: PeerStreams::default(),
             filling: Mutex::default(),
             sweeping: Arc::default(),
             queues: Mutex::default(),

@@ -145,7 +145,7 @@ bugs! {
     keepalive_ignored: KeepaliveIgnored, EARLY_LOSS, idle(4_000, []);
     lease_counts_early: LeaseCountsEarly, EARLY_LOSS, idle(6_000, [Isolate.of(Worker(0), 3_500..NEVER)]);
     hasty_leader: HastyLeader, EARLY_LOSS, idle(5_000, [Isolate.of(Worker(0), 3_000..NEVER), Kill.of(Node(1), 3_000..NEVER)]);
-    renewals_unnoted: RenewalsUnnoted, EARLY_LOSS, idle(6_000, [Isolate.of(Worker(0), 4_500..NEVER), Kill.of(Node(1), 4_500..NEVER)]);
+    renewals_unreplicated: RenewalsUnreplicated, EARLY_LOSS, idle(6_000, [Isolate.of(Worker(0), 4_500..NEVER), Kill.of(Node(1), 4_500..NEVER)]);
     woken_leader_expires: WokenLeaderExpires, EARLY_LOSS, idle(6_500, [
         Pause.of(Node(1), 2_000..5_000),
         Kill.of(Node(2), 5_500..NEVER),

@@ -1,17 +1,27 @@
-//! A set of deadlines by the leader's `CLOCK_BOOTTIME`. Kept in memory only: each leader builds its
-//! own.
+//! An ordered set of deadlines in the leader's memory, for sessions, waits or lock delays.
+//!
+//! # Invariants
+//!
+//! - **A pause of this process counts against no deadline.** Nobody could renew meanwhile, so a
+//!   leader that woke up would otherwise expire live sessions all at once. Pauses are summed in one
+//!   offset, so that adding one does not touch every row.
+//! - **A key that has come due stays marked as ending, even if its proposal fails.** That proposal
+//!   may still commit. The mark lets the owner refuse a renewal that the commit would break. Only
+//!   [`Deadlines::set`] and removal clear it.
+//!
+//! A key is `set`, returned by `tick` once it is due, and then removed or retried by `settle`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::pieces::discard;
 
-/// Keys whose ends are being proposed at most. They fit into one batch.
+/// The most keys whose ends are being proposed at one time. They fit into one batch.
 pub(crate) const DUE_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy)]
 struct KeyDeadline {
-    /// Without the pauses.
+    /// The deadline, less the sum of all pauses.
     at: Duration,
     /// Its end has been proposed, and cannot be withdrawn.
     ending: bool,
@@ -20,8 +30,8 @@ struct KeyDeadline {
 #[derive(Debug)]
 pub(crate) struct Deadlines<K> {
     all: BTreeMap<K, KeyDeadline>,
-    /// Ordered by time, without those that are ending.
-    due: BTreeSet<(Duration, K)>,
+    /// The keys that a tick may return: all but those with a proposal in flight.
+    by_time: BTreeSet<(Duration, K)>,
     last_tick: Duration,
     /// All pauses since the beginning. They are added to every deadline.
     paused: Duration,
@@ -33,7 +43,7 @@ impl<K> Default for Deadlines<K> {
     fn default() -> Self {
         Self {
             all: BTreeMap::new(),
-            due: BTreeSet::new(),
+            by_time: BTreeSet::new(),
             last_tick: Duration::ZERO,
             paused: Duration::ZERO,
             unsettled: 0,
@@ -42,10 +52,15 @@ impl<K> Default for Deadlines<K> {
 }
 
 impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
-    /// Clears all deadlines, and counts pauses from `now`.
-    pub(crate) fn begin(&mut self, now: Duration) {
+    /// Removes all deadlines.
+    pub(crate) fn clear(&mut self) {
         let rows = self.all.len();
         discard(std::mem::take(self), rows);
+    }
+
+    /// Clears all deadlines, and counts pauses from `now`.
+    pub(crate) fn begin(&mut self, now: Duration) {
+        self.clear();
         self.last_tick = now;
     }
 
@@ -55,17 +70,23 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         Some((deadline.at + self.paused, deadline.ending))
     }
 
-    /// Sets the key's deadline, replacing any earlier one.
-    pub(crate) fn set(&mut self, key: K, at: Duration) {
-        let (at, ending) = (at.saturating_sub(self.paused), false);
-        if let Some(old) = self.all.insert(key.clone(), KeyDeadline { at, ending }) {
-            self.due.remove(&(old.at, key.clone()));
-        }
-        self.due.insert((at, key));
+    /// Whether the key's end has been proposed.
+    pub(crate) fn is_ending(&self, key: &K) -> bool {
+        self.all.get(key).is_some_and(|deadline| deadline.ending)
     }
 
-    /// Sets a deadline as it was at the beginning, so that all pauses since are added to it. One that is
-    /// later, or ending, stays.
+    /// Sets the key's deadline, replacing any that it had.
+    pub(crate) fn set(&mut self, key: K, at: Duration) {
+        let at = at.saturating_sub(self.paused);
+        let deadline = KeyDeadline { at, ending: false };
+        if let Some(old) = self.all.insert(key.clone(), deadline) {
+            self.by_time.remove(&(old.at, key.clone()));
+        }
+        self.by_time.insert((at, key));
+    }
+
+    /// Sets a deadline as it was at the beginning, so that all pauses since are added to it. One
+    /// that is later, or ending, stays.
     pub(crate) fn load(&mut self, key: K, at: Duration) {
         let at = at + self.paused;
         if self
@@ -77,13 +98,13 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
     }
 
     /// The keys from `first` on, in order.
-    pub(crate) fn from(&self, first: &K) -> impl Iterator<Item = &K> {
+    pub(crate) fn keys_from(&self, first: &K) -> impl Iterator<Item = &K> {
         self.all.range(first..).map(|(key, _)| key)
     }
 
     pub(crate) fn remove(&mut self, key: &K) {
         if let Some((key, deadline)) = self.all.remove_entry(key) {
-            self.due.remove(&(deadline.at, key));
+            self.by_time.remove(&(deadline.at, key));
         }
     }
 
@@ -99,10 +120,10 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         self.paused += paused.unwrap_or_default();
         let mut due = Vec::new();
         while self.unsettled + due.len() < DUE_MAX
-            && let Some((at, key)) = self.due.pop_first()
+            && let Some((at, key)) = self.by_time.pop_first()
         {
             if at + self.paused > now {
-                self.due.insert((at, key));
+                self.by_time.insert((at, key));
                 break;
             }
             if let Some(deadline) = self.all.get_mut(&key) {
@@ -121,7 +142,9 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         self.unsettled = self.unsettled.saturating_sub(keys.len());
         for key in keys {
             match self.all.get(key) {
-                Some(deadline) if !took_effect => drop(self.due.insert((deadline.at, key.clone()))),
+                Some(deadline) if !took_effect => {
+                    self.by_time.insert((deadline.at, key.clone()));
+                }
                 Some(deadline) if deadline.ending => self.remove(key),
                 Some(_) | None => {}
             }

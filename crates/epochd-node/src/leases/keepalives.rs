@@ -1,4 +1,13 @@
-//! Batches keepalives: one leadership check confirms a batch, and one note replicates its renewals.
+//! Confirms keepalives in batches: one leadership check and one update of renewals serve them all.
+//!
+//! **Invariant: a keepalive is acknowledged only after two rounds that began after it arrived.**
+//!
+//! - A quorum has confirmed this leadership. Otherwise a deposed leader could promise more time to
+//!   a session that its successor is about to expire.
+//! - A majority has stored the renewal. Otherwise the next leader could count from an older one.
+//!
+//! The two run side by side. A keepalive that arrives meanwhile waits for the next batch. On an
+//! idle node a batch begins at once; under a steady load, [`Pacer`] spaces them by [`INTERVAL`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +16,7 @@ use epoch_consensus::clock;
 use epoch_machine::Leadership;
 use tokio::sync::{mpsc, watch};
 
-use super::note_sequence::SentNotes;
-use super::renewal_notes;
-use super::renewals::{RenewalTimes, SILENCE_MAX};
+use super::renewals::{RenewalTimes, SILENCE_MAX, SentUpdates, replicate_renewals};
 use crate::node::Node;
 use crate::pacer::Pacer;
 use crate::reads::leadership_checks::{CheckError, CheckSender, LeadershipChecks, check};
@@ -18,88 +25,97 @@ use crate::reads::leadership_checks::{CheckError, CheckSender, LeadershipChecks,
 const INTERVAL: Duration = Duration::from_millis(20);
 /// This many cost more than their check, so waiting for more would save little.
 const FULL_BATCH: usize = 512;
-/// A note takes no more callers once it has this many renewals.
-const NOTE_MAX: usize = 16_384;
-/// Without keepalives the leader sends an empty note this often: well within [`SILENCE_MAX`].
+/// An update takes no more callers once it has this many renewals.
+const UPDATE_RENEWALS_MAX: usize = 16_384;
+/// Without keepalives the leader sends an empty update this often: well within [`SILENCE_MAX`].
+/// From the last one, its successor learns how long the cluster had no leader.
 const IDLE: Duration = Duration::from_millis(200);
 const _: () = assert!(2 * IDLE.as_millis() <= SILENCE_MAX.as_millis());
 
 impl LeadershipChecks<RenewalTimes> {
-    /// Waits until a quorum has confirmed the leadership, in a round that began after this call, and
-    /// a majority has noted these renewals.
+    /// Waits until a quorum has confirmed the leadership, in a round that began after this call,
+    /// and a majority has stored these renewals.
     pub async fn confirm(&self, renewed: RenewalTimes) -> Result<Leadership, CheckError> {
         self.confirm_with(renewed).await
     }
 }
 
-/// Never returns.
+/// Confirms one batch after another. Never returns.
 pub(crate) async fn run(
     node: Arc<Node>,
     mut serving: watch::Receiver<Option<Leadership>>,
     mut queue: mpsc::Receiver<(RenewalTimes, CheckSender)>,
 ) {
-    let mut asked = Vec::new();
-    let mut sent = SentNotes::default();
+    let mut batch = Vec::new();
+    let mut sent = SentUpdates::default();
     let mut pacer = Pacer::default();
     loop {
         tokio::select! {
             biased;
-            _ = queue.recv_many(&mut asked, 1) => {}
-            // A new leader sends its first note at once, because it may not last.
+            _ = queue.recv_many(&mut batch, 1) => {}
+            // A new leader sends its first update at once, because it may not last.
             _ = serving.changed() => {}
             () = clock::next_tick(IDLE) => {}
         }
-        let mut count: usize = asked.iter().map(|(renewed, _)| renewed.len()).sum();
-        while count < NOTE_MAX
-            && let Ok(next) = queue.try_recv()
+        let mut count: usize = batch.iter().map(|(renewed, _)| renewed.len()).sum();
+        while count < UPDATE_RENEWALS_MAX
+            && let Ok((renewed, caller)) = queue.try_recv()
         {
-            count += next.0.len().max(1);
-            asked.push(next);
+            count += renewed.len().max(1);
+            batch.push((renewed, caller));
         }
-        let (renewed, callers): (Vec<_>, Vec<_>) = asked.drain(..).unzip();
+        let (renewed, callers): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
         let renewed = renewed.concat();
         let is_small = renewed.len() < FULL_BATCH;
-        let renewed = epoch_consensus::plant!(RenewalsUnnoted, renewed => Vec::new());
-        let result = confirm(&node, &serving, &mut sent, renewed, !callers.is_empty()).await;
+        let renewed = epoch_consensus::plant!(RenewalsUnreplicated, renewed => Vec::new());
+        let result = confirm_batch(&node, &serving, &mut sent, renewed, !callers.is_empty()).await;
         for caller in callers {
             // A caller that has gone away needs no answer.
             let _ = caller.send(result);
         }
-        let pause = is_small.then(|| pacer.count(INTERVAL, clock::boot()));
-        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
+        if !is_small {
+            continue;
+        }
+        let pause = pacer.count(INTERVAL, clock::boot());
+        if !pause.is_zero() {
             tokio::time::sleep(pause).await;
             if queue.len() <= 1 {
-                // The pause has joined nothing: a lone caller is no load.
+                // The pause has gathered no batch, so it only slows a lone caller down.
                 pacer = Pacer::default();
             }
         }
     }
 }
 
-async fn confirm(
+/// Runs both rounds for one batch. Without callers, nobody needs the leadership check.
+async fn confirm_batch(
     node: &Arc<Node>,
     serving: &watch::Receiver<Option<Leadership>>,
-    sent: &mut SentNotes,
+    sent: &mut SentUpdates,
     renewed: RenewalTimes,
-    is_asked: bool,
+    has_callers: bool,
 ) -> Result<Leadership, CheckError> {
     let leadership = (*serving.borrow()).ok_or(CheckError::NotLeader)?;
-    let noting = async {
+    let replicating = async {
         let begun = clock::boot();
-        let is_noted = renewal_notes::note(node, leadership, sent, renewed).await;
-        node.consensus.on_renewals(leadership, begun, is_noted);
-        is_noted
+        let is_replicated = replicate_renewals(node, leadership, sent, renewed).await;
+        // A leader that keeps failing at this resigns.
+        node.consensus.on_renewals(leadership, begun, is_replicated);
+        is_replicated
     };
     let checking = async {
-        match is_asked {
+        match has_callers {
             true => check(&node.consensus, serving).await,
             false => Ok(leadership),
         }
     };
-    match tokio::join!(noting, checking) {
-        (_, Err(error)) => Err(error),
-        (_, Ok(confirmed)) if confirmed != leadership => Err(CheckError::NotLeader),
-        (true, Ok(_)) => Ok(leadership),
-        (false, Ok(_)) => Err(CheckError::NoQuorum),
+    let (is_replicated, checked) = tokio::join!(replicating, checking);
+    let confirmed = checked?;
+    if confirmed != leadership {
+        return Err(CheckError::NotLeader);
     }
+    if !is_replicated {
+        return Err(CheckError::NoQuorum);
+    }
+    Ok(leadership)
 }

@@ -1,5 +1,14 @@
-//! When each lock delay ends. Every node tracks this as it applies the log, so that a new leader
-//! continues its predecessor's delays. Only the leader ends them.
+//! When each lock delay ends. A lock delay keeps a scope from being granted for a while after its
+//! holder has lost it, so that the holder's last writes can drain at a resource without a guard.
+//!
+//! **Invariant: the end that a node knows is never earlier than the true one.** Otherwise the next
+//! holder could start while the last one still writes. A node has three ways to know an end, and
+//! each errs late: it counts from when it applies the delay's beginning, a leader reports the time
+//! left, or it becomes leader without either and starts the delay over.
+//!
+//! Every node tracks the ends, so that an election does not start each delay over. Only the leader
+//! proposes them. A delay is identified by its scope and the lost epoch, so that an old timer
+//! cannot end a later delay of the same scope.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,6 +23,7 @@ use super::pieces::piece_rows;
 /// A lock delay: its scope, and the epoch that was lost.
 pub(crate) type DelayId = (Scope, Epoch);
 
+/// The lock delays that one node knows.
 #[derive(Debug, Default)]
 pub(crate) struct LockDelays {
     /// The lost epoch and the end of each delay whose start this process knows. The end is never
@@ -24,12 +34,14 @@ pub(crate) struct LockDelays {
     /// Whether `until` has had all delays at one time.
     is_whole: bool,
     /// `Some` while this node leads.
-    led: Option<LedDelays>,
+    leading: Option<DelayTimers>,
 }
 
+/// What only the leader has.
 #[derive(Debug)]
-struct LedDelays {
+struct DelayTimers {
     deadlines: Deadlines<DelayId>,
+    /// Whether the takeover has loaded all of the state's delays.
     is_loaded: bool,
 }
 
@@ -39,72 +51,97 @@ impl LockDelays {
         self.end();
         let mut deadlines = Deadlines::default();
         deadlines.begin(now);
-        self.led = Some(LedDelays {
+        self.leading = Some(DelayTimers {
             deadlines,
             is_loaded: false,
         });
     }
 
-    /// Adds the state's next delays after the scope `after`, or learns that there are none. One with an
-    /// unknown start begins again.
+    /// Adds the state's next delays after the scope `after`, or learns that there are none. One
+    /// with an unknown start begins again.
     pub(crate) fn load(
         &mut self,
         after: &str,
         delays: &[(Scope, Epoch, LockDelay)],
         now: Duration,
     ) {
-        let Some(led) = &mut self.led else { return };
+        let Some(leading) = &mut self.leading else {
+            return;
+        };
         for (scope, epoch, delay) in delays {
             let known = self.until.get(scope).filter(|(lost, _)| lost == epoch);
-            let until = known.map_or(now + time_of(*delay), |(_, until)| *until);
+            let until = known.map_or(now + duration_of(*delay), |(_, until)| *until);
             self.until.insert(scope.clone(), (*epoch, until));
-            led.deadlines.load((scope.clone(), *epoch), until);
+            leading.deadlines.load((scope.clone(), *epoch), until);
         }
-        led.is_loaded = delays.is_empty();
-        self.is_whole |= led.is_loaded;
-        // Delays that ended in a part of the log that this node has skipped.
-        let last = delays.last().map(|(scope, ..)| scope);
-        let known = self.after(after).map(|(scope, ..)| scope);
-        let known = known.take_while(|scope| last.is_none_or(|last| *scope <= last));
-        let known = known
+        leading.is_loaded = delays.is_empty();
+        self.is_whole |= leading.is_loaded;
+        self.forget_ended(after, delays);
+    }
+
+    /// Forgets delays in the range of this `piece` that the state no longer has. They ended in a
+    /// part of the log that this node has skipped.
+    fn forget_ended(&mut self, after: &str, piece: &[(Scope, Epoch, LockDelay)]) {
+        let last = piece.last().map(|(scope, ..)| scope);
+        let is_running = |scope: &Scope| {
+            piece
+                .binary_search_by(|(running, ..)| running.cmp(scope))
+                .is_ok()
+        };
+        let ended: Vec<Scope> = self
+            .after(after)
+            .map(|(scope, ..)| scope)
+            .take_while(|scope| last.is_none_or(|last| *scope <= last))
             .take(2 * piece_rows())
-            .filter(|scope| delays.binary_search_by(|it| it.0.cmp(scope)).is_err());
-        for ended in Vec::from_iter(known.cloned()) {
-            self.until.remove(&ended);
+            .filter(|scope| !is_running(scope))
+            .cloned()
+            .collect();
+        for scope in ended {
+            self.until.remove(&scope);
         }
     }
 
     /// Whether this node leads, and knows the end of every delay.
     pub(crate) fn is_loaded(&self) -> bool {
-        self.led.as_ref().is_some_and(|led| led.is_loaded)
+        self.leading
+            .as_ref()
+            .is_some_and(|leading| leading.is_loaded)
     }
 
+    /// Ends the leadership. The known ends stay, as on any follower.
     pub(crate) fn end(&mut self) {
-        if let Some(mut led) = self.led.take() {
-            led.deadlines.begin(Duration::ZERO);
+        if let Some(mut leading) = self.leading.take() {
+            leading.deadlines.clear();
         }
     }
 
+    /// Follows the log, on every node.
     pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
-        let (scope, begun) = match event {
+        match event {
             StateEvent::DelayBegun {
                 scope,
                 epoch,
                 delay,
-            } => (scope, Some((*epoch, now + time_of(*delay)))),
-            StateEvent::DelayEnded { scope } => (scope, None),
-            _ => return,
-        };
-        let ended = match begun {
-            Some(begun) => self.until.insert(scope.clone(), begun),
-            None => self.until.remove(scope),
-        };
-        let Some(led) = &mut self.led else { return };
-        if let Some((epoch, _)) = ended {
-            led.deadlines.remove(&(scope.clone(), epoch));
+            } => {
+                self.remove(scope);
+                let until = now + duration_of(*delay);
+                self.until.insert(scope.clone(), (*epoch, until));
+                if let Some(leading) = &mut self.leading {
+                    leading.deadlines.set((scope.clone(), *epoch), until);
+                }
+            }
+            StateEvent::DelayEnded { scope } => self.remove(scope),
+            _ => {}
         }
-        if let Some((epoch, until)) = begun {
-            led.deadlines.set((scope.clone(), epoch), until);
+    }
+
+    /// Forgets the scope's delay, and stops its timer.
+    fn remove(&mut self, scope: &Scope) {
+        let Some((epoch, _)) = self.until.remove(scope) else {
+            return;
+        };
+        if let Some(leading) = &mut self.leading {
+            leading.deadlines.remove(&(scope.clone(), epoch));
         }
     }
 
@@ -135,34 +172,39 @@ impl LockDelays {
     /// Records the ends of delays as the leader reports them. They may predate this process.
     pub(crate) fn record_ends(&mut self, ends: Vec<(Scope, Epoch, Duration)>) {
         for (scope, epoch, until) in ends {
-            let known = self.until.entry(scope).or_insert((epoch, until));
+            let (known_epoch, known_until) = self.until.entry(scope).or_insert((epoch, until));
             // If the epochs differ, it is another delay, which the log will bring.
-            if known.0 == epoch {
-                known.1 = until.min(known.1);
+            if *known_epoch == epoch {
+                // Neither is too early, so the earlier one is nearer the truth.
+                *known_until = until.min(*known_until);
             }
         }
     }
 
     /// This node has skipped a part of the log, and may have missed delays.
     pub(crate) fn on_skip(&mut self) {
-        (self.reported_to, self.is_whole) = (None, false);
+        self.reported_to = None;
+        self.is_whole = false;
     }
 
     /// The delays that are over.
     pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> Vec<DelayId> {
-        let led = self.led.as_mut();
-        led.map_or_else(Vec::new, |led| led.deadlines.tick(now, gap_max).0)
+        let Some(leading) = &mut self.leading else {
+            return Vec::new();
+        };
+        let (due, _) = leading.deadlines.tick(now, gap_max);
+        due
     }
 
     /// See [`Deadlines::settle`].
     pub(crate) fn settle(&mut self, delays: &[DelayId], took_effect: bool) {
-        if let Some(led) = &mut self.led {
-            led.deadlines.settle(delays, took_effect);
+        if let Some(leading) = &mut self.leading {
+            leading.deadlines.settle(delays, took_effect);
         }
     }
 }
 
-fn time_of(delay: LockDelay) -> Duration {
+fn duration_of(delay: LockDelay) -> Duration {
     Duration::from_millis(delay.ms())
 }
 
@@ -188,7 +230,8 @@ mod tests {
     }
 
     fn begun(epoch: Epoch) -> StateEvent {
-        let (scope, delay) = (name(), ten_seconds());
+        let scope = name();
+        let delay = ten_seconds();
         StateEvent::DelayBegun {
             scope,
             epoch,
@@ -224,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_timer_ends_only_its_own_delay_and_not_a_later_one_of_the_scope() {
-        let (mut delays, later) = (LockDelays::default(), Epoch::new(9).unwrap());
+        let mut delays = LockDelays::default();
+        let later = Epoch::new(9).unwrap();
         lead(&mut delays, 100);
         let due = delays.tick(s(110), GAP_MAX);
         delays.on_event(&begun(later), s(110));

@@ -1,5 +1,9 @@
-//! Work on all sessions, waits or lock delays is done a piece at a time. There can be millions, and
-//! keepalives need the same locks, threads and connections.
+//! The bounds on one piece of work on all sessions, waits or lock delays.
+//!
+//! **Invariant: neither a turn under a lock nor a message grows with the state.** There can be
+//! millions of rows, and keepalives need the same locks, threads and connections. One long step
+//! would hold them up until live workers lose their leases. The exception is a peer of an older
+//! release, which sends and receives all renewals in one message.
 
 use std::time::Duration;
 
@@ -7,23 +11,25 @@ use epoch_consensus::clock;
 
 use crate::bounds;
 
-/// The rows in one piece of work, or one message. Tiny in tests, so that the simulation needs several.
+/// The rows in one piece of work, or one message. Tiny in tests, so that the simulation needs
+/// several.
 pub(crate) fn piece_rows() -> usize {
     if bounds::are_tiny() { 2 } else { 4_096 }
 }
 
 /// A collection with more rows than this takes too long to free under a lock.
 const FREED_IN_PLACE_MAX: usize = 10_000;
+/// The longest rest between two pieces.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// Frees a collection of about `rows` rows.
+/// Frees a collection of about `rows` rows: a large one on another thread.
 pub(crate) fn discard(collection: impl Send + 'static, rows: usize) {
     if rows > FREED_IN_PLACE_MAX {
         epoch_consensus::blocking(move || drop(collection));
     }
 }
 
-/// Rests for as long as the piece took that began at the boot time `begun`.
+/// Leaves other work as much time as the last piece took. That piece began at `begun`.
 pub(crate) async fn rest(begun: Duration) {
     tokio::time::sleep(clock::boot().saturating_sub(begun).min(REST_MAX)).await;
 }

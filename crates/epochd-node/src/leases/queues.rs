@@ -1,19 +1,29 @@
-//! The leader's timers for queued acquires: when each wait times out, and whether a call is
-//! attached to it. The queues themselves are replicated; this is only in the leader's memory.
+//! The leader's timers for queued acquires. The queues themselves are replicated, and the entry
+//! that frees a scope also grants it to the next waiter, whether or not that caller is still
+//! connected.
+//!
+//! # Invariants
+//!
+//! - **A wait without an attached call is given up after [`REATTACH_WITHIN`], and so is the grant
+//!   that it led to,** unless the session *claims* the grant by showing that it knows of it.
+//!   Otherwise a live session could hold a scope without knowing, and never release it.
+//! - **Once that release is due, [`Queues::claim`] fails.** Otherwise a caller that came back would
+//!   be handed a grant that is about to end.
+//!
+//! These timers are only in the leader's memory. The next leader starts those of waits over. It
+//! cannot tell which earlier grants were unclaimed, and so releases none of them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock;
 use epoch_core::RequestId;
 use epoch_machine::{SessionKey, StateEvent, Wait, WaitEnd};
 use tokio::sync::Notify;
 
 use super::deadlines::Deadlines;
 use super::pieces::{discard, piece_rows};
-use crate::node::Node;
 
 /// How long a wait, or the grant that it led to, is kept for a disconnected caller.
 pub(crate) const REATTACH_WITHIN: Duration = Duration::from_secs(10);
@@ -40,7 +50,7 @@ impl Drop for Callers {
 pub struct Queues {
     leads: bool,
     /// Events up to this log index are already part of the state that the leadership began with.
-    begun_at: u64,
+    begun_at_index: u64,
     /// When each wait times out.
     pub(crate) deadlines: Deadlines<WaitId>,
     /// When each wait or unclaimed grant without an attached call is given up.
@@ -55,41 +65,42 @@ impl Queues {
     pub(crate) fn begin(&mut self, index: u64, now: Duration) {
         self.end();
         self.leads = true;
-        self.begun_at = index;
+        self.begun_at_index = index;
         self.deadlines.begin(now);
         self.abandoned.begin(now);
     }
 
-    /// Adds a wait, unless it is known. Its time-out starts over, and its caller must reattach to this node.
+    /// Adds a wait, unless it is known. Its time-out starts over, and its caller must reattach to
+    /// this node.
     pub(crate) fn load(&mut self, id: WaitId, wait: Wait, now: Duration) {
         if self.deadlines.get(&id).is_none() {
-            self.begun(id, wait, now);
+            self.start_timers(id, wait, now);
         }
     }
 
     /// Ends the leadership, and wakes the attached calls so that they look for the next leader.
     pub(crate) fn end(&mut self) {
         self.leads = false;
-        self.deadlines.begin(Duration::ZERO);
-        self.abandoned.begin(Duration::ZERO);
+        self.deadlines.clear();
+        self.abandoned.clear();
         self.claimed.clear();
         let rows = self.callers.len();
         discard(std::mem::take(&mut self.callers), rows);
     }
 
     /// Wakes a piece of the attached calls, those after `after`. Returns where to go on.
-    fn wake_after(&self, after: Option<WaitId>) -> Option<WaitId> {
-        let later = self.callers.range((
-            after.map_or(Bound::Unbounded, Bound::Excluded),
-            Bound::Unbounded,
-        ));
-        let piece = later
-            .take(piece_rows())
-            .inspect(|(_, callers)| callers.wake.notify_waiters());
-        piece.fold(None, |_, (id, _)| Some(*id))
+    pub(super) fn wake_after(&self, after: Option<WaitId>) -> Option<WaitId> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.callers.range((start, Bound::Unbounded));
+        let mut last = None;
+        for (id, callers) in later.take(piece_rows()) {
+            callers.wake.notify_waiters();
+            last = Some(*id);
+        }
+        last
     }
 
-    fn begun(&mut self, id: WaitId, wait: Wait, now: Duration) {
+    fn start_timers(&mut self, id: WaitId, wait: Wait, now: Duration) {
         let timeout = now + Duration::from_millis(wait.ms());
         self.deadlines.set(id, timeout);
         if !self.callers.contains_key(&id) {
@@ -97,8 +108,9 @@ impl Queues {
         }
     }
 
+    /// Follows the log: starts and stops the timers of waits, and wakes their calls at the end.
     pub(crate) fn on_event(&mut self, index: u64, event: &StateEvent, now: Duration) {
-        if !self.leads || index <= self.begun_at {
+        if !self.leads || index <= self.begun_at_index {
             return;
         }
         match event {
@@ -111,7 +123,9 @@ impl Queues {
                 // Its call may have attached first and set the deadline.
                 self.load((*session, *request_id), *wait, now);
             }
-            StateEvent::SessionEnded { session, .. } => drop(self.claimed.remove(session)),
+            StateEvent::SessionEnded { session, .. } => {
+                self.claimed.remove(session);
+            }
             StateEvent::WaitEnded {
                 session,
                 request_id,
@@ -135,7 +149,7 @@ impl Queues {
     }
 
     /// Attaches a call to a wait, whose time-out starts over.
-    fn attach(&mut self, id: WaitId, wait: Wait, now: Duration) -> Arc<Notify> {
+    pub(super) fn attach(&mut self, id: WaitId, wait: Wait, now: Duration) -> Arc<Notify> {
         self.abandoned.remove(&id);
         let timeout = now + Duration::from_millis(wait.ms());
         self.deadlines.set(id, timeout);
@@ -145,17 +159,19 @@ impl Queues {
     }
 
     /// Attaches a call to a wait, whose time-out can only come nearer.
-    fn resume(&mut self, id: WaitId, wait: Wait, now: Duration) -> Arc<Notify> {
+    pub(super) fn resume(&mut self, id: WaitId, wait: Wait, now: Duration) -> Arc<Notify> {
         let before = self.deadlines.get(&id);
         let wake = self.attach(id, wait, now);
-        if let Some((timeout, _)) = before.min(self.deadlines.get(&id)) {
-            self.deadlines.set(id, timeout);
+        if let Some((old, _)) = before
+            && let Some((new, _)) = self.deadlines.get(&id)
+        {
+            self.deadlines.set(id, old.min(new));
         }
         wake
     }
 
     /// Detaches a call. `answered` means that it delivers the wait's result to its caller.
-    fn detach(&mut self, id: WaitId, answered: bool, now: Duration) {
+    pub(super) fn detach(&mut self, id: WaitId, answered: bool, now: Duration) {
         let Some(callers) = self.callers.get_mut(&id) else {
             return;
         };
@@ -171,17 +187,21 @@ impl Queues {
     /// Records that the session knows of this request's grant. Returns false if that is too late:
     /// the grant timed out unclaimed and is being released.
     pub fn claim(&mut self, id: &WaitId) -> bool {
-        let ending = self.abandoned.get(id).is_some_and(|(_, ending)| ending);
-        if !ending {
-            self.abandoned.remove(id);
+        if self.abandoned.is_ending(id) {
+            return false;
         }
-        !ending
+        self.abandoned.remove(id);
+        true
     }
 
     /// Records that a session knows of all its grants up to log index `index`.
     pub fn claim_all(&mut self, session: SessionKey, index: u64) {
-        let first = self.abandoned.from(&(session, RequestId::FIRST)).next();
-        if first.is_some_and(|(other, _)| *other == session) {
+        let first = self
+            .abandoned
+            .keys_from(&(session, RequestId::FIRST))
+            .next();
+        let has_unclaimed = first.is_some_and(|(owner, _)| *owner == session);
+        if has_unclaimed {
             self.claimed.insert(session, index);
         }
     }
@@ -193,65 +213,9 @@ impl Queues {
 
     /// Returns the waits that timed out, and those that their callers abandoned.
     pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> (Vec<WaitId>, Vec<WaitId>) {
-        let (over, _) = self.deadlines.tick(now, gap_max);
-        let (gone, _) = self.abandoned.tick(now, gap_max);
-        (over, gone)
-    }
-}
-
-impl Node {
-    /// Has every waiting call check its credential and its permission again.
-    pub fn wake_waiting_calls(self: &Arc<Self>) {
-        let node = Arc::clone(self);
-        tokio::spawn(async move {
-            let mut after = None;
-            while let Some(last) = { node.queues().wake_after(after) } {
-                after = Some(last);
-                tokio::task::yield_now().await;
-            }
-        });
-    }
-}
-
-/// A call that is attached to a wait. Dropping it detaches the call.
-#[derive(Debug)]
-pub struct Attached<'a> {
-    node: &'a Node,
-    id: WaitId,
-    wake: Arc<Notify>,
-    answered: bool,
-}
-
-impl<'a> Attached<'a> {
-    /// Attaches a call to the wait `id`. With `keeps_deadline`, the wait's deadline stays as it is.
-    pub fn new(node: &'a Node, id: WaitId, wait: Wait, keeps_deadline: bool) -> Self {
-        let wake = match keeps_deadline {
-            true => node.queues().resume(id, wait, clock::boot()),
-            false => node.queues().attach(id, wait, clock::boot()),
-        };
-        Self {
-            node,
-            id,
-            wake,
-            answered: false,
-        }
-    }
-
-    /// Call this before checking whether the wait is over, and await it afterwards.
-    pub fn woken(&self) -> tokio::sync::futures::OwnedNotified {
-        Arc::clone(&self.wake).notified_owned()
-    }
-
-    /// Detaches a call that delivers the wait's result to its caller.
-    pub fn answered(mut self) {
-        self.answered = true;
-    }
-}
-
-impl Drop for Attached<'_> {
-    fn drop(&mut self) {
-        let mut queues = self.node.queues();
-        queues.detach(self.id, self.answered, clock::boot());
+        let (timed_out, _) = self.deadlines.tick(now, gap_max);
+        let (abandoned, _) = self.abandoned.tick(now, gap_max);
+        (timed_out, abandoned)
     }
 }
 
@@ -366,7 +330,7 @@ mod tests {
         queues.claim_all(ID.0, 4);
         let claimed = [(ID.0, 4), (ID.0, 5), (other, 4)];
         assert_eq!(
-            claimed.map(|(it, index)| queues.is_claimed(it, index)),
+            claimed.map(|(session, index)| queues.is_claimed(session, index)),
             [true, false, false]
         );
     }

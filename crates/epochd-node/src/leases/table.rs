@@ -1,5 +1,17 @@
-//! The leader's leases: when each session expires, by `CLOCK_BOOTTIME`. Only the leader has them,
-//! in memory.
+//! When each session expires. Only the leader has this table, in memory.
+//!
+//! # Invariants
+//!
+//! - **A deadline is at least one TTL after the last accepted keepalive, and never moves back.**
+//!   The holder relies on that time, whatever the order in which its keepalives are handled.
+//! - **Once a session's expiry is proposed, no keepalive renews it.** A proposal cannot be
+//!   withdrawn, so the holder would be promised a TTL, and lose its grants a moment later.
+//! - **Deadlines belong to one leadership.** If this node leads again, another leader may have
+//!   renewed the sessions in between, and the old deadlines would expire them early.
+//!
+//! A session with a stall limit is renewed only while its progress mark moves. So a worker that
+//! hangs loses its lease, although its client's thread still sends keepalives. Marks are not
+//! replicated: the limit starts over under each leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +54,7 @@ pub struct Renewal {
 struct ProgressMark {
     mark: Option<u64>,
     moved: Duration,
-    /// Whether the last keepalive was refused for that.
+    /// Whether the last keepalive was refused because the mark had not moved.
     is_stalled: bool,
 }
 
@@ -60,27 +72,30 @@ impl Leases {
     /// Starts a leadership at `now`. Its sessions follow by [`Self::load`].
     pub(crate) fn begin(&mut self, leadership: Leadership, now: Duration) {
         self.end();
-        (self.leadership, self.begun) = (Some(leadership), now);
+        self.leadership = Some(leadership);
+        self.begun = now;
         plant!(WokenLeaderExpires, self.deadlines.begin(now) => ());
     }
 
     /// Adds a session from before this leadership, with its last renewal if that is known.
     ///
-    /// It gets its full TTL plus a second, so that its holder can find this leader. But frequent elections
-    /// must not keep a dead holder's session alive, so it ends at most one and a half TTLs after its last
-    /// renewal. Both bounds honour every acknowledged keepalive.
+    /// It gets its full TTL plus a second, so that its holder can find this leader. But frequent
+    /// elections must not keep a dead holder's session alive, so it ends at most one and a half
+    /// TTLs after its last renewal. Both bounds honour every acknowledged keepalive.
     pub(crate) fn load(&mut self, session: SessionKey, ttl: Ttl, renewed: Option<Duration>) {
-        let (begun, ttl) = (self.begun, ttl_of(ttl));
+        let begun = self.begun;
+        let ttl = ttl_of(ttl);
         let full = plant!(HastyLeader, begun + ttl + NEW_LEADER_GRACE => begun + ttl / 2);
         let deadline = renewed.map_or(full, |renewed| full.min(renewed + ttl + ttl / 2));
         plant!(WokenLeaderExpires => if self.deadlines.get(&session).is_some() { return });
         self.deadlines.load(session, deadline);
     }
 
+    /// Ends the leadership, and forgets its leases.
     pub(crate) fn end(&mut self) {
         plant!(WokenLeaderExpires => return self.leadership = None);
         self.leadership = None;
-        self.deadlines.begin(Duration::ZERO);
+        self.deadlines.clear();
         let rows = self.progress.len();
         discard(std::mem::take(&mut self.progress), rows);
     }
@@ -91,6 +106,7 @@ impl Leases {
         Some(deadline.saturating_sub(now))
     }
 
+    /// Follows the log: a lease begins and ends with its session.
     pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
         if self.leadership.is_none() {
             return;
@@ -123,11 +139,13 @@ impl Leases {
             return Err(RenewError::NotLeader);
         }
         let old = match self.deadlines.get(&session) {
-            Some((_, true)) => return Err(RenewError::Expiring),
-            Some((old, false)) => old,
+            Some((_, is_ending)) if is_ending => return Err(RenewError::Expiring),
+            Some((old, _)) => old,
+            // The takeover has not reached this session, or its open event is still queued.
             None => Duration::ZERO,
         };
-        if self.is_stalled(session, renewal) {
+        let is_stalled = self.track_progress(session, renewal);
+        if is_stalled {
             return Err(RenewError::Stalled);
         }
         plant!(KeepaliveIgnored => return Ok(()));
@@ -145,19 +163,20 @@ impl Leases {
         }
     }
 
-    fn is_stalled(&mut self, session: SessionKey, renewal: Renewal) -> bool {
+    /// Records a keepalive's progress mark, and returns whether the session has stalled.
+    fn track_progress(&mut self, session: SessionKey, renewal: Renewal) -> bool {
         let Some(limit) = renewal.stall_limit else {
             return false;
         };
-        let begun = ProgressMark {
+        let fresh = ProgressMark {
             mark: renewal.progress,
             moved: renewal.arrived,
             is_stalled: false,
         };
-        let progress = self.progress.entry(session).or_insert(begun);
+        let progress = self.progress.entry(session).or_insert(fresh);
         // A keepalive without a mark reports no progress.
         if renewal.progress.is_some() && progress.mark != renewal.progress {
-            *progress = begun;
+            *progress = fresh;
         }
         progress.is_stalled = renewal.arrived.saturating_sub(progress.moved) > ttl_of(limit);
         progress.is_stalled
@@ -165,7 +184,9 @@ impl Leases {
 
     /// Whether the session's last keepalive was refused as stalled.
     pub fn has_stalled(&self, session: SessionKey) -> bool {
-        self.progress.get(&session).is_some_and(|it| it.is_stalled)
+        self.progress
+            .get(&session)
+            .is_some_and(|progress| progress.is_stalled)
     }
 
     /// Returns the sessions that have run out at `now`, and marks them as expiring. A pause of this
@@ -198,8 +219,10 @@ impl Leases {
         if expired || self.leadership == Some(leadership) {
             self.deadlines.settle(sessions, expired);
         }
-        for session in sessions.iter().filter(|_| expired) {
-            self.progress.remove(session);
+        if expired {
+            for session in sessions {
+                self.progress.remove(session);
+            }
         }
     }
 }

@@ -1,7 +1,15 @@
 //! A new leader builds a timer for every session, wait and lock delay of the state.
 //!
-//! It does so a piece at a time, and serves after the first. Until its timer is built, nothing ends.
+//! **Invariant: every row gets a timer, and nothing times out before it has one.** A session that
+//! was missed would never expire, and keep its scopes. Rows from before the leadership are read
+//! here, in key order; later ones get their timers from their events (`timers.rs`).
+//!
+//! There can be millions of rows, and holders need their keepalives answered meanwhile. So the
+//! leader builds a piece at a time, and serves after the first. That is safe because a timer that
+//! is built late only ends its row late, and loading never shortens a lease that a keepalive has
+//! renewed.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_consensus::clock;
@@ -9,23 +17,24 @@ use epoch_machine::{Leadership, SessionKey, State};
 
 use super::pieces::{piece_rows, rest};
 use super::queues::WaitId;
-use super::recall::Recalled;
-use super::renewals::{NoteSource, RenewalTable};
+use super::renewals::{RecoveredRenewals, RenewalSource, RenewalTable};
 use crate::node::Node;
 
 /// How far one kind of timers is built.
 enum Progress<K> {
+    /// The next piece begins after this key, or at the first row.
     After(Option<K>),
     Done,
 }
 
+/// How far a new leader has built its timers.
 pub(crate) struct Takeover {
     leadership: Leadership,
     begun: Duration,
     /// Sessions that were opened after this log index have their timers from their events.
     index: u64,
     /// `None` if the last renewals are unknown.
-    recalled: Option<Recalled>,
+    recovered: Option<RecoveredRenewals>,
     sessions: Progress<SessionKey>,
     waits: Progress<WaitId>,
     delays: Progress<String>,
@@ -37,11 +46,12 @@ impl Takeover {
         node: &Node,
         renewals: &mut RenewalTable,
         leadership: Leadership,
-        recalled: Option<Recalled>,
+        recovered: Option<RecoveredRenewals>,
     ) -> Self {
         let membership = node.consensus.view_now().membership;
-        let (state, begun) = (node.state.read(), clock::boot());
-        renewals.lead(NoteSource {
+        let state = node.state.read();
+        let begun = clock::boot();
+        renewals.lead(RenewalSource {
             leadership,
             membership,
         });
@@ -52,7 +62,7 @@ impl Takeover {
             leadership,
             begun,
             index: state.index(),
-            recalled,
+            recovered,
             sessions: Progress::After(None),
             waits: Progress::After(None),
             delays: Progress::After(None),
@@ -63,47 +73,56 @@ impl Takeover {
 
     /// Builds the other pieces, unless the leadership ends first.
     pub(crate) async fn finish(mut self, node: &Node) {
-        let mut begun = self.begun;
-        while !matches!(
-            (&self.sessions, &self.waits, &self.delays),
-            (Progress::Done, Progress::Done, Progress::Done)
-        ) {
-            rest(begun).await;
-            if let Some(recalled) = self.recalled.take() {
-                self.recalled = recalled.turn_pages(node).await;
+        let mut piece_begun = self.begun;
+        while !self.is_done() {
+            rest(piece_begun).await;
+            if let Some(recovered) = self.recovered.take() {
+                self.recovered = recovered.fetch_next_pages(node).await;
             }
             // With this lock, the timers stay those of the leadership that serves.
             let mut renewals = node.renewals();
             if node.serving() != Some(self.leadership) {
                 return;
             }
-            begun = clock::boot();
+            piece_begun = clock::boot();
             self.load_piece(node, &mut renewals, &node.state.read());
         }
+    }
+
+    fn is_done(&self) -> bool {
+        matches!(self.sessions, Progress::Done)
+            && matches!(self.waits, Progress::Done)
+            && matches!(self.delays, Progress::Done)
     }
 
     /// The state's lock keeps what is loaded from ending before its timer exists.
     fn load_piece(&mut self, node: &Node, renewals: &mut RenewalTable, state: &State) {
         let now = clock::boot();
         if let Progress::After(after) = self.sessions {
-            self.sessions = self.load_sessions(node, renewals, state, after).into();
+            let last = self.load_sessions(node, renewals, state, after);
+            self.sessions = Progress::after_piece(last);
         }
         if let Progress::After(after) = self.waits {
-            let (mut queues, mut last) = (node.queues(), None);
+            let mut queues = node.queues();
+            let mut last = None;
             for (session, request_id, wait) in state.waits_after(after).take(piece_rows()) {
-                queues.load(*last.insert((session, request_id)), wait, now);
+                let id = (session, request_id);
+                queues.load(id, wait, now);
+                last = Some(id);
             }
-            self.waits = last.into();
+            self.waits = Progress::after_piece(last);
         }
         if let Progress::After(after) = &self.delays {
             let after = after.as_deref().unwrap_or_default();
             let piece = Vec::from_iter(state.delays_after(after).take(piece_rows()));
             node.delays().load(after, &piece, now);
-            self.delays = piece.last().map(|(scope, ..)| scope.to_string()).into();
+            let last = piece.last().map(|(scope, ..)| scope.to_string());
+            self.delays = Progress::after_piece(last);
         }
     }
 
-    /// Returns where the next piece continues, if there is one.
+    /// Loads one piece of sessions into the leases and into the leader's own renewal table. Returns
+    /// where the next piece continues, if there is one.
     fn load_sessions(
         &mut self,
         node: &Node,
@@ -111,38 +130,43 @@ impl Takeover {
         state: &State,
         after: Option<SessionKey>,
     ) -> Option<SessionKey> {
-        let covered = self.recalled.as_ref().and_then(Recalled::covered);
-        let is_due =
+        // A piece ends where the recovered pages end, or sooner if it is full.
+        let covered = self.recovered.as_ref().and_then(RecoveredRenewals::covered);
+        let can_load =
             |key: SessionKey| key.index <= self.index && covered.is_none_or(|last| key <= last);
         let mut sessions = state
             .sessions_after(after)
-            .take_while(|(key, _)| is_due(*key));
+            .take_while(|(key, _)| can_load(*key));
         let piece = Vec::from_iter(sessions.by_ref().take(piece_rows()));
         let is_cut_off = piece.len() == piece_rows() && sessions.next().is_some();
-        let last = piece
-            .last()
-            .filter(|_| is_cut_off)
-            .map(|(key, _)| *key)
-            .or(covered);
-        let known = self
-            .recalled
-            .as_mut()
-            .map(|it| it.take(last))
-            .unwrap_or_default();
-        let (mut leases, mut renewed) = (node.leases(), Vec::with_capacity(piece.len()));
-        for (key, session) in piece.into_iter().filter(|(_, it)| it.ending.is_none()) {
-            let known = known.get(&key).copied();
-            leases.load(key, session.ttl, known);
-            renewed.push((key, known.unwrap_or(self.begun)));
+        let last = match piece.last() {
+            Some((key, _)) if is_cut_off => Some(*key),
+            _ => covered,
+        };
+        let recovered_times = match &mut self.recovered {
+            Some(recovered) => recovered.take(last),
+            None => BTreeMap::new(),
+        };
+        let mut leases = node.leases();
+        let mut renewed = Vec::with_capacity(piece.len());
+        for (key, session) in piece {
+            if session.ending.is_some() {
+                // It is dead already, and only waits to be swept.
+                continue;
+            }
+            let last_renewal = recovered_times.get(&key).copied();
+            leases.load(key, session.ttl, last_renewal);
+            // An unknown renewal can be no later than this leadership's beginning.
+            renewed.push((key, last_renewal.unwrap_or(self.begun)));
         }
         renewals.fill_own(self.leadership, &renewed, last.is_none());
         last
     }
 }
 
-impl<K> From<Option<K>> for Progress<K> {
-    /// From the last row of a piece, if more may follow.
-    fn from(last: Option<K>) -> Self {
+impl<K> Progress<K> {
+    /// `last` is the last row of the piece, if more may follow.
+    fn after_piece(last: Option<K>) -> Self {
         last.map_or(Self::Done, |last| Self::After(Some(last)))
     }
 }

@@ -1,5 +1,13 @@
-//! The leader's timers. Applied events update leases, waits and lock delays; when one runs out, its
-//! end is proposed.
+//! The task that drives the timers. It passes them the events of applied entries, and on the leader
+//! proposes the end of each session, wait and lock delay that is due.
+//!
+//! **Invariant: an end takes effect only under the leadership whose timer ran out.** Only that one
+//! knows which keepalives it has acknowledged, and which callers are attached. If a later
+//! leadership of this node could write the proposal, it might expire a session that was renewed in
+//! between. So ends bypass the proposer's queue, in a batch that names its leadership and is void
+//! under another.
+//!
+//! A timer never changes the state itself: a session lives until its expiry is applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +23,7 @@ use super::pieces::rest;
 use super::queues::WaitId;
 use crate::node::Node;
 
+/// How often the leader looks for deadlines that have passed.
 const TICK: Duration = Duration::from_millis(50);
 /// While the node has no timers. Its other tasks wake at this interval too.
 const IDLE_TICK: Duration = Duration::from_millis(100);
@@ -22,7 +31,8 @@ const IDLE_TICK: Duration = Duration::from_millis(100);
 /// a paused leader is deposed anyway.
 const GAP_MAX: Duration = Duration::from_millis(250);
 
-/// Never returns.
+/// Never returns. Each event comes with its log index; `None` means that this node has skipped a
+/// part of the log.
 pub(crate) async fn run(
     node: Arc<Node>,
     mut events: mpsc::UnboundedReceiver<(u64, Option<StateEvent>)>,
@@ -30,24 +40,26 @@ pub(crate) async fn run(
     let mut tick = std::pin::pin!(next_tick(TICK));
     loop {
         tokio::select! {
-            biased;
-            Some((index, event)) = events.recv() => match event {
-                Some(event) => on_event(&node, index, &event),
-                None => node.delays().on_skip(),
-            },
-            () = &mut tick => {
-                end_due(&node);
-                tick.set(next_tick(if has_timers(&node) { TICK } else { IDLE_TICK }));
-            }
-        }
+                    biased;
+                    Some((index, event)) = events.recv() => match event {
+                        Some(event) => on_event(&node, index, &event),
+                        None => node.delays().on_skip(),
+                    },
+                    () = &mut tick => {
+                        end_due(&node);
+                        let interval = if has_timers(&node) { TICK } else { IDLE_TICK };
+        tick.set(next_tick(interval));
+                    }
+                }
     }
 }
 
 fn has_timers(node: &Node) -> bool {
-    node.serving().is_some() && {
-        let state = node.state.read();
-        state.counts().sessions > 0 || state.delays().next().is_some()
+    if node.serving().is_none() {
+        return false;
     }
+    let state = node.state.read();
+    state.counts().sessions > 0 || state.delays().next().is_some()
 }
 
 fn on_event(node: &Node, index: u64, event: &StateEvent) {
@@ -58,6 +70,7 @@ fn on_event(node: &Node, index: u64, event: &StateEvent) {
     node.delays().on_event(event, now);
 }
 
+/// Spawns a proposal for each kind of timer that is due, and a sweep if one is needed.
 fn end_due(node: &Arc<Node>) {
     // With this lock, no other leadership starts its timers meanwhile.
     let _not_starting = node.renewals();
@@ -68,9 +81,9 @@ fn end_due(node: &Arc<Node>) {
     let sessions = node.leases().tick(now, GAP_MAX);
     let (waits, abandoned) = node.queues().tick(now, GAP_MAX);
     let delays = node.delays().tick(now, GAP_MAX);
-    let spawn = |what: DueTimers| {
-        if !what.is_empty() {
-            tokio::spawn(end(Arc::clone(node), leadership, what));
+    let spawn = |due: DueTimers| {
+        if !due.is_empty() {
+            tokio::spawn(propose_ends(Arc::clone(node), leadership, due));
         }
     };
     spawn(DueTimers::Sessions(sessions));
@@ -78,17 +91,18 @@ fn end_due(node: &Arc<Node>) {
     spawn(DueTimers::Abandoned(abandoned));
     spawn(DueTimers::LockDelays(delays));
     if node.state.read().needs_sweep()
-        && let Ok(alone) = Arc::clone(&node.sweeping).try_lock_owned()
+        && let Ok(only_sweep) = Arc::clone(&node.sweeping).try_lock_owned()
     {
         let node = Arc::clone(node);
         tokio::spawn(async move {
             sweep(&node, leadership).await;
-            drop(alone);
+            drop(only_sweep);
         });
     }
 }
 
-/// Ends what ended sessions still own, a log entry at a time.
+/// Ends what ended sessions still own, a log entry at a time. One entry ends a bounded number of
+/// grants and waits, so a larger session is dead at once, and its rows go later.
 async fn sweep(node: &Node, leadership: Leadership) {
     while node.serving() == Some(leadership) && node.state.read().needs_sweep() {
         let begun = clock::boot();
@@ -121,13 +135,7 @@ impl DueTimers {
     }
 
     fn commands(&self, node: &Node) -> Vec<Command> {
-        let end_wait = |(session, request_id): &WaitId| {
-            Command::EndWait(EndWait {
-                session: *session,
-                request_id: *request_id,
-            })
-        };
-        let is_logged = node.state.read().history().is_some();
+        let has_history = node.state.read().history().is_some();
         match self {
             Self::Sessions(sessions) => sessions
                 .iter()
@@ -139,21 +147,9 @@ impl DueTimers {
                 })
                 .collect(),
             Self::Waits(waits) => waits.iter().map(end_wait).collect(),
-            // An unclaimed grant is released.
             Self::Abandoned(waits) => waits
                 .iter()
-                .filter_map(|wait| {
-                    let Some(grant) = node.state.read().granted(wait.0, wait.1) else {
-                        return Some(end_wait(wait));
-                    };
-                    let is_claimed = node.queues().is_claimed(wait.0, grant.position.index);
-                    (!is_claimed).then_some(Command::Release(Release {
-                        scope: grant.scope,
-                        session: grant.session,
-                        epoch: grant.epoch,
-                        unclaimed: is_logged,
-                    }))
-                })
+                .filter_map(|wait| give_up(node, wait, has_history))
                 .collect(),
             // The epoch is the timer's own: the scope may be in a later delay by now.
             Self::LockDelays(delays) => {
@@ -175,13 +171,37 @@ impl DueTimers {
     }
 }
 
-/// Proposes the ends in a batch of their own, under the leadership whose timers ran out. Under any
-/// other the batch is void, because only this one knows its keepalives and callers.
-async fn end(node: Arc<Node>, leadership: Leadership, due: DueTimers) {
+fn end_wait(&(session, request_id): &WaitId) -> Command {
+    Command::EndWait(EndWait {
+        session,
+        request_id,
+    })
+}
+
+/// Ends an abandoned wait, or releases the grant that it led to. `None` if the session has claimed
+/// that grant.
+fn give_up(node: &Node, wait: &WaitId, has_history: bool) -> Option<Command> {
+    let (session, request_id) = *wait;
+    let Some(grant) = node.state.read().granted(session, request_id) else {
+        return Some(end_wait(wait));
+    };
+    if node.queues().is_claimed(session, grant.position.index) {
+        return None;
+    }
+    Some(Command::Release(Release {
+        scope: grant.scope,
+        session: grant.session,
+        epoch: grant.epoch,
+        unclaimed: has_history,
+    }))
+}
+
+/// Proposes the ends in a batch of their own. If that fails, the next tick tries again.
+async fn propose_ends(node: Arc<Node>, leadership: Leadership, due: DueTimers) {
     let commands = due.commands(&node);
     let took_effect =
         commands.is_empty() || matches!(node.commit(leadership, commands).await, Ok(Ok(_)));
-    // Another leadership has built its own timers.
+    // A failure must not touch the timers of a later leadership, which has built its own.
     if took_effect || node.serving() == Some(leadership) {
         due.settle(&node, leadership, took_effect);
     }

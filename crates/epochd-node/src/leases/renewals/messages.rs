@@ -1,4 +1,9 @@
-//! Renewals and lock delays as peers send them. Times travel as ages, because boot clocks differ.
+//! Renewals and lock delays as peers send them, and the client that sends them.
+//!
+//! **Invariant: rounding and transit only make a renewal, or the end of a lock delay, later.** An
+//! earlier time would cut a lease or a delay short. Boot clocks differ between machines, so a
+//! renewal travels as its age, rounded down, and a delay as the time left, rounded up. The receiver
+//! counts both from the message's arrival.
 
 use std::time::Duration;
 
@@ -10,14 +15,19 @@ use epoch_proto::raft::{self, DelayLeft, LeaseSource, Renewals, SessionAt};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::renewals::{Filling, NoteSource, RenewalTimes};
+use super::source::{RenewalSource, RenewalTimes};
+use super::table::Filling;
 use crate::node::Node;
 
-/// For any of these calls, on a new connection. A leader without a majority is silenced sooner.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The time-out of any `LeaseService` call, with room for a new connection. A leader without a
+/// majority stops serving sooner.
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The other voters, with their addresses.
-pub(crate) fn others(node: &Node, view: &ClusterView) -> impl Iterator<Item = (NodeId, String)> {
+pub(super) fn other_voters(
+    node: &Node,
+    view: &ClusterView,
+) -> impl Iterator<Item = (NodeId, String)> {
     let voters = view
         .members
         .iter()
@@ -25,7 +35,7 @@ pub(crate) fn others(node: &Node, view: &ClusterView) -> impl Iterator<Item = (N
     voters.map(|(peer, member)| (*peer, member.addresses.peer.clone()))
 }
 
-pub(crate) fn client(
+pub(super) fn lease_client(
     node: &Node,
     peer: NodeId,
     address: &str,
@@ -35,7 +45,7 @@ pub(crate) fn client(
     Ok(LeaseServiceClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX))
 }
 
-pub(crate) fn source_message(source: NoteSource) -> LeaseSource {
+pub(super) fn source_message(source: RenewalSource) -> LeaseSource {
     LeaseSource {
         term: source.leadership.term,
         node: source.leadership.node,
@@ -43,25 +53,27 @@ pub(crate) fn source_message(source: NoteSource) -> LeaseSource {
     }
 }
 
-pub(crate) fn source_of(message: &LeaseSource) -> NoteSource {
-    let (term, node) = (message.term, message.node);
-    NoteSource {
-        leadership: Leadership { term, node },
+pub(super) fn source_of(message: &LeaseSource) -> RenewalSource {
+    RenewalSource {
+        leadership: Leadership {
+            term: message.term,
+            node: message.node,
+        },
         membership: message.membership,
     }
 }
 
-pub(crate) fn ago_ms(at: Duration, now: Duration) -> u64 {
+pub(super) fn ago_ms(at: Duration, now: Duration) -> u64 {
     clock::ms(now.saturating_sub(at))
 }
 
 /// The boot time `ago_ms` before `now`. A time before this machine's boot becomes the boot: later
 /// is the safe side.
-pub(crate) fn before(ago_ms: u64, now: Duration) -> Duration {
+pub(super) fn time_of_age(ago_ms: u64, now: Duration) -> Duration {
     now.saturating_sub(Duration::from_millis(ago_ms))
 }
 
-pub(crate) fn ages(renewed: &[(SessionKey, Duration)], now: Duration) -> Renewals {
+pub(super) fn renewals_message(renewed: &[(SessionKey, Duration)], now: Duration) -> Renewals {
     let mut ages = Renewals::default();
     for (session, at) in renewed {
         ages.indexes.push(session.index);
@@ -71,37 +83,39 @@ pub(crate) fn ages(renewed: &[(SessionKey, Duration)], now: Duration) -> Renewal
     ages
 }
 
-pub(crate) fn times(ages: &Renewals, now: Duration) -> RenewalTimes {
+pub(super) fn renewals_of(ages: &Renewals, now: Duration) -> RenewalTimes {
     let sessions = ages.indexes.iter().zip(&ages.offsets);
     sessions
         .zip(&ages.ages_ms)
-        .map(|((&index, &offset), &ago_ms)| (SessionKey { index, offset }, before(ago_ms, now)))
+        .map(|((&index, &offset), &ago_ms)| {
+            (SessionKey { index, offset }, time_of_age(ago_ms, now))
+        })
         .collect()
 }
 
-pub(crate) fn session_message(SessionKey { index, offset }: SessionKey) -> SessionAt {
+pub(super) fn session_message(SessionKey { index, offset }: SessionKey) -> SessionAt {
     SessionAt { index, offset }
 }
 
-pub(crate) fn session_of(SessionAt { index, offset }: SessionAt) -> SessionKey {
+pub(super) fn session_of(SessionAt { index, offset }: SessionAt) -> SessionKey {
     SessionKey { index, offset }
 }
 
-pub(crate) fn filling_message(filling: Filling) -> raft::Filling {
+pub(super) fn filling_message(filling: Filling) -> raft::Filling {
     raft::Filling {
         begun_by: filling.begun_by,
         after: filling.after.map(session_message),
     }
 }
 
-pub(crate) fn filling_of(message: raft::Filling) -> Filling {
+pub(super) fn filling_of(message: raft::Filling) -> Filling {
     Filling {
         begun_by: message.begun_by,
         after: message.after.map(session_of),
     }
 }
 
-pub(crate) fn delay_message(
+pub(super) fn delay_message(
     (scope, epoch, until): (&Scope, Epoch, Duration),
     now: Duration,
 ) -> DelayLeft {
@@ -109,19 +123,17 @@ pub(crate) fn delay_message(
         scope: scope.to_string(),
         epoch: epoch.get(),
         // Rounded up: never earlier than the true end.
-        left_ms: ago_ms(now, until) + 1,
+        left_ms: clock::ms(until.saturating_sub(now)) + 1,
     }
 }
 
 /// The scope, lost epoch and end of each delay.
-pub(crate) fn delay_ends(delays: &[DelayLeft], now: Duration) -> Vec<(Scope, Epoch, Duration)> {
+pub(super) fn delay_ends(delays: &[DelayLeft], now: Duration) -> Vec<(Scope, Epoch, Duration)> {
     let ends = delays.iter().filter_map(|delay| {
         let until = now.saturating_add(Duration::from_millis(delay.left_ms));
-        Some((
-            delay.scope.parse().ok()?,
-            Epoch::new(delay.epoch).ok()?,
-            until,
-        ))
+        let scope = delay.scope.parse().ok()?;
+        let epoch = Epoch::new(delay.epoch).ok()?;
+        Some((scope, epoch, until))
     });
     ends.collect()
 }

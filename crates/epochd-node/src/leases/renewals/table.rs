@@ -1,0 +1,384 @@
+//! When each session was last renewed, as one node stores it in memory. The leader has a table too.
+//!
+//! # Invariants
+//!
+//! - **Under one source, a renewal time only moves forward.** Updates can arrive late and out of
+//!   order, and an old one must not undo a renewal that was acknowledged since.
+//! - **After it has answered a new leader, the table refuses all older leaders,** like an acceptor
+//!   after a promise in Paxos. Otherwise a deposed leader could still get a majority for a renewal
+//!   that its successor never sees.
+//! - **Only a whole table is offered to a new leader.** A node that still lacks pieces answers as
+//!   if it had just restarted. Otherwise it would count toward the majority without the renewals
+//!   that the leader relies on it for.
+//!
+//! If one of these broke, a new leader could recover too early a time, and expire a live session.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_machine::{Leadership, SessionKey, StateEvent};
+
+use super::answers::RecoveryAnswer;
+use super::sequence::{CompleteSpan, ReceivedUpdates, UpdateSequence};
+use super::source::{RenewalSource, RenewalTimes, SILENCE_MAX};
+use crate::leases::pieces::{discard, piece_rows};
+
+/// When an update left and arrived. The clocks differ, so only intervals can be compared.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Transit {
+    /// By the source's clock.
+    pub(super) sent: Duration,
+    /// By this node's clock.
+    pub(super) arrived: Duration,
+}
+
+/// What a follower did with an update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum UpdateResult {
+    Stored,
+    /// This node lacks the source's earlier updates, and needs the renewals of all sessions.
+    WantsWhole,
+    /// There is a later leadership.
+    Superseded,
+}
+
+/// How far a node has received the renewals of all sessions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Filling {
+    /// The number of the update that began the pieces. A piece that the leader read for an
+    /// earlier process of this node has another number, and may lack later renewals.
+    pub(super) begun_by: u64,
+    /// The last session received.
+    pub(super) after: Option<SessionKey>,
+}
+
+type RenewedBySession = BTreeMap<SessionKey, Duration>;
+
+/// What one node remembers. Times are by its own `CLOCK_BOOTTIME`.
+#[derive(Debug, Clone)]
+pub(crate) struct RenewalTable {
+    /// `None` if this process has stored nothing yet.
+    source: Option<RenewalSource>,
+    /// Updates from leaderships before this one are refused.
+    promised: Option<Leadership>,
+    /// The first leadership of this process.
+    first_elected: Option<Leadership>,
+    /// When this process began.
+    begun: Duration,
+    /// When the source sent its latest message.
+    source_alive: Duration,
+    /// The latest update that was not delayed.
+    timely: Option<Transit>,
+    received: ReceivedUpdates,
+    /// The latest renewal of each session that has reached this node. Transit only makes it later.
+    renewed: RenewedBySession,
+    /// `Some` while it lacks sessions.
+    filling: Option<Filling>,
+    /// The previous leadership's table, until the current one is whole. A new leader sends updates
+    /// while it still reads the later pages of this.
+    previous: Option<(RenewalSource, RenewedBySession)>,
+}
+
+impl RenewalTable {
+    pub(crate) fn new(begun: Duration) -> Self {
+        Self {
+            source: None,
+            promised: None,
+            first_elected: None,
+            begun,
+            source_alive: begun,
+            timely: None,
+            received: ReceivedUpdates::default(),
+            renewed: BTreeMap::new(),
+            filling: None,
+            previous: None,
+        }
+    }
+
+    /// The leadership whose renewals these are.
+    pub(crate) fn leadership(&self) -> Option<Leadership> {
+        self.source.map(|source| source.leadership)
+    }
+
+    /// This node has won an election.
+    pub(crate) fn on_elected(&mut self, leadership: Leadership) {
+        self.first_elected.get_or_insert(leadership);
+    }
+
+    /// The latest of the `earlier` leaderships that may have served. They are ordered latest first.
+    ///
+    /// The winner of a contested election can be deposed before it serves, and its first batch can
+    /// still commit later. This process can tell for its own leaderships: one that serves becomes
+    /// the source.
+    pub(super) fn last_to_serve(&self, earlier: &[Leadership]) -> Option<Leadership> {
+        earlier.iter().copied().find(|&leadership| {
+            let is_own = self
+                .first_elected
+                .is_some_and(|first| leadership.node == first.node && leadership >= first);
+            let never_served = is_own && Some(leadership) > self.leadership();
+            !never_served
+        })
+    }
+
+    /// This node starts to serve. The last renewal of every session follows by [`Self::fill_own`].
+    pub(crate) fn lead(&mut self, source: RenewalSource) {
+        // A leadership that has ended already must not replace what a later one has stored.
+        if !self.is_superseded(source.leadership) {
+            self.adopt(source);
+            self.filling = Some(Filling::default());
+        }
+    }
+
+    /// Stores the leader's own renewals. Returns false if this node no longer leads as `source`.
+    pub(super) fn store_own(
+        &mut self,
+        source: RenewalSource,
+        renewed: &[(SessionKey, Duration)],
+        now: Duration,
+    ) -> bool {
+        let own = Some(source.leadership);
+        if self.leadership() != own || self.promised != own {
+            return false;
+        }
+        // The members may have changed.
+        self.source = Some(source);
+        self.source_alive = now;
+        self.merge(renewed);
+        true
+    }
+
+    /// Stores a leader's update on a follower. A `whole` one has the renewals of all sessions.
+    pub(super) fn store_update(
+        &mut self,
+        source: RenewalSource,
+        sequence: UpdateSequence,
+        whole: bool,
+        renewed: &[(SessionKey, Duration)],
+        transit: Transit,
+    ) -> UpdateResult {
+        if self.is_superseded(source.leadership) {
+            return UpdateResult::Superseded;
+        }
+        // A delayed update of an earlier membership must not replace later ones.
+        if self.source < Some(source) {
+            if !whole {
+                return UpdateResult::WantsWhole;
+            }
+            self.adopt(source);
+        }
+        if whole && self.source == Some(source) {
+            self.finish_filling();
+        }
+        self.track_source(transit);
+        self.received.record(sequence, whole, transit.arrived);
+        self.merge(renewed);
+        UpdateResult::Stored
+    }
+
+    /// The update of this `number` announces that the renewals of all sessions follow in pieces.
+    pub(super) fn begin_pieces(&mut self, source: RenewalSource, number: u64) {
+        if !self.is_superseded(source.leadership) && self.source < Some(source) {
+            self.adopt(source);
+            self.filling = Some(Filling {
+                begun_by: number,
+                after: None,
+            });
+        }
+    }
+
+    /// Stores the piece that continues at `at`, if it is the one that this table waits for. It
+    /// reaches up to the session `last`; `None` is the end.
+    pub(super) fn fill(
+        &mut self,
+        source: RenewalSource,
+        at: Filling,
+        renewed: &[(SessionKey, Duration)],
+        last: Option<SessionKey>,
+    ) {
+        let is_next = self.source == Some(source) && self.filling == Some(at);
+        if self.is_superseded(source.leadership) || !is_next {
+            return;
+        }
+        self.merge(renewed);
+        match last {
+            Some(_) => self.filling = Some(Filling { after: last, ..at }),
+            None => self.finish_filling(),
+        }
+    }
+
+    /// The leader's own next piece, from what it has recovered.
+    pub(crate) fn fill_own(
+        &mut self,
+        leadership: Leadership,
+        renewed: &[(SessionKey, Duration)],
+        is_last: bool,
+    ) {
+        if self.leadership() == Some(leadership) {
+            self.merge(renewed);
+            if is_last {
+                self.finish_filling();
+            }
+        }
+    }
+
+    pub(super) fn filling(&self) -> Option<Filling> {
+        self.filling
+    }
+
+    /// Whether it has the renewals of all sessions.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.filling.is_none()
+    }
+
+    fn is_superseded(&self, leadership: Leadership) -> bool {
+        self.promised > Some(leadership)
+    }
+
+    /// Starts over with a new source, and an empty table.
+    fn adopt(&mut self, source: RenewalSource) {
+        let is_same_leader = self.leadership() == Some(source.leadership);
+        let old_source = self.source.replace(source);
+        let old_renewed = std::mem::take(&mut self.renewed);
+        let old_table = old_source.map(|old_source| (old_source, old_renewed));
+        if is_same_leader {
+            // Only the members have changed. The leader may still be reading `previous`.
+            free(old_table);
+        } else {
+            free(self.previous.take());
+            self.previous = old_table;
+        }
+        self.promised = Some(source.leadership);
+        self.timely = None;
+        self.received = ReceivedUpdates::default();
+    }
+
+    fn finish_filling(&mut self) {
+        self.filling = None;
+        free(self.previous.take());
+    }
+
+    /// Estimates when the source was last alive. An update may be delayed, for example while this
+    /// process is paused, so its arrival proves nothing. Delay is measured against the previous
+    /// timely update, because clocks drift.
+    fn track_source(&mut self, transit: Transit) {
+        let timely = *self.timely.get_or_insert(transit);
+        let Some(between_sends) = transit.sent.checked_sub(timely.sent) else {
+            // An older update that was overtaken.
+            return;
+        };
+        let between_arrivals = transit.arrived.saturating_sub(timely.arrived);
+        let delay = between_arrivals.saturating_sub(between_sends);
+        if delay <= SILENCE_MAX {
+            self.timely = Some(transit);
+        }
+        let alive = transit.arrived.saturating_sub(delay);
+        self.source_alive = self.source_alive.max(alive);
+    }
+
+    /// Keeps the later time for each session.
+    fn merge(&mut self, renewed: &[(SessionKey, Duration)]) {
+        for (session, at) in renewed {
+            let known = self.renewed.entry(*session).or_insert(*at);
+            *known = (*known).max(*at);
+        }
+    }
+
+    /// Follows the log. A new session counts as renewed when this node applies its open.
+    pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
+        match event {
+            StateEvent::SessionOpened { session, .. } => {
+                self.renewed.entry(*session).or_insert(now);
+            }
+            StateEvent::SessionEnded { session, .. } => {
+                self.renewed.remove(session);
+            }
+            _ => {}
+        }
+    }
+
+    /// How long ago a session was renewed. `None` unless the leader's updates are arriving.
+    pub(super) fn renewed_ago(&self, session: SessionKey, now: Duration) -> Option<Duration> {
+        let is_current = self.source.is_some() && now < self.source_alive + 2 * SILENCE_MAX;
+        if !is_current {
+            return None;
+        }
+        let renewed = self.renewed.get(&session)?;
+        Some(now.saturating_sub(*renewed))
+    }
+
+    /// The renewals of all sessions at once, for a node of an older release that takes no pieces.
+    pub(super) fn whole(&self) -> RenewalTimes {
+        self.renewed.iter().map(|(key, at)| (*key, *at)).collect()
+    }
+
+    /// The page of `source`'s renewals after the session `after`, and whether more follow. `None`
+    /// if this node does not have them all yet, or no longer has them.
+    pub(super) fn page(
+        &self,
+        source: RenewalSource,
+        after: Option<SessionKey>,
+    ) -> Option<(RenewalTimes, bool)> {
+        let renewed = match &self.previous {
+            _ if self.source == Some(source) && self.is_whole() => &self.renewed,
+            Some((previous, renewed)) if *previous == source => renewed,
+            _ => return None,
+        };
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut later = renewed.range((start, Bound::Unbounded));
+        let page = later
+            .by_ref()
+            .take(piece_rows())
+            .map(|(key, at)| (*key, *at))
+            .collect();
+        let has_more = later.next().is_some();
+        Some((page, has_more))
+    }
+
+    /// Answers a new leader on behalf of `node`, this node, and refuses older leaders from now on.
+    /// Returns `None` if there is a later leadership.
+    pub(super) fn answer_recovery(
+        &mut self,
+        node: NodeId,
+        leadership: Leadership,
+        now: Duration,
+    ) -> Option<RecoveryAnswer> {
+        if self.is_superseded(leadership) {
+            return None;
+        }
+        self.promised = Some(leadership);
+        if !self.is_whole() {
+            // As if this process had just begun.
+            return Some(RecoveryAnswer {
+                node,
+                source: None,
+                begun: now,
+                source_alive: self.source_alive,
+                complete: None,
+                renewed: Vec::new(),
+                has_more: false,
+            });
+        }
+        let complete = match self.leadership() {
+            Some(source) if source.node == node => Some(CompleteSpan::ALL),
+            _ => self.received.complete(),
+        };
+        let first_page = self.source.and_then(|source| self.page(source, None));
+        let (renewed, has_more) = first_page.unwrap_or_default();
+        Some(RecoveryAnswer {
+            node,
+            source: self.source,
+            begun: self.begun,
+            source_alive: self.source_alive,
+            complete,
+            renewed,
+            has_more,
+        })
+    }
+}
+
+fn free(table: Option<(RenewalSource, RenewedBySession)>) {
+    let rows = table.as_ref().map_or(0, |(_, renewed)| renewed.len());
+    discard(table, rows);
+}
