@@ -6,23 +6,43 @@ use std::io::{IsTerminal as _, Write as _};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, ParseError};
 
 use self::queue::LineQueue;
 
 /// How long an exit waits for the last lines to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
-/// Modules of earlier releases, which operators' filters may name, and today's targets of their lines.
-/// The first match counts.
+/// Modules of earlier releases, which operators' filters may name, and today's targets of their
+/// lines. The first match counts.
 const ALIASES: &[(&str, &str)] = &[
+    ("epochd::api::certify", "epochd_api::handlers::certify"),
+    ("epochd::api::grants", "epochd_api::handlers::grants"),
     ("epochd::api", "epochd_api"),
     ("epochd::backup_schedule", "epochd_node::backup_schedule"),
     ("epochd::connections", "epochd_net::connections"),
+    (
+        "epochd::identity::refresh",
+        "epochd_node::access::issuer_keys",
+    ),
     ("epochd::identity", "epochd_node::access::issuer_keys"),
+    (
+        "epochd::node::clock_status",
+        "epochd_node::monitoring::clock_status",
+    ),
     ("epochd::node::denials", "epochd_node::access::denials"),
+    ("epochd::node::keys", "epochd_node::signing::keys"),
+    ("epochd::node::leases", "epochd_node::leases::table"),
+    (
+        "epochd::node::recall",
+        "epochd_node::leases::renewals::recover",
+    ),
+    (
+        "epochd::node::renewal_notes",
+        "epochd_node::leases::renewals::replicate",
+    ),
+    ("epochd::node::trust", "epochd_node::signing::trust"),
     ("epochd::node", "epochd_node"),
     ("epochd::tls", "epochd_net::tls"),
     ("epochd::traces", "epochd_node::monitoring::traces"),
@@ -31,21 +51,30 @@ const ALIASES: &[(&str, &str)] = &[
 /// Set once the log has started.
 static QUEUE: OnceLock<LineQueue> = OnceLock::new();
 
+/// Why the log cannot start.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum LogStartError {
+    #[error("--log {given:?} is not a level (error, warn, info, debug, trace) or a tracing filter")]
+    Filter { given: String, source: ParseError },
+    #[error("the log's thread cannot be started")]
+    Thread(#[source] std::io::Error),
+}
+
 /// Starts the log. `given` is a level, or a `tracing` filter.
 ///
 /// # Errors
-/// It is neither.
-pub fn start(given: &str) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(directives(given)).with_context(|| {
-        format!(
-            "--log {given:?} is not a level (error, warn, info, debug, trace) or a tracing filter"
-        )
+/// It is neither, or no thread can be spawned.
+pub fn start(given: &str) -> Result<(), LogStartError> {
+    let filter = EnvFilter::try_new(directives(given)).map_err(|source| LogStartError::Filter {
+        given: given.to_owned(),
+        source,
     })?;
     let queue = QUEUE.get_or_init(LineQueue::default);
     let writer = std::thread::Builder::new().name("stderr".to_owned());
     writer
         .spawn(|| write_lines(queue))
-        .context("the log's thread cannot be started")?;
+        .map_err(LogStartError::Thread)?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // These would go straight to standard error.
@@ -59,11 +88,12 @@ pub fn start(given: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Never returns.
+/// Writes the queued lines, and reports dropped ones whenever it has caught up. Never returns.
 fn write_lines(queue: &LineQueue) {
     let mut reported = 0;
     loop {
-        if queue.write_next(&mut std::io::stderr()) && queue.dropped() > reported {
+        let has_caught_up = queue.write_next(&mut std::io::stderr());
+        if has_caught_up && queue.dropped() > reported {
             let lines = queue.dropped() - reported;
             reported += lines;
             tracing::warn!(
@@ -78,10 +108,10 @@ fn write_lines(queue: &LineQueue) {
 pub fn write_plain(text: &str) {
     let line = format!("{text}\n");
     // Nobody may be listening.
-    drop(match QUEUE.get() {
+    let _written = match QUEUE.get() {
         Some(mut queue) => queue.write_all(line.as_bytes()),
         None => std::io::stderr().write_all(line.as_bytes()),
-    });
+    };
 }
 
 /// Call it before the process exits. Gives up if standard error is not being read.
@@ -173,6 +203,10 @@ mod tests {
             (
                 "info,epochd::tls::reload=off",
                 "epochd_net::tls::reload=off,info,epochd::tls::reload=off,openraft=off",
+            ),
+            (
+                "info,epochd::node::trust=off",
+                "epochd_node::signing::trust=off,info,epochd::node::trust=off,openraft=off",
             ),
             ("off", "off,openraft=off"),
         ] {

@@ -123,7 +123,7 @@ fn run(mut cli: EpochdCli) -> anyhow::Result<ExitCode> {
 }
 
 async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
-    epochd::log::start(&cli.log).map_err(UsageError)?;
+    epochd::log::start(&cli.log).map_err(|error| UsageError(error.into()))?;
     // With a handler for SIGXFSZ, exceeding the file size limit is a write error, as on a full
     // disk, and does not kill the process.
     drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);

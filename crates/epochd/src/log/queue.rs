@@ -1,12 +1,26 @@
 //! The queue between the threads that log and the one that writes to standard error.
 //!
-//! A reader that stalls, or a slow disk, blocks only that thread. When the queue is full, further
-//! lines are dropped and counted.
+//! **Invariant: logging never waits for standard error, and every lost line is counted.** Otherwise
+//! a stalled reader or a slow disk would stop heartbeats and keepalives. When the queue is full,
+//! further lines are dropped.
+//!
+//! # Why not tracing-appender
+//!
+//! Its `non_blocking` writer has the same shape, but in version 0.2:
+//!
+//! - It can only be flushed by dropping its guard. If its queue stays full, that calls `println!`,
+//!   which blocks when standard output is the same stalled pipe. A node that must stop would live
+//!   on.
+//! - That flush happens once, for the guard's owner, with a fixed time-out. Here any thread may
+//!   fail fatally, and each must wait for its own last line.
+//! - It bounds the number of lines, not their bytes.
+//! - It does not count a line whose write failed, as on a full disk.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 /// About 5,000 lines: four minutes of denials at the rate at which they are logged.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
@@ -28,48 +42,49 @@ struct QueuedLines {
 }
 
 impl LineQueue {
-    fn lock(&self) -> MutexGuard<'_, QueuedLines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lines that found no room, or whose write failed.
     pub(super) fn dropped(&self) -> u64 {
-        self.lock().dropped
+        self.lines.lock().dropped
     }
 
     /// Waits for the next line, and writes it. Returns true if it was written, and was the last.
     pub(super) fn write_next(&self, to: &mut impl Write) -> bool {
-        let lines = self
-            .changed
-            .wait_while(self.lock(), |it| it.waiting.is_empty());
-        let line = lines
-            .unwrap_or_else(PoisonError::into_inner)
-            .waiting
-            .pop_front();
-        let line = line.unwrap_or_default();
+        let line = self.take_next();
+        // This may block, so the lock is not held.
         let is_written = to.write_all(&line).is_ok();
-        let mut lines = self.lock();
+        let mut lines = self.lines.lock();
         lines.bytes -= line.len();
-        lines.dropped += u64::from(!is_written);
+        if !is_written {
+            lines.dropped += 1;
+        }
         if lines.bytes == 0 {
             self.changed.notify_all();
         }
         is_written && lines.bytes == 0
     }
 
+    fn take_next(&self) -> Vec<u8> {
+        let mut lines = self.lines.lock();
+        loop {
+            if let Some(line) = lines.waiting.pop_front() {
+                return line;
+            }
+            self.changed.wait(&mut lines);
+        }
+    }
+
     /// Waits until all lines are written, or the time is up.
     pub(super) fn wait_until_written(&self, within: Duration) {
-        drop(
-            self.changed
-                .wait_timeout_while(self.lock(), within, |it| it.bytes > 0),
-        );
+        let mut lines = self.lines.lock();
+        self.changed
+            .wait_while_for(&mut lines, |lines| lines.bytes > 0, within);
     }
 }
 
 /// Each write is one line. It never blocks or fails.
 impl Write for &LineQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut lines = self.lock();
+        let mut lines = self.lines.lock();
         if lines.bytes < QUEUED_BYTES_MAX {
             lines.bytes += line.len();
             lines.waiting.push_back(line.to_vec());
