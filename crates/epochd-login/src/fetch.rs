@@ -3,28 +3,89 @@
 //! Only two addresses are asked: the issuer's document, and the key set that this names. Redirects
 //! are not followed.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use epoch_core::EncodingError;
 use epoch_machine::{IssuerKeys, TokenIssuer};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Client, StatusCode, Url, redirect};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::keys;
-use crate::refusal::shown;
+use crate::claims::shown;
+use crate::keys::{self, KeySetError};
 
 /// How long a call waits for both requests together.
 pub const FETCH_WITHIN: Duration = Duration::from_secs(5);
 /// Holds the most keys, each with a chain of certificates.
 const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 
-/// `ISSUER=DIR`: the folder with the `token` that an issuer demands for discovery, and its `ca.crt`.
+/// Why an issuer's keys could not be fetched. Show it with its sources.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum KeyFetchError {
+    #[error("discovery needs an https URL (http only on loopback) without a user or a query")]
+    IssuerUrl,
+    #[error("{} cannot be read", file.display())]
+    Credentials { file: PathBuf, source: io::Error },
+    #[error(transparent)]
+    CaEncoding(#[from] EncodingError),
+    #[error("the CA is not a certificate in PEM")]
+    CaNotPem,
+    #[error("the CAs cannot be loaded; install ca-certificates, or give --issuer-ca")]
+    Client(#[source] reqwest::Error),
+    #[error(transparent)]
+    Cancelled(#[from] tokio::task::JoinError),
+    #[error("{url}")]
+    Document {
+        url: Box<Url>,
+        source: IssuerDocumentError,
+    },
+    #[error("{issuer} did not answer within {within:?}")]
+    TimedOut { issuer: String, within: Duration },
+}
+
+/// What is wrong with the discovery document or the key set, or with the request for it.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum IssuerDocumentError {
+    #[error(transparent)]
+    Request(#[from] reqwest::Error),
+    #[error("it answers {0}: every node needs a valid token for it (--issuer-credentials)")]
+    Denied(StatusCode),
+    #[error("it answers {0}, and no redirect is followed")]
+    Redirect(StatusCode),
+    #[error("it answers {0}")]
+    Status(StatusCode),
+    #[error("it is longer than {DOCUMENT_BYTES_MAX} bytes")]
+    TooLong,
+    #[error(transparent)]
+    Encoding(#[from] EncodingError),
+    #[error("it is not JSON")]
+    NotJson(#[from] serde_json::Error),
+    #[error("its issuer is {0}, and the rule's must be exactly that")]
+    OtherIssuer(String),
+    #[error("its jwks_uri is {0}, not an https URL")]
+    KeySetUrl(String),
+    #[error(transparent)]
+    KeySet(#[from] KeySetError),
+}
+
+impl IssuerDocumentError {
+    fn at(self, url: &Url) -> KeyFetchError {
+        KeyFetchError::Document {
+            url: Box::new(url.clone()),
+            source: self,
+        }
+    }
+}
+
+/// `ISSUER=DIR`: the folder with the `token` that an issuer demands for discovery, and its
+/// `ca.crt`.
 ///
 /// It is a node's setting, so that no rule can choose a file, its receiver, or the CA that
 /// authenticates the receiver.
@@ -36,6 +97,7 @@ pub struct IssuerCredentials {
 }
 
 impl FromStr for IssuerCredentials {
+    /// Only clap and serde read it, and they want a message.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -43,8 +105,9 @@ impl FromStr for IssuerCredentials {
             .split_once('=')
             .filter(|(_, folder)| !folder.trim().is_empty());
         let (issuer, folder) = parts.ok_or("write ISSUER=DIR, where DIR has the file token")?;
-        let (issuer, folder) = (issuer.trim().to_owned(), folder.trim().into());
-        discovery_url(&issuer).map_err(|error| format!("{error:#}"))?;
+        let issuer = issuer.trim().to_owned();
+        let folder = folder.trim().into();
+        discovery_url(&issuer).map_err(|error| error.to_string())?;
         Ok(Self { issuer, folder })
     }
 }
@@ -62,46 +125,54 @@ pub async fn fetch(
     issuer: &TokenIssuer,
     credentials: &[IssuerCredentials],
     within: Duration,
-) -> Result<IssuerKeys> {
-    let name = issuer.name.as_str();
-    let own = credentials.iter().find(|it| it.issuer == name);
-    let (folder, ca) = (own.map(|it| it.folder.clone()), issuer.source.ca.to_vec());
-    let fetching = async {
-        let url = discovery_url(name)?;
-        let is_local = is_loopback(&url);
-        // It reads files.
-        let building = tokio::task::spawn_blocking(move || client(ca, folder.as_deref(), is_local));
-        let client = building.await??;
-        let document = get(&client, &url)
-            .await
-            .and_then(|it| key_set_url(&it, name, &url));
-        let url = document.context(url)?;
-        let keys = get(&client, &url).await.and_then(|it| keys::parse_set(&it));
-        keys.context(url)
-    };
-    let fetched = tokio::time::timeout(within, fetching).await.ok();
-    fetched.with_context(|| format!("{name} did not answer within {within:?}"))?
+) -> Result<IssuerKeys, KeyFetchError> {
+    match tokio::time::timeout(within, discover(issuer, credentials)).await {
+        Ok(fetched) => fetched,
+        Err(_elapsed) => Err(KeyFetchError::TimedOut {
+            issuer: issuer.name.as_str().to_owned(),
+            within,
+        }),
+    }
 }
 
-fn discovery_url(issuer: &str) -> Result<Url> {
+async fn discover(
+    issuer: &TokenIssuer,
+    credentials: &[IssuerCredentials],
+) -> Result<IssuerKeys, KeyFetchError> {
+    let name = issuer.name.as_str();
+    let own = credentials.iter().find(|given| given.issuer == name);
+    let folder = own.map(|own| own.folder.clone());
+    let ca = issuer.source.ca.to_vec();
+    let url = discovery_url(name)?;
+    let is_local = is_loopback(&url);
+    // It reads files.
+    let building = tokio::task::spawn_blocking(move || client(ca, folder.as_deref(), is_local));
+    let client = building.await??;
+
+    let document = get(&client, &url).await.map_err(|error| error.at(&url))?;
+    let url = key_set_url(&document, name, &url).map_err(|error| error.at(&url))?;
+    let key_set = get(&client, &url).await.map_err(|error| error.at(&url))?;
+    keys::parse_set(&key_set).map_err(|error| IssuerDocumentError::KeySet(error).at(&url))
+}
+
+fn discovery_url(issuer: &str) -> Result<Url, KeyFetchError> {
     let base = issuer.trim_end_matches('/');
     let url = Url::parse(&format!("{base}/.well-known/openid-configuration")).ok();
     let url = url.filter(|url| is_safe(url, true) && !issuer.contains(['?', '#']));
-    url.context("discovery needs an https URL (http only on loopback) without a user or a query")
+    url.ok_or(KeyFetchError::IssuerUrl)
 }
 
-fn key_set_url(document: &[u8], issuer: &str, from: &Url) -> Result<Url> {
-    let document: Value =
-        serde_json::from_slice(&epoch_core::to_utf8(document)?).context("it is not JSON")?;
-    let (named, address) = (&document["issuer"], &document["jwks_uri"]);
-    ensure!(
-        named == issuer,
-        "its issuer is {}, and the rule's must be exactly that",
-        shown(named)
-    );
-    let url = address.as_str().and_then(|it| Url::parse(it).ok());
+/// The address of the key set, from the discovery document that came `from` this issuer.
+fn key_set_url(document: &[u8], issuer: &str, from: &Url) -> Result<Url, IssuerDocumentError> {
+    let document: Value = serde_json::from_slice(&epoch_core::to_utf8(document)?)?;
+    let named = &document["issuer"];
+    if named != issuer {
+        return Err(IssuerDocumentError::OtherIssuer(shown(named)));
+    }
+    let address = &document["jwks_uri"];
+    let url = address.as_str().and_then(|text| Url::parse(text).ok());
     let url = url.filter(|url| is_safe(url, from.scheme() == "http"));
-    url.with_context(|| format!("its jwks_uri is {}, not an https URL", shown(address)))
+    url.ok_or_else(|| IssuerDocumentError::KeySetUrl(shown(address)))
 }
 
 fn is_safe(url: &Url, allows_loopback_http: bool) -> bool {
@@ -115,16 +186,23 @@ fn is_loopback(url: &Url) -> bool {
 }
 
 /// Made for each fetch, because Kubernetes replaces the files.
-fn client(mut ca: Vec<u8>, credentials: Option<&Path>, is_local: bool) -> Result<Client> {
+fn client(
+    mut ca: Vec<u8>,
+    credentials: Option<&Path>,
+    is_local: bool,
+) -> Result<Client, KeyFetchError> {
     let accepted = HeaderValue::from_static("application/json, application/jwk-set+json, */*");
     let mut headers = HeaderMap::from_iter([(ACCEPT, accepted)]);
     if let Some(folder) = credentials {
-        let unreadable = |name| format!("{} cannot be read", folder.join(name).display());
-        let token = bearer(&folder.join("token")).with_context(|| unreadable("token"))?;
+        let unreadable = |name, source| KeyFetchError::Credentials {
+            file: folder.join(name),
+            source,
+        };
+        let token = bearer(&folder.join("token")).map_err(|error| unreadable("token", error))?;
         headers.insert(AUTHORIZATION, token);
         ca = match std::fs::read(folder.join("ca.crt")) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            read => read.with_context(|| unreadable("ca.crt"))?,
+            read => read.map_err(|error| unreadable("ca.crt", error))?,
         };
     }
     let mut builder = Client::builder()
@@ -137,47 +215,41 @@ fn client(mut ca: Vec<u8>, credentials: Option<&Path>, is_local: bool) -> Result
     if !ca.is_empty() {
         builder = builder.tls_certs_only(certificates(&ca)?);
     }
-    builder
-        .build()
-        .context("the CAs cannot be loaded; install ca-certificates, or give --issuer-ca")
+    builder.build().map_err(KeyFetchError::Client)
 }
 
-fn bearer(file: &Path) -> Result<HeaderValue> {
+fn bearer(file: &Path) -> io::Result<HeaderValue> {
     let token = std::fs::read_to_string(file)?;
-    let mut value = HeaderValue::try_from(format!("Bearer {}", epoch_core::trimmed(&token)))?;
+    let header = format!("Bearer {}", epoch_core::trimmed(&token));
+    let mut value = HeaderValue::try_from(header).map_err(io::Error::other)?;
     value.set_sensitive(true);
     Ok(value)
 }
 
 /// Parses the CAs that an issuer's server is verified with. There must be at least one.
-pub fn certificates(pem: &[u8]) -> Result<Vec<Certificate>> {
+pub fn certificates(pem: &[u8]) -> Result<Vec<Certificate>, KeyFetchError> {
     let all = Certificate::from_pem_bundle(&epoch_core::to_utf8(pem)?).ok();
     all.filter(|all| !all.is_empty())
-        .context("the CA is not a certificate in PEM")
+        .ok_or(KeyFetchError::CaNotPem)
 }
 
-async fn get(client: &Client, url: &Url) -> Result<Vec<u8>> {
+async fn get(client: &Client, url: &Url) -> Result<Vec<u8>, IssuerDocumentError> {
     let sent = client.get(url.clone()).send().await;
     let mut response = sent.map_err(reqwest::Error::without_url)?;
     match response.status() {
         StatusCode::OK => {}
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-            bail!(
-                "it answers {status}: every node needs a valid token for it (--issuer-credentials)"
-            )
+            return Err(IssuerDocumentError::Denied(status));
         }
-        status if status.is_redirection() => {
-            bail!("it answers {status}, and no redirect is followed")
-        }
-        status => bail!("it answers {status}"),
+        status if status.is_redirection() => return Err(IssuerDocumentError::Redirect(status)),
+        status => return Err(IssuerDocumentError::Status(status)),
     }
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
-        ensure!(
-            body.len() <= DOCUMENT_BYTES_MAX,
-            "it is longer than {DOCUMENT_BYTES_MAX} bytes"
-        );
+        if body.len() > DOCUMENT_BYTES_MAX {
+            return Err(IssuerDocumentError::TooLong);
+        }
     }
     Ok(body)
 }
@@ -199,8 +271,9 @@ mod tests {
             ("https://a.test/x?", "https://a.test/k", false),
         ] {
             let document = serde_json::json!({"issuer": issuer, "jwks_uri": keys}).to_string();
-            let url =
-                discovery_url(issuer).and_then(|it| key_set_url(document.as_bytes(), issuer, &it));
+            let url = discovery_url(issuer).and_then(|from| {
+                key_set_url(document.as_bytes(), issuer, &from).map_err(|error| error.at(&from))
+            });
             assert_eq!(url.is_ok(), is_allowed, "{issuer} {keys}");
         }
     }

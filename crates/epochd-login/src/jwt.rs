@@ -1,6 +1,23 @@
-//! The form of an outside JWT (RFC 7519). Keys and addresses in its header are never read.
+//! Parses an outside JWT (RFC 7519), chooses the keys to verify it with, and checks its lifetime.
+//!
+//! **Invariant: only a stored key of the token's own issuer can verify it.** Keys and addresses in
+//! the header (`jwk`, `jku`, `x5c`, `x5u`) are never read, or a forger could bring its own key.
+//!
+//! # Why not `jsonwebtoken::decode`
+//!
+//! That library checks the signature (`algorithm.rs`). The rest of it, in version 12, would change
+//! which tokens log in:
+//!
+//! - Its `Header` cannot be parsed if `alg` is `ES512` or `Ed25519`, which are accepted here. For
+//!   the same reason, a refusal could not quote an unknown `alg` from it.
+//! - It accepts `"crit": ["b64"]`, and does not check `typ`.
+//! - Its `Validation` reads the host's clock, once. A node goes by the cluster's time, and checks a
+//!   cached token again at each use.
+//! - It ignores `iat`, rounds times to seconds, and does not say how early or late a token is.
+//! - It needs the key first, but the key depends on the claim `iss`. Its `insecure_decode_claims`
+//!   could read that, but takes any number of parts before the claims, and does not return the
+//!   signed text or the signature.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -8,8 +25,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_machine::{IdentityText, IdentityView};
 use serde_json::Value;
 
-use crate::keys::JwsAlgorithm;
-use crate::refusal::{LoginRefusal, shown};
+use crate::algorithm::JwsAlgorithm;
+use crate::claims::shown;
+use crate::refusal::LoginRefusal::Malformed;
+use crate::refusal::{JwtDefect, LoginRefusal};
 
 /// How far an issuer's clock may be ahead. A token is used as soon as it is made.
 const EARLY_MS_MAX: u64 = 60_000;
@@ -25,6 +44,7 @@ pub(crate) struct Jwt<'a> {
     algorithm: &'static JwsAlgorithm,
     header: Value,
     pub(crate) claims: Value,
+    /// The header and the claims as they were sent, which the signature covers.
     signed: &'a str,
     signature: Vec<u8>,
 }
@@ -39,32 +59,36 @@ pub struct TokenLifetime {
 
 impl<'a> Jwt<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, LoginRefusal> {
-        use LoginRefusal::Malformed;
-        const PARTS: LoginRefusal = Malformed("it does not have three parts");
-        let (signed, signature) = text.rsplit_once('.').ok_or(PARTS)?;
-        let (header, claims) = signed.split_once('.').ok_or(PARTS)?;
-        let header = object(header).ok_or(Malformed("its header is not JSON in base64url"))?;
+        let (signed, signature) = text.rsplit_once('.').ok_or(Malformed(JwtDefect::Parts))?;
+        let (header, claims) = signed.split_once('.').ok_or(Malformed(JwtDefect::Parts))?;
+        let header = object(header).ok_or(Malformed(JwtDefect::Header))?;
         check_type(&header["typ"])?;
         if header.get("crit").is_some() {
-            return Err(Malformed(
-                "its header has crit, and no extension is supported",
-            ));
+            return Err(Malformed(JwtDefect::CriticalExtension));
         }
-        let algorithm = header["alg"].as_str().and_then(JwsAlgorithm::named);
-        let signature = URL_SAFE_NO_PAD.decode(signature).ok();
+        let Some(algorithm) = header["alg"].as_str().and_then(JwsAlgorithm::named) else {
+            return Err(LoginRefusal::Algorithm(shown(&header["alg"])));
+        };
+        let claims = object(claims).ok_or(Malformed(JwtDefect::Claims))?;
+        let Ok(signature) = URL_SAFE_NO_PAD.decode(signature) else {
+            return Err(Malformed(JwtDefect::Signature));
+        };
         Ok(Self {
-            algorithm: algorithm.ok_or_else(|| LoginRefusal::Algorithm(shown(&header["alg"])))?,
-            claims: object(claims).ok_or(Malformed("its claims are not JSON in base64url"))?,
-            signature: signature.ok_or(Malformed("its signature is not base64url"))?,
+            algorithm,
             header,
+            claims,
             signed,
+            signature,
         })
     }
 
     /// Checks the signature, and returns the issuer that made it.
     pub(crate) fn verify(&self, known: &IdentityView) -> Result<IdentityText, LoginRefusal> {
-        let (named, id) = (&self.claims["iss"], &self.header["kid"]);
-        let issuer = named.as_str().and_then(|it| IdentityText::parse(it).ok());
+        let named = &self.claims["iss"];
+        let id = &self.header["kid"];
+        let issuer = named
+            .as_str()
+            .and_then(|name| IdentityText::parse(name).ok());
         let issuer = issuer.filter(|issuer| known.issuer(issuer).is_some());
         let issuer = issuer.ok_or_else(|| LoginRefusal::Issuer(shown(named)))?;
         let key_id = id.as_str().filter(|id| !id.is_empty());
@@ -73,7 +97,8 @@ impl<'a> Jwt<'a> {
             _ => self.algorithm.fits(key),
         });
         let keys = Vec::from_iter(keys.take(KEYS_TRIED_MAX));
-        let (signed, signature) = (self.signed.as_bytes(), &self.signature);
+        let signed = self.signed.as_bytes();
+        let signature = &self.signature;
         if keys
             .iter()
             .any(|key| self.algorithm.verifies(key, signed, signature))
@@ -90,19 +115,23 @@ impl<'a> Jwt<'a> {
         }
     }
 
+    /// From the later of `nbf` and `iat`, until `exp`.
     pub(crate) fn lifetime(&self) -> Result<TokenLifetime, LoginRefusal> {
-        let time_ms = |name| {
-            let wrong = LoginRefusal::Malformed("exp, nbf and iat must be seconds since 1970");
-            self.claims
-                .get(name)
-                .map(|it| to_ms(it).ok_or(wrong))
-                .transpose()
-        };
-        let endless = LoginRefusal::Malformed("it has no exp, so it would never expire");
+        let not_before_ms = self.time_ms("nbf")?;
+        let issued_ms = self.time_ms("iat")?;
+        let expires_ms = self.time_ms("exp")?;
         Ok(TokenLifetime {
-            begins_ms: time_ms("nbf")?.max(time_ms("iat")?).unwrap_or(0),
-            expires_ms: time_ms("exp")?.ok_or(endless)?,
+            begins_ms: not_before_ms.max(issued_ms).unwrap_or(0),
+            expires_ms: expires_ms.ok_or(Malformed(JwtDefect::NoExpiry))?,
         })
+    }
+
+    /// `None` if the token lacks this claim.
+    fn time_ms(&self, claim: &str) -> Result<Option<u64>, LoginRefusal> {
+        let Some(seconds) = self.claims.get(claim) else {
+            return Ok(None);
+        };
+        to_ms(seconds).map(Some).ok_or(Malformed(JwtDefect::Time))
     }
 }
 
@@ -118,23 +147,6 @@ impl TokenLifetime {
             Ok(())
         }
     }
-}
-
-/// A claim by its top-level name, or by a JSON pointer (RFC 6901). A missing one is null.
-pub(crate) fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
-    match name.starts_with('/') {
-        true => claims.pointer(name).unwrap_or(&Value::Null),
-        false => &claims[name],
-    }
-}
-
-/// A string, an integer or a boolean as text. Other numbers are rounded, so two could look equal.
-pub(crate) fn claim_text(value: &Value) -> Option<Cow<'_, str>> {
-    let is_exact = value.is_boolean() || value.is_i64() || value.is_u64();
-    value
-        .as_str()
-        .map(Cow::from)
-        .or_else(|| is_exact.then(|| value.to_string().into()))
 }
 
 fn to_ms(seconds: &Value) -> Option<u64> {

@@ -1,4 +1,5 @@
-//! Patterns of subjects and claims. `*` stands for any text without a colon; at the end, for any text.
+//! Patterns of subjects and claims. `*` stands for any text without a colon; at the end, for any
+//! text.
 //!
 //! Issuers separate a subject's fields by colons. If an inner `*` could span them, a name that the
 //! workload chooses, such as a branch's, could imitate the fields after it.
@@ -6,11 +7,12 @@
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let mut fields = text.split(':');
     let mut wanted = pattern.split(':');
-    wanted.all(|wanted| {
+    let all_match = wanted.all(|wanted| {
         fields
             .next()
             .is_some_and(|field| matches_field(wanted, field))
-    }) && (pattern.ends_with('*') || fields.next().is_none())
+    });
+    all_match && (pattern.ends_with('*') || fields.next().is_none())
 }
 
 fn matches_field(pattern: &str, text: &str) -> bool {
@@ -18,7 +20,9 @@ fn matches_field(pattern: &str, text: &str) -> bool {
         return pattern == text;
     };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = text.strip_prefix(start).and_then(|it| it.strip_suffix(end));
+    let inner = text
+        .strip_prefix(start)
+        .and_then(|rest| rest.strip_suffix(end));
     inner.is_some_and(|inner| {
         let mut pieces = middle.split('*');
         pieces

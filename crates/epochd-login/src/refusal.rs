@@ -1,18 +1,19 @@
 //! Why a JWT is refused.
 //!
-//! A message repeats only values of the token itself, never those of a rule: anyone can get a validly
-//! signed token from a public issuer.
+//! A message repeats only values of the token itself, never those of a rule: anyone can get a
+//! validly signed token from a public issuer.
 
 use epoch_core::Principal;
 use epoch_machine::IdentityText;
-use serde_json::Value;
+
+use crate::template::UnfitPrincipal;
 
 /// Each message ends with the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum LoginRefusal {
     #[error("the token is not a valid JWT: {0}; send it exactly as its issuer made it")]
-    Malformed(&'static str),
+    Malformed(JwtDefect),
     #[error(
         "this is an epoch certificate, which is for resources and logs nobody in; send your platform's token"
     )]
@@ -56,7 +57,7 @@ pub enum LoginRefusal {
     )]
     Claim { claim: String, value: String },
     #[error("the token gives no principal: {0}; ask an operator to change the rule's principal")]
-    Principal(String),
+    Principal(UnfitPrincipal),
     #[error(
         "the token's claims give the principal {0}, which is an operator; ask for a rule with a fixed principal, or to have operate revoked"
     )]
@@ -73,16 +74,22 @@ impl LoginRefusal {
     }
 }
 
-/// An untrusted value as JSON, cut to a length that suits a message.
-pub(crate) fn shown(value: &Value) -> String {
-    const BYTES_MAX: usize = 260;
-    if value.is_null() {
-        return "missing".to_owned();
-    }
-    let mut text = value.to_string();
-    if text.len() > BYTES_MAX {
-        text.truncate(text.floor_char_boundary(BYTES_MAX));
-        text.push('…');
-    }
-    text
+/// What is wrong with a token's form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum JwtDefect {
+    #[error("it does not have three parts")]
+    Parts,
+    #[error("its header is not JSON in base64url")]
+    Header,
+    #[error("its header has crit, and no extension is supported")]
+    CriticalExtension,
+    #[error("its claims are not JSON in base64url")]
+    Claims,
+    #[error("its signature is not base64url")]
+    Signature,
+    #[error("exp, nbf and iat must be seconds since 1970")]
+    Time,
+    #[error("it has no exp, so it would never expire")]
+    NoExpiry,
 }

@@ -3,17 +3,55 @@
 use std::cmp::Reverse;
 
 use epoch_core::Principal;
-use epoch_machine::{ClaimMatch, IdentityRule, TokenLabel};
+use epoch_machine::{ClaimMatch, IdentityRule, IdentityText, TokenLabel};
 use serde_json::Value;
 
-use crate::jwt::{claim, claim_text};
+use crate::claims::{claim, claim_text, shown};
 use crate::pattern;
-use crate::refusal::{LoginRefusal, shown};
-use crate::template::PrincipalTemplate;
+use crate::refusal::LoginRefusal;
+use crate::template::{PrincipalTemplate, PrincipalTemplateError, UnfitPrincipal};
 
-/// Refuses a rule that would admit strangers, or let a workload choose another's principal. The
-/// error has the field and the reason.
-pub fn check(rule: &IdentityRule) -> Result<(), (&'static str, String)> {
+/// Why a rule is not stored.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum IdentityRuleError {
+    #[error("give 1 to 64 of A-Z, a-z, 0-9, '.', '_' and '-'")]
+    Name,
+    #[error("it is not a pattern; give the exact audience that names this cluster")]
+    AudiencePattern,
+    #[error(
+        "{subject} could match anyone's workload; give an exact subject, or a kind and a whole \
+         owner before the first *, as in repo:acme/* or system:serviceaccount:agents:*, or an \
+         exact claim: GitHub's repository_owner_id or repository_id, or a Keycloak role that \
+         is no default, in /realm_access/roles or /resource_access/CLIENT/roles"
+    )]
+    OpenSubject { subject: IdentityText },
+    #[error(transparent)]
+    Template(#[from] PrincipalTemplateError),
+    #[error(
+        "a workload could take another principal's name; begin with the rule's name and a \
+         colon, as in {name}:{principal}"
+    )]
+    UnreservedPrincipal {
+        name: IdentityText,
+        principal: IdentityText,
+    },
+}
+
+impl IdentityRuleError {
+    /// The field of the rule that must change.
+    pub fn field(&self) -> &'static str {
+        match self {
+            Self::Name => "name",
+            Self::AudiencePattern => "audience",
+            Self::OpenSubject { .. } => "subject",
+            Self::Template(_) | Self::UnreservedPrincipal { .. } => "principal",
+        }
+    }
+}
+
+/// Refuses a rule that would admit strangers, or let a workload choose another's principal.
+pub fn check(rule: &IdentityRule) -> Result<(), IdentityRuleError> {
     let IdentityRule {
         name,
         subject,
@@ -21,35 +59,28 @@ pub fn check(rule: &IdentityRule) -> Result<(), (&'static str, String)> {
         ..
     } = rule;
     if TokenLabel::parse(name.as_str()).is_err() {
-        let why = "give 1 to 64 of A-Z, a-z, 0-9, '.', '_' and '-'";
-        return Err(("name", why.to_owned()));
+        return Err(IdentityRuleError::Name);
     }
     if rule.audience.as_str().contains('*') {
-        let why = "it is not a pattern; give the exact audience that names this cluster";
-        return Err(("audience", why.to_owned()));
+        return Err(IdentityRuleError::AudiencePattern);
     }
     if !pattern::names_owner(subject.as_str()) && !rule.claims.iter().any(excludes_strangers) {
-        let why = format!(
-            "{subject} could match anyone's workload; give an exact subject, or a kind and a whole \
-             owner before the first *, as in repo:acme/* or system:serviceaccount:agents:*, or an \
-             exact claim: GitHub's repository_owner_id or repository_id, or a Keycloak role that \
-             is no default, in /realm_access/roles or /resource_access/CLIENT/roles"
-        );
-        return Err(("subject", why));
+        return Err(IdentityRuleError::OpenSubject {
+            subject: subject.clone(),
+        });
     }
-    PrincipalTemplate::parse(principal.as_str()).map_err(|why| ("principal", why.to_owned()))?;
+    PrincipalTemplate::parse(principal.as_str())?;
     if rule.builds_principals() && !rule.reserves(principal.as_str()) {
-        let why = format!(
-            "a workload could take another principal's name; begin with the rule's name and a \
-             colon, as in {name}:{principal}"
-        );
-        return Err(("principal", why));
+        return Err(IdentityRuleError::UnreservedPrincipal {
+            name: name.clone(),
+            principal: principal.clone(),
+        });
     }
     Ok(())
 }
 
-/// Whether only an owner or an administrator can give a workload this claim. Most claims are not so:
-/// anyone's repository can have `ref=refs/heads/main`. So an unknown claim does not count.
+/// Whether only an owner or an administrator can give a workload this claim. Most claims are not
+/// so: anyone's repository can have `ref=refs/heads/main`. So an unknown claim does not count.
 fn excludes_strangers(wanted: &ClaimMatch) -> bool {
     let value = wanted.value.as_str();
     let path = Vec::from_iter(wanted.claim.as_str().split('/'));
@@ -71,7 +102,8 @@ pub(crate) fn choose<'a>(
     mut rules: Vec<&'a IdentityRule>,
     claims: &Value,
 ) -> Result<(&'a IdentityRule, Principal), LoginRefusal> {
-    let (audience, subject) = (&claims["aud"], &claims["sub"]);
+    let audience = &claims["aud"];
+    let subject = &claims["sub"];
     rules.retain(|rule| each(audience).any(|one| one == rule.audience.as_str()));
     if rules.is_empty() {
         return Err(LoginRefusal::Audience(shown(audience)));
@@ -81,12 +113,9 @@ pub(crate) fn choose<'a>(
     rules.sort_by_key(|rule| precedence(rule));
     let mut first_mismatch = None;
     for rule in rules {
-        let Some(unmet) = rule.claims.iter().find(|it| !is_met(it, claims)) else {
-            let template = PrincipalTemplate::parse(rule.principal.as_str());
-            let principal = template
-                .map_err(str::to_owned)
-                .and_then(|it| it.fill(claims));
-            return Ok((rule, principal.map_err(LoginRefusal::Principal)?));
+        let Some(unmet) = rule.claims.iter().find(|wanted| !is_met(wanted, claims)) else {
+            let principal = principal_for(rule, claims).map_err(LoginRefusal::Principal)?;
+            return Ok((rule, principal));
         };
         first_mismatch.get_or_insert_with(|| LoginRefusal::Claim {
             claim: unmet.claim.to_string(),
@@ -94,6 +123,10 @@ pub(crate) fn choose<'a>(
         });
     }
     Err(first_mismatch.unwrap_or_else(|| LoginRefusal::Subject(shown(subject))))
+}
+
+fn principal_for(rule: &IdentityRule, claims: &Value) -> Result<Principal, UnfitPrincipal> {
+    PrincipalTemplate::parse(rule.principal.as_str())?.fill(claims)
 }
 
 /// The lowest wins. So a wider rule that is added later changes no running workload's principal.

@@ -1,19 +1,32 @@
 //! When the put of one rule may change the keys that other rules rely on.
 //!
-//! Keys are stored by the issuer's name, and two signers can have one name: many Kubernetes clusters
-//! call themselves `https://kubernetes.default.svc.cluster.local`. If a rule for the second signer
-//! brought its keys, that signer's tokens would pass the first one's rules.
+//! Keys are stored by the issuer's name, and two signers can have one name: many Kubernetes
+//! clusters call themselves `https://kubernetes.default.svc.cluster.local`. If a rule for the
+//! second signer brought its keys, that signer's tokens would pass the first one's rules.
 //!
-//! The leader checks this before it proposes. The state machine does not, because entries that are in
-//! a log already must apply as they did.
+//! The leader checks this before it proposes. The state machine does not, because entries that are
+//! in a log already must apply as they did.
 
 use std::collections::BTreeSet;
 
 use epoch_machine::commands::PutIdentityRule;
-use epoch_machine::{IdentityView, IssuerKey};
+use epoch_machine::{IdentityText, IdentityView, IssuerKey};
 
-/// Refuses keys that may be another signer's. The error is the reason.
-pub fn check(put: &PutIdentityRule, known: &IdentityView) -> Result<(), String> {
+/// The new keys may be another signer's.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the rule {rule} trusts other keys for {issuer}, and the owner of the new keys could log in \
+     through it; if they belong to another cluster, give that cluster its own issuer name; to \
+     rotate keys, put an existing rule with a set that keeps a current key"
+)]
+pub struct ForeignIssuerKeys {
+    /// Another rule, which relies on the stored keys.
+    rule: IdentityText,
+    issuer: IdentityText,
+}
+
+/// Refuses keys that may be another signer's.
+pub fn check(put: &PutIdentityRule, known: &IdentityView) -> Result<(), ForeignIssuerKeys> {
     let issuer = &put.rule.issuer;
     let (Some(source), Some(stored)) = (&put.source, known.issuer(issuer)) else {
         return Ok(());
@@ -26,18 +39,17 @@ pub fn check(put: &PutIdentityRule, known: &IdentityView) -> Result<(), String> 
     let new_keys = BTreeSet::from_iter(put.keys.iter().map(material));
     // The next background fetch would store these keys too.
     let is_refetch = !source.is_fixed && *source == stored.source;
-    // Only a rule that has the issuer already rotates its keys. A key that stays shows the same signer.
+    // Only a rule that has the issuer already rotates its keys. A key that stays shows the same
+    // signer.
     let has_issuer = rules().any(|rule| rule.name == put.rule.name);
     let is_rotation = has_issuer && !new_keys.is_disjoint(&old_keys);
     if new_keys == old_keys || is_refetch || is_rotation {
         return Ok(());
     }
-    Err(format!(
-        "the rule {} trusts other keys for {issuer}, and the owner of the new keys could log in \
-         through it; if they belong to another cluster, give that cluster its own issuer name; to \
-         rotate keys, put an existing rule with a set that keeps a current key",
-        other.name
-    ))
+    Err(ForeignIssuerKeys {
+        rule: other.name.clone(),
+        issuer: issuer.clone(),
+    })
 }
 
 /// What identifies a key. Two signers can use the same `kid`.

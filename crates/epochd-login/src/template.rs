@@ -1,13 +1,40 @@
 //! A principal with `{claim}` in it. Different values never give the same principal: a separator
 //! follows each claim but the last, and that claim's value must not contain it.
 
-use epoch_core::Principal;
+use epoch_core::{NameError, Principal};
 use serde_json::Value;
 
-use crate::jwt::{claim, claim_text};
-use crate::refusal::shown;
+use crate::claims::{claim, claim_text, shown};
 
 const SEPARATORS: [char; 2] = [':', '/'];
+
+/// Why a rule's principal is not a valid template.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum PrincipalTemplateError {
+    #[error("write each claim in one pair of braces, as in {{sub}}")]
+    Braces,
+    #[error("put : or / between two claims, or two workloads could get the same name")]
+    NoSeparator,
+}
+
+/// Why a token's claims give no principal.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum UnfitPrincipal {
+    #[error(transparent)]
+    Template(#[from] PrincipalTemplateError),
+    #[error("its claim {claim} is {value} (a nested claim is written /outer/inner)")]
+    NoText { claim: String, value: String },
+    #[error("its claim {claim} is {value}, which contains the separator {separator}")]
+    Separator {
+        claim: String,
+        value: String,
+        separator: char,
+    },
+    #[error(transparent)]
+    Name(#[from] NameError),
+}
 
 pub(crate) struct PrincipalTemplate<'a> {
     start: &'a str,
@@ -16,39 +43,50 @@ pub(crate) struct PrincipalTemplate<'a> {
 }
 
 impl<'a> PrincipalTemplate<'a> {
-    pub(crate) fn parse(text: &'a str) -> Result<Self, &'static str> {
-        const BRACES: &str = "write each claim in one pair of braces, as in {sub}";
+    pub(crate) fn parse(text: &'a str) -> Result<Self, PrincipalTemplateError> {
         let mut pieces = text.split('{');
-        let start = pieces.next().filter(|it| !it.contains('}')).ok_or(BRACES)?;
+        let start = pieces
+            .next()
+            .filter(|start| !start.contains('}'))
+            .ok_or(PrincipalTemplateError::Braces)?;
         let claims = pieces.map(|piece| {
             let (name, after) = piece.split_once('}')?;
             (!name.trim().is_empty() && !after.contains('}')).then_some((name.trim(), after))
         });
-        let claims: Vec<_> = claims.collect::<Option<_>>().ok_or(BRACES)?;
+        let claims: Vec<_> = claims
+            .collect::<Option<_>>()
+            .ok_or(PrincipalTemplateError::Braces)?;
         let mut inner = claims.iter().rev().skip(1);
         if !inner.all(|(_, after)| after.starts_with(SEPARATORS)) {
-            return Err("put : or / between two claims, or two workloads could get the same name");
+            return Err(PrincipalTemplateError::NoSeparator);
         }
         Ok(Self { start, claims })
     }
 
-    pub(crate) fn fill(&self, claims: &Value) -> Result<Principal, String> {
+    pub(crate) fn fill(&self, claims: &Value) -> Result<Principal, UnfitPrincipal> {
         let mut principal = self.start.to_owned();
         for (number, (name, after)) in (1..).zip(&self.claims) {
             let value = claim(claims, name);
-            let unfit = || format!("its claim {name} is {}", shown(value));
-            let text = claim_text(value).filter(|text| !text.is_empty());
-            let text = text.ok_or_else(|| unfit() + " (a nested claim is written /outer/inner)")?;
-            let separator = after.chars().next().filter(|_| number < self.claims.len());
-            if let Some(separator) = separator.filter(|it| text.contains(*it)) {
-                return Err(format!(
-                    "{}, which contains the separator {separator}",
-                    unfit()
-                ));
+            let Some(text) = claim_text(value).filter(|text| !text.is_empty()) else {
+                return Err(UnfitPrincipal::NoText {
+                    claim: (*name).to_owned(),
+                    value: shown(value),
+                });
+            };
+            let is_last = number == self.claims.len();
+            if !is_last
+                && let Some(separator) = after.chars().next()
+                && text.contains(separator)
+            {
+                return Err(UnfitPrincipal::Separator {
+                    claim: (*name).to_owned(),
+                    value: shown(value),
+                    separator,
+                });
             }
             principal.extend([&*text, after]);
         }
-        Principal::parse(&principal).map_err(|error| error.to_string())
+        Principal::parse(&principal).map_err(UnfitPrincipal::Name)
     }
 }
 

@@ -1,15 +1,16 @@
 //! A presented JWT with what the rules say of it, and the cache of accepted ones.
 //!
-//! A result counts only for the rules and keys that gave it, and the time is checked at each use. So
-//! neither the cache nor an open stream outlives a rule, a key or the token.
+//! A result counts only for the rules and keys that gave it, and the time is checked at each use.
+//! So neither the cache nor an open stream outlives a rule, a key or the token.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use epoch_core::Principal;
 use epoch_machine::{IdentityRule, IdentityView, State, TokenHash};
+use parking_lot::Mutex;
 
 use crate::jwt::{Jwt, TokenLifetime};
 use crate::refusal::LoginRefusal;
@@ -42,8 +43,13 @@ pub struct WorkloadToken {
     pub text: Arc<str>,
     /// The SHA-256 of the text.
     pub hash: TokenHash,
-    /// With the [version](State::identity_version) that it is for.
-    result: ArcSwap<(u128, LoginResult)>,
+    last: ArcSwap<VersionedLogin>,
+}
+
+/// A result, and the [version](State::identity_version) of the rules and keys that gave it.
+struct VersionedLogin {
+    version: u128,
+    result: LoginResult,
 }
 
 impl WorkloadToken {
@@ -65,12 +71,16 @@ impl WorkloadToken {
 
     /// What the state's rules and keys say, whatever the time is.
     pub fn result(&self, state: &State) -> LoginResult {
-        let (last, version) = (self.result.load(), state.identity_version());
-        if last.0 == version {
-            return last.1.clone();
+        let last = self.last.load();
+        let version = state.identity_version();
+        if last.version == version {
+            return last.result.clone();
         }
         let result = evaluate(&self.text, &state.identity());
-        self.result.store(Arc::new((version, result.clone())));
+        self.last.store(Arc::new(VersionedLogin {
+            version,
+            result: result.clone(),
+        }));
         result
     }
 }
@@ -107,6 +117,7 @@ fn evaluate(text: &str, known: &IdentityView) -> LoginResult {
 #[derive(Default)]
 pub struct WorkloadTokens(Mutex<TokenGenerations>);
 
+/// When the young generation is full, it replaces the old one.
 #[derive(Default)]
 struct TokenGenerations {
     young: HashMap<Arc<str>, Arc<WorkloadToken>>,
@@ -115,18 +126,18 @@ struct TokenGenerations {
 }
 
 impl WorkloadTokens {
-    fn lock(&self) -> MutexGuard<'_, TokenGenerations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Checks a token while holding no lock, and caches it if a rule accepts it. Also returns whether one did.
+    /// Checks a token while holding no lock, and caches it if a rule accepts it. Also returns
+    /// whether one did.
     pub fn check(&self, text: &str, known: &IdentityView) -> (Arc<WorkloadToken>, bool) {
         let result = evaluate(text, known);
         let is_accepted = result.is_ok();
         let token = Arc::new(WorkloadToken {
             text: text.into(),
             hash: hash_of_token(text),
-            result: ArcSwap::from_pointee((known.version, result)),
+            last: ArcSwap::from_pointee(VersionedLogin {
+                version: known.version,
+                result,
+            }),
         });
         if is_accepted {
             self.insert(&token);
@@ -136,7 +147,7 @@ impl WorkloadTokens {
 
     /// The cached token with this text.
     pub fn get(&self, text: &str) -> Option<Arc<WorkloadToken>> {
-        let cache = self.lock();
+        let cache = self.0.lock();
         cache
             .young
             .get(text)
@@ -145,9 +156,10 @@ impl WorkloadTokens {
     }
 
     fn insert(&self, token: &Arc<WorkloadToken>) {
-        let mut cache = self.lock();
+        let mut cache = self.0.lock();
         if cache.young_bytes >= GENERATION_BYTES_MAX {
-            (cache.old, cache.young_bytes) = (std::mem::take(&mut cache.young), 0);
+            cache.old = std::mem::take(&mut cache.young);
+            cache.young_bytes = 0;
         }
         cache.young_bytes += token.text.len();
         cache

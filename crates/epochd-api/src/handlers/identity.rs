@@ -79,7 +79,7 @@ impl Api {
     /// A source that does not work is refused now, instead of each workload later.
     async fn first_keys(&self, issuer: &TokenIssuer) -> Result<IssuerKeys> {
         let why = match self.node.fetch_keys(issuer, fetch::FETCH_WITHIN).await {
-            Ok(keys) if keys.is_empty() => keys::NO_KEYS.to_owned(),
+            Ok(keys) if keys.is_empty() => keys::KeySetError::NoUsableKey.to_string(),
             Ok(keys) => return Ok(keys),
             Err(error) => format!(
                 "node {} cannot fetch its keys: {error:#}; check the address, or give the issuer's \
@@ -159,7 +159,7 @@ fn parse_rule(request: &v1::PutIdentityRuleRequest) -> Result<IdentityRule> {
         claims: BoundedList::new(claims.collect::<Result<_>>()?).in_field("claims")?,
         principal: text("principal", &request.principal)?,
     };
-    rule::check(&rule).map_err(|(field, why)| ApiError::field(field, why))?;
+    rule::check(&rule).map_err(|error| ApiError::field(error.field(), error))?;
     Ok(rule)
 }
 
@@ -186,9 +186,9 @@ fn parse_source(
     source.is_fixed = true;
     let why = match keys::parse_set(json.as_bytes()) {
         _ if discovers => "these are never fetched; leave out discovery and ca".to_owned(),
-        Ok(keys) if keys.is_empty() => keys::NO_KEYS.to_owned(),
+        Ok(keys) if keys.is_empty() => keys::KeySetError::NoUsableKey.to_string(),
         Ok(keys) => return Ok((Some(source), keys)),
-        Err(error) => format!("{error:#}"),
+        Err(error) => epoch_core::error_chain(&error),
     };
     Err(ApiError::field("keys", why))
 }

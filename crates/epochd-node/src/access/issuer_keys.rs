@@ -167,6 +167,9 @@ impl Node {
     ) -> anyhow::Result<IssuerKeys> {
         self.metrics.issuer_fetches.increment(1);
         let fetched = Box::pin(fetch::fetch(issuer, &self.key_fetches.credentials, within)).await;
-        fetched.inspect_err(|_| self.metrics.issuer_fetches_failed.increment(1))
+        if fetched.is_err() {
+            self.metrics.issuer_fetches_failed.increment(1);
+        }
+        Ok(fetched?)
     }
 }
