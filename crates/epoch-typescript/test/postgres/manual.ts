@@ -1,4 +1,4 @@
-// The examples of typescript-postgres.md. They also show that each driver's `tx` has its own type.
+// The manual's PostgreSQL examples. They also show that each driver's `tx` has its own type.
 
 import { eq } from 'drizzle-orm';
 import { drizzle } from 'drizzle-orm/node-postgres';
