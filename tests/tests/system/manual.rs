@@ -35,7 +35,7 @@ macro_rules! pages {
 
 pages! {
     the_readme_runs_as_printed: README in Empty;
-    the_quickstart_runs_as_printed: "README.md" in Empty;
+    the_quickstart_runs_as_printed: "start/quickstart.md" in Empty;
     the_http_page_runs_as_printed: "workers/http.md" in Checkout;
     the_run_page_runs_as_printed: "workers/run.md" in Checkout;
     the_history_page_runs_as_printed: "operate/history.md" in Checkout;
