@@ -11,6 +11,7 @@ export CARGO_TARGET_DIR=$target
 
 PROGRAMS=(epochd epochctl epoch-gateway)
 # The last release. A cluster must roll from it and back, and its public Rust API must still hold.
+# shellcheck disable=SC2034
 RELEASE_COMMIT=67c571e
 
 # fail MESSAGE [EXIT_CODE]
