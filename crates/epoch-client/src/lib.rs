@@ -8,6 +8,8 @@
 //! of the TTL, at least two keepalives in a row may be lost. On a new connection the first answer takes three
 //! round trips, and each must be shorter than [`Options::attempt_timeout`].
 //!
+//! Contributors: the [map of the source files](#source-files) ends this page.
+//!
 //! # Depend on it
 //!
 //! The crate is not on a registry: give its path in a checkout, or use `git`.

@@ -30,7 +30,7 @@
 //! | | `effect.rs` | Which statuses and errors mean done, not done or in doubt. |
 //! | | `addressee.rs` | Where a call goes and for whom, and so who may get its replay. |
 //! | Checks | `check.rs`, `check/evidence.rs` | The GET that resolves a doubt; what its answer proves. |
-//! | | `http/checks.rs`, `http/logins.rs` | Sending checks, with the callers' credentials. |
+//! | | `http/checks.rs`, `http/logins.rs` | When checks are sent and repeated; the callers' credentials that they carry. |
 //! | HTTP | `http.rs`, `http/server.rs`, `http/tls.rs`, `http/site.rs` | The listener, and what a reload replaces. |
 //! | | `http/dispatch.rs`, `http/route.rs` | Sorting requests, and the gateway's own endpoints; matching routes. |
 //! | | `http/body.rs`, `http/request.rs`, `http/host.rs` | The memory for bodies; refusing ambiguous requests; DNS rebinding. |

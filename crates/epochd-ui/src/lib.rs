@@ -11,8 +11,8 @@
 //! | `sign_in.rs`, `access.rs` | How a browser presents a token; the permission that each page needs. |
 //! | `selection.rs`, `content.rs` | Which scopes the viewer asks for and may read; which of the two pages that is. |
 //! | `overview.rs`, `handovers.rs` | The cluster's page; the latest changes of holder. |
-//! | `scope.rs`, `timeline.rs` | A scope's page; its grants, from the history. |
-//! | `html.rs`, `text.rs` | Rendering, and errors as pages; names, numbers and times. |
+//! | `scope.rs`, `timeline.rs` | A scope's page; fetching its past grants from the history. |
+//! | `html.rs`, `text.rs` | Rendering, and errors as pages; how every name, number, time and duration is written. |
 //! | `../templates/` | The HTML, style and script. |
 
 mod access;

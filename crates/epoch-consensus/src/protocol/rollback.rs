@@ -224,9 +224,9 @@ impl RollbackDetector {
     /// Records a position that a verified peer reports, its own or another node's. It counts only
     /// if `process` is verified here too: a later process may rightly have started with less.
     ///
-    /// Under this node's own leadership only acknowledgements count. Otherwise
-    /// [`Self::record_conflict`] would declare a peer lost for an answer sent before it had the
-    /// entry.
+    /// Under this node's own leadership only acknowledgements count. [`Self::acknowledged`] reads
+    /// that position as "the peer has this leader's entries up to here", and a conflict at or below
+    /// it marks the peer lost for good. So it must come from the peer's own answer to an append.
     pub(crate) fn record_gossip(
         &mut self,
         node: NodeId,
