@@ -1,4 +1,4 @@
-//! The transport of one fenced call wait_ended stdio.
+//! The transport of one fenced call over stdio.
 //!
 //! A call can wait at the gate for seconds. So just before it is sent, this checks that its client,
 //! the front and the grant of `epochctl run` are still there.
