@@ -4,7 +4,7 @@
 //! suspended, so a holder that measured its lease by it would wake up and still count on a lease
 //! that the cluster has ended.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -39,7 +39,14 @@ pub fn since(earlier: Duration) -> Duration {
 }
 
 /// The time since 1970, or zero for a clock that is set before it. It can step in both directions.
+///
+/// It is read through the C library, so under `faketime` a client agrees with the rest of its process.
 pub fn wall() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// [`wall`] for a node. On Linux, no preloaded library can shift it.
+pub fn kernel_wall() -> Duration {
     read(ClockId::Realtime)
 }
 

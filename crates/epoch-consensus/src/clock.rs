@@ -35,7 +35,7 @@ pub fn boot() -> Duration {
 
 /// Time since 1970; zero for a clock set before it.
 pub fn wall() -> Duration {
-    let real = || drills::shift_wall_clock(epoch_clock::wall());
+    let real = || drills::shift_wall_clock(epoch_clock::kernel_wall());
     os::simulated().map_or_else(real, |machine| machine.wall)
 }
 
