@@ -43,9 +43,22 @@ const ALIASES: &[(&str, &str)] = &[
         "epochd_node::leases::renewals::replicate",
     ),
     ("epochd::node::trust", "epochd_node::signing::trust"),
-    ("epochd::node", "epochd_node"),
+    ("epochd::node::", "epochd_node::"),
     ("epochd::tls", "epochd_net::tls"),
     ("epochd::traces", "epochd_node::monitoring::traces"),
+];
+
+/// The modules of `epochd_node` that log, and were in `epochd::node`. The whole crate would be too
+/// much: `epochd::node=off` would then hide failed backups too.
+const FORMER_NODE_MODULES: &[&str] = &[
+    "access::denials",
+    "history",
+    "leader",
+    "leases",
+    "monitoring::clock_status",
+    "node",
+    "signing",
+    "start",
 ];
 
 /// Set once the log has started.
@@ -145,6 +158,8 @@ fn directives(given: &str) -> String {
     parts.splice(0..0, of_consensus.collect::<Vec<_>>());
     let of_crates = parts.iter().filter_map(|part| aliased_directive(part));
     parts.splice(0..0, of_crates.collect::<Vec<_>>());
+    let of_node = parts.iter().flat_map(|part| node_directives(part));
+    parts.splice(0..0, of_node.collect::<Vec<_>>());
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
         parts.push(if parts.is_empty() { "info" } else { "warn" }.to_owned());
     }
@@ -170,6 +185,18 @@ fn aliased_directive(part: &str) -> Option<String> {
     })
 }
 
+/// The same directive for each of the [`FORMER_NODE_MODULES`], if it names `epochd::node`.
+fn node_directives(part: &str) -> Vec<String> {
+    let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
+    if module != "epochd::node" {
+        return Vec::new();
+    }
+    FORMER_NODE_MODULES
+        .iter()
+        .map(|module| format!("epochd_node::{module}={level}"))
+        .collect()
+}
+
 /// Translates the level names of syslog and Python, and leaves other words unchanged.
 fn level(name: &str) -> &str {
     match name.to_ascii_lowercase().as_str() {
@@ -182,7 +209,20 @@ fn level(name: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use tracing::{Level, enabled};
+
     use super::*;
+
+    #[test]
+    fn a_filter_for_the_former_node_module_covers_only_its_own_lines() {
+        let filter = directives("info,epochd::node::denials=warn,epochd::node=off");
+        let log = tracing_subscriber::fmt().with_env_filter(filter).finish();
+        let _in_use = tracing::subscriber::set_default(log);
+        assert!(!enabled!(target: "epochd_node::leader", Level::WARN));
+        assert!(enabled!(target: "epochd_node::access::denials", Level::WARN));
+        assert!(enabled!(target: "epochd_node::access::issuer_keys", Level::WARN));
+        assert!(enabled!(target: "epochd_node::backup_schedule", Level::WARN));
+    }
 
     #[test]
     fn no_spelling_of_a_filter_hides_errors() {
