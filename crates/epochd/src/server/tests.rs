@@ -12,7 +12,7 @@ use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epochd_api::PeerService;
 use epochd_net::connections::{Connections, Http2Limits, serve};
 use epochd_net::tls::{PeerTls, incoming};
-use epochd_node::{Foundation, Node, try_to_serve};
+use epochd_node::{Foundation, Node, try_to_serve, use_tiny_bounds};
 use epochd_offline::init::{InitOptions, create_cluster};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -34,6 +34,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start(size: NodeId) -> Self {
+        use_tiny_bounds();
         let mut cluster = Self {
             nodes: Vec::new(),
             tls: Vec::new(),
