@@ -179,8 +179,8 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let hangup = signal(SignalKind::hangup())?;
     // A signal may end the start at any point, just as a crash may.
     let server = tokio::select! {
-    started = Server::start(&settings, Some(hangup)) => started?,
-    () = &mut stopping => return Ok(()),
+        started = Server::start(&settings, Some(hangup)) => started?,
+        () = &mut stopping => return Ok(()),
     };
     tracing::info!(client = %server.client_address(), page = server.page_url(), "up");
     stopping.await;

@@ -4,7 +4,8 @@
 //!
 //! - **A pause of this process counts against no deadline.** Nobody could renew meanwhile, so a
 //!   leader that woke up would otherwise expire live sessions all at once. Pauses are summed in one
-//!   offset, so that adding one does not touch every row.
+//!   offset, so that adding one does not touch every row. Only a gap between two ticks that is
+//!   longer than `gap_max` is taken for a pause.
 //! - **A key that has come due stays marked as ending, even if its proposal fails.** That proposal
 //!   may still commit. The mark lets the owner refuse a renewal that the commit would break. Only
 //!   [`Deadlines::set`] and removal clear it.

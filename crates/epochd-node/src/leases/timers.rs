@@ -40,17 +40,17 @@ pub(crate) async fn run(
     let mut tick = std::pin::pin!(next_tick(TICK));
     loop {
         tokio::select! {
-                    biased;
-                    Some((index, event)) = events.recv() => match event {
-                        Some(event) => on_event(&node, index, &event),
-                        None => node.delays().on_skip(),
-                    },
-                    () = &mut tick => {
-                        end_due(&node);
-                        let interval = if has_timers(&node) { TICK } else { IDLE_TICK };
-        tick.set(next_tick(interval));
-                    }
-                }
+            biased;
+            Some((index, event)) = events.recv() => match event {
+                Some(event) => on_event(&node, index, &event),
+                None => node.delays().on_skip(),
+            },
+            () = &mut tick => {
+                end_due(&node);
+                let interval = if has_timers(&node) { TICK } else { IDLE_TICK };
+                tick.set(next_tick(interval));
+            }
+        }
     }
 }
 

@@ -2,8 +2,8 @@
 //! they say.
 //!
 //! **Invariant: a session's time is computed from all informed answers, or not at all.** An answer
-//! is informed if it has the last leader's renewals. Only one of them may have a session's latest
-//! renewal, so the others alone could expire it early. Large tables come in pages. These are read
+//! is informed if it has the last leader's renewals. A session's latest renewal may be in just one
+//! of them, so the others alone could expire it early. Large tables come in pages. These are read
 //! side by side, and only as far as all of them reach. If a page cannot be fetched, the recovery is
 //! given up, and the remaining sessions get a full TTL.
 //!
