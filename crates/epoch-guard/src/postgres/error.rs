@@ -59,15 +59,6 @@ pub enum GuardError {
         "an earlier statement failed and aborted the transaction; nothing was changed; return that statement's error, or put it in a savepoint"
     )]
     TransactionAborted,
-    /// The call was made on another connection, inside the closure of a write to the same scope. It
-    /// changed nothing, and the outer write can go on.
-    #[error(
-        "this call is inside a write that has locked the fence of {scope}, and would wait for it forever; use that write's transaction, or make the call after it"
-    )]
-    Nested {
-        /// The scope of both.
-        scope: Scope,
-    },
     /// The database sent a challenge, and the cluster gave no answer. Nothing was changed.
     #[error(
         "the database may have lost fences, and the cluster did not confirm the grant; if the grant is lost, stop and save your work"
@@ -83,6 +74,15 @@ pub enum GuardError {
         step: &'static str,
         /// The driver's error, or why an answer could not be read.
         source: Box<dyn Error + Send + Sync>,
+    },
+    /// The call was made on another connection, inside the closure of a write to the same scope. It
+    /// changed nothing, and the outer write can go on.
+    #[error(
+        "this call is inside a write that has locked the fence of {scope}, and would wait for it forever; use that write's transaction, or make the call after it"
+    )]
+    Nested {
+        /// The scope of both.
+        scope: Scope,
     },
 }
 
