@@ -127,6 +127,12 @@ number!(
     RequestId,
     "request_id"
 );
+number!(
+    /// Which attempt of a [`Task`](crate::Task) this is, from 1 to 2^53 - 1. A retry has a higher
+    /// number, but not necessarily the next one.
+    AttemptNumber,
+    "attempt"
+);
 
 /// The id of a voter or learner, from 1. Ids are never reused.
 pub type NodeId = u64;

@@ -88,7 +88,7 @@
 //! | Other signed texts | Operators' statements (`statement.rs`), and nodes' offers of new keys (`key_offer.rs`). |
 //! | Proof of possession | `proof.rs` verifies a proof, and `proof/replay.rs` refuses its second use. `thumbprint.rs` reads the holder's public key. |
 //! | Keys | `keys.rs` has public keys and key sets. Private keys need the feature `sign`: a node's (`sign.rs`), a holder's (`holder_key.rs`), and the root key with its file (`root_key.rs`). |
-//! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); session ids (`session_id.rs`); the digest of a session's grants (`grants_digest.rs`). |
+//! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); session ids (`session_id.rs`); a task's attempts and their shared intent (`task.rs`); the digest of a session's grants (`grants_digest.rs`). |
 //! | Error reasons | `reason.rs` lists those of the whole system. A new one also needs its codes in `epoch-proto`. |
 //! | Parsing | `jws.rs` parses all signed texts, `json.rs` refuses duplicate keys, and `fields.rs` reads typed members. `encoding.rs` has base64url and SHA-256, and `text.rs` reads text input. |
 //! | Locks | `sync.rs` |
@@ -137,6 +137,7 @@ mod sign;
 mod signed_bundle;
 mod statement;
 mod sync;
+mod task;
 mod text;
 mod thumbprint;
 mod trust;
@@ -168,8 +169,8 @@ pub use grants_digest::GrantsDigest;
 #[cfg(any(test, feature = "sign"))]
 pub use holder_key::HolderKey;
 pub use id::{
-    ClusterId, Cursor, EPOCH_EXCLUSIVE_MAX, Epoch, IdError, Incarnation, NodeId, OpenId, Position,
-    RequestId, is_placeholder,
+    AttemptNumber, ClusterId, Cursor, EPOCH_EXCLUSIVE_MAX, Epoch, IdError, Incarnation, NodeId,
+    OpenId, Position, RequestId, is_placeholder,
 };
 pub use intent::{Intent, IntentRecord, PayloadDigest};
 pub use jws::{JwsError, PARTS_MAX, Signature, TextKind, compose};
@@ -179,7 +180,7 @@ pub use keys::{
 };
 pub use name::{
     HOLDER_BYTES_MAX, Holder, INTENT_ID_BYTES_MAX, IntentId, NameError, PRINCIPAL_BYTES_MAX,
-    Principal, SCOPE_BYTES_MAX, Scope,
+    Principal, SCOPE_BYTES_MAX, Scope, TASK_BYTES_MAX, Task,
 };
 pub use pin::{Pin, PinError};
 pub use proof::{
@@ -195,6 +196,7 @@ pub use session_id::{GrantHash, SessionHash, SessionId};
 pub use sign::{SigningKey, SigningKeyError};
 pub use signed_bundle::SignedBundle;
 pub use statement::{MAX_FUTURE_S_MAX, Statement, StatementError, StatementKind};
+pub use task::TaskAttempt;
 pub use text::{EncodingError, error_chain, to_utf8, trimmed, without_bom};
 pub use thumbprint::{HOLDER_JWK_BYTES_MAX, HolderJwkError, Thumbprint};
 pub use trust::{StoredTrustError, TRUST_BYTES_MAX, Trust};

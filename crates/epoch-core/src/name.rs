@@ -1,4 +1,4 @@
-//! Names that users choose: scope, holder, principal and intent id.
+//! Names that users choose: scope, holder, principal, intent id and task.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,6 +13,8 @@ pub const HOLDER_BYTES_MAX: usize = 256;
 pub const PRINCIPAL_BYTES_MAX: usize = 256;
 /// Longest intent id, in bytes of UTF-8.
 pub const INTENT_ID_BYTES_MAX: usize = 256;
+/// Longest task, in bytes of UTF-8.
+pub const TASK_BYTES_MAX: usize = 1_024;
 
 /// Why a name was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -168,6 +170,13 @@ name!(
     IntentId,
     "intent id",
     INTENT_ID_BYTES_MAX
+);
+name!(
+    /// The name that all attempts of one job share: UTF-8, 1 to 1,024 bytes, no control characters.
+    /// Each principal has its own tasks.
+    Task,
+    "task",
+    TASK_BYTES_MAX
 );
 
 impl Principal {

@@ -126,6 +126,8 @@ reasons! {
     CallInDoubt = "CALL_IN_DOUBT", "do not repeat it another way; have an operator resolve the call";
     /// A gateway cannot reach its ledger or its upstream, and has not forwarded the call.
     NotForwarded = "NOT_FORWARDED", "try again later, with the same intent id";
+    /// A higher attempt of this task has begun.
+    AttemptReplaced = "ATTEMPT_REPLACED", "stop, and leave the job to that attempt; if the numbers have started over, use a new task name or `epochctl task clear`";
 }
 
 impl fmt::Display for Reason {

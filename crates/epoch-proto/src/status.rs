@@ -26,6 +26,7 @@ fn codes(reason: Reason) -> (Code, u16) {
         Reason::EpochSuperseded
         | Reason::IncarnationVoid
         | Reason::SessionStalled
+        | Reason::AttemptReplaced
         | Reason::NotReady => (Code::FailedPrecondition, 412),
         Reason::ScopeHeld | Reason::LockDelayed | Reason::WaitCancelled => (Code::Aborted, 409),
         Reason::RevisionMismatch => (Code::Aborted, 412),

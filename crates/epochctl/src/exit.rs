@@ -137,7 +137,10 @@ fn code_of(reason: Reason) -> u8 {
         | Reason::LockDelayed
         | Reason::WaitExpired
         | Reason::WaitCancelled => HELD,
-        Reason::EpochSuperseded | Reason::SessionExpired | Reason::IncarnationVoid => SUPERSEDED,
+        Reason::EpochSuperseded
+        | Reason::SessionExpired
+        | Reason::IncarnationVoid
+        | Reason::AttemptReplaced => SUPERSEDED,
         Reason::NoLeader
         | Reason::NoQuorum
         | Reason::ClockUntrusted

@@ -115,6 +115,8 @@ impl Session {
             open_id: Some(resumed.map_or_else(Uuid::new_v4, |id| id.0).to_string()),
             stall_limit: stall_limit_ms.transpose()?.map(duration::from_ms),
             holder_key: options.holder_key.map(|key| key.to_string()),
+            task: None,
+            attempt: None,
         };
         // The lease counts from the first attempt, which may be the one that opens the session.
         let sent_ms = client.transport().options.clock.now_ms();

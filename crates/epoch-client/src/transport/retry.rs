@@ -59,6 +59,7 @@ fn of_reason(reason: Reason) -> AttemptOutcome {
         | Reason::RequestIdTooOld
         | Reason::SessionExpired
         | Reason::SessionStalled
+        | Reason::AttemptReplaced
         | Reason::TargetExpired
         | Reason::CertificateInvalid
         | Reason::Unauthenticated

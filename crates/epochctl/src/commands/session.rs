@@ -99,6 +99,8 @@ impl SessionOpenArgs {
             open_id: Some(open_id),
             stall_limit: self.stall_limit.map(times::to_api),
             holder_key: self.holder_key.map(|key| key.to_string()),
+            task: None,
+            attempt: None,
         };
         let session = client.open(request).await.map_err(failed)?;
         let text = pairs(&[

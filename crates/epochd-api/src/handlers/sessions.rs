@@ -87,6 +87,8 @@ impl Api {
             session: session.hash().to_string(),
             stall_limit: stall_limit.map(duration_of),
             holder_key: holder_key.map(|key| key.to_string()),
+            task: None,
+            attempt: None,
         })
     }
 
@@ -161,6 +163,8 @@ impl Api {
             grants: Vec::new(),
             waits: Vec::new(),
             next_page: items.next.as_ref().map(page::encode),
+            task: None,
+            attempt: None,
         };
         for item in items.items {
             match item {
@@ -229,6 +233,8 @@ impl Api {
             stall_limit: session.stall_limit.map(duration_of),
             grants: session.owned.grants,
             waits: session.owned.waits,
+            task: None,
+            attempt: None,
         }
     }
 
