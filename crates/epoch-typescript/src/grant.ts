@@ -11,7 +11,7 @@ import { bytes } from './values.js';
 
 type Work<D extends Database, T> = (tx: TransactionOf<D>, admission: Admission) => T | Promise<T>;
 
-/** A scope that this worker holds. Its database methods take pg, postgres.js, Kysely and Drizzle. */
+/** A scope that this worker holds. The types `Database` and `Transaction` say what its database methods take. */
 export class Grant {
   readonly scope: string;
   /** The fencing token: higher than that of every earlier grant of the scope. */

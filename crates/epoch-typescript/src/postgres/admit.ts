@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 import { EpochError, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { bytes, checkIntent, checkOptions } from '../values.js';
-import { findConnection } from './drivers/driver.js';
+import { findConnection, notATransaction } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { sqlState } from './failures.js';
 import { EndedEarly, Guard, type Place } from './guard.js';
@@ -47,10 +47,11 @@ async function guarded<T>(
   call: (guard: Guard, watch: Watch) => Promise<T>,
 ): Promise<T> {
   const driver = driverFor(tx);
-  if (driver.isPool) throw notATransaction('this is a pool or a database');
+  if (driver.isPool) throw notATransaction('this is a pool or a database', driver.admitExample);
   const cursor = `epochd_${randomUUID().replaceAll('-', '')}`;
   await driver.query(failAtCommit(cursor, PENDING)).catch((error: unknown) => {
-    throw sqlState(error) === UNDEFINED_OBJECT ? notATransaction('the connection is not in a transaction') : error;
+    if (sqlState(error) !== UNDEFINED_OBJECT) throw error;
+    throw notATransaction('the connection is not in a transaction', driver.admitExample);
   });
   if (!isAwaited()) {
     throw new UsageError(
@@ -99,13 +100,6 @@ async function guarded<T>(
 /** A commit runs the query of each held cursor. This one fails, with the text in its message. */
 function failAtCommit(cursor: string, text: string): string {
   return `DECLARE ${cursor} CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('${text}')`;
-}
-
-function notATransaction(cause: string): UsageError {
-  return new UsageError(
-    `${cause}, so the check and the write would be two transactions; ` +
-      'give the transaction, or use grant.transaction(db, async (tx) => ...)',
-  );
 }
 
 /** A promise that knows whether anybody waits for it: `await` calls the `then` of a subclass. */

@@ -6,9 +6,15 @@ type Fields = Record<string, unknown>;
 
 /** By SQLSTATE, by the codes of postgres.js, and by those of sockets. */
 const DISCONNECT_CODES = /^(08...|57P0[125]|25P0[34]|CONNECTION_(CLOSED|DESTROYED)|ECONNRESET|EPIPE)$/;
-/** pg and Kysely have no code for these. The last is a failed rollback of Kysely over postgres.js. */
-const DISCONNECT_MESSAGES =
-  /^Connection terminated|is not queryable$|connection has been discarded$|_MARK_FOR_DISCARD_/;
+/** These have no code. */
+const DISCONNECT_MESSAGES = [
+  // Of pg. Knex puts the statement in front.
+  /(^| - )Connection terminated|is not queryable$/,
+  // Of Kysely. The second is a failed rollback over postgres.js.
+  /connection has been discarded$|_MARK_FOR_DISCARD_/,
+  // TypeORM releases a query runner whose connection fails.
+  /^Query runner already released|provided by a query runner was already released/,
+];
 /** Causes can form a loop. */
 const CAUSES_MAX = 8;
 
@@ -17,12 +23,18 @@ export function sqlState(error: unknown): string {
   return typeof code === 'string' ? code : '';
 }
 
-/** Whether the connection was lost, or the server ended its session. Drizzle wraps such errors. */
+/** The error that this one wraps. TypeORM and Sequelize have their own names for it. */
+export function causeOf(error: unknown): unknown {
+  const { cause, driverError, original } = Object(error) as Fields;
+  return cause ?? driverError ?? original;
+}
+
+/** Whether the connection was lost, or the server ended its session. */
 export function isDisconnect(error: unknown): boolean {
   for (let depth = 0; error && depth < CAUSES_MAX; depth++) {
-    const { message, cause } = error as Fields;
-    if (DISCONNECT_CODES.test(sqlState(error)) || DISCONNECT_MESSAGES.test(String(message))) return true;
-    error = cause;
+    const message = String((error as Fields).message);
+    if (DISCONNECT_CODES.test(sqlState(error)) || DISCONNECT_MESSAGES.some((text) => text.test(message))) return true;
+    error = causeOf(error);
   }
   return false;
 }

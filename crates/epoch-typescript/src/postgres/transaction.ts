@@ -6,6 +6,7 @@ import { checkOptions, kindOf } from '../values.js';
 import { type Driver, findConnection, type Query, unsupported } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { Loan } from './drivers/loan.js';
+import { cannotLend } from './drivers/orm.js';
 import { isDisconnect, sqlState } from './failures.js';
 import { Guard, type Place } from './guard.js';
 import { FenceWait, runInside } from './nesting.js';
@@ -29,6 +30,8 @@ export async function transaction<D extends Database, T>(
   if (level !== undefined && !ISOLATION_LEVELS.includes(level)) {
     throw new UsageError(`isolationLevel is ${JSON.stringify(level)}; give one of: ${ISOLATION_LEVELS.join(', ')}`);
   }
+  const { admitExample } = driverFor(db);
+  if (admitExample) throw cannotLend(admitExample);
   const loan = new Loan();
   let watch: Watch | undefined;
   const committed = inNewTransaction(lease, db, async (driver, wait) => {

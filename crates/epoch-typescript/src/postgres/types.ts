@@ -29,15 +29,25 @@ export interface TransactionOptions extends WriteOptions {
 type Method = (...values: never[]) => unknown;
 type With<Names extends string> = Record<Names, Method>;
 
-/** A pg client after `BEGIN`, or a transaction of postgres.js, Kysely or Drizzle. Not a pool. */
+/**
+ * A pg client after `BEGIN`, or a transaction of postgres.js, Kysely, Drizzle or Knex. Of TypeORM, a transaction's
+ * entity manager or query runner. Of Sequelize, `{ sequelize, transaction }`. Not a pool.
+ */
 export type Transaction =
   | With<'query' | 'escapeLiteral'>
   | With<'unsafe' | 'savepoint'>
   | With<'unsafe' | 'release'>
   | { readonly isTransaction: true }
-  | With<'rollback' | 'setTransaction'>;
+  | With<'rollback' | 'setTransaction'>
+  | With<'isCompleted' | 'savepoint'>
+  | With<'transaction' | 'findOneByOrFail'>
+  | With<'startTransaction' | 'connect'>
+  | { readonly sequelize: With<'getDialect'>; readonly transaction: With<'afterCommit'> };
 
-/** A pool or a connection of pg or postgres.js, or a database of Kysely or Drizzle. */
+/**
+ * A pool or a connection of pg or postgres.js, or a database of Kysely or Drizzle. For a barrier, also an instance
+ * of Knex or Sequelize, or a data source of TypeORM.
+ */
 export type Database = With<'query' | 'connect'> | With<'unsafe'> | With<'transaction'>;
 
 /** What the driver of `D` gives to the code in a transaction. */

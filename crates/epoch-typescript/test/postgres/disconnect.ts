@@ -6,7 +6,7 @@ import type { Grant, Transaction } from 'epochd';
 import type { Sql } from 'postgres';
 import { isDisconnect } from '../../src/postgres/index.js';
 import { IS_LONG } from '../support/cluster.js';
-import { type Db, DRIVERS } from './drivers.js';
+import { type Db, DRIVERS, ORMS } from './drivers.js';
 import { admin, client, opened, server, subject } from './stage.js';
 
 type Work = (tx: Transaction) => Promise<unknown>;
@@ -41,9 +41,12 @@ const MOMENTS: Record<string, (db: Db, tx: Transaction) => unknown> = {
   },
 };
 
-for (const driver of IS_LONG ? DRIVERS : ['postgres3', 'kysely/pg', 'kysely/postgres3']) {
+for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : ['postgres3', 'kysely/pg', 'kysely/postgres3']) {
   for (const [way, begin] of Object.entries(WAYS).slice(0, IS_LONG ? undefined : 1)) {
+    if (way === 'transaction' && ORMS.includes(driver)) continue;
     for (const [moment, end] of Object.entries(MOMENTS).slice(0, IS_LONG ? undefined : 1)) {
+      // If its COMMIT gets the server's last message, Knex hands the connection on before it has seen it close.
+      if (driver === 'Knex' && moment === 'while the event loop is blocked') continue;
       test(`${driver}, ${way}: a disconnect ${moment} is an error, and the pool goes on`, LIMIT, async (t) => {
         const db = await opened(t, driver);
         for (const hasWaiter of [false, true]) {

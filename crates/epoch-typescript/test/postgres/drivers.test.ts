@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { inspect } from 'node:util';
 import type { Transaction } from 'epochd';
 import { IS_LONG } from '../support/cluster.js';
-import { type Db, DRIVERS, logged } from './drivers.js';
+import { type Db, DRIVERS, logged, ORMS } from './drivers.js';
 import { admin, client, opened, replacedGrant, server, subject } from './stage.js';
 
 const pooler = await server.pgbouncer();
@@ -14,8 +14,14 @@ await admin(`CREATE ROLE limited ROLE app; GRANT USAGE ON SCHEMA epoch_guard TO 
   REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC; GRANT EXECUTE ON FUNCTION set_config TO app, keeper`);
 const ignore = () => undefined;
 
-function onEach(name: string, check: (db: Db, row: ReturnType<typeof subject>) => Promise<void>): void {
-  for (const driver of DRIVERS) {
+type Check = (db: Db, row: ReturnType<typeof subject>) => Promise<void>;
+
+function alsoOnOrms(name: string, check: Check): void {
+  onEach(name, check, [...DRIVERS, ...ORMS]);
+}
+
+function onEach(name: string, check: Check, drivers = DRIVERS): void {
+  for (const driver of drivers) {
     const isPlain = !driver.includes('/');
     if (!IS_LONG && driver.includes('/postgres')) continue;
     for (const url of IS_LONG || (isPlain && name.includes('recorded')) ? [server.url(), pooler] : [server.url()]) {
@@ -53,7 +59,7 @@ onEach('a write is undone by a rollback, stored once, and replayed with its outc
   assert.deepEqual(await row.stored(), ['a']);
 });
 
-onEach(
+alsoOnOrms(
   'a late write is refused and recorded, in savepoints, if caught, and beside other statements',
   async (db, row) => {
     const old = await replacedGrant(row.scope, db);
@@ -120,7 +126,7 @@ onEach('mistakes store nothing: no await, no transaction, a caught SQL error', a
   assert.deepEqual([await row.stored(), await row.fence()], [[], []]);
 });
 
-onEach('scopes that are admitted at once are kept until the commit, after their blocks', async (db, row) => {
+alsoOnOrms('scopes that are admitted at once are kept until the commit, after their blocks', async (db, row) => {
   const rows = [row, subject()];
   await db.begin(async (tx) => {
     await Promise.all(rows.map(({ scope }) => client.withGrant(scope, (g) => g.admit(tx))));
@@ -138,7 +144,7 @@ onEach('scopes that are admitted at once are kept until the commit, after their 
   });
 });
 
-onEach('no error or log shows the certificate', async (db, row) => {
+alsoOnOrms('no error or log shows the certificate', async (db, row) => {
   await using g = await client.grant(row.scope);
   const errors: unknown[] = [];
   const keep = (error: unknown) => errors.push(error);
@@ -157,4 +163,4 @@ onEach('no error or log shows the certificate', async (db, row) => {
 });
 
 // These share this file's servers, which take seconds to start.
-await import('./disconnect.js');
+await Promise.all([import('./disconnect.js'), import('./orm-cases.js')]);

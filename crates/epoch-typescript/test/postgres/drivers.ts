@@ -9,6 +9,8 @@ import type { Sql, TransactionSql } from 'postgres';
 export const DRIVERS = ['', 'kysely/', 'drizzle/'].flatMap((top) =>
   ['pg', 'postgres', 'postgres3'].map((low) => top + low),
 );
+/** `grant.transaction` does not take these. */
+export const ORMS = ['Knex', 'TypeORM', 'Sequelize'];
 
 type Work = (tx: Transaction) => Promise<unknown>;
 
@@ -21,10 +23,11 @@ export interface Db {
   close: () => Promise<void>;
 }
 
-/** What Kysely and Drizzle have logged. */
+/** What the query builders and ORMs have logged. */
 export const logged: unknown[] = [];
 
 export async function open(driver: string, url: string): Promise<Db> {
+  if (ORMS.includes(driver)) return (await import('./orms.js')).openOrm(driver, url);
   if (driver.endsWith('pg')) {
     const { default: pg } = await import('pg');
     const pool = new pg.Pool({ connectionString: url, max: 1 });

@@ -3,7 +3,9 @@
 import { UsageError } from '../../errors.js';
 import type { Loan } from './loan.js';
 
-export const SUPPORTED = 'pg 8 or postgres.js 3.4 or 4, or Kysely 0.27 to 0.29 or Drizzle 0.45 over either';
+export const SUPPORTED =
+  'pg 8 or postgres.js 3.4 or 4, or Kysely 0.27 to 0.29 or Drizzle 0.45 over either, ' +
+  'or Knex 3, TypeORM 0.3 or 1, or Sequelize 6 over pg';
 
 /**
  * Runs a statement, and gives the first column of its first row. That column and all values are
@@ -15,6 +17,8 @@ export type Query = (sql: string, values?: (string | null)[]) => Promise<string 
 export interface Driver {
   /** Whether two statements may run on different connections. */
   readonly isPool: boolean;
+  /** Set if `grant.transaction` does not take this driver: what its users write instead. */
+  readonly admitExample?: string;
   /** Queues the statement at once, ahead of the caller's next one. */
   readonly query: Query;
   /** The connection that `query` has used, unless this version of the driver hides it. */
@@ -72,6 +76,12 @@ export async function findConnection(driver: Driver): Promise<Connection> {
   const connection = driver.connection();
   if (!connection) throw unsupported('postgres.js');
   return connection;
+}
+
+export function notATransaction(cause: string, example = 'grant.transaction(db, async (tx) => ...)'): UsageError {
+  return new UsageError(
+    `${cause}, so the check and the write would be two transactions; give the transaction, or use ${example}`,
+  );
 }
 
 export function inTransactionAlready(): UsageError {

@@ -2,7 +2,7 @@
 
 import type { EventEmitter } from 'node:events';
 import { viewOf } from '../../view.js';
-import { firstColumn, plainTransaction, replaceMethod, unsupported, whileIdle } from './driver.js';
+import { firstColumn, hasMethods, plainTransaction, replaceMethod, unsupported, whileIdle } from './driver.js';
 import type { Driver, Observer, Query } from './driver.js';
 import { type Loan, ORIGINAL, refuseRelease } from './loan.js';
 
@@ -21,6 +21,10 @@ type Config = string | { text?: string; submit?: unknown; callback?: Callback } 
 
 const UNPARSED = { getTypeParser: () => String };
 const ignore = () => undefined;
+
+export function isPgClient(value: unknown): value is PgClient {
+  return hasMethods(value, 'query') && 'connectionParameters' in Object(value);
+}
 
 export function pgClient(client: PgClient): Driver {
   catchErrorEvents(client);

@@ -1,0 +1,68 @@
+// What Knex, TypeORM and Sequelize share. Only parts that their own types declare public are used.
+//
+// Their logs, hooks and errors show parameters, and their mappers change rows. So the guard's
+// statements go to the pg client below, which is also where a transaction's end can be seen.
+
+import { UsageError } from '../../errors.js';
+import { type Driver, inTransactionAlready, notATransaction, type Query, unsupported } from './driver.js';
+import { isPgClient, pgClient } from './pg.js';
+
+export interface Orm {
+  name: string;
+  /** How its users admit a write. */
+  example: string;
+}
+
+/**
+ * Calls `send` with the transaction's pg client, ahead of the caller's next statement. It fails if
+ * the transaction has ended, since the client may be in another's transaction by then.
+ */
+export type Reach = (send: (client: unknown) => ReturnType<Query>) => ReturnType<Query>;
+
+export function ormTransaction(orm: Orm, reach: Reach): Driver {
+  let below: Driver | undefined;
+  return {
+    ...ormPool(orm, () => Promise.reject(inTransactionAlready())),
+    isPool: false,
+    async query(sql, values) {
+      if (below) return below.query(sql, values);
+      return reach((client) => {
+        if (!isPgClient(client)) throw unsupported(`the driver below ${orm.name}`);
+        below = pgClient(client);
+        return below.query(sql, values);
+      });
+    },
+    connection: () => below?.connection(),
+  };
+}
+
+export function ormPool({ example }: Orm, transaction: Driver['transaction']): Driver {
+  return {
+    isPool: true,
+    admitExample: example,
+    query: () => Promise.reject(notATransaction('this is a pool or a database', example)),
+    connection: () => undefined,
+    transaction,
+    lend: () => Promise.reject(cannotLend(example)),
+  };
+}
+
+/** None of them has a public way to end a handle ahead of its transaction, as a `Loan` must. */
+export function cannotLend(example: string): UsageError {
+  return new UsageError(`grant.transaction() does not take Knex, TypeORM or Sequelize; use ${example}`);
+}
+
+export function requireDialect({ name }: Orm, found: unknown, expected: string): void {
+  if (found === expected) return;
+  throw new UsageError(
+    `this ${name} is set up for ${JSON.stringify(found)}, and the guard needs PostgreSQL through pg; ` +
+      `give one that is set up for "${expected}"`,
+  );
+}
+
+export function hasEnded({ name }: Orm): UsageError {
+  return new UsageError(
+    `this ${name} transaction has ended, so the guard cannot cover its writes; ` +
+      'await grant.admit() in an open transaction, before anything else in it',
+  );
+}
