@@ -249,3 +249,26 @@ def test_the_manuals_worker_runs(
     monkeypatch.setenv("DATABASE_URL", url)
     runpy.run_path(str(EXAMPLES / "langgraph_worker.py"), run_name="__main__")
     assert capsys.readouterr().out == "the thread has 2 messages\n"
+
+
+def test_a_retry_resumes_the_thread_of_the_attempt_that_it_replaces(
+    client: epochd.Client, url: str, thread: str
+) -> None:
+    def think(state: MessagesState) -> Any:
+        number = epochd.current_grant().attempt
+        if number == 1:
+            with ThreadPoolExecutor() as other_worker:
+                other_worker.submit(run, 2, None).result()
+        return {"messages": [("ai", f"attempt {number}")]}
+
+    def run(number: int, given: Any) -> None:
+        with epochd.attempt(thread, number), client.grant(saver.scope_of(thread)):
+            graph.invoke(given, config_of(thread), durability="sync")
+
+    with FencedSaver.from_conn_string(url) as saver:
+        graph = StateGraph(MessagesState).add_node(think).add_edge(START, "think").compile(saver)
+        with pytest.raises(epochd.AttemptReplaced):
+            run(1, QUESTION)
+        messages = graph.get_state(config_of(thread)).values["messages"]
+    assert [message.content for message in messages] == ["question", "attempt 2"]
+    assert len(tips(url, thread)) == 1

@@ -6,9 +6,11 @@ with epochd.connect() as client, client.grant("reports/x", wait=30) as g:
 """
 
 from . import _native, sqlite
+from ._attempt import attempt
 from ._client import Client, connect
 from ._current import current_grant
 from ._errors import (
+    AttemptReplaced,
     CallInDoubt,
     CallInFlight,
     CertificateInvalid,
@@ -43,6 +45,7 @@ __version__ = _native.VERSION
 
 __all__ = [
     "Admission",
+    "AttemptReplaced",
     "CallInDoubt",
     "CallInFlight",
     "CertificateInvalid",
@@ -73,6 +76,7 @@ __all__ = [
     "Swept",
     "Unavailable",
     "UsageError",
+    "attempt",
     "connect",
     "current_grant",
     "fence_tools",

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 
 from . import _native, _settings
+from ._attempt import Attempt, ambient_attempt, given_attempt
 from ._cluster import Cluster
 from ._errors import UsageError, translated
 from ._hold import Hold
@@ -35,6 +36,8 @@ def connect(
     key: Path | None = None,
     pin: str | None = None,
     guard_schema: str = "epoch_guard",
+    task: str | None = None,
+    attempt: int | str | None = None,
 ) -> Client:
     """Makes a client. It opens connections when it first needs them, and never blocks here.
 
@@ -45,6 +48,7 @@ def connect(
     `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each
     call to the cluster, retries included. With a `pin`, SQLite writes and bundle imports accept
     only that cluster's keys. `guard_schema` is where the PostgreSQL guard is installed.
+    `task` and `attempt` apply to all its grants, for a process that runs one job.
     """
     if token is not None and token_file is not None:
         raise UsageError("give token= or token_file=, not both")
@@ -62,7 +66,9 @@ def connect(
     )
     with translated():
         schema = _native.quoted_schema(text("guard_schema", guard_schema))
-    client = Client(Cluster(settings, schema), seconds("ttl", ttl, least=1))
+    client = Client(
+        Cluster(settings, schema), seconds("ttl", ttl, least=1), given_attempt(task, attempt)
+    )
     _connected.add(client)
     return client
 
@@ -70,9 +76,10 @@ def connect(
 class Client:
     """A client of one cluster, for any number of threads and event loops. See `connect`."""
 
-    def __init__(self, cluster: Cluster, ttl: float) -> None:
+    def __init__(self, cluster: Cluster, ttl: float, attempt: Attempt | None = None) -> None:
         self._cluster: Cluster | None = cluster
         self._ttl = ttl
+        self._attempt = attempt
 
     def grant(
         self,
@@ -87,6 +94,8 @@ class Client:
         signatures: int = 1,
         proof: bool = False,
         barriers: Iterable[object] = (),
+        task: str | None = None,
+        attempt: int | str | None = None,
     ) -> Hold:
         """Holds `scope` for a `with` or `async with` block, which gets the `Grant`.
 
@@ -97,6 +106,10 @@ class Client:
         `signatures` are for guards that demand them of a certificate. With `proof`, the grant gets
         a key of its own, which signs each call to a gateway. The block is entered only after a
         barrier has committed in each database, gateway or store of `barriers`.
+
+        With `task` and `attempt`, the grants of that task's lower attempts end at once. If a higher
+        attempt has come, or takes this grant, the block raises `AttemptReplaced`. They default to
+        the client's, else to those of the enclosing `epochd.attempt`.
 
         If a transaction that the block admitted is open at its end, the scope stays held until
         that transaction ends. Meanwhile the same thread or task gets the same grant again.
@@ -112,7 +125,12 @@ class Client:
             signatures=_settings.whole("signatures", signatures, 1, _SIGNATURES_MAX),
             proof=bool(proof),
         )
-        return Hold(lambda: Lease(self._open_cluster(), arguments), _targets(barriers))
+        given = given_attempt(task, attempt) or self._attempt
+
+        def new_lease() -> Lease:
+            return Lease(self._open_cluster(), arguments, given or ambient_attempt())
+
+        return Hold(new_lease, _targets(barriers))
 
     def close(self) -> None:
         """Releases every scope of this client, as if its block had ended.

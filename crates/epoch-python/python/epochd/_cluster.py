@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from . import _native
 from ._calls import Calls, calls
 from ._errors import translated
+from ._reply import Reply
 from ._settings import Settings
 
 #: The endpoints of the running clusters of `epochd.testing`. Every client uses the last.
@@ -47,6 +48,13 @@ class Cluster:
         ticket, chain = calls().expect()
         self.native.fetch_chain(ticket)
         return chain
+
+    def replaced_by(self, task: str, number: int) -> Reply:
+        """The number of a higher attempt of the task, or empty text."""
+        ticket, higher = calls().expect()
+        with translated():
+            self.native.replaced_by(task, number, ticket)
+        return higher
 
     def verify(self, certificate: str, now_ms: int) -> _native.Certificate:
         with translated():

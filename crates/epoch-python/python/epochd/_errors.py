@@ -57,6 +57,17 @@ class NotReady(Error):
 class GrantLost(Error, RuntimeError):
     """Another worker may hold the scope now. Stop, and write nothing more under this grant."""
 
+    @property
+    def committed(self) -> int:
+        """How often `Grant.transaction` had committed, in the blocks that this error has left."""
+        return int(self.detail.get("committed", 0))
+
+    def __str__(self) -> str:
+        if not self.committed:
+            return super().__str__()
+        stored = f"{self.committed} of its transactions had committed, and that work is stored"
+        return f"{super().__str__()}; before the block ended, {stored}"
+
 
 class Refused(Error):
     """The guard refused. The whole transaction was rolled back."""
@@ -78,6 +89,15 @@ class Superseded(Refused, GrantLost):
     def intent_recorded(self) -> bool:
         """Whether this very write took effect earlier, so that it needs no saving."""
         return bool(self.detail.get("intent_recorded"))
+
+
+class AttemptReplaced(Superseded):
+    """A higher attempt has taken the task. Stop, and report nothing to the job system."""
+
+    @property
+    def replaced_by(self) -> int:
+        """The higher attempt's number."""
+        return int(self.detail["replaced_by"])
 
 
 class IncarnationVoid(Refused, GrantLost):
@@ -132,6 +152,7 @@ _BY_KIND: dict[str | None, type[Error]] = {
     "unavailable": Unavailable,
 }
 _BY_REASON: dict[str | None, type[Error]] = {
+    "ATTEMPT_REPLACED": AttemptReplaced,
     "CALL_IN_DOUBT": CallInDoubt,
     "CALL_IN_FLIGHT": CallInFlight,
     "CERTIFICATE_INVALID": CertificateInvalid,

@@ -8,6 +8,7 @@ import inspect
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from typing import Any, Callable, TypeVar, cast
 
+from ._attempt import require_both
 from ._client import Client, ambient_client
 from ._errors import UsageError
 from ._hold import Hold
@@ -37,6 +38,8 @@ def fenced(
     signatures: int = 1,
     proof: bool = False,
     barriers: Sequence[object] = (),
+    task: str | None = None,
+    attempt: int | str | None = None,
 ) -> Callable[[Function], Function]:
     """Runs each call of a function or coroutine function inside `client.grant(scope, ...)`.
 
@@ -44,21 +47,28 @@ def fenced(
     `epochd.scope`. The function finds its grant with `current_grant()`, and should admit before it
     reads. Without a `client`, it uses that of the enclosing `with connect()`, else the only open
     one, else `connect()` with its defaults.
+
+    `task` and `attempt` are templates too, as in `task="mail/{job.id}", attempt="{job.count}"`.
     """
     if not isinstance(scope, str):
         raise UsageError('@fenced needs a scope, as in @fenced("reports/{id}")')
 
-    template = Template(scope)
+    require_both(task, attempt)
+    templates = {"scope": Template(scope)}
+    if task is not None:
+        templates.update(task=Template(task, "task"), attempt=Template(str(attempt), "attempt"))
 
     def decorate(function: Function) -> Function:
         signature = inspect.signature(function)
-        _check(template, function, signature)
+        for template in templates.values():
+            _check(template, function, signature)
 
         def hold(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Hold:
             arguments = signature.bind(*args, **kwargs)
             arguments.apply_defaults()
+            filled = {name: each.fill(arguments.arguments) for name, each in templates.items()}
             return (client or ambient_client()).grant(
-                template.fill(arguments.arguments),
+                filled["scope"],
                 wait=wait,
                 ttl=ttl,
                 stall_limit=stall_limit,
@@ -68,6 +78,8 @@ def fenced(
                 signatures=signatures,
                 proof=proof,
                 barriers=barriers,
+                task=filled.get("task"),
+                attempt=filled.get("attempt"),
             )
 
         @functools.wraps(function)
@@ -99,7 +111,7 @@ def _check(template: Template, function: Callable[..., Any], signature: inspect.
     for name in template.names:
         if name not in signature.parameters:
             raise UsageError(
-                f"the scope {template.text!r} names {{{name}}}, which is no parameter of "
+                f"{template.title} names {{{name}}}, which is no parameter of "
                 f"{_name(function)}; its parameters are: {', '.join(signature.parameters)}"
             )
 

@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, overload
 
 from ._drivers import AsyncConnection, Connection, driver_for
+from ._errors import UsageError
 from ._guard import Guard
 from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
@@ -36,6 +37,9 @@ class Grant:
         self.incarnation: str = incarnation
         #: This worker's name.
         self.holder: str = lease.holder()
+        #: The task and the attempt's number, or None for a grant without a task.
+        self.task: str | None = lease.arguments.task
+        self.attempt: int | None = lease.arguments.attempt
         #: True once the grant is lost or released.
         self.lost: Lost = Lost(lease)
 
@@ -51,6 +55,19 @@ class Grant:
     def progress(self) -> None:
         """Reports progress. A grant with a `stall_limit` is renewed only while this is called."""
         self._lease.progress()
+
+    def task_intent(self, step: str = "") -> str:
+        """An intent id that all attempts of the task share, so that a retry repeats no effect.
+
+        Give each effect of the task its own `step`. Otherwise the second is a replay of the first.
+        """
+        if self._lease.attempt is None:
+            raise UsageError(
+                f"the grant of {self.scope!r} has no task; give task= and attempt=, or take it "
+                "inside epochd.attempt() or a Temporal worker with EpochdPlugin. A plain thread "
+                "inherits no task, and a local activity has none"
+            )
+        return self._lease.attempt.intent(step)
 
     @overload
     def admit(

@@ -60,15 +60,18 @@ class Guard(ABC):
             block = await self._take_over("commit or roll it back first, or call admit() in it")
         # A rollback that the caller requests of the driver's block is no failure. psycopg's
         # `Rollback` is such a request: it skips the checks, and the block swallows it.
-        has_ended_early = False
+        has_ended_early = commits = False
         with self._explaining_disconnect(), ExitStack() as after_block:
             async with block:
                 yield await self._admit_block(write, after_block)
                 if not self.driver.is_rollback_requested():
                     self._require_unmarked()
                     has_ended_early = not await self._is_intact()
+                    commits = True
         if has_ended_early:
             await self._require_committed()
+        if commits:
+            self.lease.commits += 1
 
     @contextmanager
     def _explaining_disconnect(self) -> Iterator[None]:

@@ -3,63 +3,92 @@
 A model repeats a call that timed out, and says nothing of that. With the first call's intent id,
 the tool runs only once. But after another write, the same call is a new wish: a replay of
 `scale(3)` after `scale(0)` would report 3 and leave 0.
+
+The retry of a whole task repeats calls too. So under a task, a new call's intent id is not random.
 """
 
 from __future__ import annotations
 
 import itertools
 import uuid
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class Attempt:
+class Sending:
     """One sending of a call. Its times are ticks of its `Guesses`."""
 
     #: A hash of the server, the tool and the arguments. None if the caller chose the intent.
     call: bytes | None
     intent: str
     begun_at: int
-    #: For a retry, when the first attempt went unanswered.
+    #: For a retry, when the first sending went unanswered.
     unanswered_at: int | None = None
+
+
+class TaskIntents:
+    """Gives the n-th equal write of one attempt the intent id that it has in every other."""
+
+    def __init__(self, prefix: str) -> None:
+        self._prefix = prefix
+        self._taken: dict[str, object] = {}
+
+    def take(self, digest: str) -> str:
+        """`digest` covers the tool and its arguments. A server has no name that workers share."""
+        intents = (f"{self._prefix}:{digest}:{count}" for count in itertools.count(1))
+        # `setdefault` decides a race without a lock.
+        own = object()
+        return next(intent for intent in intents if self._taken.setdefault(intent, own) is own)
+
+    def give_back(self, intent: str) -> None:
+        self._taken.pop(intent, None)
 
 
 class Guesses:
     """The tool calls of one block."""
 
-    def __init__(self) -> None:
+    def __init__(self, of_task: TaskIntents | None) -> None:
+        self._of_task = of_task
         self._ticks = itertools.count()
-        #: For each call, when its attempts went unanswered, and their intent ids.
+        #: For each call, when its sendings went unanswered, and their intent ids.
         self._unanswered: dict[bytes, list[tuple[int, str]]] = {}
         #: When the new calls began that are still running. Each may turn out to be a write.
         self._running: set[int] = set()
         #: When the latest call began that has written, or that may have.
         self._written_at = -1
 
-    def begin(self, call: bytes | None) -> Attempt:
-        attempt = Attempt(call, uuid.uuid4().hex, next(self._ticks))
+    def begin(self, call: bytes | None, digest: str) -> Sending:
+        now = next(self._ticks)
         earlier = self._unanswered.get(call) if call else None
         if earlier and earlier[-1][0] > max([self._written_at, *self._running]):
             unanswered_at, intent = earlier.pop()
-            return replace(attempt, intent=intent, unanswered_at=unanswered_at)
-        self._running.add(attempt.begun_at)
-        return attempt
+            return Sending(call, intent, now, unanswered_at)
+        self._running.add(now)
+        intent = self._of_task.take(digest) if call and self._of_task else uuid.uuid4().hex
+        return Sending(call, intent, now)
 
-    def answered(self, attempt: Attempt, *, has_written: bool) -> None:
+    def answered(self, sending: Sending, *, has_written: bool) -> None:
         if has_written:
-            self._written_at = max(self._written_at, attempt.begun_at)
-        self._running.discard(attempt.begun_at)
+            self._written_at = max(self._written_at, sending.begun_at)
+        self._running.discard(sending.begun_at)
 
-    def refused(self, attempt: Attempt) -> None:
-        """The refusal of a retry is no answer to the first attempt, which may still run."""
-        self.answered(attempt, has_written=False)
-        if attempt.unanswered_at is not None:
-            self.unanswered(attempt)
+    def had_no_effect(self, sending: Sending) -> None:
+        """Such a call must not count, since another attempt of the task may not make it."""
+        self.answered(sending, has_written=False)
+        if self._of_task:
+            self._of_task.give_back(sending.intent)
 
-    def unanswered(self, attempt: Attempt) -> None:
-        since = attempt.unanswered_at
-        self.answered(attempt, has_written=since is None)
-        if attempt.call is not None:
-            earlier = self._unanswered.setdefault(attempt.call, [])
-            earlier.append((next(self._ticks) if since is None else since, attempt.intent))
+    def refused(self, sending: Sending) -> None:
+        """The refusal of a retry is no answer to the first sending, which may still run."""
+        if sending.unanswered_at is None:
+            self.had_no_effect(sending)
+        else:
+            self.unanswered(sending)
+
+    def unanswered(self, sending: Sending) -> None:
+        since = sending.unanswered_at
+        self.answered(sending, has_written=since is None)
+        if sending.call is not None:
+            earlier = self._unanswered.setdefault(sending.call, [])
+            earlier.append((next(self._ticks) if since is None else since, sending.intent))
             earlier.sort()

@@ -8,12 +8,13 @@ from collections.abc import Coroutine, Sequence
 from types import TracebackType
 from typing import Any, Callable, TypeVar, cast
 
+from ._attempt import Attempt
 from ._barriers import raise_barriers, raise_barriers_async
 from ._calls import awaitable
 from ._canceller import Canceller
 from ._current import set_current, unset_current
 from ._drivers import is_disconnect
-from ._errors import ABORTED, GrantLost, UsageError
+from ._errors import ABORTED, GrantLost, Superseded, UsageError
 from ._gateway.ending import raise_ending
 from ._grant import Grant
 from ._lease import Lease, release, release_async
@@ -66,8 +67,11 @@ class Hold:
                 lease.barriers.extend(barriers)
             set_current(lease, grant)
             return grant
-        except BaseException:
+        except BaseException as error:
             release([self._leave()], RELEASE_SECONDS)
+            if attempt := _attempt_to_ask(lease):
+                attempt.ask()
+            _raise_replacement(lease, error)
             raise
 
     @_marks_statement
@@ -83,7 +87,9 @@ class Hold:
         admitted = lease.transactions
         loss = _end(lease, error)
         release([lease], _release_timeout(error))
-        _raise_loss(lease, loss, error)
+        if attempt := _attempt_to_ask(lease):
+            attempt.ask()
+        _raise_explained_loss(lease, loss, error)
         _raise_abort(admitted, error)
 
     async def __aenter__(self) -> Grant:
@@ -105,6 +111,9 @@ class Hold:
         except BaseException as error:
             self._canceller.stop(error)
             await release_async([self._leave()], RELEASE_SECONDS)
+            if attempt := _attempt_to_ask(lease):
+                await attempt.ask_async()
+            _raise_replacement(lease, error)
             raise
 
     @_marks_statement
@@ -127,7 +136,9 @@ class Hold:
 
         async def finish() -> None:
             await release_async([lease], _release_timeout(error))
-            _raise_loss(lease, loss, None if was_cancelled_by_loss else error)
+            if attempt := _attempt_to_ask(lease):
+                await attempt.ask_async()
+            _raise_explained_loss(lease, loss, None if was_cancelled_by_loss else error)
             _raise_abort(admitted, error)
 
         return finish()
@@ -165,6 +176,39 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
         lease.doubt()
     lease.end()
     return loss
+
+
+def _note_commits(lease: Lease, error: BaseException | None) -> None:
+    """Otherwise the caller would take the whole block for undone, and repeat it."""
+    if lease.commits and isinstance(error, GrantLost):
+        error.detail["committed"] = error.committed + lease.commits
+
+
+def _attempt_to_ask(lease: Lease) -> Attempt | None:
+    """A replacement looks like an expiry. Only the cluster can tell them apart."""
+    if lease.attempt is None or not lease.granted.done() or lease.granted.exception():
+        return None
+    return None if lease.real_loss() is None else lease.attempt
+
+
+def _raise_replacement(lease: Lease, error: BaseException | None) -> None:
+    """Names the cause of a loss. A restore or a fork of the cluster keeps its own error."""
+    attempt = lease.attempt
+    if attempt and attempt.replaced_by is not None and type(error) in (GrantLost, Superseded):
+        raise attempt.replacement(error) from error
+
+
+def _raise_explained_loss(
+    lease: Lease, loss: GrantLost | None, error: BaseException | None
+) -> None:
+    try:
+        _raise_loss(lease, loss, error)
+    except GrantLost as lost:
+        _note_commits(lease, lost)
+        _raise_replacement(lease, lost)
+        raise
+    _note_commits(lease, error)
+    _raise_replacement(lease, error)
 
 
 def _raise_loss(lease: Lease, loss: GrantLost | None, error: BaseException | None) -> None:

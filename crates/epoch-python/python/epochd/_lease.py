@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import functools
 import os
 import threading
@@ -13,10 +14,19 @@ from concurrent.futures import Future
 from typing import Callable
 
 from . import _native
+from ._attempt import Attempt
 from ._calls import awaitable, calls, can_wait
 from ._calls import log as log
 from ._cluster import Cluster
-from ._errors import CallInDoubt, Error, GrantLost, ScopeHeld, UsageError, translated
+from ._errors import (
+    AttemptReplaced,
+    CallInDoubt,
+    Error,
+    GrantLost,
+    ScopeHeld,
+    UsageError,
+    translated,
+)
 from ._guesses import Guesses
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
@@ -42,8 +52,14 @@ class Lease:
     _session: Session
     _tripwire: weakref.ref[_native.Tripwire]
 
-    def __init__(self, cluster: Cluster, arguments: GrantArguments) -> None:
+    def __init__(
+        self, cluster: Cluster, arguments: GrantArguments, attempt: Attempt | None
+    ) -> None:
         refuse_eventlet()
+        if attempt is not None:
+            attempt.begin_grant(cluster)
+            arguments = dataclasses.replace(arguments, task=attempt.task, attempt=attempt.number)
+        self.attempt = attempt
         self.cluster = cluster
         self.arguments = arguments
         #: Whether a database was already given the chance to import this grant's key.
@@ -52,7 +68,9 @@ class Lease:
         self.earlier = Transactions()
         #: The call to a gateway that has ended this block's writes.
         self.call_in_doubt: CallInDoubt | None = None
-        self.guesses = Guesses()
+        self.guesses = Guesses(attempt.tool_intents(arguments.scope) if attempt else None)
+        #: How many blocks of `Grant.transaction` have committed.
+        self.commits = 0
         self.granted = Reply()
         #: The cluster has taken the grant, or the lease has ended.
         self.lost = Reply()
@@ -90,6 +108,10 @@ class Lease:
         """Waits for the scope, and raises if it was not granted."""
         try:
             self.granted.result()
+        except AttemptReplaced as refusal:
+            assert self.attempt is not None
+            self.attempt.replaced_by = refusal.replaced_by
+            raise self.attempt.replacement(refusal) from None
         except ScopeHeld as held:
             # The cluster's message is about request ids, and does not name the scope.
             is_delayed = held.reason == "LOCK_DELAYED"
@@ -245,7 +267,7 @@ class Lease:
         for session in sessions:
             session.review()
             is_callers = session.caller == caller and session.is_kept_for(self.cluster)
-            if is_callers and not self._has_left:
+            if is_callers and not self._has_left and not self._is_other_attempt(session):
                 self._take_over(session)
                 return
         turn = Reply()
@@ -254,18 +276,23 @@ class Lease:
         if not turn.done():
             calls().post(turn.settle, int(RELEASE_SECONDS * 1000))
 
+    def _is_other_attempt(self, session: Session) -> bool:
+        """Between two attempts of one task, the cluster decides."""
+        kept, wanted = session.arguments, self.arguments
+        return kept.task == wanted.task and kept.attempt != wanted.attempt
+
     def _take_over(self, session: Session) -> None:
         kept, wanted = session.arguments, self.arguments
         is_alike = (kept.signatures, kept.proof) == (wanted.signatures, wanted.proof)
-        if is_alike and set(kept.audience) == set(wanted.audience):
+        if is_alike and kept.task == wanted.task and set(kept.audience) == set(wanted.audience):
             session.resume()
             self.earlier = session.transactions.copy()
             self._use(session)
             return
         message = (
             f"{kept.scope!r} is still held for your open transaction, with audience="
-            f"{kept.audience}, proof={kept.proof} and signatures={kept.signatures}; "
-            "give the same, or commit first"
+            f"{kept.audience}, task={kept.task!r}, proof={kept.proof} and "
+            f"signatures={kept.signatures}; give the same, or commit first"
         )
         self.granted.settle(UsageError(message))
 

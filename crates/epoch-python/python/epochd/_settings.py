@@ -58,6 +58,8 @@ class GrantArguments:
     audience: list[str]
     signatures: int
     proof: bool
+    task: str | None = None
+    attempt: int | None = None
 
 
 def seconds(name: str, value: Duration, least: float = 0) -> float:

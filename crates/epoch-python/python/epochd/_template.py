@@ -46,14 +46,15 @@ class _Placeholder:
 class Template:
     """A format string whose fields are named."""
 
-    def __init__(self, text: str) -> None:
-        self.text = _settings.text("scope", text)
+    def __init__(self, text: str, option: str = "scope") -> None:
+        #: What errors call it.
+        self.title = f"the {option} {_settings.text(option, text)!r}"
         self._prefix = ""
         self._placeholders: list[_Placeholder] = []
         try:
             pieces = list(_FORMATTER.parse(text))
         except ValueError as error:
-            raise UsageError(f"the scope {text!r} is not a format string: {error}") from None
+            raise UsageError(f"{self.title} is not a format string: {error}") from None
         for literal, field, spec, conversion in pieces:
             if self._placeholders:
                 self._placeholders[-1].separator += literal
@@ -67,7 +68,7 @@ class Template:
     def fill(self, values: Mapping[str, Any]) -> str:
         for name in self.names:
             if name not in values:
-                raise UsageError(f"the scope {self.text!r} names {{{name}}}, which has no value")
+                raise UsageError(f"{self.title} names {{{name}}}, which has no value")
         filled = self._prefix
         for placeholder in self._placeholders:
             value = _FORMATTER.get_field(placeholder.field, (), values)[0]
@@ -76,7 +77,7 @@ class Template:
                 if placeholder is not self._placeholders[-1]:
                     _require_clear_end(placeholder, value, text)
             except UsageError as cause:
-                where = f"{{{placeholder.field}}} in the scope {self.text!r}"
+                where = f"{{{placeholder.field}}} in {self.title}"
                 raise UsageError(f"{where} {cause}") from None
             filled += text + placeholder.separator
         return filled

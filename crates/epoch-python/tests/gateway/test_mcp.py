@@ -199,3 +199,23 @@ async def test_a_task_keeps_its_intent_until_its_result_arrives(client: epochd.C
                 await mail.call_tool_mcp("send", {})
     first, retry, new = (call.kwargs["meta"]["epochd/intent"] for call in send.call_args_list)
     assert first == retry != new
+
+
+@in_event_loop
+async def test_the_retry_of_a_task_repeats_no_tool_call(
+    client: epochd.Client, stage: Stage
+) -> None:
+    async def mails_of(task: str, number: int, *recipients: str) -> list[str]:
+        async with epochd.attempt(task, number):
+            for to in recipients:
+                async with client.grant(job):
+                    stale = {"epochd/expected-revision": 99} if to.endswith("?") else None
+                    await mail.call_tool("send", {"to": to.rstrip("?")}, meta=stale)
+        return stage.take_mails()
+
+    job = new_job()
+    async with epochd.fence_tools(python_client("mcp", stage.tools("stdio"))) as mail:
+        # The gateway refuses "ada?", so that call must not count.
+        assert await mails_of(job, 1, "ada?", "ada", "bob", "ada") == ["ada", "bob", "ada"]
+        assert await mails_of(job, 2, "bob", "ada", "ada", "eve", "ada") == ["eve", "ada"]
+        assert await mails_of(f"{job}/next", 1, "ada") == ["ada"]

@@ -20,7 +20,7 @@ def note_gateway() -> None:
 def as_superseded(loss: GrantLost, **detail: object) -> GrantLost:
     """An expiry or a revocation as `Superseded`. The worker's own release has no reason."""
     kind = Superseded if type(loss) is GrantLost and loss.reason else type(loss)
-    return kind(str(loss), {**loss.detail, **detail})
+    return kind(loss.args[0], {**loss.detail, **detail})
 
 
 def ending_in(error: BaseException) -> Error | None:

@@ -17,7 +17,7 @@ from mcp import Client, ClientSession, MCPError, types
 from pydantic_core import to_jsonable_python
 
 from .._errors import CallInDoubt, Error, GrantLost, UsageError, from_gateway
-from .._guesses import Attempt, Guesses
+from .._guesses import Guesses, Sending
 from .._lease import Lease
 from .call import BARRIER_PAUSE_SECONDS, attempt_seconds, credentials, raise_unless_retried, refused
 from .source import lease_from
@@ -37,7 +37,7 @@ _NOT_RUN_CODES = (types.INVALID_REQUEST, types.METHOD_NOT_FOUND, types.INVALID_P
 
 class Answer(NamedTuple):
     guesses: Guesses
-    attempt: Attempt
+    sending: Sending
     result: object
 
 
@@ -62,9 +62,9 @@ def awaiting_tasks() -> Iterator[None]:
         try:
             yield
         except BaseException:
-            for guesses, attempt, result in answers:
+            for guesses, sending, result in answers:
                 if getattr(result, "task_id", None):
-                    guesses.unanswered(replace(attempt, unanswered_at=None))
+                    guesses.unanswered(replace(sending, unanswered_at=None))
             raise
 
 
@@ -87,9 +87,10 @@ async def call_fenced(
         # Middleware has swallowed the error. The model would repeat the call in other words.
         raise lease.call_in_doubt
     else:
-        call = json.dumps([settings.server_id, tool, to_jsonable_python(arguments)], sort_keys=True)
+        digest = _digest_of(tool, arguments)
+        call = hashlib.sha256(f"{settings.server_id}{digest}".encode()).digest()
         meta = {**(meta or {}), **_meta_for(lease, tool)}
-        result = await _send_with_intent(lease, hashlib.sha256(call.encode()).digest(), meta, send)
+        result = await _send_with_intent(lease, call, digest, meta, send)
     if refusal := _refusal_of(result):
         error = refused(lease, refusal)
         if isinstance(error, (GrantLost, CallInDoubt)):
@@ -97,26 +98,41 @@ async def call_fenced(
     return result
 
 
+def _digest_of(tool: str, arguments: object) -> str:
+    """Ledgers store it in intent ids, so it never changes."""
+    call = [tool, to_jsonable_python(arguments or {})]
+    text = json.dumps(call, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()
+
+
 async def _send_with_intent(
-    lease: Lease, call: bytes, meta: dict[str, Any], send: Callable[..., Awaitable[Result]]
+    lease: Lease,
+    call: bytes,
+    digest: str,
+    meta: dict[str, Any],
+    send: Callable[..., Awaitable[Result]],
 ) -> Result:
     guesses = lease.guesses
-    attempt = guesses.begin(None if "epochd/intent" in meta else call)
+    sending = guesses.begin(None if "epochd/intent" in meta else call, digest)
     try:
-        result = await send(meta={"epochd/intent": attempt.intent, **meta})
+        result = await send(meta={"epochd/intent": sending.intent, **meta})
     except BaseException as error:
-        if isinstance(error, MCPError) and error.code not in _UNANSWERED_CODES:
-            guesses.answered(attempt, has_written=error.code not in _NOT_RUN_CODES)
+        if not isinstance(error, MCPError) or error.code in _UNANSWERED_CODES:
+            guesses.unanswered(sending)
+        elif error.code in _NOT_RUN_CODES:
+            guesses.had_no_effect(sending)
         else:
-            guesses.unanswered(attempt)
+            guesses.answered(sending, has_written=True)
         raise
-    if _refusal_of(result) is None:
-        is_write = _meta_of(result).get("epochd/revision") is not None
-        guesses.answered(attempt, has_written=is_write and not is_replay(result))
+    is_write = _meta_of(result).get("epochd/revision") is not None
+    if _refusal_of(result) is not None:
+        guesses.refused(sending)
+    elif is_write or is_replay(result) or getattr(result, "task_id", None):
+        guesses.answered(sending, has_written=is_write and not is_replay(result))
     else:
-        guesses.refused(attempt)
+        guesses.had_no_effect(sending)
     for answers in _collectors.get():
-        answers.append(Answer(guesses, attempt, result))
+        answers.append(Answer(guesses, sending, result))
     return result
 
 

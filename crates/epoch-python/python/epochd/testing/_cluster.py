@@ -72,6 +72,26 @@ class Cluster:
 
         self._end_grant(scope, unaware, end)
 
+    def replace(self, scope: str, *, unaware: bool = False) -> None:
+        """Replaces a holder in this process by its task's next attempt, which takes no scope.
+
+        Otherwise as `expire`.
+        """
+        holders = self._holders(scope, self._epoch_of(scope))
+        held = holders[0].arguments if holders else None
+        if held is None or held.attempt is None:
+            raise UsageError(
+                f"no grant with a task holds {scope!r} in this process; to replace another "
+                "process, take a grant with its task and a higher attempt"
+            )
+        retry = [f"--task={held.task}", f"--attempt={held.attempt + 1}", "--holder=retry"]
+
+        def end(_epoch: int) -> None:
+            opened = self.epochctl("session", "open", "--ttl=1m", *retry)
+            self.epochctl("session", "close", opened["session_id"])
+
+        self._end_grant(scope, unaware, end)
+
     def wait_until_held(self, scope: str, timeout: Duration = 30) -> None:
         """Waits for a worker in another thread or process to take the scope."""
         deadline = _now() + seconds("timeout", timeout)
@@ -109,7 +129,7 @@ class Cluster:
         return run_json(self._epochctl, arguments, self.env)
 
     def reset(self) -> None:
-        """Ends all grants, waits and lock delays, and erases all records.
+        """Ends all grants, waits and lock delays, and erases all records and attempts' numbers.
 
         The guards of `install_guard` forget their fences, intents and refusals. Gateways that
         start from now on get a new ledger.
@@ -148,6 +168,10 @@ class Cluster:
     def _sessions(self) -> list[Session]:
         return [it for it in all_sessions() if set(it.endpoints) & set(self.endpoints)]
 
+    def _holders(self, scope: str, epoch: int | None) -> list[Session]:
+        own = [session for session in self._sessions() if session.arguments.scope == scope]
+        return [held for held in own if _is_granted(held) and held.native.rank()[1] == epoch]
+
     def _end_sessions(self) -> bool:
         """Returns whether the cluster was used since the last call."""
         holders = [session for session in self._sessions() if _is_granted(session)]
@@ -179,8 +203,7 @@ class Cluster:
                 f"nobody holds {scope!r}; call this while the worker is in its block, or after "
                 "wait_until_held()"
             )
-        own = [it for it in self._sessions() if it.arguments.scope == scope]
-        holders = [it for it in own if _is_granted(it) and it.native.rank()[1] == epoch]
+        holders = self._holders(scope, epoch)
         if unaware and not holders:
             raise UsageError(
                 f"the holder of {scope!r} is in another process, so it cannot be kept unaware; "

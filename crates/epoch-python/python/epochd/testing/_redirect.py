@@ -13,6 +13,7 @@ from .._cluster import redirects
 _OF_A_CLUSTER = re.compile(
     r"EPOCHCTL_(?!BIN$).*|EPOCHD_PIN"
     r"|EPOCH(_(PIN|LEDGER|SCOPE|SESSION|CERT_FILE|LEASE_FILE|PROGRESS_FILE))?"
+    r"|EPOCH_(TASK|ATTEMPT|TASK_INTENT)"
 )
 
 #: The developer's own variables, then those of each cluster that redirects. The last are in force.
