@@ -29,6 +29,7 @@
 //! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one. |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
 //! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_guesses.py` guesses which tool call is a retry. |
+//! | Job systems | A task's attempt, and the block that sets it (`_attempt.py`). The plugin for Temporal's workers (`temporal.py`). |
 //! | LangGraph | The checkpointers (`langgraph.py`, `_checkpoints.py`). |
 //! | Waiting | Results from the native part (`_calls.py`, `_reply.py`); threads and gevent (`_threads.py`). |
 //! | Errors | Exceptions for reasons (`_errors.py`), and checks of other libraries' versions (`_supported.py`). |

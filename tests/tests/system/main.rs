@@ -44,6 +44,7 @@ mod packaging;
 mod postgres;
 mod proxies;
 mod python;
+mod python_jobs;
 mod queue;
 mod restore;
 mod retries;

@@ -27,10 +27,11 @@ const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-pyth
 const UNATTENDED: &str = "tests/test_unattended.py";
 const GATEWAY: &str = "tests/gateway";
 const FIXTURE: &str = "tests/fixture";
+pub(crate) const JOBS: &str = "tests/jobs";
 
 /// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
-struct Python {
-    command: Command,
+pub(crate) struct Python {
+    pub(crate) command: Command,
     /// What `PYTHONPATH` names.
     _folder: TempDir,
 }
@@ -43,7 +44,7 @@ impl Python {
         Ok(python)
     }
 
-    fn without_cluster() -> Result<Self> {
+    pub(crate) fn without_cluster() -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let mut command = match env::var_os("EPOCHD_PYTHON") {
             Some(python) => Command::new(python),
@@ -72,7 +73,7 @@ impl Python {
     }
 
     /// Runs Python to its end. Its output goes to the test's stdout and stderr.
-    async fn run(mut self, arguments: &[&str]) -> Result<()> {
+    pub(crate) async fn run(mut self, arguments: &[&str]) -> Result<()> {
         let status = self.command.current_dir(PACKAGE).args(arguments).status();
         let status = status.await.context("starting Python")?;
         ensure!(status.success(), "python {arguments:?} ended with {status}");
@@ -114,7 +115,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
         .env("DATABASE_URL", postgres.url("app", "python"));
     let suite = [
         "-m", "pytest", "-q", "-m", "not tls", "--ignore", UNATTENDED, "--ignore", GATEWAY,
-        "--ignore", FIXTURE,
+        "--ignore", FIXTURE, "--ignore", JOBS,
     ];
     python.run(&suite).await?;
     cluster.unharmed()

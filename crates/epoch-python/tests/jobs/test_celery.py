@@ -1,0 +1,82 @@
+"""The manual's recipe on a real prefork worker, to which Valkey delivers a running task again."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import uuid
+from collections.abc import Iterator
+
+import pytest
+from celery import Celery
+from job_site import Site
+from support import EXAMPLES, TESTS, until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with Site(tmp_path_factory.mktemp("celery")) as site:
+        site.start_valkey()
+        site.start_cluster(1)
+        site.start_database()
+        path = os.pathsep.join([os.environ.get("PYTHONPATH", ""), str(EXAMPLES)])
+        variables = {**os.environ, "PYTHONPATH": path, "STALL_LIMIT": "5s"}
+        program = str(TESTS / "programs/celery_hangs.py")
+        worker = site.start(sys.executable, program, env=variables, start_new_session=True)
+        site.callback(os.killpg, worker.pid, signal.SIGKILL)
+        yield site
+
+
+class Job:
+    def __init__(self, site: Site) -> None:
+        self.id = uuid.uuid4().hex
+        self.file = (site.folder / self.id).with_suffix
+        self.file(".endings").touch()
+        self._app = site.enter_context(
+            Celery(broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
+        )
+        self._app.send_task("celery_worker.write_report", [self.id], task_id=self.id)
+
+    def wait_for(self, ending: str, times: int = 1) -> None:
+        def has_happened() -> bool:
+            endings = self.file(".endings").read_text().split()
+            assert "FAILURE" not in endings
+            return endings.count(ending) >= times
+
+        until(has_happened)
+
+    def state(self) -> str:
+        return self._app.AsyncResult(self.id).state
+
+
+def test_the_stall_limit_hands_a_stuck_task_to_its_next_delivery(site: Site) -> None:
+    job = Job(site)
+    job.wait_for("ScopeHeld")
+    job.file(".hang").touch()
+    job.wait_for("SUCCESS")
+    job.file(".finish").touch()
+    job.wait_for("Superseded")
+    assert job.state() == "SUCCESS"
+    job.wait_for("SUCCESS", 2)
+    assert site.bodies("report", job.id) == ["later"]
+    assert site.refusals(f"reports/{job.id}") == ["EPOCH_SUPERSEDED"]
+
+
+def test_a_task_that_makes_progress_keeps_its_scope_and_is_replayed(site: Site) -> None:
+    job = Job(site)
+    # More often than Celery retries by default.
+    job.wait_for("ScopeHeld", 4)
+    job.file(".finish").touch()
+    job.wait_for("SUCCESS", 2)
+    assert (job.state(), site.bodies("report", job.id)) == ("SUCCESS", ["first"])
+
+
+def test_the_task_of_a_killed_process_runs_again(site: Site) -> None:
+    job = Job(site)
+    until(job.file(".first").is_symlink)
+    os.kill(int(os.readlink(job.file(".first"))), signal.SIGKILL)
+    job.wait_for("SUCCESS")
+    assert (job.state(), site.bodies("report", job.id)) == ("SUCCESS", ["later"])
