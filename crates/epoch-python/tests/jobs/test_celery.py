@@ -48,8 +48,8 @@ class Job:
 
         until(has_happened)
 
-    def state(self) -> str:
-        return self._app.AsyncResult(self.id).state
+    def has_succeeded(self) -> bool:
+        return self._app.AsyncResult(self.id).successful()
 
 
 def test_the_stall_limit_hands_a_stuck_task_to_its_next_delivery(site: Site) -> None:
@@ -59,7 +59,7 @@ def test_the_stall_limit_hands_a_stuck_task_to_its_next_delivery(site: Site) -> 
     job.wait_for("SUCCESS")
     job.file(".finish").touch()
     job.wait_for("Superseded")
-    assert job.state() == "SUCCESS"
+    until(job.has_succeeded)
     job.wait_for("SUCCESS", 2)
     assert site.bodies("report", job.id) == ["later"]
     assert site.refusals(f"reports/{job.id}") == ["EPOCH_SUPERSEDED"]
@@ -71,7 +71,8 @@ def test_a_task_that_makes_progress_keeps_its_scope_and_is_replayed(site: Site) 
     job.wait_for("ScopeHeld", 4)
     job.file(".finish").touch()
     job.wait_for("SUCCESS", 2)
-    assert (job.state(), site.bodies("report", job.id)) == ("SUCCESS", ["first"])
+    until(job.has_succeeded)
+    assert site.bodies("report", job.id) == ["first"]
 
 
 def test_the_task_of_a_killed_process_runs_again(site: Site) -> None:
@@ -79,4 +80,5 @@ def test_the_task_of_a_killed_process_runs_again(site: Site) -> None:
     until(job.file(".first").is_symlink)
     os.kill(int(os.readlink(job.file(".first"))), signal.SIGKILL)
     job.wait_for("SUCCESS")
-    assert (job.state(), site.bodies("report", job.id)) == ("SUCCESS", ["later"])
+    until(job.has_succeeded)
+    assert site.bodies("report", job.id) == ["later"]

@@ -30,9 +30,10 @@ def record_ending(args: list[str], state: str, retval: Any, **_: Any) -> None:
 
 
 celery_worker.research = research
+celery_worker.write_report.default_retry_delay = 1
 # By default, the broker delivers a task again after an hour.
 celery_worker.app.conf.broker_transport_options = {
-    "visibility_timeout": 2,
+    "visibility_timeout": 4,
     "unacked_restore_interval": 1,
     "unacked_restore_throttle": 1,
 }

@@ -29,7 +29,7 @@ def research(id: str) -> Iterator[str]:
     reject_on_worker_lost=True,
     # Deliveries share one result, so the one without the scope must not fail. It comes back later.
     autoretry_for=(epochd.ScopeHeld, epochd.GrantLost, epochd.Unavailable),
-    retry_backoff=True,
+    default_retry_delay=10,  # below the broker's visibility time-out, or retries multiply
     max_retries=None,
 )
 def write_report(self: Task[[str], None], id: str) -> None:
