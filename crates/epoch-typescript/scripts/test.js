@@ -2,6 +2,7 @@
 //   node scripts/test.js test/core/grants --test-name-pattern=revoke
 // Each run compiles into a temporary folder, so several can run at once. It needs
 // `scripts/tools node`, and the programs of `cargo build` or of EPOCHD_BIN and so on.
+// test/jobs also needs `temporal` and `valkey-server` on the PATH.
 // With EPOCHD_TEST_PACKED, the absolute path of a file from `npm pack`, it tests that instead of the sources.
 
 import { execFileSync, spawnSync } from 'node:child_process';
@@ -42,6 +43,7 @@ try {
   if (packed) execFileSync('tar', ['-xzf', packed, '--strip-components=1'], { cwd });
   else compileSources(esbuild, join(cwd, 'dist'), 'inline');
   compileFolder(esbuild, 'test', join(cwd, 'test'), 'inline');
+  compileFolder(esbuild, '../epochd/docs/examples', join(cwd, 'examples'));
   const args = ['--enable-source-maps', '--test', '--test-reporter=spec', ...options, ...files];
   process.exitCode = spawnSync(process.execPath, args, { cwd, env, stdio: 'inherit' }).status ?? 1;
 } finally {

@@ -2,7 +2,7 @@
 
 import { pause } from './clock.js';
 import { findGrant } from './current.js';
-import { EpochError, GrantLost, ScopeHeld, Unavailable, UsageError } from './errors.js';
+import { AttemptReplaced, EpochError, GrantLost, ScopeHeld, Unavailable, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
 import { holdsOf } from './holds.js';
 import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
@@ -54,8 +54,16 @@ async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
   try {
     await hold.session.acquire();
   } catch (error) {
-    throw explained(hold, error);
+    throw explained(hold, await hold.explain(error));
   }
+  try {
+    await raiseBarriers(hold, barriers);
+  } catch (error) {
+    throw await hold.explain(error);
+  }
+}
+
+async function raiseBarriers(hold: Hold, barriers: readonly object[]): Promise<void> {
   for (const target of barriers) {
     const isDatabase = !(RAISE_BARRIER in Object(target));
     await (isDatabase ? advance(hold, target as Database) : (target as BarrierTarget)[RAISE_BARRIER](hold));
@@ -67,7 +75,7 @@ async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
 /** The cluster's messages are about sessions and request ids, which callers never see. */
 function explained(hold: Hold, error: unknown): unknown {
   if (hold.state !== 'open') return new UsageError('the client was closed during the wait');
-  if (!(error instanceof EpochError)) return error;
+  if (!(error instanceof EpochError) || error instanceof AttemptReplaced) return error;
   const scope = JSON.stringify(hold.scope);
   const detail = { reason: error.reason, scope: hold.scope };
   if (error instanceof GrantLost || error.reason === 'SESSION_EXPIRED') {

@@ -1,6 +1,7 @@
 // Connecting to a cluster, and asking it for scopes.
 
 import { acquire } from './acquire.js';
+import { ambientDelivery, deliveryOf, warnIfAttemptMayBeMissing } from './attempts/ambient.js';
 import { Cluster } from './cluster.js';
 import { UsageError } from './errors.js';
 import { Grant } from './grant.js';
@@ -10,7 +11,7 @@ import type { ConnectOptions, GrantOptions } from './options.js';
 import { readRecord, type ScopeRecord } from './records.js';
 import { requestOf, routeOf, type Settings, settingsOf } from './settings.js';
 import { testHooks } from './test-hooks.js';
-import { checkScope } from './values.js';
+import { checkScope, isGenerator } from './values.js';
 
 type Work<T> = (grant: Grant) => T | PromiseLike<T>;
 
@@ -47,7 +48,7 @@ export class Client {
   async withGrant<T>(scope: string, ...rest: [Work<T>] | [GrantOptions | undefined, Work<T>]): Promise<T> {
     const [options = {}, work] = rest.length === 1 ? [{}, rest[0]] : rest;
     if (typeof work !== 'function') throw new UsageError('the last argument of withGrant() must be a function');
-    if (Object.prototype.toString.call(work).includes('Generator')) {
+    if (isGenerator(work)) {
       throw new UsageError("a generator's body would run after the grant has ended; call client.grant() in it");
     }
     const hold = await this.#take(scope, options);
@@ -81,9 +82,19 @@ export class Client {
   async #take(scope: string, options: GrantOptions): Promise<Hold> {
     const request = requestOf(scope, options, this.#settings);
     options.signal?.throwIfAborted();
-    const hold = new Hold(this.#open(), request);
+    const cluster = this.#open();
+    const ambient = request.attempt ? undefined : ambientDelivery();
+    const given = request.attempt ?? this.#settings.attempt;
+    const delivery = ambient ?? (given && deliveryOf(given));
+    if (delivery?.state === 'failed') throw await delivery.refusal(cluster);
+    if (delivery) delivery.use(cluster);
+    else warnIfAttemptMayBeMissing();
+    const hold = new Hold(cluster, request, delivery);
     await acquire(hold, options);
-    return hold;
+    if (!ambient || ambientDelivery()?.state === 'running') return hold;
+    // The attempt did not wait for this grant. It is for the next job, or for work that was given up.
+    await hold.end('before it was handed out');
+    return this.#take(scope, options);
   }
 
   #open(): Cluster {

@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { UsageError } from './errors.js';
 import type { Grant } from './grant.js';
 import type { Lease } from './lease.js';
-import { enterBlock, isContested, mayBeAnotherJob, warnOnce } from './overlap.js';
+import { enterBlock, hasRunningBlock, isContested, mayBeAnotherJob, warnOnce } from './overlap.js';
 
 interface Registry {
   /** The innermost first. */
@@ -71,8 +71,9 @@ export function register(grant: Grant, lease: Lease): void {
 }
 
 export async function runUnder<T>(grant: Grant, work: () => Promise<T>): Promise<T> {
-  // A job that schedules its next run from within its block must not pile up grants.
-  const outer = blocks.getStore()?.filter(({ scope }) => scope !== grant.scope) ?? [];
+  // A job that schedules the next from within its block must not pile up grants.
+  const isOver = (other: Grant) => other.lost && !hasRunningBlock(other);
+  const outer = blocks.getStore()?.filter((other) => other.scope !== grant.scope && !isOver(other)) ?? [];
   const context = [grant, ...outer];
   const leaveBlock = enterBlock(grant, context);
   try {

@@ -72,7 +72,7 @@ export class Denied extends EpochError {
   declare readonly _Denied: never;
 }
 
-/** The database's guard is not installed, not pinned, too old, or closed to this role. */
+/** The guard is not installed, not pinned, too old, or closed to this role; or the cluster's format is too old. */
 export class NotReady extends EpochError {
   protected static override readonly kinds = ['NotReady', ...EpochError.kinds];
   declare readonly _NotReady: never;
@@ -102,6 +102,14 @@ export class Superseded extends Refused {
   declare readonly _GrantLost: never;
   /** Whether this very write took effect earlier, so that it needs no saving. */
   readonly intentRecorded: boolean = Boolean(this.detail.intent_recorded);
+}
+
+/** Also a `GrantLost`: a higher attempt of the task has begun. Stop, and report nothing for the job. */
+export class AttemptReplaced extends Superseded {
+  protected static override readonly kinds = ['AttemptReplaced', ...Superseded.kinds];
+  declare readonly _AttemptReplaced: never;
+  /** The higher attempt's number. */
+  readonly replacedBy: number = Number(this.detail.replaced_by);
 }
 
 /** Also a `GrantLost`: the cluster was restored from a backup after it issued this grant. */

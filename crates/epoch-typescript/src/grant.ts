@@ -1,8 +1,10 @@
 // One scope that is held, and the writes made under it.
 
+import { runBlock } from './attempts/ambient.js';
+import { taskIntent } from './attempts/task.js';
 import { register, runUnder } from './current.js';
 import { endingOf } from './ending.js';
-import { CallInDoubt, GrantLost } from './errors.js';
+import { CallInDoubt, GrantLost, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
 import * as postgres from './postgres/index.js';
 import type { Admission, Database, Transaction, TransactionOf, TransactionOptions } from './postgres/index.js';
@@ -20,6 +22,9 @@ export class Grant {
   readonly incarnation: string;
   /** This worker's name. */
   readonly holder: string;
+  /** The task and the number of the attempt that the grant belongs to, if there is one. */
+  readonly task: string | undefined;
+  readonly attempt: number | undefined;
   readonly #hold: Hold;
   /** After `release`: the loss that the grant had suffered by then. */
   #released: { loss: GrantLost | undefined } | undefined;
@@ -30,6 +35,8 @@ export class Grant {
     this.epoch = hold.epoch;
     this.incarnation = hold.incarnation;
     this.holder = hold.holder;
+    this.task = hold.attempt?.task;
+    this.attempt = hold.attempt?.attempt;
     this.#hold = hold;
     register(this, hold);
   }
@@ -60,17 +67,26 @@ export class Grant {
     this.#hold.progress();
   }
 
+  /** An intent id that all attempts of the task share. Give each of a job's effects its own `step`. */
+  taskIntent(step = ''): string {
+    if (this.task !== undefined) return taskIntent(this.task, step);
+    throw new UsageError(
+      'this grant has no task; give it task and attempt, or await it within withAttempt(), fenceJobs() or ' +
+        'fenceActivities (local activities have no task)',
+    );
+  }
+
   /** Runs `work` with this as the `currentGrant()`. Throws if the grant is lost when `work` ends. */
   async run<T>(work: (grant: Grant) => T | PromiseLike<T>): Promise<T> {
     let result: T;
     try {
       // A query builder starts only when it is awaited, so that must happen under the grant too.
-      result = await runUnder(this, async () => await work(this));
+      result = await runUnder(this, () => runBlock(async () => await work(this)));
     } catch (error) {
-      this.#throw(await endingOf(this.#hold, error));
+      this.#throw(await this.#hold.explain(await endingOf(this.#hold, error)));
     }
     const ending = this.#ending();
-    return ending ? this.#throw(ending) : result;
+    return ending ? this.#throw(await this.#hold.explain(ending)) : result;
   }
 
   /**
@@ -129,7 +145,7 @@ export class Grant {
     return async () => {
       await this.release();
       const ending = this.#ending();
-      if (ending && !this.#hold.hasThrown) this.#throw(ending);
+      if (ending && !this.#hold.hasThrown) this.#throw(await this.#hold.explain(ending));
     };
   }
 
@@ -143,7 +159,7 @@ export class Grant {
   }
 
   #watch<T>(result: Promise<T>): Promise<T> {
-    return result.catch((error: unknown) => this.#throw(error));
+    return result.catch(async (error: unknown) => this.#throw(await this.#hold.explain(error)));
   }
 
   #throw(error: unknown): never {

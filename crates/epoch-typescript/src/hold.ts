@@ -1,5 +1,7 @@
 // A block's hold on a session. The session outlasts the block while an admitted transaction is open.
 
+import type { Delivery } from './attempts/delivery.js';
+import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
 import { type CallInDoubt, GrantLost } from './errors.js';
@@ -12,6 +14,7 @@ import { warn } from './warn.js';
 /** A transaction that outlasts its block for so long was probably forgotten. */
 const KEPT_WARNING_MS = 60_000;
 const DAY_MS = 86_400_000;
+const SETTLED = Promise.resolve();
 
 export class Hold implements Lease {
   readonly scope: string;
@@ -22,9 +25,10 @@ export class Hold implements Lease {
   /** Whether a call has thrown what the block's end would. Throwing it twice gives a `SuppressedError`. */
   hasThrown = false;
   /** Settles when the scope is free, or is left to its TTL. */
-  readonly closed: Promise<void>;
+  closed: Promise<void>;
   state: 'open' | 'kept' | 'closing' = 'open';
   readonly #session: Session;
+  readonly #delivery: Delivery | undefined;
   readonly #lost = new AbortController();
   #refusal: GrantLost | undefined;
   #release: GrantLost | undefined;
@@ -32,10 +36,11 @@ export class Hold implements Lease {
   #markClosed: (() => void) | undefined;
   #cancelTimer: (() => void) | undefined;
 
-  constructor(cluster: Cluster, request: GrantRequest) {
+  constructor(cluster: Cluster, request: GrantRequest, delivery: Delivery | undefined) {
     this.scope = request.scope;
     this.guardSchema = cluster.settings.guardSchema;
-    this.#session = new Session(cluster, request, () => this.#review());
+    this.#delivery = delivery;
+    this.#session = new Session(cluster, { ...request, attempt: delivery?.attempt }, () => this.#review());
     this.signal = polling(this.#lost.signal, () => this.loss());
     this.closed = new Promise((resolve) => (this.#markClosed = resolve));
     addHold(this);
@@ -47,6 +52,10 @@ export class Hold implements Lease {
 
   get holder(): string {
     return this.#session.holder;
+  }
+
+  get attempt(): TaskAttempt | undefined {
+    return this.#delivery?.attempt;
   }
 
   get epoch(): number {
@@ -95,6 +104,11 @@ export class Hold implements Lease {
     // An SDK may swallow a gateway's refusal.
     this.hasThrown ||= !('gateway' in cause.detail);
     this.#review();
+  }
+
+  /** Gives `AttemptReplaced` for a loss that a higher attempt explains, and any other error as it is. */
+  explain(error: unknown): Promise<unknown> {
+    return this.#delivery?.explain(this.#session.cluster, error) ?? Promise.resolve(error);
   }
 
   progress(): void {
@@ -147,6 +161,10 @@ export class Hold implements Lease {
     void this.#session.close(loss).then(() => {
       removeHold(this);
       this.#markClosed?.();
+      // Promises and timers keep the async context that made them, and so the grant of the job before.
+      this.closed = SETTLED;
+      this.#markClosed = undefined;
+      this.#cancelTimer = undefined;
     });
   }
 }

@@ -15,6 +15,9 @@
 // | Certificates | `certificates.ts` replaces them before they expire, and when their key is retired. |
 // | Ending | A block's error (`ending.ts`), and the holds that the process gives back (`holds.ts`). |
 // | Async context | The caller's grants (`current.ts`), and a warning if they may be another job's (`overlap.ts`). |
+// | Attempts | `attempts/` has names (`attempts/task.ts`), and the context's attempt (`attempts/ambient.ts`). |
+// | A replaced attempt | `attempts/delivery.ts` remembers what `attempts/replacement.ts` finds out. |
+// | Job systems | `bullmq/` and `temporal/` take the attempt from a job. |
 // | Scope templates | `scope.ts` |
 // | Guarded writes | `postgres/`, with one file or more for each driver in `postgres/drivers/`. |
 // | Gateways | `gateway/` fences HTTP (`gateway/fetch.ts`) and MCP tool calls (`gateway/mcp.ts`). |
@@ -23,9 +26,12 @@
 // | Errors | Errors for reasons (`errors.ts`), and failures that no caller waits for (`warn.ts`). |
 // | Views | `view.ts` makes an object that shares another's state. |
 
+export { currentAttempt, withAttempt } from './attempts/index.js';
+export type { TaskAttempt } from './attempts/task.js';
 export { Client, connect } from './client.js';
 export { currentGrant } from './current.js';
 export {
+  AttemptReplaced,
   CallInDoubt,
   CallInFlight,
   CertificateInvalid,

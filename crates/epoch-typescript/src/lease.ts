@@ -1,5 +1,6 @@
 // What the database drivers and the gateway's helpers see of a grant. Users do not.
 
+import type { TaskAttempt } from './attempts/task.js';
 import type { CallInDoubt, GrantLost } from './errors.js';
 
 /** One object for each grant. It may come from another copy of the package. */
@@ -8,6 +9,8 @@ export interface Lease {
   readonly epoch: number;
   readonly incarnation: string;
   readonly holder: string;
+  /** One object for all grants of a job's function. Older copies of the package have none. */
+  readonly attempt?: TaskAttempt | undefined;
   /** The schema of the PostgreSQL guard: lower-case letters, digits and `_`, without quotes. */
   readonly guardSchema: string;
   /** Aborts when `loss` is first defined. */

@@ -16,6 +16,9 @@ export interface ConnectOptions {
   holder?: string | undefined;
   /** How long a grant outlives a worker that has died. Default: 10 s. */
   ttl?: Duration | undefined;
+  /** With `attempt`, for a process that runs one job: the default for grants outside `withAttempt`. */
+  task?: string | undefined;
+  attempt?: number | undefined;
   /** How long one call may take, retries included. Default: 10 s. */
   deadline?: Duration | undefined;
   token?: string | undefined;
@@ -42,6 +45,10 @@ export interface GrantOptions {
   signal?: AbortSignal | undefined;
   /** Default: the client's. */
   ttl?: Duration | undefined;
+  /** The job that this is an attempt of. Default: that of the enclosing `withAttempt`, job or activity. */
+  task?: string | undefined;
+  /** From 1. It ends the grants of the task's lower attempts, and throws `AttemptReplaced` after a higher one. */
+  attempt?: number | undefined;
   /** The grant is kept only while `progress()` is called at least this often. */
   stallLimit?: Duration | undefined;
   /** How long nobody gets the scope after this worker has died. */

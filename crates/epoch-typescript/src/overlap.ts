@@ -25,6 +25,10 @@ export function enterBlock(grant: Grant, context: readonly Grant[]): () => void 
   return () => running.delete(block);
 }
 
+export function hasRunningBlock(grant: Grant): boolean {
+  return [...running].some((block) => block.grant === grant);
+}
+
 export function mayBeAnotherJob(context: readonly Grant[]): boolean {
   return haveJobsOverlapped || [...running].some(({ grant }) => !context.includes(grant));
 }

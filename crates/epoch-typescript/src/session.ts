@@ -5,6 +5,7 @@
 
 import { randomUUID } from 'node:crypto';
 import { setMaxListeners } from 'node:events';
+import { replacementOf } from './attempts/replacement.js';
 import type { Certified } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
@@ -31,6 +32,7 @@ const OPENS_MAX = 3;
 const REQUEUE_MS_MIN = 1000;
 
 type Granted = Pick<Session, 'epoch' | 'incarnation' | 'certificate'>;
+type Opened = Partial<Record<'session_id' | 'task' | 'attempt', unknown>>;
 
 export class Session implements Certified {
   holder = '';
@@ -133,31 +135,49 @@ export class Session implements Certified {
     this.#stop(cause);
     try {
       // Only the answer to the open has the session's id.
-      await this.#opening;
+      await this.#opening?.catch(() => undefined);
       const deadlineMs = this.cell.endMs - nowMs();
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
       const scope = JSON.stringify(this.request.scope);
       if (wasHeld) warn(`${scope} was not released, and is freed when its TTL ends: ${String(error)}`);
     }
+    // The promise keeps the caller's async context.
+    this.#opening = undefined;
   }
 
   async #open(holder: string): Promise<void> {
-    const { ttlMs, stallLimitMs } = this.request;
+    const { ttlMs, stallLimitMs, attempt } = this.request;
     const body = {
       holder,
       ttl: `${ttlMs}ms`,
       open_id: randomUUID(),
       stall_limit: stallLimitMs && `${stallLimitMs}ms`,
       holder_key: this.key?.thumbprint,
+      ...attempt,
     };
     for (let count = 0; count < OPENS_MAX && this.cell.endMs - nowMs() < ttlMs / 2; count++) {
-      const answer = await this.cluster.call<{ session_id?: unknown }>({ method: 'POST', path: '/v1/sessions', body });
+      const answer = await this.#sendOpen(body);
       if (typeof answer.body.session_id !== 'string') {
         throw new Unavailable("the answer is not an epochd node's; check that the endpoints are client addresses");
       }
       this.#id = answer.body.session_id;
       this.cell.renew(answer.sentMs, ttlMs);
+      // An older node drops fields that it does not know.
+      if (attempt && (answer.body.task !== attempt.task || answer.body.attempt !== attempt.attempt)) {
+        throw withoutAttempts();
+      }
+    }
+  }
+
+  async #sendOpen(body: Call['body']): Promise<Answer<Opened>> {
+    const { attempt } = this.request;
+    try {
+      return await this.cluster.call<Opened>({ method: 'POST', path: '/v1/sessions', body });
+    } catch (error) {
+      if (!attempt || !(error instanceof EpochError)) throw error;
+      if (error.reason === 'ATTEMPT_REPLACED') throw replacementOf(attempt, Number(error.detail.attempt));
+      throw /unknown field `(task|attempt)`/.test(error.message) ? withoutAttempts() : error;
     }
   }
 
@@ -208,4 +228,9 @@ export class Session implements Certified {
     this.cluster.certificates.delete(this);
     this.#over.abort(cause);
   }
+}
+
+function withoutAttempts(): EpochError {
+  const message = "a node is too old for task and attempt; upgrade all nodes, and then raise the cluster's format";
+  return new EpochError(message, { reason: 'UNIMPLEMENTED' });
 }

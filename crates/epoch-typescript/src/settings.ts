@@ -4,6 +4,7 @@ import { homedir } from 'node:os';
 import { resolve } from 'node:path';
 import process from 'node:process';
 import { createSecureContext } from 'node:tls';
+import { optionalAttempt } from './attempts/task.js';
 import { UsageError } from './errors.js';
 import type { ConnectOptions, GrantOptions } from './options.js';
 import { type Credential, isPem, isToken, readCredential } from './transport/files.js';
@@ -11,8 +12,9 @@ import { mayCarryToken, parseOrigin, type Route } from './transport/route.js';
 import { checkHolder, checkOptions, checkScope, durationMs, text, texts, whole } from './values.js';
 
 const ENDPOINTS_DEFAULT = '127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602';
-const CONNECT_OPTIONS = 'endpoints holder ttl deadline token tokenFile ca cert key guardSchema fetch keepalive';
-const GRANT_OPTIONS = 'wait signal ttl stallLimit lockDelay metadata audience signatures proof barriers';
+const CONNECT_OPTIONS =
+  'endpoints holder ttl task attempt deadline token tokenFile ca cert key guardSchema fetch keepalive';
+const GRANT_OPTIONS = 'wait signal ttl task attempt stallLimit lockDelay metadata audience signatures proof barriers';
 const FILE_VARIABLES = { tokenFile: 'TOKEN_FILE', ca: 'CA', cert: 'CERT', key: 'KEY' };
 /** A cluster has no more voters than this. */
 const SIGNATURES_MAX = 9;
@@ -43,6 +45,7 @@ export function settingsOf(options: ConnectOptions) {
   return {
     holder: options.holder === undefined ? undefined : checkHolder(options.holder),
     ttlMs: durationMs('ttl', options.ttl ?? '10s', 1000),
+    attempt: optionalAttempt(options),
     deadlineMs: durationMs('deadline', options.deadline ?? '10s', DEADLINE_MS_MIN),
     wantsThread: keepalive === 'thread',
     guardSchema,
@@ -61,6 +64,7 @@ export function requestOf(scope: string, options: GrantOptions, settings: Settin
     scope: checkScope(scope),
     waitMs: durationMs('wait', options.wait ?? 0),
     ttlMs: durationMs('ttl', options.ttl ?? settings.ttlMs, 1000),
+    attempt: optionalAttempt(options),
     stallLimitMs: stallLimit === undefined ? undefined : durationMs('stallLimit', stallLimit, 1000),
     lockDelayMs: durationMs('lockDelay', lockDelay) && durationMs('lockDelay', lockDelay, LOCK_DELAY_MS_MIN),
     metadata: text('metadata', options.metadata ?? ''),

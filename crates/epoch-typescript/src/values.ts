@@ -68,7 +68,7 @@ export const checkScope = (value: unknown): string => checkName('scope', value, 
 export const checkIntent = (value: unknown): string => checkName('intent', value, 256);
 export const checkHolder = (value: unknown): string => checkName('holder', value, 256);
 
-function checkName(name: string, value: unknown, bytesMax: number): string {
+export function checkName(name: string, value: unknown, bytesMax: number): string {
   const checked = text(name, value);
   const length = Buffer.byteLength(checked);
   if (length === 0 || length > bytesMax) throw new UsageError(`${name} has ${length} bytes; give it 1 to ${bytesMax}`);
@@ -86,6 +86,10 @@ export function checkOptions(call: string, options: unknown, known: readonly str
   if (unknown !== undefined) {
     throw new UsageError(`${call} has no option ${JSON.stringify(unknown)}; it takes ${known.join(', ')}`);
   }
+}
+
+export function isGenerator(work: unknown): boolean {
+  return Object.prototype.toString.call(work).includes('Generator');
 }
 
 export function kindOf(value: unknown): string {

@@ -42,6 +42,7 @@ test('ten lines of TypeScript make a guarded write', async () => {
 
 test("the types work under other settings, also without Node.js's", { skip: !IS_LONG }, async () => {
   const source = `import { connect, GrantLost, ScopeHeld } from 'epochd';
+    export * as bullmq from 'epochd/bullmq';
     export * as gateway from 'epochd/gateway';
     export * as testing from 'epochd/testing';
     export const epoch: Promise<number> = connect({ fetch, token: undefined }).withGrant('a', (g) => g.epoch);

@@ -46,6 +46,8 @@ suites! {
     langgraph_checkpoints_are_fenced: "test/langgraph";
     requests_and_tool_calls_are_fenced_by_a_gateway: "test/gateway";
     users_tests_get_a_private_cluster: "test/testing";
+    jobs_retries_replace_stuck_attempts: "test/jobs/quick";
+    jobs_are_fenced_in_every_kind_of_redelivery: "test/jobs/slow";
 }
 
 #[test]

@@ -3,8 +3,9 @@
 // That an equal call is a retry is a guess, and a later write ends it. After scale(3) has timed out
 // and scale(0) has run, a replay for the next scale(3) would report 3 and leave the server at 0.
 
-import { createHash, randomUUID } from 'node:crypto';
+import { createHash } from 'node:crypto';
 import { membersOf } from './call.js';
+import { type IntentIds, RANDOM_IDS } from './intent-ids.js';
 
 /** `read` is any answer of the server's without an effect. After its error `failed`, the tool may have acted. */
 export type Outcome = 'written' | 'read' | 'replayed' | 'refused' | 'failed' | 'unanswered';
@@ -31,6 +32,8 @@ export interface Attempt {
 export class UnansweredIntents {
   readonly #intents = new Set<Intent>();
 
+  constructor(private readonly ids: IntentIds = RANDOM_IDS) {}
+
   /** The attempt has the intent of an equal call that got no answer, or else a new one. */
   begin(server: object, digest: string | undefined): Attempt {
     const unanswered = [...this.#intents];
@@ -40,7 +43,8 @@ export class UnansweredIntents {
       retried.isRunning = true;
       return { intent: retried, isRetry: true, earlier: unanswered.filter((other) => other !== retried) };
     }
-    const intent: Intent = { id: randomUUID(), server, digest, laterCalls: new Set(), isRunning: true };
+    const id = digest === undefined ? '' : this.ids.take(digest);
+    const intent: Intent = { id, server, digest, laterCalls: new Set(), isRunning: true };
     for (const other of unanswered) other.laterCalls.add(intent);
     return { intent, isRetry: false, earlier: unanswered };
   }
@@ -56,6 +60,7 @@ export class UnansweredIntents {
     if (outcome === 'read' || (!isRetry && (outcome === 'refused' || outcome === 'replayed'))) {
       for (const other of this.#intents) other.laterCalls.delete(intent);
     }
+    if (outcome === 'read' || (!isRetry && outcome === 'refused')) this.ids.giveBack(intent.id);
     const lacksResult = outcome === 'unanswered' || taskId !== undefined || (isRetry && outcome === 'refused');
     if (!lacksResult) this.#intents.delete(intent);
     // A retry adds nothing: if its intent is gone, a write has ended the guess meanwhile.

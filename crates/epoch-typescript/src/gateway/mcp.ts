@@ -7,6 +7,7 @@ import { randomUUID } from 'node:crypto';
 import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { credentials, membersOf, refused, repeatBarrier, unreachable } from './call.js';
+import { intentIdsOf } from './intent-ids.js';
 import { digestOf, type Outcome, UnansweredIntents } from './intents.js';
 import { reportReplay } from './replays.js';
 import { ANY_RESULT, isAnswer, methodsFor, outageOf, requestOf } from './sdks.js';
@@ -82,7 +83,7 @@ export class ToolFence {
   async #sendWithIntent(lease: Lease, message: Message, rest: unknown[]): Promise<unknown> {
     const { name = '', arguments: args, _meta } = message.params ?? {};
     const hasOwnIntent = _meta?.['epochd/intent'] !== undefined;
-    const unanswered = unansweredOf.get(lease) ?? new UnansweredIntents();
+    const unanswered = unansweredOf.get(lease) ?? new UnansweredIntents(intentIdsOf(lease));
     unansweredOf.set(lease, unanswered);
     const attempt = unanswered.begin(this, hasOwnIntent ? undefined : digestOf(name, args));
     const named = hasOwnIntent ? message : withMeta(message, [['intent', attempt.intent.id]]);

@@ -123,8 +123,8 @@ export class TestCluster {
   }
 
   /**
-   * Ends all grants, waits and lock delays, and erases all records. The guards of `installGuard` forget
-   * their fences, intents and refusals. Gateways that start from now on get a new ledger.
+   * Ends all grants, waits and lock delays, and erases all records and attempts. The guards of `installGuard`
+   * forget their fences, intents and refusals. Gateways that start from now on get a new ledger.
    */
   async reset(): Promise<void> {
     this.#requireRunning();

@@ -36,7 +36,8 @@ export async function attempt<T>(pool: Pool, origin: string, call: Call, signal:
       // The node's advice is to retry.
       return { cause: message.replace(/; [^;]*$/, ''), reason };
     }
-    const given = Object.entries({ reason, message, field, scope, epoch }).filter(([, value]) => value !== undefined);
+    const members = { reason, message, field, scope, epoch, attempt: body.attempt };
+    const given = Object.entries(members).filter(([, value]) => value !== undefined);
     return { refusal: fromDetail(Object.fromEntries(given)) };
   } catch (error) {
     const reason = error instanceof EpochError ? error.reason : undefined;

@@ -21,7 +21,8 @@ after(async () => {
 
 export const stateOf = (scope: string) => nodes.get(`/v1/scope?scope=${encodeURIComponent(scope)}`);
 export const queued = (scope: string, count: number) => until(async () => (await stateOf(scope)).waiting === count);
-export const sessionsOf = async (holder: string) => (await nodes.get(`/v1/sessions?holder=${holder}`)).sessions as [];
+export const sessionsOf = async (holder: string) =>
+  (await nodes.get(`/v1/sessions?holder=${holder}`)).sessions as unknown[];
 export const program = (name: string) => fileURLToPath(new URL(`programs/${name}.js`, import.meta.url));
 
 /** Waits for the signal's event, without polling the grant. */

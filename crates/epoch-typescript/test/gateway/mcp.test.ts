@@ -9,7 +9,7 @@ import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/cli
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
 import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport as OldTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { CallInDoubt, type Grant, GrantLost, Superseded, UsageError } from 'epochd';
+import { CallInDoubt, type Grant, GrantLost, Superseded, UsageError, withAttempt } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
 import { z } from 'zod';
 import { setting, until } from '../support/cluster.js';
@@ -325,4 +325,30 @@ test('an unchanged stdio server is fenced', async (t) => {
   });
   await assert.rejects(work, Superseded);
   assert.equal(readFileSync(path, 'utf8'), 'by the successor');
+});
+
+test("a task's retry gets replays for its tool calls, and equal calls of one attempt all run", async (t) => {
+  const { bind } = await newClient(t);
+  const send = (task: string, attempt: number, recipients: string[]) =>
+    withAttempt({ task, attempt }, async () => {
+      for (const to of recipients) await client.withGrant(job, proof, (g) => bind(g)(to));
+    });
+  await send(job, 1, ['ada', 'ada', 'bob']);
+  await send(job, 2, ['bob', 'ada', 'eve', 'ada', 'ada']);
+  await send(newJob(), 1, ['bob']);
+  assert.deepEqual(outbox, ['ada', 'ada', 'bob', 'eve', 'ada', 'bob']);
+});
+
+test('a retry that meets the call of a replaced attempt in flight gets its result', async (t) => {
+  const { bind, send } = await newClient(t);
+  const stuck = await client.grant(job, { ...proof, task: job, attempt: 1 });
+  const call = bind(stuck)('slow');
+  await until(() => outbox.length);
+  await client.withGrant(job, { ...proof, task: job, attempt: 2 }, async () => {
+    assert.match(JSON.stringify(await send({ to: 'slow' })), /CALL_IN_FLIGHT/);
+    mayAnswer = true;
+    await call;
+    assert.match(JSON.stringify(await send({ to: 'slow' })), /REPLAYED/);
+  });
+  assert.deepEqual(outbox, ['slow']);
 });

@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { Annotation, Command, interrupt, START, StateGraph } from '@langchain/langgraph';
 import { emptyCheckpoint } from '@langchain/langgraph-checkpoint';
 import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
-import { currentGrant, GrantLost } from 'epochd';
+import { currentGrant, GrantLost, withAttempt } from 'epochd';
 import { FencedSaver } from 'epochd/langgraph';
 import PQueue from 'p-queue';
 import pg from 'pg';
@@ -36,6 +36,22 @@ function thread(id: string = randomUUID()) {
 
 test("the manual's worker runs, and continues its thread", async () => {
   assert.deepEqual([await work(client, server.url()), await work(client, server.url())], [2, 4]);
+});
+
+test('a graph ends with AttemptReplaced once the retry has taken its thread', async () => {
+  const { id, scope, config } = thread();
+  const attempt = (number: number, node: () => Promise<unknown>) =>
+    withAttempt({ task: id, attempt: number }, () =>
+      client.withGrant(scope, (g) => {
+        const builder = new StateGraph(State).addNode('work', () => node().then(step(`by ${number}`)));
+        const graph = builder.addEdge(START, 'work').compile({ checkpointer: saver.bind(g) });
+        return graph.invoke({}, { ...config, durability: 'sync' });
+      }),
+    );
+  // Within the node's context, LangGraph would take the retry for a subgraph.
+  const retry = AsyncResource.bind(() => attempt(2, () => Promise.resolve()));
+  await assert.rejects(attempt(1, retry), { name: 'AttemptReplaced', replacedBy: 2 });
+  assert.deepEqual((await saver.get(config))?.channel_values.steps, ['by 2']);
 });
 
 test("a bound saver never writes under its successor's grant, and an unbound one warns of that", async () => {

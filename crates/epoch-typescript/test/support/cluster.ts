@@ -5,7 +5,7 @@ import { randomInt } from 'node:crypto';
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
-import { createServer } from 'node:net';
+import { createConnection, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -40,7 +40,7 @@ export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable
  * Claims a block of 20 ports until the process ends, as `Ports` of epoch-launcher does. They are below those
  * that the kernel hands out, so no other socket takes one before its server listens.
  */
-async function freeAddresses(count: number): Promise<string[]> {
+export async function freeAddresses(count: number): Promise<string[]> {
   for (let attempt = 1; ; attempt++) {
     const first = 10_000 + 20 * randomInt(1095);
     const ports = Array.from({ length: count }, (_, index) => first + index);
@@ -58,6 +58,14 @@ async function freeAddresses(count: number): Promise<string[]> {
       if (attempt === 200) throw error;
     }
   }
+}
+
+export async function untilListening(address: string): Promise<void> {
+  const [host, port] = address.split(':');
+  await until(() => {
+    const socket = createConnection(Number(port), host);
+    return once(socket, 'connect').finally(() => socket.destroy());
+  });
 }
 
 export class Nodes {

@@ -112,3 +112,16 @@ test('a wrong program or option is named', async (t) => {
   await assert.rejects(startCluster(), (it) => it instanceof Unavailable && /has ended.*option/s.test(it.message));
   await assert.rejects(cluster.expire('x', { aware: false } as object), /no option/);
 });
+
+test('a replaced attempt learns which write was refused, and a reset forgets the attempts', async () => {
+  await using db = await database('attempts');
+  await cluster.installGuard(db.url);
+  const replaced = client.withGrant('x', { task: 'job', attempt: 1 }, async (g) => {
+    await db.write(g);
+    assert.equal(await client.withGrant('x', { task: 'job', attempt: 2, barriers: [db.pool] }, db.write), true);
+    await db.write(g);
+  });
+  await assert.rejects(replaced, { name: 'AttemptReplaced', intent: 'once', intentRecorded: true, recorded: true });
+  await cluster.reset();
+  assert.equal(await client.withGrant('x', { task: 'job', attempt: 1 }, db.write), false);
+});

@@ -1,0 +1,88 @@
+// The attempt of the async context.
+//
+// A context lives on in each timer and promise that was made in it, also in those of the next job.
+// So the attempt applies only until its function, or the block that started the work, has returned.
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { warn } from '../warn.js';
+import { Delivery } from './delivery.js';
+import { describeAttempt, type TaskAttempt } from './task.js';
+
+interface Frame {
+  delivery: Delivery;
+  /** Of the innermost grant's block within the attempt. */
+  hasBlockReturned?: true;
+}
+
+interface Registry {
+  frames: AsyncLocalStorage<Frame | undefined>;
+  /** By `describeAttempt`. */
+  running: Map<string, Delivery>;
+}
+
+/** All copies of the package in a process share it. Raise the number if `Delivery` changes. */
+const REGISTRY = Symbol.for('epochd.attempts.1');
+const { frames, running } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] ??= {
+  frames: new AsyncLocalStorage(),
+  running: new Map<string, Delivery>(),
+});
+let hasWarned = false;
+
+/** Runs the job's function. It never rejects. */
+export async function runAttempt<T>(
+  delivery: Delivery,
+  work: () => T | PromiseLike<T>,
+): Promise<PromiseSettledResult<T>> {
+  const key = describeAttempt(delivery.attempt);
+  if (!running.has(key)) running.set(key, delivery);
+  try {
+    // A query builder starts only when it is awaited, so that must happen in the context too.
+    const value = await frames.run({ delivery }, async () => await work());
+    delivery.state = 'returned';
+    return { status: 'fulfilled', value };
+  } catch (reason) {
+    delivery.state = 'failed';
+    return { status: 'rejected', reason };
+  } finally {
+    if (running.get(key) === delivery) running.delete(key);
+  }
+}
+
+export function runWithoutAttempt<T>(work: () => T | PromiseLike<T>): Promise<T> {
+  return frames.run(undefined, async () => await work());
+}
+
+/** Runs a grant's block. What it leaves running when it returns is no part of the attempt. */
+export async function runBlock<T>(work: () => Promise<T>): Promise<T> {
+  if (!frames.getStore()) return work();
+  const delivery = ambientDelivery();
+  if (!delivery) return runWithoutAttempt(work);
+  const frame: Frame = { delivery };
+  const result = await frames.run(frame, work);
+  frame.hasBlockReturned = true;
+  return result;
+}
+
+/** A failed attempt stays in its context, so that its late grants are refused. */
+export function ambientDelivery(): Delivery | undefined {
+  const frame = frames.getStore();
+  if (!frame || frame.delivery.state === 'failed') return frame?.delivery;
+  return frame.delivery.state === 'returned' || frame.hasBlockReturned ? undefined : frame.delivery;
+}
+
+/** For an attempt that is given in options. If its function runs in this process, the grant counts for that. */
+export function deliveryOf(attempt: TaskAttempt): Delivery {
+  return running.get(describeAttempt(attempt)) ?? new Delivery(attempt);
+}
+
+/** For a grant without an attempt. A shared queue starts one job's work in the context of the job before it. */
+export function warnIfAttemptMayBeMissing(): void {
+  const ended = frames.getStore()?.delivery;
+  if (hasWarned || !ended || [...running.values()].every((other) => other === ended)) return;
+  hasWarned = true;
+  warn(
+    `a grant has no attempt, because ${describeAttempt(ended.attempt)} left its work running, beside other attempts. ` +
+      "Behind a shared queue, pool or limiter, read currentAttempt() before the queue, and add it to the grant's " +
+      'options; if the work belongs to no attempt, run it in withAttempt(undefined, ...)',
+  );
+}

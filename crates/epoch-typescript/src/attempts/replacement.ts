@@ -1,0 +1,25 @@
+// Finds out whether a higher attempt has begun. To its holder, a replaced session just looks expired.
+
+import type { Cluster } from '../cluster.js';
+import { AttemptReplaced, EpochError, Refused } from '../errors.js';
+import { describeAttempt, type TaskAttempt } from './task.js';
+
+/** It outlasts a leader election. In an outage, the caller's result or error waits this long. */
+const ASK_MS = 3000;
+
+/** 0 if the cluster knows none. The read is linearizable. */
+export async function highestAttempt(cluster: Cluster, task: string): Promise<number> {
+  const request = { method: 'GET', path: `/v1/task?task=${encodeURIComponent(task)}` } as const;
+  const { body } = await cluster.call<{ attempt: number }>(request, { deadlineMs: ASK_MS });
+  return body.attempt;
+}
+
+/** It keeps what `cause` says of a refused write, which a handler needs to save the work. */
+export function replacementOf(own: TaskAttempt, replacedBy: number, cause?: unknown): AttemptReplaced {
+  const message = `${describeAttempt(own)} was replaced by attempt ${replacedBy}; stop, and leave the job to that one`;
+  const known = cause instanceof EpochError ? cause.detail : {};
+  const detail = { ...known, ...own, message, reason: 'ATTEMPT_REPLACED', replaced_by: replacedBy };
+  const error = new AttemptReplaced(message, detail, cause === undefined ? undefined : { cause });
+  if (!(cause instanceof Refused)) return error;
+  return Object.assign(error, { recorded: cause.recorded, intent: cause.intent, payload: cause.payload });
+}

@@ -1,0 +1,52 @@
+// A task's name, the numbers of its attempts, and the intents that they share.
+
+import { Buffer } from 'node:buffer';
+import { createHash } from 'node:crypto';
+import { UsageError } from '../errors.js';
+import { checkName, whole } from '../values.js';
+
+const TASK_BYTES_MAX = 1024;
+/** What an intent id has left after the task's digest. */
+const STEP_BYTES_MAX = 218;
+/** Three such parts fit in a task's name. */
+const PART_BYTES_MAX = 256;
+
+/** One delivery of a job. Its first grant ends all grants of the task's lower attempts. */
+export interface TaskAttempt {
+  /** The same in all attempts of the job, and in no other job. */
+  readonly task: string;
+  /** From 1, and higher with each delivery. */
+  readonly attempt: number;
+}
+
+export function checkAttempt({ task, attempt }: Partial<TaskAttempt>): TaskAttempt {
+  if (task === undefined || attempt === undefined) {
+    const missing = task === undefined ? 'task' : 'attempt';
+    throw new UsageError(`${missing} is missing; give both, as in { task: job.id, attempt: 1 }`);
+  }
+  return Object.freeze({ task: checkName('task', task, TASK_BYTES_MAX), attempt: whole('attempt', attempt, 1) });
+}
+
+export function optionalAttempt(options: Partial<TaskAttempt>): TaskAttempt | undefined {
+  return options.task === undefined && options.attempt === undefined ? undefined : checkAttempt(options);
+}
+
+export function describeAttempt({ task, attempt }: TaskAttempt): string {
+  return `attempt ${attempt} of ${JSON.stringify(task)}`;
+}
+
+/** Guards store it, and the other libraries compute it too, so it never changes. */
+export function taskIntent(task: string, step: string): string {
+  const intent = `task:${digest(task)}`;
+  return step === '' ? intent : `${intent}:${checkName('step', step, STEP_BYTES_MAX)}`;
+}
+
+/** Joins a job system's ids. Those that do not fit in a name are hashed, so that no job is refused for its id. */
+export function taskName(...parts: string[]): string {
+  const fits = (part: string) => Buffer.byteLength(part) <= PART_BYTES_MAX && !/[\p{Cc}\p{Surrogate}]/u.test(part);
+  return parts.map((part) => (fits(part) ? part : `sha256-${digest(part)}`)).join('/');
+}
+
+function digest(text: string): string {
+  return createHash('sha256').update(text).digest('hex').slice(0, 32);
+}

@@ -1,0 +1,69 @@
+// Makes each delivery of a BullMQ job an attempt. It reads public fields of the job, and imports nothing of BullMQ.
+
+import { runAttempt } from '../attempts/ambient.js';
+import { Delivery } from '../attempts/delivery.js';
+import { checkAttempt, type TaskAttempt, taskName } from '../attempts/task.js';
+import { AttemptReplaced, UsageError } from '../errors.js';
+import { kindOf } from '../values.js';
+
+/** BullMQ stores the error only of the newest delivery. If that is refused, its count was reset. */
+const AFTER_A_RESET =
+  '. If the job was retried with resetAttemptsStarted, run `epochctl task clear` for this task, and retry it again';
+
+/** What `Job` and `SandboxedJob` have in common. */
+export interface DeliveredJob {
+  readonly id?: string | undefined;
+  readonly queueQualifiedName: string;
+  readonly timestamp: number;
+  readonly attemptsStarted: number;
+  readonly stalledCounter?: number | undefined;
+  /** One entry for each failure. A sandboxed job has it as JSON. */
+  readonly stacktrace?: readonly string[] | string | null | undefined;
+}
+
+/**
+ * Wraps a processor, so that the grants of a job's newest delivery replace those of earlier ones:
+ * `new Worker('reports', fenceJobs(processor))`. In a sandbox, export the result from the processor's file.
+ */
+export function fenceJobs<Job extends DeliveredJob, Result>(
+  processor: (job: Job, token?: string, signal?: AbortSignal) => Result | PromiseLike<Result>,
+): (job: Job, token?: string, signal?: AbortSignal) => Promise<Result> {
+  if (typeof processor !== 'function') {
+    throw new UsageError(
+      `fenceJobs takes the processor's function, not ${kindOf(processor)}; ` +
+        'for a sandboxed processor, write `export default fenceJobs(processor)` in its file',
+    );
+  }
+  // BullMQ passes the signal only to a function with three parameters.
+  return async (job, token, signal) => {
+    const delivery = new Delivery(attemptOf(job));
+    const outcome = await runAttempt(delivery, () => processor(job, token, signal));
+    try {
+      // The cluster need not be asked: BullMQ accepts a result or a failure only with the newest delivery's token.
+      return delivery.conclude(outcome);
+    } catch (error) {
+      if (error instanceof AttemptReplaced) error.message += AFTER_A_RESET;
+      throw error;
+    }
+  };
+}
+
+function attemptOf(job: DeliveredJob): TaskAttempt {
+  const { id, queueQualifiedName, timestamp, attemptsStarted } = Object(job) as Partial<DeliveredJob>;
+  if (!id || !queueQualifiedName || timestamp === undefined || !attemptsStarted) {
+    const [missing] = Object.entries({ attemptsStarted, queueQualifiedName, id }).find(([, value]) => !value) ?? [];
+    throw new UsageError(
+      `the job has no ${missing ?? 'timestamp'}, so its deliveries cannot be ordered; ` +
+        'upgrade BullMQ, and let a Worker call the processor',
+    );
+  }
+  // An id is free again once its job is removed. The timestamp tells such jobs apart.
+  const task = taskName('bullmq', queueQualifiedName, id, String(timestamp));
+  return checkAttempt({ task, attempt: Math.max(attemptsStarted, failedDeliveries(job) + 1) });
+}
+
+/** These survive `resetAttemptsStarted`, after which the rightful delivery would otherwise be refused. */
+function failedDeliveries({ stacktrace, stalledCounter = 0 }: DeliveredJob): number {
+  const failures: unknown = typeof stacktrace === 'string' ? JSON.parse(stacktrace) : stacktrace;
+  return stalledCounter + (Array.isArray(failures) ? failures.length : 0);
+}

@@ -1,0 +1,38 @@
+// Valkey, and BullMQ as a job system for the stories.
+
+import { type Job, Queue } from 'bullmq';
+import { nodes } from '../postgres/stage.js';
+import { freeAddresses, until, untilListening } from '../support/cluster.js';
+import { beforeServersStop, start } from './stage.js';
+import { type JobSystem, WorkerProcess } from './stories.js';
+
+const [address = ''] = await freeAddresses(1);
+export const REDIS_URL = `redis://${address}`;
+export const connection = { url: REDIS_URL };
+const { port } = new URL(REDIS_URL);
+await start('valkey-server', ['--bind', '127.0.0.1', '--port', port, '--save', '', '--dir', nodes.folder]);
+await untilListening(address);
+
+export function openQueue(name: string, prefix = 'bull'): Queue {
+  const queue = new Queue(name, { connection, prefix });
+  beforeServersStop(() => queue.close());
+  return queue;
+}
+
+/** Waits for the job's result, or for the reason of its last failure. */
+export async function outcomeOf(queue: Queue, job: Job): Promise<unknown> {
+  await until(async () => ['completed', 'failed'].includes(await job.getState()));
+  const ended = await queue.getJob(job.id ?? '');
+  return (await job.isFailed()) ? ended?.failedReason : ended?.returnvalue;
+}
+
+export async function bullmq(REDELIVERY: 'stall' | 'time-out'): Promise<JobSystem> {
+  const workers = await WorkerProcess.pair('bullmq', { REDIS_URL, REDELIVERY });
+  const submit = async (id: string) => {
+    const queue = openQueue(id);
+    const job = await queue.add('report', id, REDELIVERY === 'stall' ? {} : { attempts: 2 });
+    // A stall needs no order: B finds that A's lock has expired.
+    return { redeliver: () => Promise.resolve(workers.a.order('time out')), result: () => outcomeOf(queue, job) };
+  };
+  return { ...workers, secondCount: 2, submit };
+}

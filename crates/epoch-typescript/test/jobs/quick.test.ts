@@ -1,0 +1,14 @@
+// One story for each job system. `slow/` has the others.
+
+import { test } from 'node:test';
+import { bullmq } from './bullmq.js';
+import { stuckAttempt } from './stories.js';
+import { temporal } from './temporal.js';
+
+test('BullMQ: after a stall, the retry replaces a stuck attempt', async (t) => {
+  await stuckAttempt(t, await bullmq('stall'));
+});
+
+test('Temporal: after a reset, the retry replaces a stuck attempt', async (t) => {
+  await stuckAttempt(t, await temporal('reset'));
+});

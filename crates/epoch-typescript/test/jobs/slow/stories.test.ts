@@ -1,0 +1,45 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { subject } from '../../postgres/stage.js';
+import { bullmq, openQueue, outcomeOf, REDIS_URL } from '../bullmq.js';
+import { start } from '../stage.js';
+import { leaderKill, olderAttemptLast, stuckAttempt } from '../stories.js';
+import { address, scheduleReport, temporal } from '../temporal.js';
+
+const SYSTEMS = {
+  'BullMQ, after a stall': () => bullmq('stall'),
+  'BullMQ, after a time-out by Promise.race': () => bullmq('time-out'),
+  'Temporal, after a time-out': () => temporal('time-out'),
+  'Temporal, after a reset': () => temporal('reset'),
+};
+
+for (const [name, open] of Object.entries(SYSTEMS)) {
+  test(name, async (all) => {
+    const system = await open();
+    await all.test("a process's first grant replaces a stuck attempt", (t) => stuckAttempt(t, system));
+    await all.test('so does a later grant', (t) => stuckAttempt(t, system));
+    await all.test('also during a leader election', (t) => stuckAttempt(t, system, leaderKill(t)));
+    await all.test('also under a new leader', (t) => stuckAttempt(t, system, leaderKill(t, { awaitsElection: true })));
+    await all.test('the older attempt is refused if it asks last', (t) => olderAttemptLast(t, system));
+    await all.test('also after a leader kill', (t) => olderAttemptLast(t, system, leaderKill(t)));
+  });
+}
+
+test("the manual's BullMQ worker writes once, even if its job runs again", async () => {
+  await start(process.execPath, ['examples/bullmq_worker.js'], { REDIS_URL });
+  const { id, stored } = subject();
+  const queue = openQueue('reports');
+  const job = await queue.add('report', { id });
+  assert.equal(await outcomeOf(queue, job), null);
+  await job.retry('completed');
+  assert.equal(await outcomeOf(queue, job), null);
+  assert.deepEqual(await stored(), ['the report']);
+});
+
+test("the manual's Temporal worker writes its report", async () => {
+  await start(process.execPath, ['examples/temporal_worker.js'], { TEMPORAL_ADDRESS: address });
+  const { id, stored } = subject();
+  const activity = await scheduleReport(id, 'reports');
+  await activity.result();
+  assert.deepEqual(await stored(), ['the report']);
+});

@@ -1,0 +1,113 @@
+// A job goes to worker A, and then to worker B while A lives. The stories are the same for each job system.
+
+import assert from 'node:assert/strict';
+import type { ChildProcess } from 'node:child_process';
+import type { TestContext } from 'node:test';
+import { nodes, subject } from '../postgres/stage.js';
+import { until } from '../support/cluster.js';
+import { mails, start } from './stage.js';
+
+export class WorkerProcess {
+  readonly #reports: [string, string][] = [];
+
+  private constructor(private readonly child: ChildProcess) {
+    child.on('message', (report: [string, string]) => this.#reports.push(report));
+  }
+
+  static async pair(program: string, variables: object): Promise<{ a: WorkerProcess; b: WorkerProcess }> {
+    const named = async (WORKER_NAME: string) => {
+      const args = [`test/jobs/programs/${program}.js`];
+      const worker = new WorkerProcess(await start(process.execPath, args, { ...variables, WORKER_NAME }));
+      await worker.reported('idle');
+      return worker;
+    };
+    const [a, b] = await Promise.all([named('a'), named('b')]);
+    return { a, b };
+  }
+
+  order(kind: string, value = ''): this {
+    this.child.send([kind, value]);
+    return this;
+  }
+
+  async reported(expected: string): Promise<string> {
+    const [kind, value] = await until(() => this.#reports.shift());
+    assert.equal(kind, expected, `the worker reports "${kind} ${value}", not "${expected}"`);
+    return value;
+  }
+}
+
+export interface JobSystem {
+  a: WorkerProcess;
+  b: WorkerProcess;
+  /** The system's own number for B's delivery. */
+  secondCount: number;
+  /** Adds a job to a new queue, which is named `id`. */
+  submit(id: string): Promise<{ redeliver(): Promise<unknown>; result(): Promise<unknown> }>;
+}
+
+type Fault = () => Promise<void>;
+type Row = ReturnType<typeof subject>;
+
+/** A hangs in its block, and renews. It writes and returns while B still runs. */
+export async function stuckAttempt(t: TestContext, system: JobSystem, fault?: Fault): Promise<void> {
+  const { a, b } = system;
+  const row = subject();
+  const job = await system.submit(row.id);
+  await a.order('serve', row.id).reported('delivered');
+  await a.order('ask').reported('holds');
+  await job.redeliver();
+  assert.equal(await b.order('serve', row.id).reported('delivered'), String(system.secondCount));
+  assert.equal((await until(() => nodes.get(`/v1/scope?scope=${row.scope}`))).held, true);
+  await fault?.();
+  t.diagnostic(`from asking to holding: ${await b.order('ask').reported('holds')}`);
+
+  assert.equal(await a.order('write').reported('wrote'), 'AttemptReplaced Superseded');
+  assert.deepEqual(await row.refusals(), ['EPOCH_SUPERSEDED']);
+  await ends(a, 'AttemptReplaced');
+  assert.equal(await b.order('write').reported('wrote'), 'done done');
+  await ends(b, 'done');
+  await onlyBHasWritten(row, await job.result());
+}
+
+/** A hangs before it asks for the scope, until B has finished the job. */
+export async function olderAttemptLast(t: TestContext, system: JobSystem, fault?: Fault): Promise<void> {
+  const { a, b } = system;
+  const row = subject();
+  const job = await system.submit(row.id);
+  await a.order('serve', row.id).reported('delivered');
+  await job.redeliver();
+  assert.equal(await b.order('serve', row.id).reported('delivered'), String(system.secondCount));
+  t.diagnostic(`from asking to holding: ${await b.order('ask').reported('holds')}`);
+  assert.equal(await b.order('write').reported('wrote'), 'done done');
+  await ends(b, 'done');
+
+  await fault?.();
+  await ends(a.order('ask'), 'AttemptReplaced');
+  await onlyBHasWritten(row, await job.result());
+}
+
+/** The node returns after the test. */
+export function leaderKill(t: TestContext, { awaitsElection = false } = {}): Fault {
+  const serves = (node: number) => until(() => nodes.get('/v1/scope?scope=a', node));
+  return async () => {
+    const leader = await until(async () => (await nodes.get('/v1/cluster')).leader as number);
+    await nodes.kill(leader);
+    t.after(() => {
+      nodes.serve(leader);
+      return serves(leader);
+    });
+    if (awaitsElection) await serves((leader % 3) + 1);
+  };
+}
+
+/** A worker that has stopped has sent its outcome to the job system, if it sends one at all. */
+async function ends(worker: WorkerProcess, outcome: string): Promise<void> {
+  assert.equal(await worker.reported('ended'), outcome);
+  await worker.order('stop').reported('idle');
+}
+
+async function onlyBHasWritten(row: Row, result: unknown): Promise<void> {
+  const sent = mails.filter(({ path }) => path === `/${row.id}`).map(({ body }) => body);
+  assert.deepEqual({ result, rows: await row.stored(), sent }, { result: 'b', rows: ['b'], sent: ['b'] });
+}

@@ -1,0 +1,74 @@
+// Temporal's development server, as a job system for the stories.
+//
+// The workflow only schedules one activity. The test sends that command itself, since a workflow
+// worker would spend seconds in webpack.
+
+import assert from 'node:assert/strict';
+import { Client, Connection } from '@temporalio/client';
+import { defaultPayloadConverter } from '@temporalio/common';
+import Long from 'long';
+import { freeAddresses, until, untilListening } from '../support/cluster.js';
+import { beforeServersStop, start } from './stage.js';
+import { type JobSystem, WorkerProcess } from './stories.js';
+
+const HOUR_S = 3600;
+const SCHEDULE_ACTIVITY = 1;
+const namespace = 'default';
+const seconds = (count: number) => ({ seconds: Long.fromNumber(count) });
+
+export const [address = ''] = await freeAddresses(1);
+const flags = ['--headless', '--ip=127.0.0.1', `--port=${address.replace(/.*:/, '')}`, '--log-level=never'];
+flags.push('--disable-config-file', '--disable-config-env');
+await start('temporal', ['server', 'start-dev', ...flags], { TEMPORAL_VERSION_CHECK_DISABLED: '1' });
+await untilListening(address);
+const client = new Client({ connection: await until(() => Connection.connect({ address })) });
+const service = client.workflowService;
+beforeServersStop(() => client.connection.close());
+await until(() => service.describeNamespace({ namespace }));
+
+export async function scheduleReport(id: string, taskQueue: string, { timeoutS = HOUR_S, backOffS = 1 } = {}) {
+  const workflow = await client.workflow.start('report', { workflowId: id, taskQueue: id });
+  const poll = () => service.pollWorkflowTaskQueue({ namespace, taskQueue: { name: id } });
+  const { taskToken } = await client.withDeadline(Date.now() + 60_000, poll);
+  const activity = {
+    activityId: '1',
+    activityType: { name: 'writeReport' },
+    taskQueue: { name: taskQueue },
+    input: { payloads: [defaultPayloadConverter.toPayload(id)] },
+    startToCloseTimeout: seconds(timeoutS),
+    retryPolicy: { initialInterval: seconds(backOffS) },
+  };
+  const commands = [{ commandType: SCHEDULE_ACTIVITY, scheduleActivityTaskCommandAttributes: activity }];
+  await service.respondWorkflowTaskCompleted({ namespace, taskToken, commands });
+
+  const pending = async () => (await workflow.describe()).raw.pendingActivities?.[0];
+  const result = async (): Promise<unknown> => {
+    await until(async () => !(await pending()));
+    const { events } = await workflow.fetchHistory();
+    const payloads = events?.flatMap((event) => event.activityTaskCompletedEventAttributes?.result?.payloads ?? []);
+    return defaultPayloadConverter.fromPayload(payloads?.[0] ?? assert.fail('the activity has failed'));
+  };
+  return { pending, result };
+}
+
+export async function temporal(redelivery: 'time-out' | 'reset'): Promise<JobSystem> {
+  const workers = await WorkerProcess.pair('temporal', { TEMPORAL_ADDRESS: address });
+  const resets = redelivery === 'reset';
+  const submit = async (id: string) => {
+    // Only a reset during the back-off gives a second attempt 1.
+    const { pending, result } = await scheduleReport(id, id, { timeoutS: 1, backOffS: resets ? HOUR_S : 1 });
+    const target = { namespace, execution: { workflowId: id }, id: '1' };
+    const redeliver = async () => {
+      await until(async () => (await pending())?.attempt === 2);
+      // B must not time out too, however slow this machine is.
+      await service.updateActivityOptions({
+        ...target,
+        activityOptions: { startToCloseTimeout: seconds(HOUR_S) },
+        updateMask: { paths: ['start_to_close_timeout'] },
+      });
+      if (resets) await service.resetActivity(target);
+    };
+    return { redeliver, result };
+  };
+  return { ...workers, secondCount: resets ? 1 : 2, submit };
+}
