@@ -4,6 +4,7 @@ import { runAttempt } from '../attempts/ambient.js';
 import { Delivery } from '../attempts/delivery.js';
 import { checkAttempt, type TaskAttempt, taskName } from '../attempts/task.js';
 import { AttemptReplaced, UsageError } from '../errors.js';
+import { keepThreadReady } from '../keepalive/index.js';
 import { kindOf } from '../values.js';
 
 /** BullMQ stores the error only of the newest delivery. If that is refused, its count was reset. */
@@ -34,6 +35,7 @@ export function fenceJobs<Job extends DeliveredJob, Result>(
         'for a sandboxed processor, write `export default fenceJobs(processor)` in its file',
     );
   }
+  keepThreadReady();
   // BullMQ passes the signal only to a function with three parameters.
   return async (job, token, signal) => {
     const delivery = new Delivery(attemptOf(job));

@@ -18,6 +18,7 @@ const announce = (path: string) => tracked.get(path)?.onLoss();
 const timers = new Keeper(announce);
 let thread: { worker: threads.Worker; ready: Promise<void> } | undefined;
 let hasFailed = false;
+let staysReady = false;
 let cancelIdleEnd: (() => void) | undefined;
 
 /** Await it before a session is opened: a thread may need the event loop to start. */
@@ -30,6 +31,12 @@ export async function startThread(): Promise<void> {
   } catch (error) {
     fallBack(error);
   }
+}
+
+/** For a job system's worker. A retry tends to reach an idle process, and should not wait for a thread to start. */
+export function keepThreadReady(): void {
+  staysReady = true;
+  void startThread();
 }
 
 function spawn() {
@@ -51,7 +58,7 @@ function spawn() {
 
 function endWhenIdle(): void {
   const end = () => {
-    if (tracked.size > 0) return;
+    if (tracked.size > 0 || staysReady) return;
     void thread?.worker.terminate();
     thread = undefined;
   };

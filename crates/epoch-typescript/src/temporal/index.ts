@@ -9,9 +9,13 @@ import { Delivery } from '../attempts/delivery.js';
 import { checkAttempt, type TaskAttempt, taskName } from '../attempts/task.js';
 import { nowMs, wallMs } from '../clock.js';
 import { UsageError } from '../errors.js';
+import { keepThreadReady } from '../keepalive/index.js';
 
 /** A number's last three digits are Temporal's own count. */
 const COUNTS = 1000;
+
+// The worker first calls the interceptor when an activity has arrived, which is too late for this.
+keepThreadReady();
 
 /** What differs between the versions of Temporal's SDK. */
 interface OlderInfo {

@@ -6,6 +6,7 @@ import { fenceJobs } from 'epochd/bullmq';
 import pg from 'pg';
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
+pool.on('error', (error) => console.error(error.message));
 const connection = { url: process.env.REDIS_URL };
 const client = connect();
 

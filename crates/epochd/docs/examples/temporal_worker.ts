@@ -6,6 +6,7 @@ import { fenceActivities } from 'epochd/temporal';
 import pg from 'pg';
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
+pool.on('error', (error) => console.error(error.message));
 const connection = await NativeConnection.connect({ address: process.env.TEMPORAL_ADDRESS });
 const client = connect();
 
