@@ -308,7 +308,8 @@ async fn a_planted_loss_of_doubts_at_a_restart_fails_the_checker() -> Result<()>
 /// stalls before it is recorded, which would do no harm under the lock.
 const COMPARE_OUTSIDE_THE_LOCK: &str = "DO $plant$
     DECLARE
-        source text := pg_get_functiondef('epoch_guard.try_begin_call'::regproc);
+        source text := pg_get_functiondef('epoch_guard.try_begin_call'::regproc)
+            || ';' || pg_get_functiondef('epoch_guard.decide_call'::regproc);
         change text[];
     BEGIN
         FOREACH change SLICE 1 IN ARRAY ARRAY[
@@ -317,9 +318,9 @@ const COMPARE_OUTSIDE_THE_LOCK: &str = "DO $plant$
                 WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified);
                 IF NOT FOUND THEN \\& END IF;$$],
             ['INSERT INTO epoch_guard.call ',
-                'PERFORM pg_sleep(1) WHERE pg_try_advisory_xact_lock(hashtext(scope)); \\&']
+                'PERFORM pg_sleep(1) WHERE pg_try_advisory_xact_lock(hashtext(fence.scope)); \\&']
         ] LOOP
-            ASSERT source ~ change[1], 'try_begin_call lacks ' || change[1];
+            ASSERT source ~ change[1], 'the ledger lacks ' || change[1];
             source := regexp_replace(source, change[1], change[2]);
         END LOOP;
         EXECUTE source;
