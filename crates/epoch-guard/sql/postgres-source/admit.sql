@@ -2,28 +2,13 @@
 --
 -- Invariant: the admission, the record of its intent and the caller's own changes are one
 -- transaction. So an intent is recorded exactly if its write has committed, and a retry is replayed
--- instead of taking effect twice, until forget_intents() drops the record.
+-- instead of taking effect twice, until the record expires (intents.sql).
 --
 -- An admission stores the transaction's id in `fence.admitted_by`, where the triggers of
 -- protect.sql look for it. A replay does not store it.
 --
 --   admit -> admit_known                         a known certificate, and no intent
 --         -> try_admit -> decide -> lock_fence   every other case
-
--- The writes that took effect, by the id that their caller gave them. `number` counts a scope's
--- intents, and `revision` and `outcome` are what a replay returns.
-CREATE TABLE epoch_guard.intent (
-    scope text COLLATE "C",
-    intent text COLLATE "C",
-    number bigint NOT NULL,
-    revision bigint NOT NULL,
-    admitted_by xid8 NOT NULL,
-    recorded_at timestamptz NOT NULL,
-    payload_sha256 bytea NOT NULL,
-    outcome bytea,
-    PRIMARY KEY (scope, intent),
-    UNIQUE (scope, number)
-);
 
 -- Admits one write to `scope` in the caller's transaction, and locks the fence until it ends.
 -- If `replayed` comes back true, the intent took effect before: skip the write, and commit.
@@ -66,7 +51,8 @@ BEGIN
         PERFORM epoch_guard.announce(epoch_guard.mark(hash));
     END IF;
     UPDATE epoch_guard.fence f
-    SET revision = f.revision OPERATOR(pg_catalog.+) 1, admitted_by = pg_catalog.pg_current_xact_id()
+    SET revision = f.revision OPERATOR(pg_catalog.+) 1, admitted_by = pg_catalog.pg_current_xact_id(),
+        admitted_in = epoch_guard.now_ms()
     WHERE f.scope OPERATOR(pg_catalog.=) scope AND hash OPERATOR(pg_catalog.=) ANY (f.verified)
         AND f.holder IS NOT NULL
         AND f.revision OPERATOR(pg_catalog.=) coalesce(expected_revision, f.revision)
@@ -144,8 +130,8 @@ BEGIN
             pg_current_xact_id(), clock_timestamp(), payload_sha256)
         ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
         IF NOT FOUND THEN
-            SELECT * INTO STRICT recorded FROM epoch_guard.intent i
-            WHERE i.scope = scope AND i.intent = intent;
+            recorded := epoch_guard.replace_if_expired(ROW(scope, intent, fence.intents + 1, revision,
+                pg_current_xact_id(), clock_timestamp(), payload_sha256, NULL));
         END IF;
     END IF;
 
@@ -174,53 +160,13 @@ BEGIN
                 'expected_revision', expected_revision, 'revision', fence.revision));
     END IF;
 
-    UPDATE epoch_guard.fence f SET revision = revision,
+    UPDATE epoch_guard.fence f SET revision = revision, admitted_in = epoch_guard.now_ms(),
         intents = f.intents + (intent IS NOT NULL)::integer, admitted_by = pg_current_xact_id()
     WHERE f.scope = scope;
     IF intent IS NOT NULL AND fence.intents % 64 = 63 THEN
         PERFORM epoch_guard.forget_intents(scope, fence.intents + 1, epoch_guard.pinned_config());
     END IF;
-END $$;
-
--- Stores what a replay of the intent returns.
-CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off AS $$
-#variable_conflict use_variable
-DECLARE
-    bytes_max CONSTANT integer := (SELECT c.outcome_bytes FROM epoch_guard.config c WHERE c.single);
-BEGIN
-    IF length(outcome) > bytes_max THEN
-        PERFORM epoch_guard.refuse('TOO_LARGE', 'outcome',
-            format('the outcome has %s bytes; at most %s are stored', length(outcome), bytes_max),
-            'store less, or raise the setting outcome_bytes');
+    IF epoch_guard.is_sweep_due() THEN
+        PERFORM epoch_guard.request_sweep();
     END IF;
-    UPDATE epoch_guard.intent i SET outcome = outcome
-    WHERE i.scope = scope AND i.intent = intent AND i.admitted_by = pg_current_xact_id()
-        AND EXISTS (SELECT FROM epoch_guard.fence f WHERE f.scope = scope
-            AND f.admitted_by = i.admitted_by AND age(f.xmin) <= 0);
-    IF NOT FOUND THEN
-        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'not_admitted',
-            format('this transaction has not admitted the intent %s in the scope %s',
-                epoch_guard.shown(intent), epoch_guard.shown(scope)),
-            'call finish in the transaction of its admit, and not after a replay');
-    END IF;
-END $$;
-
--- The same for an outcome that is text.
-CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome text) RETURNS void
-LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT epoch_guard.finish(scope, intent, convert_to(outcome, 'UTF8'))
-$$;
-
--- Forgets up to 128 of a scope's oldest intents: those that are too old, or too many.
-CREATE FUNCTION epoch_guard.forget_intents(scope text, newest bigint, config epoch_guard.config)
-RETURNS void LANGUAGE plpgsql AS $$
-#variable_conflict use_variable
-BEGIN
-    DELETE FROM epoch_guard.intent i
-    WHERE i.scope = scope AND i.number < newest
-        AND i.number < (SELECT min(o.number) FROM epoch_guard.intent o WHERE o.scope = scope) + 128
-        AND (i.number <= newest - config.intents_per_scope
-            OR i.recorded_at < clock_timestamp() - config.intent_age);
 END $$;

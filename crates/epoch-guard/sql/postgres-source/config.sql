@@ -38,6 +38,7 @@ CREATE TABLE epoch_guard.config (
     skew interval NOT NULL DEFAULT '30 seconds' CHECK (skew BETWEEN '0' AND '1 day'),
     max_future interval NOT NULL DEFAULT '24 hours' CHECK (max_future BETWEEN '0' AND '366 days'),
     intent_age interval NOT NULL DEFAULT '7 days' CHECK (intent_age BETWEEN '0' AND '100 years'),
+    -- A guard begins with unlimited(). An upgrade under load cannot change the column's default.
     intents_per_scope bigint NOT NULL DEFAULT 10000 CHECK (intents_per_scope >= 1),
     outcome_bytes integer NOT NULL DEFAULT 65536 CHECK (outcome_bytes >= 0),
     refusals bigint NOT NULL DEFAULT 10000 CHECK (refusals >= 0),
@@ -75,7 +76,10 @@ CREATE SEQUENCE epoch_guard.generation;
 CREATE FUNCTION epoch_guard.publish_generation() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM setval('epoch_guard.generation', NEW.generation);
+    -- Default privileges can let a role put this trigger on a table of its own, with types of its own.
+    IF TG_RELID = 'epoch_guard.config'::regclass THEN
+        PERFORM setval('epoch_guard.generation', NEW.generation);
+    END IF;
     RETURN NULL;
 END $$;
 
@@ -90,6 +94,11 @@ CREATE TABLE epoch_guard.patience (
     patience interval NOT NULL DEFAULT '3 seconds' CHECK (patience BETWEEN '10 ms' AND '1 day')
 );
 
+-- The value of `intents_per_scope` that stands for no limit.
+CREATE FUNCTION epoch_guard.unlimited() RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT 9223372036854775807
+$$;
+
 -- Each setting, with the text that configure() shows for a bad value.
 CREATE VIEW epoch_guard.settings AS
     SELECT s.* FROM epoch_guard.config, epoch_guard.patience, LATERAL (VALUES
@@ -98,7 +107,8 @@ CREATE VIEW epoch_guard.settings AS
         ('skew', skew::text, 'a duration of up to a day'),
         ('max_future', max_future::text, 'a duration of up to 366 days'),
         ('intent_age', intent_age::text, 'a duration of up to 100 years'),
-        ('intents_per_scope', intents_per_scope::text, 'a number from 1'),
+        ('intents_per_scope', coalesce(nullif(intents_per_scope, epoch_guard.unlimited())::text, 'unlimited'),
+            'a number from 1, or unlimited'),
         ('outcome_bytes', outcome_bytes::text, 'a size, such as 65536 or 64kB'),
         ('refusals', refusals::text, 'a number from 0'),
         ('trust_failover', trust_failover::text, 'true or false'),
@@ -122,6 +132,10 @@ BEGIN
     END IF;
     IF name = 'outcome_bytes' THEN
         value := pg_size_bytes(regexp_replace(value, '([km])i?b?$', E'\\1B', 'i'));
+    ELSIF name = 'intent_age' THEN
+        PERFORM epoch_guard.reschedule_sweep();
+    ELSIF name = 'intents_per_scope' AND lower(value) = 'unlimited' THEN
+        value := epoch_guard.unlimited();
     ELSIF name IN ('intents_per_scope', 'refusals') THEN
         value := translate(value, '_,', '');
     ELSIF name = 'patience' THEN
@@ -130,6 +144,7 @@ BEGIN
     END IF;
     EXECUTE format('UPDATE epoch_guard.config SET generation = generation + 1, %1$I = %2$L
         WHERE %1$I IS DISTINCT FROM %2$L', name, value);
+    PERFORM epoch_guard.require_rules_outlast_intents() WHERE name = 'intent_age';
 EXCEPTION WHEN data_exception OR integrity_constraint_violation THEN
     PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'setting',
         format('the setting %s cannot be %s', name, epoch_guard.shown(value)), 'give ' || allowed);

@@ -161,7 +161,3 @@ BEGIN
 EXCEPTION WHEN OTHERS THEN
     RETURN NULL;
 END $$;
-
-CREATE FUNCTION epoch_guard.to_ms(at timestamptz) RETURNS bigint LANGUAGE sql STABLE AS $$
-    SELECT (extract(epoch FROM at) * 1000)::bigint
-$$;

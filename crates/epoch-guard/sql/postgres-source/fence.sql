@@ -8,12 +8,12 @@
 -- Verifying a signature in SQL is slow. So the row also keeps the hashes of the current grant's
 -- verified certificates: the fence "knows" those.
 
--- One row for each scope, never deleted. Spare room keeps updates within their page.
+-- One row for each scope. Only forgetting.sql deletes any. Spare room keeps updates within their page.
 CREATE TABLE epoch_guard.fence (
     scope text COLLATE "C" PRIMARY KEY,
     -- The transaction that was last admitted: see require_admission().
     admitted_by xid8,
-    -- Unused. An upgrade under load cannot drop a column.
+    -- The scope's last use, as now_ms(). An upgrade under load cannot rename a column.
     admitted_in bigint,
     -- How many writes and intents were admitted.
     revision bigint NOT NULL DEFAULT 0,
@@ -42,7 +42,7 @@ CREATE VIEW epoch_guard.fences AS
 --   1. A certificate that the fence knows only takes the lock.
 --   2. Any other must verify (certificates.sql), and be for this scope.
 --   3. It waits for the lock (stalled_holders.sql). If that wait runs out, `raised` is NULL.
---   4. An epoch below the fence is refused.
+--   4. An epoch below the fence is refused. Without a fence, the floors decide (forgetting.sql).
 --   5. If fences may have been lost, the grant must prove that it is held (challenge.sql).
 --   6. A higher epoch raises the fence. An equal one must be of the same grant.
 -- `intent` and `payload_sha256` only serve to word a refusal.
@@ -95,7 +95,7 @@ BEGIN
 
     cutoff := epoch_guard.cutoff(config);
     standing := epoch_guard.standing(payload, config, cutoff);
-    fence := ROW(scope, NULL, NULL, 0, 0, generation, claims.valid_until, ARRAY[hash],
+    fence := ROW(scope, NULL, epoch_guard.now_ms(), 0, 0, generation, claims.valid_until, ARRAY[hash],
         claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
     -- A grant that is refused below anyway ends nobody's transaction.
     locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
@@ -110,7 +110,7 @@ BEGIN
 
     PERFORM epoch_guard.refuse_if_void(claims.incarnation, fence.incarnation, facts);
     IF (claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch) THEN
-        recorded := EXISTS (SELECT FROM epoch_guard.intent i
+        recorded := EXISTS (SELECT FROM epoch_guard.live_intents i
             WHERE (i.scope, i.intent, i.payload_sha256) = (scope, intent, payload_sha256));
         PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'fence',
             format('epoch %s is below the fence at %s', claims.epoch, fence.epoch) || CASE
@@ -118,6 +118,8 @@ BEGIN
                 WHEN intent IS NOT NULL THEN '; this intent is not recorded' ELSE '' END,
             'stop and save your work; do not retry',
             facts || jsonb_build_object('fence_epoch', fence.epoch, 'intent_recorded', recorded));
+    ELSIF raised OR fence.origin = 'override' THEN
+        PERFORM epoch_guard.require_above_floors(claims, facts);
     END IF;
     PERFORM epoch_guard.require_standing(standing, claims, cutoff, facts);
     IF epoch_guard.answer_in(payload) IS NOT NULL THEN
@@ -130,6 +132,12 @@ BEGIN
     IF current_setting('synchronous_commit') = 'off' THEN
         PERFORM set_config('synchronous_commit', 'local', true);
     END IF;
+    IF claims.epoch > coalesce(pg_sequence_last_value('epoch_guard.newest_epoch'), 0) THEN
+        PERFORM setval('epoch_guard.newest_epoch', claims.epoch);
+    END IF;
+    IF epoch_guard.is_sweep_due() THEN
+        PERFORM epoch_guard.request_sweep();
+    END IF;
 
     IF raised THEN
         RETURN;
@@ -138,7 +146,7 @@ BEGIN
         UPDATE epoch_guard.fence f SET incarnation = claims.incarnation, epoch = claims.epoch,
             origin = claims.origin, holder = claims.holder, raised_at = clock_timestamp(),
             admitted_by = NULL, verified = ARRAY[hash], verified_under = generation,
-            verified_until = claims.valid_until
+            verified_until = claims.valid_until, admitted_in = epoch_guard.now_ms()
         WHERE f.scope = scope RETURNING f.* INTO fence;
     ELSIF (claims.origin, claims.holder) IS DISTINCT FROM (fence.origin, fence.holder) THEN
         PERFORM epoch_guard.refuse('EPOCH_FORKED', 'fork',
@@ -153,7 +161,7 @@ BEGIN
         END IF;
         UPDATE epoch_guard.fence f SET
             verified = hash || (array_remove(fence.verified, hash))[1:15],
-            verified_under = generation,
+            verified_under = generation, admitted_in = epoch_guard.now_ms(),
             verified_until = least(fence.verified_until, claims.valid_until)
         WHERE f.scope = scope RETURNING f.* INTO fence;
     END IF;

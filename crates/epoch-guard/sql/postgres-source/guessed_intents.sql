@@ -30,9 +30,11 @@ CREATE TABLE epoch_guard.guess (
     -- The caller's own id for the latest one, and the scope's revision at that time.
     caller_key text,
     revision bigint NOT NULL,
+    -- The latest one's intent id, and when it was sent or replayed.
+    intent text COLLATE "C",
+    used_at timestamptz NOT NULL DEFAULT now(),
     PRIMARY KEY (scope, stem)
 );
-CREATE INDEX ON epoch_guard.guess (scope, revision);
 
 -- Which occurrence of a guessed intent the call is. It repeats src/sqlite/ledger/guess.rs.
 CREATE FUNCTION epoch_guard.occurrence(
@@ -52,8 +54,8 @@ BEGIN
         SELECT FROM epoch_guard.call_order o WHERE o.scope = fence.scope AND o.last_stem = stem)) THEN
         skips := 0;
     ELSIF known.epoch = fence.epoch AND fence.revision <= known.revision + 1
-        AND EXISTS (SELECT FROM epoch_guard.intent i WHERE i.scope = fence.scope AND i.revision = fence.revision
-            AND i.intent = (CASE number WHEN 1 THEN call ->> 'intent' ELSE stem || '#' || number END))
+        AND EXISTS (SELECT FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.revision = fence.revision
+            AND i.intent = epoch_guard.occurrence_id(call, number))
         AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL) THEN
         -- None of the calls that came between is done or open.
         skips := 0;
@@ -65,13 +67,17 @@ BEGIN
         number := coalesce(known.first, 1);
     END IF;
     LOOP
-        intent := CASE number WHEN 1 THEN call ->> 'intent' ELSE stem || '#' || number END;
+        intent := epoch_guard.occurrence_id(call, number);
         EXIT WHEN skips = 0 OR NOT EXISTS (
-            SELECT FROM epoch_guard.intent i WHERE i.scope = fence.scope AND i.intent = intent);
+            SELECT FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.intent = intent);
         number := number + 1;
         skips := skips - 1;
     END LOOP;
 END $$;
+
+CREATE FUNCTION epoch_guard.occurrence_id(call jsonb, number bigint) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE number WHEN 1 THEN call ->> 'intent' ELSE (call ->> 'stem') || '#' || number::text END
+$$;
 
 -- Records that the grant's latest call is this one. `number` is NULL unless its intent is guessed.
 CREATE FUNCTION epoch_guard.record_order(
@@ -81,7 +87,6 @@ CREATE FUNCTION epoch_guard.record_order(
 DECLARE
     stem CONSTANT text := call ->> 'stem';
     known epoch_guard.call_order;
-    kept bigint;
 BEGIN
     SELECT * INTO known FROM epoch_guard.call_order o WHERE o.scope = fence.scope;
     IF is_sent AND known.sender IS DISTINCT FROM fence.epoch THEN
@@ -97,12 +102,12 @@ BEGIN
         RETURN;
     END IF;
     INSERT INTO epoch_guard.guess AS g
-    VALUES (fence.scope, stem, fence.epoch, number, number, call ->> 'caller_key', fence.revision)
+    VALUES (fence.scope, stem, fence.epoch, number, number, call ->> 'caller_key', fence.revision,
+        epoch_guard.occurrence_id(call, number))
     ON CONFLICT ON CONSTRAINT guess_pkey DO UPDATE
     SET first = CASE g.epoch WHEN fence.epoch THEN g.first ELSE number END,
-        epoch = fence.epoch, latest = number, caller_key = excluded.caller_key, revision = fence.revision;
-    kept := (epoch_guard.pinned_config()).intents_per_scope;
-    DELETE FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.revision < fence.revision - kept;
+        epoch = fence.epoch, latest = number, caller_key = excluded.caller_key, revision = fence.revision,
+        intent = excluded.intent, used_at = excluded.used_at;
 END $$;
 
 -- The epoch of the last grant that has a done call in the scope, or 0.
@@ -112,4 +117,21 @@ BEGIN
     RETURN coalesce((
         SELECT CASE WHEN fence.revision > o.sender_revision THEN o.sender ELSE o.earlier_writer END
         FROM epoch_guard.call_order o WHERE o.scope = fence.scope), 0);
+END $$;
+
+-- Deletes the expired guesses of one batch (sweep.sql). A guess stays while its latest occurrence is
+-- open or recorded, however late that call ended: without it, a retry would be sent again.
+CREATE FUNCTION epoch_guard.sweep_guesses(page bigint, config epoch_guard.config) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
+BEGIN
+    DELETE FROM epoch_guard.guess WHERE ctid = ANY (ARRAY(
+        SELECT g.ctid FROM epoch_guard.guess g
+        WHERE epoch_guard.is_in_batch(g.ctid, page) AND g.used_at <= expired
+            AND (SELECT i.recorded_at > expired FROM epoch_guard.intent i
+                WHERE i.scope = g.scope AND i.intent = g.intent LIMIT 1) IS NOT TRUE
+            AND (SELECT true FROM epoch_guard.call c WHERE c.scope = g.scope AND c.resolved IS NULL
+                AND (c.intent = g.intent OR g.intent IS NULL) LIMIT 1) IS NULL
+        FOR UPDATE SKIP LOCKED));
 END $$;

@@ -120,7 +120,7 @@ DECLARE
     intent text := call ->> 'intent';
     -- Only for telling a superseded caller that its intent took effect. No guess can tell that.
     recorded CONSTANT bytea := (
-        SELECT i.payload_sha256 FROM epoch_guard.intent i
+        SELECT i.payload_sha256 FROM epoch_guard.live_intents i
         WHERE i.scope = scope AND i.intent = intent AND NOT is_guessed
             AND encode(i.payload_sha256, 'hex') IN (call ->> 'payload_sha256', call ->> 'addressed'));
     locked record;
@@ -138,6 +138,9 @@ BEGIN
     begun := epoch_guard.decide_call(locked.fence, locked.raised, call, intent);
     IF begun = '"in_flight"' OR begun ? 'replay' THEN
         PERFORM epoch_guard.record_order(locked.fence, call, number, begun = '"in_flight"');
+    END IF;
+    IF epoch_guard.is_sweep_due() THEN
+        PERFORM epoch_guard.request_sweep();
     END IF;
     RETURN CASE WHEN is_guessed THEN jsonb_build_object('begun', begun, 'intent', intent) ELSE begun END;
 END $$;
@@ -157,7 +160,7 @@ DECLARE
     recorded epoch_guard.intent;
     blocker record;
 BEGIN
-    SELECT * INTO recorded FROM epoch_guard.intent i WHERE i.scope = fence.scope AND i.intent = intent;
+    SELECT * INTO recorded FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.intent = intent;
     IF epoch_guard.is_proof_used(call) THEN
         RETURN epoch_guard.call_refused('CERTIFICATE_INVALID',
             'the proof was used before; make a fresh one, with a new jti, for every request');
@@ -201,7 +204,16 @@ BEGIN
     INSERT INTO epoch_guard.call VALUES (id, fence.scope, fence.incarnation, fence.epoch, fence.holder,
         intent, payload, call ->> 'summary', call ->> 'check', clock_timestamp(),
         clock_timestamp() + (call ->> 'lease_ms')::bigint * interval '1 ms');
+    PERFORM epoch_guard.record_use(fence.scope);
     RETURN '"in_flight"';
+END $$;
+
+-- Keeps the scope from being forgotten. A lock would not do: only an update of the fence stops a sweep
+-- whose snapshot is older than the call.
+CREATE FUNCTION epoch_guard.record_use(scope text) RETURNS void LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+BEGIN
+    UPDATE epoch_guard.fence f SET admitted_in = epoch_guard.now_ms(), admitted_by = NULL WHERE f.scope = scope;
 END $$;
 
 -- Whether another call has used the proof. Otherwise it is this call's from now on.
@@ -271,6 +283,7 @@ DECLARE
     config CONSTANT epoch_guard.config := epoch_guard.pinned_config();
     fence epoch_guard.fence;
     ended epoch_guard.call;
+    done epoch_guard.intent;
 BEGIN
     PERFORM epoch_guard.enter_ledger();
     SELECT * INTO fence FROM epoch_guard.fence f
@@ -285,20 +298,26 @@ BEGIN
     corrected := ended.resolved IS NOT NULL;
     revision := fence.revision + (outcome IS NOT NULL)::integer;
     IF outcome IS NOT NULL THEN
-        INSERT INTO epoch_guard.intent
-        SELECT ended.scope, ended.intent, fence.intents + 1, revision, pg_current_xact_id(),
-            clock_timestamp(), ended.payload_sha256,
-            CASE WHEN length(outcome) <= config.outcome_bytes THEN outcome END
-        WHERE ended.intent IS NOT NULL ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
-        UPDATE epoch_guard.fence f SET revision = revision, intents = f.intents + FOUND::integer,
-            admitted_by = NULL
+        IF ended.intent IS NOT NULL THEN
+            done := ROW(ended.scope, ended.intent, fence.intents + 1, revision, pg_current_xact_id(),
+                clock_timestamp(), ended.payload_sha256,
+                CASE WHEN length(outcome) <= config.outcome_bytes THEN outcome END);
+            INSERT INTO epoch_guard.intent SELECT (done).* ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
+            IF NOT FOUND THEN
+                PERFORM epoch_guard.replace_if_expired(done);
+            END IF;
+        END IF;
+        UPDATE epoch_guard.fence f SET revision = revision, intents = coalesce(done.number, f.intents),
+            admitted_by = NULL, admitted_in = epoch_guard.now_ms()
         WHERE f.scope = ended.scope;
-        PERFORM epoch_guard.forget_intents(ended.scope, fence.intents + 1, config)
-        WHERE ended.intent IS NOT NULL AND fence.intents % 64 = 63;
+        IF done.number % 64 = 0 THEN
+            PERFORM epoch_guard.forget_intents(ended.scope, done.number, config);
+        END IF;
     END IF;
     IF cause IS NOT NULL THEN
         UPDATE epoch_guard.call c SET cause = cause, doubt_at = clock_timestamp() WHERE c.id = id;
     ELSIF resolver IS NOT NULL THEN
+        PERFORM epoch_guard.record_use(ended.scope);
         UPDATE epoch_guard.call c SET resolved_by = resolver, note = note, resolved_at = clock_timestamp(),
             resolved = CASE WHEN outcome IS NULL THEN 'not_done' ELSE 'done' END
         WHERE c.id = id;
@@ -325,6 +344,7 @@ $$;
 CREATE FUNCTION epoch_guard.enter_ledger() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM set_config('idle_in_transaction_session_timeout', '3s', true);
-    PERFORM set_config('synchronous_commit', 'on', true)
-    WHERE current_setting('synchronous_commit') = 'off';
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
 END $$;

@@ -12,10 +12,12 @@ CREATE SCHEMA epoch_guard;
 -- Who may use what, and the settings.
 \ir privileges.sql
 \ir config.sql
+\ir time.sql
 
 -- The way of a write: past the fence, and into a protected table.
 \ir fence.sql
 \ir admit.sql
+\ir intents.sql
 \ir protect.sql
 \ir templates.sql
 \ir overrides.sql
@@ -39,6 +41,10 @@ CREATE SCHEMA epoch_guard;
 -- For gateways only.
 \ir ledger.sql
 \ir guessed_intents.sql
+
+-- Why the tables do not grow without end.
+\ir forgetting.sql
+\ir sweep.sql
 
 -- Operating the guard.
 \ir status.sql

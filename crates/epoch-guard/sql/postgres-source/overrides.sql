@@ -77,7 +77,7 @@ BEGIN
 END $$;
 
 -- An override is a write like any other: it waits for the holder's transaction, and moves the
--- revision on. A scope without a fence gets one below every grant.
+-- revision on. A scope without a fence gets one below every grant, and the floors still bind it.
 --
 -- It has locked a row by now, and a holder locks the fence first. So it gives way as soon as anyone
 -- waits for it, before PostgreSQL can pick the holder as the victim of a deadlock.
@@ -87,14 +87,17 @@ LANGUAGE plpgsql SET lock_timeout = 200 AS $$
 BEGIN
     -- As in note_protect().
     PERFORM epoch_guard.expect_cutoff() WHERE NOT EXISTS (SELECT FROM epoch_guard.fence);
+    IF epoch_guard.is_sweep_due() THEN
+        PERFORM epoch_guard.request_sweep();
+    END IF;
     LOOP
         BEGIN
-            INSERT INTO epoch_guard.fence AS f (scope, admitted_by, revision, verified_under,
+            INSERT INTO epoch_guard.fence AS f (scope, admitted_by, admitted_in, revision, verified_under,
                 verified_until, verified, incarnation, epoch, raised_at, origin)
-            VALUES (scope, pg_current_xact_id(), 1, 0, clock_timestamp(), '{}',
+            VALUES (scope, pg_current_xact_id(), epoch_guard.now_ms(), 1, 0, clock_timestamp(), '{}',
                 '00000000-0000-7000-8000-000000000000', 1, clock_timestamp(), 'override')
             ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE
-            SET revision = f.revision + 1, admitted_by = excluded.admitted_by;
+            SET revision = f.revision + 1, admitted_by = excluded.admitted_by, admitted_in = excluded.admitted_in;
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             IF EXISTS (

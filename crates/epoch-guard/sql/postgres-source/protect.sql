@@ -91,6 +91,8 @@ BEGIN
         SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgparentid = 0
             AND tgfoid = 'epoch_guard.refuse_change'::regproc
+        -- epoch_protect_update last, when the table is locked: refuse_change() locks the two in that order.
+        ORDER BY tgname
     LOOP
         EXECUTE command;
     END LOOP;
@@ -108,7 +110,7 @@ $$;
 -- Refuses unless this transaction has admitted the row's scope, and its new one if that differs.
 -- It is the WHEN condition of the row triggers. It never returns true, so no event is queued,
 -- however many rows a statement changes. Every name has its schema, as in admit_known().
--- It leaves `target` in a setting, which tells refuse_change() that the table has its row triggers.
+-- `target` is unused, but the triggers of protected tables pass it.
 -- Both scopes begin with `prefix`: PostgreSQL parses the condition anew for each statement, so a
 -- shorter one costs less.
 CREATE FUNCTION epoch_guard.require_admission(prefix text, rest text, new_rest text, target regclass)
@@ -128,7 +130,7 @@ BEGIN
             RETURN epoch_guard.require_admission(prefix, new_rest, new_rest, target);
         END IF;
     END IF;
-    RETURN pg_catalog.set_config('epochd.checked', target::pg_catalog.oid::pg_catalog.text, true) IS NULL;
+    RETURN false;
 END $$;
 
 -- Refuses a change of a row whose scope this transaction has not admitted, unless it is exempt.
@@ -148,12 +150,17 @@ END $$;
 
 -- Runs after each statement. Dropping a column of the template drops the row triggers, which name
 -- it; this trigger names none. Every name has its schema, as in admit_known().
+-- pg_get_object_address() fails if the trigger is gone, even if the transaction's snapshot still shows it.
+-- It also fails for a writer that reaches the table through a view, without USAGE on its schema.
 CREATE FUNCTION epoch_guard.refuse_change() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    IF TG_OP OPERATOR(pg_catalog.<>) 'TRUNCATE' AND TG_RELID::pg_catalog.text
-        OPERATOR(pg_catalog.=) pg_catalog.current_setting('epochd.checked', true) THEN
-        RETURN NEW;
+    IF TG_OP OPERATOR(pg_catalog.=) 'TRUNCATE' OR (pg_catalog.pg_get_object_address('trigger',
+        ARRAY[TG_TABLE_SCHEMA, TG_TABLE_NAME, 'epoch_protect_update']::pg_catalog.text[], '{}')).objid IS NULL
+    THEN
+        PERFORM epoch_guard.check_statement(TG_OP, TG_RELID, TG_ARGV[0]);
     END IF;
+    RETURN NEW;
+EXCEPTION WHEN undefined_object OR insufficient_privilege THEN
     PERFORM epoch_guard.check_statement(TG_OP, TG_RELID, TG_ARGV[0]);
     RETURN NEW;
 END $$;
@@ -163,7 +170,8 @@ CREATE FUNCTION epoch_guard.check_statement(operation text, target regclass, tem
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF operation <> 'TRUNCATE'
-        AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'epoch_protect_update')
+        AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'epoch_protect_update'
+            AND pg_get_triggerdef(oid) IS NOT NULL)
         OR epoch_guard.is_exempt(NULL) THEN
         RETURN;
     ELSIF operation = 'TRUNCATE' THEN

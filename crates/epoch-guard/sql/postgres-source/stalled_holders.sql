@@ -37,9 +37,13 @@ BEGIN
         BEGIN
             PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000 * share)::text, true);
             -- Before a scope's first write there is no row to lock: the insert is the lock.
-            INSERT INTO epoch_guard.fence AS f SELECT (first).* ON CONFLICT DO NOTHING;
-            inserted := FOUND;
-            SELECT * INTO STRICT fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE;
+            LOOP
+                INSERT INTO epoch_guard.fence AS f SELECT (first).* ON CONFLICT DO NOTHING;
+                inserted := FOUND;
+                SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE;
+                -- A sweep can delete the fence between the two.
+                EXIT WHEN FOUND;
+            END LOOP;
             PERFORM set_config('lock_timeout', lock_timeout, true);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN

@@ -21,6 +21,10 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
         'overrides', (SELECT count(*) FROM epoch_guard.overridden),
         'tables', (SELECT coalesce(jsonb_object_agg(name::text, template), '{}')
             FROM epoch_guard.protected_tables),
+        'forgetting', ARRAY(
+            SELECT jsonb_build_object('prefix', prefix, 'after_ms', epoch_guard.duration_ms(r.after),
+                'floor', to_jsonb(f) - 'prefix')
+            FROM epoch_guard.forget_rule r FULL JOIN epoch_guard.floor f USING (prefix) ORDER BY prefix),
         'problems', ARRAY(SELECT p FROM epoch_guard.problems() p ORDER BY blocks DESC, problem)
     ) FROM epoch_guard.config
 $$;
@@ -56,6 +60,26 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
             string_agg(DISTINCT coalesce(pg_partition_root(target), target::regclass)::text, ', ')),
         'the libraries do that by themselves; for plain SQL writers, run `epochctl guard reseed`'
     FROM filled HAVING count(*) > 0
+    UNION ALL
+    SELECT false, * FROM epoch_guard.retention_problems()
+$$;
+
+-- Where intents go too early, or expired rows stay although new grants have written since.
+CREATE FUNCTION epoch_guard.retention_problems(OUT problem text, OUT next_step text)
+RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT format('a scope keeps only %s intents, so a retry within intent_age can take effect twice',
+            intents_per_scope),
+        'run `epochctl guard install --set intents_per_scope=unlimited`'
+    FROM epoch_guard.config WHERE intents_per_scope <> epoch_guard.unlimited()
+    UNION ALL
+    SELECT format('writes do not keep up with deleting expired rows from: %s', string_agg(target, ', ')),
+        'as the guard''s owner, repeat SELECT epoch_guard.sweep() until it is false'
+    FROM epoch_guard.swept_tables t LEFT JOIN epoch_guard.sweep_pass p USING (target), epoch_guard.migration m
+    -- A table without a pass has only just got its rule, unless it is `intent`. 86400000 ms is a day.
+    WHERE m.version = 17 AND (p.began_ms IS NOT NULL OR target = 'intent')
+        AND greatest(p.began_ms, epoch_guard.to_ms(m.applied_at))
+            < epoch_guard.agreed_now_ms() - greatest(t.age_ms, 86400000)
+    HAVING count(*) > 0
 $$;
 
 -- Adds the calls in doubt. If all writers are gateways, it drops the warning that no table is

@@ -15,6 +15,41 @@ BEGIN
     END LOOP;
 END $$;
 
+-- For the first forget(). Until a transaction takes a new lock, it runs the functions that it has cached.
+-- So one that was open during step 17 may ignore floors, and has to end before any fence goes.
+CREATE FUNCTION epoch_guard.await_older_transactions() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    older text[];
+    processes text;
+BEGIN
+    IF (SELECT array_agg(version) FROM epoch_guard.migration
+        WHERE version IN (1, 17) AND applied_at = now()) = '{17}' THEN
+        PERFORM epoch_guard.refuse('NOT_READY', 'upgrade', 'this transaction has upgraded the guard',
+            'commit it, and call forget() in another one');
+    END IF;
+    FOR try IN 1..150 LOOP
+        SELECT array_agg(virtualtransaction), string_agg(pid::text, ', ') INTO older, processes FROM (
+            SELECT virtualtransaction, pid FROM pg_locks
+            WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                AND pid <> pg_backend_pid() AND (older IS NULL OR virtualtransaction = ANY (older))
+                -- Not VACUUM.
+                AND mode <> 'ShareUpdateExclusiveLock'
+            GROUP BY virtualtransaction, pid
+            -- Only today's functions use that sequence.
+            HAVING bool_or(relation IN ('epoch_guard.fence'::regclass, 'epoch_guard.config'::regclass))
+                AND NOT bool_or(relation = 'epoch_guard.next_sweep_ms'::regclass)
+        ) transactions;
+        IF older IS NULL THEN
+            RETURN;
+        END IF;
+        PERFORM pg_sleep(0.02);
+    END LOOP;
+    PERFORM epoch_guard.refuse('NOT_READY', 'upgrade',
+        format('the first rule waits for open transactions that may be older than the guard''s upgrade, '
+            || 'in the processes %s', processes),
+        'try again when they have ended (see pg_stat_activity)');
+END $$;
+
 -- Steps 1 to 6 put row security on the guard's tables.
 -- pg_dump refuses a table with row security. This replaces it with require_owner(), on each table
 -- that it can lock, and returns whether none is left. Writers lock the tables in any order, so it

@@ -37,6 +37,7 @@ CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_cata
 BEGIN
     CALL epoch_guard.refill_15();
     INSERT INTO epoch_guard.migration VALUES (16, false) ON CONFLICT DO NOTHING;
+    INSERT INTO epoch_guard.migration VALUES (17, false) ON CONFLICT DO NOTHING;
 END $$;
 
 CREATE PROCEDURE epoch_guard.refill_15() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -63,7 +64,8 @@ CREATE PROCEDURE epoch_guard.refill_12() LANGUAGE plpgsql SET search_path = pg_c
 BEGIN
     IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN
         INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 12) step;
-        INSERT INTO epoch_guard.config (database_id, timeline) VALUES (0, '');
+        INSERT INTO epoch_guard.config (database_id, timeline, intents_per_scope)
+        VALUES (0, '', epoch_guard.unlimited());
         INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;
         INSERT INTO epoch_guard.patience DEFAULT VALUES;
         PERFORM epoch_guard.multiples_of(epoch_guard.negated_base());

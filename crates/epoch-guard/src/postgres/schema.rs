@@ -12,7 +12,7 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
-pub const VERSION: i32 = 16;
+pub const VERSION: i32 = 17;
 /// The step that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
@@ -55,6 +55,7 @@ pub const STEPS: &[Step] = steps![
     14 "014_speed.sql",
     15 "015_arrivals.sql",
     16 "016_replays.sql",
+    17 "017_retention.sql",
 ];
 
 /// One migration file.

@@ -1,0 +1,219 @@
+-- Forgetting one-time scopes, under the prefixes that the owner names.
+--
+-- Invariant: the transaction that deletes a fence raises a floor to that fence, and a scope without
+-- a fence refuses every epoch at or below a floor that it begins with. So a late write is refused
+-- whatever the clocks say. They only decide when a fence goes.
+
+-- Scopes that begin with `prefix` are forgotten once unused for `after`. The longest prefix counts.
+CREATE TABLE epoch_guard.forget_rule (
+    prefix text COLLATE "C" PRIMARY KEY,
+    after interval NOT NULL
+);
+
+-- The highest fence that each rule has deleted. It never falls, and outlives its rule. The floor in
+-- `config` is another one: see reseed.sql.
+CREATE TABLE epoch_guard.floor (
+    prefix text COLLATE "C" PRIMARY KEY,
+    incarnation uuid NOT NULL,
+    epoch bigint NOT NULL
+);
+
+-- An epoch, and the hash of an incarnation, that no floor exceeds. They are sequences, because no
+-- snapshot hides their values, and reading them makes no SERIALIZABLE writer conflict with a sweep.
+CREATE SEQUENCE epoch_guard.floor_epoch_bound MINVALUE 0;
+
+CREATE SEQUENCE epoch_guard.floor_incarnation_bound MINVALUE -9223372036854775808;
+
+-- The highest epoch that has passed a fence: the cluster's time, as far as the guard knows it. A race
+-- can leave it a little lower, which only delays forgetting.
+CREATE SEQUENCE epoch_guard.newest_epoch;
+
+-- Sets or changes the rule for a prefix.
+CREATE FUNCTION epoch_guard.forget(prefix text, after interval) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM epoch_guard.require_name('prefix', prefix, 512);
+    IF prefix ~ '([*%]|[{].*[}])$' THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'prefix',
+            format('the prefix %s ends like a pattern, but is compared as plain text', epoch_guard.shown(prefix)),
+            'give only what the scopes begin with, such as jobs/');
+    ELSIF (after BETWEEN '1 second' AND '36525 days') IS NOT TRUE THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'after',
+            format('scopes cannot be forgotten after %s', epoch_guard.shown(after::text)),
+            'give a duration from 1 second to 100 years');
+    END IF;
+    PERFORM epoch_guard.await_older_transactions()
+    WHERE NOT EXISTS (SELECT FROM epoch_guard.forget_rule) AND NOT EXISTS (SELECT FROM epoch_guard.floor);
+    PERFORM epoch_guard.reschedule_sweep();
+    INSERT INTO epoch_guard.forget_rule VALUES (prefix, justify_hours(after))
+    ON CONFLICT ON CONSTRAINT forget_rule_pkey DO UPDATE SET after = excluded.after;
+    PERFORM epoch_guard.require_rules_outlast_intents();
+    PERFORM epoch_guard.publish_floor_bounds();
+END $$;
+
+-- Removes the rule for a prefix. Its floor stays.
+CREATE FUNCTION epoch_guard.stop_forgetting(prefix text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    covering text;
+BEGIN
+    PERFORM epoch_guard.reschedule_sweep();
+    DELETE FROM epoch_guard.forget_rule r WHERE r.prefix = prefix;
+    IF NOT FOUND THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'prefix',
+            format('there is no rule for the prefix %s', epoch_guard.shown(prefix)),
+            'give it exactly as `epochctl guard status` lists it');
+    END IF;
+    covering := (SELECT r.prefix FROM epoch_guard.rule_for(prefix) r);
+    IF covering IS NOT NULL THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'prefix',
+            format('the rule for %s would go on to forget the scopes under %s',
+                epoch_guard.shown(covering), epoch_guard.shown(prefix)),
+            'turn that rule off first, or give this one another age');
+    END IF;
+END $$;
+
+-- A forgotten scope has no intents, so no rule may be shorter than their lifetime.
+CREATE FUNCTION epoch_guard.require_rules_outlast_intents() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'intent_age',
+        format('the scopes under %s would be forgotten after %s, but intents would live for %s',
+            epoch_guard.shown(r.prefix), r.after, c.intent_age),
+        'forget them later, or shorten the lifetime: `epochctl guard install --set intent_age=DURATION`')
+    FROM epoch_guard.forget_rule r, epoch_guard.config c
+    WHERE epoch_guard.duration_ms(r.after) < epoch_guard.duration_ms(c.intent_age);
+END $$;
+
+-- The rule that applies to a scope, if any.
+CREATE FUNCTION epoch_guard.rule_for(scope text) RETURNS TABLE (prefix text, after_ms bigint)
+LANGUAGE sql STABLE AS $$
+    SELECT r.prefix, epoch_guard.duration_ms(r.after) FROM epoch_guard.forget_rule r
+    WHERE starts_with(scope, r.prefix) ORDER BY r.prefix DESC LIMIT 1
+$$;
+
+-- Refuses a grant that a forgotten fence may have superseded. Call it after inserting the scope's
+-- fence: that insert waits for a sweep that is deleting the old one, so its floor has committed.
+CREATE FUNCTION epoch_guard.require_above_floors(claims epoch_guard.claims, facts jsonb)
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    -- NULL until this database has had a rule. Logical replication brings floors, but no bounds.
+    incarnation_bound CONSTANT bigint := pg_sequence_last_value('epoch_guard.floor_incarnation_bound');
+    highest epoch_guard.floor;
+BEGIN
+    IF incarnation_bound = uuid_hash_extended(claims.incarnation, 0)
+        AND claims.epoch > pg_sequence_last_value('epoch_guard.floor_epoch_bound') THEN
+        RETURN;
+    END IF;
+    SELECT * INTO highest FROM epoch_guard.floor f WHERE starts_with(claims.scope, f.prefix)
+    ORDER BY f.incarnation DESC, f.epoch DESC LIMIT 1;
+    IF (claims.incarnation, claims.epoch) <= (highest.incarnation, highest.epoch) THEN
+        PERFORM epoch_guard.refuse_if_void(claims.incarnation, highest.incarnation, facts);
+        PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'floor',
+            format('epoch %s is too old: the guard has forgotten scopes under %s up to epoch %s',
+                claims.epoch, epoch_guard.shown(highest.prefix), highest.epoch),
+            'do not retry with this grant; if the work is still to be done, release it and acquire again',
+            facts || jsonb_build_object('fence_epoch', highest.epoch));
+    ELSIF incarnation_bound IS NOT NULL
+        AND current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+        PERFORM epoch_guard.require_current_floors(claims);
+    END IF;
+END $$;
+
+-- Fails with a serialization failure if a floor of the scope is newer than the transaction's snapshot.
+-- No query finds such a row, but an insert collides with it. So this tries each prefix, and rolls back.
+CREATE FUNCTION epoch_guard.require_current_floors(claims epoch_guard.claims) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO epoch_guard.floor
+    SELECT left(claims.scope, characters), claims.incarnation, 0
+    FROM generate_series(1, length(claims.scope)) characters ON CONFLICT DO NOTHING;
+    RAISE no_data_found;
+EXCEPTION WHEN no_data_found THEN
+    RETURN;
+END $$;
+
+-- Call it under the sweep's lock, before a raised floor commits. The incarnation comes last, because
+-- writers read it first.
+CREATE FUNCTION epoch_guard.publish_floor_bounds() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM setval('epoch_guard.floor_epoch_bound',
+        greatest(max(epoch), pg_sequence_last_value('epoch_guard.floor_epoch_bound'), 0))
+    FROM epoch_guard.floor;
+    PERFORM setval('epoch_guard.floor_incarnation_bound', uuid_hash_extended(greatest(
+        (SELECT (bundle ->> 'incarnation')::uuid FROM epoch_guard.config WHERE single),
+        (SELECT incarnation FROM epoch_guard.floor ORDER BY 1 DESC LIMIT 1)), 0));
+END $$;
+
+-- The time from which a rule's age counts back. If the database's clock jumps ahead, the newest epoch
+-- keeps the scopes that are in use. An epoch counts 1,024 to the millisecond.
+CREATE FUNCTION epoch_guard.agreed_now_ms() RETURNS bigint LANGUAGE sql AS $$
+    SELECT least(epoch_guard.now_ms(), coalesce(pg_sequence_last_value('epoch_guard.newest_epoch') >> 10, 0))
+$$;
+
+-- Forgets the scopes that are due among one batch of fences. A scope stays while it has an open call,
+-- and until the sweep has deleted its intents, of which it can have any number.
+CREATE FUNCTION epoch_guard.sweep_fences(page bigint, config epoch_guard.config) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();
+    -- Earlier steps stored no last use: the column is NULL, or has a hash.
+    upgraded_ms CONSTANT bigint :=
+        (SELECT epoch_guard.to_ms(applied_at) FROM epoch_guard.migration WHERE version = 17);
+    unused text[];
+    forgotten text[];
+BEGIN
+    unused := ARRAY(
+        SELECT f.scope FROM epoch_guard.fence f
+        WHERE epoch_guard.is_in_batch(f.ctid, page) AND greatest(f.epoch >> 10,
+                CASE WHEN f.admitted_in >> 44 = 0 THEN f.admitted_in ELSE upgraded_ms END)
+            <= now_ms - (SELECT after_ms FROM epoch_guard.rule_for(f.scope))
+        FOR UPDATE SKIP LOCKED);
+    -- Unlike NOT EXISTS, these subqueries cannot be planned as joins that read a whole table.
+    forgotten := ARRAY(
+        SELECT u.scope FROM unnest(unused) u (scope)
+        WHERE (SELECT true FROM epoch_guard.intent i WHERE i.scope = u.scope LIMIT 1) IS NULL
+            AND (SELECT true FROM epoch_guard.call c WHERE c.scope = u.scope AND c.resolved IS NULL LIMIT 1) IS NULL);
+    IF forgotten <> '{}' THEN
+        PERFORM epoch_guard.delete_scopes(forgotten, (config.bundle ->> 'incarnation')::uuid);
+    END IF;
+END $$;
+
+-- Deletes the scopes' fences, which the caller has locked, with their other rows, and raises the floors.
+CREATE FUNCTION epoch_guard.delete_scopes(scopes text[], trusted uuid) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    WITH deleted AS (
+        DELETE FROM epoch_guard.fence f WHERE f.scope = ANY (scopes)
+        -- An override's fence stands for a cutoff (scope_cutoff), which the floor takes over.
+        RETURNING f.scope,
+            CASE f.origin WHEN 'override' THEN trusted ELSE f.incarnation END AS incarnation,
+            CASE f.origin WHEN 'override' THEN (epoch_guard.to_ms(f.raised_at) + 1) << 10 ELSE f.epoch END AS epoch
+    )
+    INSERT INTO epoch_guard.floor AS stored
+    SELECT DISTINCT ON (r.prefix) r.prefix, d.incarnation, d.epoch
+    FROM deleted d LEFT JOIN epoch_guard.rule_for(d.scope) r ON true
+    ORDER BY r.prefix, d.incarnation DESC, d.epoch DESC
+    ON CONFLICT (prefix) DO UPDATE SET incarnation = excluded.incarnation, epoch = excluded.epoch
+    WHERE (excluded.incarnation, excluded.epoch) > (stored.incarnation, stored.epoch);
+    PERFORM epoch_guard.publish_floor_bounds();
+
+    DELETE FROM epoch_guard.call_order WHERE scope = ANY (scopes);
+    DELETE FROM epoch_guard.guess WHERE scope = ANY (scopes);
+    -- A gateway locks the proof before the fence.
+    DELETE FROM epoch_guard.proof WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.proof WHERE scope = ANY (scopes) FOR UPDATE SKIP LOCKED));
+END $$;
+
+-- Deletes the resolved doubts that are older than their scope's rule, among one batch of calls.
+CREATE FUNCTION epoch_guard.sweep_calls(page bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();
+BEGIN
+    DELETE FROM epoch_guard.call WHERE ctid = ANY (ARRAY(
+        SELECT c.ctid FROM epoch_guard.call c
+        WHERE epoch_guard.is_in_batch(c.ctid, page)
+            AND epoch_guard.to_ms(c.resolved_at) <= now_ms - (SELECT after_ms FROM epoch_guard.rule_for(c.scope))
+        FOR UPDATE SKIP LOCKED));
+END $$;

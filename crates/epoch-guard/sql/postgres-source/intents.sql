@@ -1,0 +1,114 @@
+-- Intents: the record that lets a retry be replayed.
+--
+-- Invariant: an intent is replayed for exactly `intent_age`. Every lookup checks that, so it does not
+-- matter when the sweep deletes the row. Only `intents_per_scope`, if the owner sets it, ends one earlier.
+
+-- The writes that took effect, by the id that their caller gave them. `number` counts a scope's
+-- intents, and `revision` and `outcome` are what a replay returns.
+CREATE TABLE epoch_guard.intent (
+    scope text COLLATE "C",
+    intent text COLLATE "C",
+    number bigint NOT NULL,
+    revision bigint NOT NULL,
+    admitted_by xid8 NOT NULL,
+    recorded_at timestamptz NOT NULL,
+    payload_sha256 bytea NOT NULL,
+    outcome bytea,
+    PRIMARY KEY (scope, intent),
+    UNIQUE (scope, number)
+);
+
+-- A function of its own, so that a lookup that finds no row does not pay for reading the setting.
+CREATE FUNCTION epoch_guard.is_live(recorded_at timestamptz) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN recorded_at > (SELECT epoch_guard.ago(intent_age) FROM epoch_guard.config WHERE single);
+END $$;
+
+-- The intents that have not expired. Every lookup reads this view.
+CREATE VIEW epoch_guard.live_intents AS SELECT * FROM epoch_guard.intent WHERE epoch_guard.is_live(recorded_at);
+
+-- For an intent whose id has a row already. Returns that row if it is live. Otherwise `fresh` takes its
+-- place, and NULL comes back. The caller has locked the fence.
+CREATE FUNCTION epoch_guard.replace_if_expired(fresh epoch_guard.intent) RETURNS epoch_guard.intent
+LANGUAGE plpgsql AS $$
+DECLARE
+    live epoch_guard.intent;
+BEGIN
+    SELECT * INTO live FROM epoch_guard.live_intents i WHERE i.scope = fresh.scope AND i.intent = fresh.intent;
+    IF FOUND THEN
+        RETURN live;
+    END IF;
+    FOR try IN 1..2 LOOP
+        BEGIN
+            INSERT INTO epoch_guard.intent SELECT (fresh).* ON CONFLICT ON CONSTRAINT intent_pkey DO UPDATE
+            SET number = fresh.number, revision = fresh.revision, admitted_by = fresh.admitted_by,
+                recorded_at = fresh.recorded_at, payload_sha256 = fresh.payload_sha256, outcome = fresh.outcome;
+            EXIT;
+        EXCEPTION WHEN serialization_failure THEN
+            -- If a sweep has just deleted the row, the second try inserts.
+            IF try = 2 THEN
+                RAISE;
+            END IF;
+        END;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Stores what a replay of the intent returns.
+CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
+#variable_conflict use_variable
+DECLARE
+    bytes_max CONSTANT integer := (SELECT c.outcome_bytes FROM epoch_guard.config c WHERE c.single);
+BEGIN
+    IF length(outcome) > bytes_max THEN
+        PERFORM epoch_guard.refuse('TOO_LARGE', 'outcome',
+            format('the outcome has %s bytes; at most %s are stored', length(outcome), bytes_max),
+            'store less, or raise the setting outcome_bytes');
+    END IF;
+    UPDATE epoch_guard.intent i SET outcome = outcome
+    WHERE i.scope = scope AND i.intent = intent AND i.admitted_by = pg_current_xact_id()
+        AND EXISTS (SELECT FROM epoch_guard.fence f WHERE f.scope = scope
+            AND f.admitted_by = i.admitted_by AND age(f.xmin) <= 0);
+    IF NOT FOUND THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'not_admitted',
+            format('this transaction has not admitted the intent %s in the scope %s',
+                epoch_guard.shown(intent), epoch_guard.shown(scope)),
+            'call finish in the transaction of its admit, and not after a replay');
+    END IF;
+END $$;
+
+-- The same for an outcome that is text.
+CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome text) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.finish(scope, intent, convert_to(outcome, 'UTF8'))
+$$;
+
+-- Deletes the expired intents of one batch (sweep.sql).
+CREATE FUNCTION epoch_guard.sweep_intents(page bigint, config epoch_guard.config) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
+BEGIN
+    DELETE FROM epoch_guard.intent WHERE ctid = ANY (ARRAY(
+        SELECT i.ctid FROM epoch_guard.intent i
+        WHERE epoch_guard.is_in_batch(i.ctid, page) AND i.recorded_at <= expired
+        FOR UPDATE SKIP LOCKED));
+END $$;
+
+-- Deletes up to 128 of a scope's oldest intents, if they are beyond `intents_per_scope`.
+CREATE FUNCTION epoch_guard.forget_intents(scope text, newest bigint, config epoch_guard.config)
+RETURNS void LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+BEGIN
+    IF newest > config.intents_per_scope THEN
+        DELETE FROM epoch_guard.intent WHERE ctid = ANY (ARRAY(
+            SELECT i.ctid FROM epoch_guard.intent i
+            WHERE i.scope = scope AND i.number <= newest - config.intents_per_scope
+            ORDER BY i.number LIMIT 128 FOR UPDATE SKIP LOCKED));
+    END IF;
+EXCEPTION WHEN serialization_failure THEN
+    -- A sweep has deleted some of them since the snapshot.
+    RETURN;
+END $$;
