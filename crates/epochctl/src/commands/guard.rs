@@ -2,6 +2,7 @@
 //! `guard git` is in [`git`], and the hook that it installs in [`git_hook`].
 
 mod database;
+mod forget;
 mod git;
 pub(crate) mod git_hook;
 mod install;
@@ -30,8 +31,11 @@ pub(crate) enum GuardCommand {
     /// Install or upgrade the guard, and import the cluster's trust bundles. Safe to run again.
     Install(Box<install::InstallArgs>),
     /// Show the guard, its tables and its problems. Exits with 1 if it refuses all writes, or
-    /// a table has lost its triggers. It does not ask the cluster.
+    /// a table has lost its triggers. If the cluster answers, it also warns of an outdated trust bundle.
     Status(DatabaseArgs),
+    /// Let the guard forget one-time scopes that begin with a prefix. It still refuses late writes
+    /// to them.
+    Forget(forget::ForgetArgs),
     /// List the refusals that writers have recorded, newest first.
     Refusals(RefusalsArgs),
     /// List the transactions that wrote without a certificate, and why; newest first.
@@ -51,7 +55,8 @@ impl GuardCommand {
         match self {
             Self::Sql(args) => args.run(cli)?,
             Self::Install(args) => return status::status(cli, args.run(cli).await?).await,
-            Self::Status(database) => return status::status(cli, database.open(cli).await?).await,
+            Self::Status(database) => return status::check(cli, database.open(cli).await?).await,
+            Self::Forget(args) => return status::status(cli, args.run(cli).await?).await,
             Self::Refusals(args) => args.run(cli).await?,
             Self::Overrides(args) => args.run(cli).await?,
             Self::Advance(args) => args.run(cli).await?,

@@ -1,16 +1,63 @@
 //! `guard status`.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
-use serde_json::Value;
+use epoch_core::Incarnation;
+use serde_json::{Value, json};
 
 use super::database::GuardConnection;
 use super::json::{cell, items};
 use crate::args::Globals;
+use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
-use crate::output::aligned;
+use crate::output::{aligned, remark};
+use crate::times;
 
-pub(super) async fn status(cli: &Globals, mut connection: GuardConnection) -> CliResult<ExitCode> {
+/// The status must also work without a cluster, so it waits only briefly for one.
+const CLUSTER_WAIT: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+
+/// Prints what the database reports.
+pub(super) async fn status(cli: &Globals, connection: GuardConnection) -> CliResult<ExitCode> {
+    print(cli, &read(connection).await?)
+}
+
+/// As [`status`], and compares the guard's trust bundle with the cluster's.
+pub(super) async fn check(cli: &Globals, connection: GuardConnection) -> CliResult<ExitCode> {
+    let mut status = read(connection).await?;
+    match is_outdated(cli, &status).await {
+        Some(true) => {
+            if let Some(problems) = status["problems"].as_array_mut() {
+                problems.push(json!({
+                    "blocks": false,
+                    "problem": "the cluster has a newer trust bundle, so the guard may trust a retired key",
+                    "next_step": "run `epochctl guard install` to import it",
+                }));
+            }
+        }
+        None if !status["bundle"].is_null() => remark(
+            "cannot tell whether the trust bundle is the newest: the pinned cluster has not \
+             answered at --endpoints",
+        ),
+        Some(false) | None => {}
+    }
+    print(cli, &status)
+}
+
+/// `None` if the guard has no bundle, or no chain that leads back to its pin has come in time.
+async fn is_outdated(cli: &Globals, status: &Value) -> Option<bool> {
+    let pin = status["pin"].as_str()?.parse().ok()?;
+    let incarnation: Incarnation = serde_json::from_value(status["incarnation"].clone()).ok()?;
+    let sequence = status["bundle"].as_u64()?;
+    let client = cli.connect(cli.endpoints()).ok()?;
+    let fetched = tokio::time::timeout(CLUSTER_WAIT, SuppliedChain::fetch(&client, 0)).await;
+    let trust = fetched.ok()?.ok()?.trust(&pin).ok()?;
+    let newest = trust.bundle()?.rank();
+    Some((newest.incarnation, newest.sequence) > (incarnation, sequence))
+}
+
+async fn read(mut connection: GuardConnection) -> CliResult<Value> {
     connection.begin_as_owner().await?;
     let status = connection.json("SELECT epoch_guard.status()", &[]).await?;
     if status.is_null() {
@@ -20,7 +67,11 @@ pub(super) async fn status(cli: &Globals, mut connection: GuardConnection) -> Cl
             "run `epochctl guard install --pin PIN`",
         ));
     }
-    cli.printer.result(&status, || status_text(&status))?;
+    Ok(status)
+}
+
+fn print(cli: &Globals, status: &Value) -> CliResult<ExitCode> {
+    cli.printer.result(status, || status_text(status))?;
     let blocked = items(&status["problems"]).any(|problem| problem["blocks"] == true);
     Ok(ExitCode::from(u8::from(blocked)))
 }
@@ -45,6 +96,7 @@ fn status_text(status: &Value) -> String {
     rows.extend(items(&status["maintainers"]).map(|role| ("maintainer", cell(role))));
     let table = |(name, template): (&String, &Value)| format!("{name}: {}", cell(template));
     rows.extend(members("tables").map(|member| ("protects", table(member))));
+    rows.extend(items(&status["forgetting"]).flat_map(forgetting_rows));
     rows.extend(items(&status["problems"]).map(|problem| {
         let level = match problem["blocks"] == true {
             true => "error",
@@ -55,4 +107,22 @@ fn status_text(status: &Value) -> String {
         (level, format!("{problem}; {next_step}"))
     }));
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
+}
+
+/// A prefix has a rule, a floor or both.
+fn forgetting_rows(entry: &Value) -> Vec<(&'static str, String)> {
+    let prefix = cell(&entry["prefix"]);
+    let mut rows = Vec::new();
+    if let Some(ms) = entry["after_ms"].as_u64() {
+        // In days, as it was probably given: `human` would split 90 days into months and hours.
+        let after = match ms % DAY_MS {
+            0 => format!("{}d", ms / DAY_MS),
+            _ => times::human(Duration::from_millis(ms)),
+        };
+        rows.push(("forgets", format!("{prefix} after {after}")));
+    }
+    if let Some(epoch) = entry["floor"]["epoch"].as_u64() {
+        rows.push(("floor", format!("{prefix} at epoch {epoch}")));
+    }
+    rows
 }
