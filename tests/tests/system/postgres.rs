@@ -6,6 +6,7 @@ mod migrations;
 mod patience;
 mod protect;
 mod restore;
+mod retention;
 mod situations;
 mod source;
 mod trust;

@@ -55,8 +55,21 @@ async fn a_dropped_column_stops_writes_until_the_owner_decides() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let status = format!("guard status --database {}", postgres.url("test", "db"));
     let migration = "ALTER TABLE report ADD body text; ALTER TABLE report DROP id CASCADE";
+    let earlier = super::connect(&postgres.url("test", "db")).await?;
+    let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1";
+    earlier.batch_execute(snapshot).await?;
     postgres.sql("db", migration).await?;
+    // Its snapshot still shows the row triggers.
+    let refused = super::refusal(
+        earlier
+            .batch_execute("INSERT INTO report VALUES ('x')")
+            .await,
+    )?;
+    assert!(refused.is_some_and(|refusal| refusal.check == "unprotected"));
+    let forged = "SELECT set_config('epochd.checked', 'report'::regclass::oid::text, true);
+        INSERT INTO report VALUES ('x')";
     let cases = [
+        (forged, NOT_READY),
         ("INSERT INTO report VALUES ('x')", NOT_READY),
         ("UPDATE report SET body = 'x'", NOT_READY),
         ("DELETE FROM report", NOT_READY),

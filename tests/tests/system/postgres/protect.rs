@@ -142,6 +142,10 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
         "SELECT epoch_guard.pin('x', true)",
         "SELECT epoch_guard.configure('skew', '1h')",
         "SELECT epoch_guard.reseed(NULL, 1)",
+        "SELECT epoch_guard.stop_forgetting('a')",
+        "SELECT epoch_guard.sweep()",
+        "DELETE FROM epoch_guard.floor",
+        "SELECT setval('epoch_guard.floor_epoch_bound', 0)",
         "SELECT epoch_guard.allow('other')",
         "CREATE TABLE epoch_guard.mine ()",
     ];
@@ -171,7 +175,7 @@ async fn intents_outcomes_and_refusals_are_bounded() -> Result<()> {
     };
     let script = format!(
         r#"SELECT FROM epoch_guard.configure('intents_per_scope', '100'); {}
-        SELECT FROM epoch_guard.configure('intent-age', '0s'); {}
+        SELECT FROM epoch_guard.configure('intents-per-scope', 'Unlimited'); {}
         SELECT FROM epoch_guard.configure('refusals', '3');
         SELECT FROM generate_series(1, 9) n,
             epoch_guard.record_refusal(jsonb_build_object('reason', n::text, 'message', ''));
@@ -181,7 +185,7 @@ async fn intents_outcomes_and_refusals_are_bounded() -> Result<()> {
     );
     let rows = postgres.sql("db", &script).await?;
     let rows: Vec<_> = rows.split_whitespace().collect();
-    assert_eq!(rows, ["29|128", "256|256", "789"]);
+    assert_eq!(rows, ["29|128", "29|256", "789"]);
 
     let before = format!("SELECT epoch_guard.admit('{token}', 'a', 'new')");
     let long = format!("SELECT epoch_guard.admit('{token}', 'a', repeat('é', 129))");

@@ -1,0 +1,167 @@
+//! What is forgotten, and that no late write passes afterwards.
+
+use anyhow::Result;
+
+use super::{
+    BELOW_FLOOR, DONE, Database, IN_DOUBT, LEVELS, RESOLVED_NOT_DONE, SERIALIZATION_FAILURE, admit,
+    answer, begin_call, bystander, epoch_now, finish_call,
+};
+
+#[tokio::test]
+async fn only_unused_scopes_go_and_every_matching_floor_binds() -> Result<()> {
+    let db = Database::new().await?;
+    db.run("SELECT forget('jobs/slow/', '90d')").await?;
+    let used = admit("jobs/used", 3);
+    db.run(
+        &[
+            admit("jobs/a", 20),
+            admit("jobs/slow/a", 10),
+            admit("kept", 1),
+        ]
+        .concat(),
+    )
+    .await?;
+    db.run(&used).await?;
+    // By the epochs no time has passed, as if the database's clock had jumped ahead.
+    db.pass("31d").await?;
+    db.run("SELECT sweep()").await?;
+    assert_eq!(
+        db.scopes_in("fence").await,
+        "jobs/a jobs/slow/a jobs/used kept"
+    );
+    db.run(&used).await?;
+    db.pass_and_sweep("2d").await?;
+    assert_eq!(db.scopes_in("fence").await, "jobs/slow/a jobs/used kept");
+    assert_eq!(db.write(&used).await, "3");
+
+    db.run(&admit("jobs/young", epoch_now())).await?;
+    db.pass_and_sweep("60d").await?;
+    assert_eq!(db.scopes_in("fence").await, "jobs/young kept");
+    db.run("SELECT stop_forgetting('jobs/')").await?;
+    for (write, expected) in [
+        (admit("jobs/a", 19), BELOW_FLOOR),
+        (admit("jobs/a", 20), BELOW_FLOOR),
+        (begin_call("jobs/a", 20), BELOW_FLOOR),
+        (admit("jobs/slow/a", 15), BELOW_FLOOR),
+        (admit("jobs", 1), "1"),
+        (admit("jobs/a", 21), "1"),
+    ] {
+        assert_eq!(db.write(&write).await, expected);
+    }
+
+    // An override's fence opens nothing, and its cutoff becomes a floor.
+    let by_hand = "CREATE TABLE public.job (id text); SELECT protect('job', 'jobs/slow/{id}');
+        SELECT override('test'); INSERT INTO job VALUES ('a')";
+    db.run(by_hand).await?;
+    assert_eq!(db.write(&admit("jobs/slow/a", 9)).await, BELOW_FLOOR);
+    db.pass_and_sweep("91d").await?;
+    assert_eq!(db.write(&admit("jobs/slow/a", 99)).await, BELOW_FLOOR);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_scope_stays_while_a_call_is_open_or_lately_resolved() -> Result<()> {
+    let db = Database::new().await?;
+    for scope in ["jobs/done", "jobs/doubt", "jobs/flying"] {
+        assert_eq!(db.write(&begin_call(scope, 1)).await, "t");
+    }
+    db.run(&finish_call("jobs/done", DONE)).await?;
+    db.run(&finish_call("jobs/doubt", IN_DOUBT)).await?;
+    db.pass_and_sweep("99d").await?;
+    assert_eq!(
+        db.write(&finish_call("jobs/doubt", RESOLVED_NOT_DONE))
+            .await,
+        "0"
+    );
+    db.pass_and_sweep("29d").await?;
+    assert_eq!(db.scopes_in("fence").await, "jobs/doubt jobs/flying");
+    db.pass_and_sweep("2d").await?;
+    for table in ["fence", "call", "call_order", "guess", "proof"] {
+        assert_eq!(db.scopes_in(table).await, "jobs/flying", "{table}");
+    }
+    Ok(())
+}
+
+/// A late writer takes its snapshot. Only then come the rule, its successor and the sweep.
+async fn write_from_an_old_snapshot(db: &Database, level: &str, scope: &str) -> Result<String> {
+    let late = db.open("app", level).await?;
+    db.run(&format!(
+        "SELECT forget('{scope}', '30d'); {}",
+        admit(scope, 2)
+    ))
+    .await?;
+    db.pass_and_sweep("31d").await?;
+    assert_eq!(db.scopes_in("fence").await, "");
+    // A young grant is not disturbed.
+    assert_eq!(
+        answer(&late, &admit(&format!("{scope}/young"), 3)).await,
+        "1"
+    );
+    let written = answer(&late, &admit(scope, 1)).await;
+    late.batch_execute("ROLLBACK").await?;
+    Ok(written)
+}
+
+#[tokio::test]
+async fn no_snapshot_hides_a_floor() -> Result<()> {
+    let db = Database::new().await?;
+    let refusals = [BELOW_FLOOR, SERIALIZATION_FAILURE, SERIALIZATION_FAILURE];
+    for (level, expected) in LEVELS.into_iter().zip(refusals) {
+        assert_eq!(
+            write_from_an_old_snapshot(&db, level, level).await?,
+            expected
+        );
+        let retry = db.open("app", level).await?;
+        assert_eq!(answer(&retry, &admit("elsewhere", 1)).await, "1");
+        assert_eq!(answer(&retry, &admit(level, 1)).await, BELOW_FLOOR);
+    }
+    let planted = "CREATE OR REPLACE FUNCTION require_current_floors(claims claims) RETURNS void
+        LANGUAGE sql AS ''";
+    db.run(planted).await?;
+    assert_eq!(
+        write_from_an_old_snapshot(&db, LEVELS[1], "planted").await?,
+        "1"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_writer_that_waits_for_a_sweep_meets_its_floor() -> Result<()> {
+    const LOCKED: &str = "SELECT FROM epoch_guard.fence FOR UPDATE";
+    const DELETED: &str = "SELECT epoch_guard.sweep()";
+    let db = Database::new().await?;
+    db.run(&bystander()).await?;
+    let mut fence = 0;
+    for level in LEVELS {
+        for (progress, is_late) in [
+            (LOCKED, true),
+            (LOCKED, false),
+            (DELETED, true),
+            (DELETED, false),
+        ] {
+            fence += 10;
+            db.run(&admit("jobs/a", fence)).await?;
+            db.pass("31d").await?;
+            let sweeper = db.open("test", LEVELS[0]).await?;
+            sweeper.batch_execute(progress).await?;
+            let writer = db.open("app", level).await?;
+            let (write, expected) = match is_late {
+                true => (admit("jobs/a", fence - 1), BELOW_FLOOR),
+                false => (admit("jobs/a", fence + 1), "1"),
+            };
+            let (mut written, swept) = tokio::join!(answer(&writer, &write), async {
+                db.until_blocked().await?;
+                anyhow::Ok(sweeper.batch_execute(&format!("{DELETED}; COMMIT")).await?)
+            });
+            swept?;
+            if level != LEVELS[0] {
+                assert_eq!(written, SERIALIZATION_FAILURE, "{level}: {progress}");
+                let again = format!("ROLLBACK; BEGIN ISOLATION LEVEL {level}; {write}");
+                written = answer(&writer, &again).await;
+            }
+            assert_eq!(written, expected, "{level}: {progress}");
+            writer.batch_execute("ROLLBACK").await?;
+        }
+    }
+    Ok(())
+}

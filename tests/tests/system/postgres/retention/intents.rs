@@ -1,0 +1,70 @@
+//! An intent is replayed for exactly its lifetime.
+
+use anyhow::Result;
+
+use super::{DONE, Database, LEVELS, admit_once, answer, begin_call, certificate, finish_call};
+
+#[tokio::test]
+async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<()> {
+    let db = Database::new().await?;
+    for revision in ["1", "2", "3"] {
+        // One transaction, so that no sweep comes before either lookup.
+        db.app.batch_execute("BEGIN").await?;
+        assert_eq!(db.write(&admit_once("mail", 1)).await, revision);
+        assert_eq!(db.write(&begin_call("call", 1)).await, "t");
+        assert_eq!(db.write(&finish_call("call", DONE)).await, revision);
+        db.app.batch_execute("COMMIT").await?;
+        db.pass_and_sweep("6 days 23:50").await?;
+        assert_eq!(db.write(&admit_once("mail", 1)).await, revision);
+        assert_eq!(db.write(&begin_call("call", 1)).await, "f");
+        db.pass("10 min").await?;
+    }
+
+    // A call that ends late is replayed from then on, also to a successor.
+    assert_eq!(db.write(&begin_call("slow", 1)).await, "t");
+    db.pass_and_sweep("8d").await?;
+    assert_eq!(db.write(&finish_call("slow", DONE)).await, "1");
+    db.pass_and_sweep("6d").await?;
+    assert_eq!(db.write(&begin_call("slow", 2)).await, "f");
+    db.pass_and_sweep("7d").await?;
+    assert_eq!(db.scopes_in("intent").await, "");
+    assert_eq!(db.scopes_in("guess").await, "");
+
+    // However many come after it.
+    assert_eq!(db.write(&admit_once("busy", 1)).await, "1");
+    let more = format!(
+        "UPDATE fence SET intents = 1e9 WHERE scope = 'busy';
+        SELECT admit('{}', 'busy', n::text) FROM generate_series(1, 64) n",
+        certificate("busy", 1)
+    );
+    db.run(&more).await?;
+    assert_eq!(db.write(&admit_once("busy", 1)).await, "1");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_id_is_used_again_while_a_sweep_deletes_it() -> Result<()> {
+    let db = Database::new().await?;
+    for level in LEVELS {
+        let write = admit_once(level, 1);
+        db.run(&write).await?;
+        db.pass("8d").await?;
+        let sweeper = db.open("test", LEVELS[0]).await?;
+        sweeper
+            .batch_execute("SELECT FROM epoch_guard.intent FOR UPDATE")
+            .await?;
+        let writer = db.open("app", level).await?;
+        let (written, swept) = tokio::join!(answer(&writer, &write), async {
+            db.until_blocked().await?;
+            anyhow::Ok(
+                sweeper
+                    .batch_execute("SELECT epoch_guard.sweep(); COMMIT")
+                    .await?,
+            )
+        });
+        swept?;
+        assert_eq!(written, "2", "{level}");
+        assert_eq!(answer(&writer, &(write + "COMMIT")).await, "2", "{level}");
+    }
+    Ok(())
+}
