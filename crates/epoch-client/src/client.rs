@@ -1,5 +1,6 @@
 //! The client of one cluster.
 
+mod replacement;
 mod rpc;
 mod wait;
 

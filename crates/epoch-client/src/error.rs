@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use epoch_core::{Reason, Scope};
+use epoch_core::{AttemptNumber, Reason, Scope, TaskAttempt};
 use tonic::Code;
 
 use crate::loss::{GrantLoss, Loss};
@@ -16,6 +16,7 @@ pub struct Error {
     outcome_unknown: bool,
     /// Replaces the kind's default advice.
     next_step: Option<&'static str>,
+    replaced_by: Option<AttemptNumber>,
 }
 
 /// The kinds of failure.
@@ -40,6 +41,7 @@ impl Error {
             message: message.into(),
             outcome_unknown: false,
             next_step: None,
+            replaced_by: None,
         }
     }
 
@@ -67,6 +69,11 @@ impl Error {
         }
     }
 
+    pub(crate) fn replaced(attempt: &TaskAttempt, by: AttemptNumber) -> Self {
+        let message = format!("{attempt} was replaced by attempt {by}");
+        Self::refused(Reason::AttemptReplaced, message).with_replaced_by(Some(by))
+    }
+
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Usage, message)
     }
@@ -88,6 +95,17 @@ impl Error {
     pub(crate) fn with_next_step(mut self, next_step: &'static str) -> Self {
         self.next_step = Some(next_step);
         self
+    }
+
+    pub(crate) fn with_replaced_by(mut self, by: Option<AttemptNumber>) -> Self {
+        self.replaced_by = by;
+        self
+    }
+
+    /// For `ATTEMPT_REPLACED`, the task's highest attempt.
+    #[must_use]
+    pub fn replaced_by(&self) -> Option<AttemptNumber> {
+        self.replaced_by
     }
 
     /// What kind of failure this is.

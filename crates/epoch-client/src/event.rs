@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use epoch_core::{Cursor, Epoch, Holder, Scope, SessionHash};
+use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, Scope, SessionHash};
 use epoch_proto::v1;
 
 use crate::wire::{WireError, epoch, parse};
@@ -28,6 +28,25 @@ pub struct Event {
     pub cursor: Cursor,
     /// The cluster's time, in milliseconds since 1970.
     pub time_ms: u64,
+}
+
+/// Why the epoch [`Event::ended`] has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ending {
+    /// Such as `ttl`, `stall_limit` or `replaced`. A cluster below format 3 gives none.
+    pub cause: Option<String>,
+    /// For the cause `replaced`, the attempt that replaced the holder.
+    pub replaced_by: Option<AttemptNumber>,
+}
+
+impl Ending {
+    pub(crate) fn from_wire(event: &v1::Event) -> Result<Self, WireError> {
+        Ok(Self {
+            cause: event.cause.clone(),
+            replaced_by: event.replaced_by.map(AttemptNumber::new).transpose()?,
+        })
+    }
 }
 
 /// The kinds of events.

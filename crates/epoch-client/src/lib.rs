@@ -168,6 +168,38 @@
 //! # async fn do_step() {}
 //! ```
 //!
+//! # Let a retry replace a stuck attempt
+//!
+//! If a job queue numbers its deliveries, open the session with [`Client::open_attempt`]. That ends
+//! the sessions of the task's lower attempts at once, and refuses those that come later. A lower
+//! attempt may already have written, so use an intent that all attempts share.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use epoch_client::{AttemptNumber, Client, Holder, OpenOptions, TaskAttempt};
+//!
+//! # async fn example(client: Client, holder: Holder) -> Result<(), Box<dyn std::error::Error>> {
+//! let attempt = TaskAttempt {
+//!     task: "invoices/1042".parse()?,
+//!     number: AttemptNumber::new(2)?,
+//! };
+//! let intent = attempt.task.intent("charge")?;
+//! let options = OpenOptions::new(Duration::from_secs(10));
+//! let session = client.open_attempt(&holder, options, attempt).await?;
+//! let grant = session.acquire(&"customers/7".parse()?).await?;
+//! let charged = charge(&grant, &intent).await;
+//! match session.replaced_by().await? {
+//!     // Report neither success nor failure: the job belongs to that attempt now.
+//!     Some(newer) => println!("replaced by attempt {newer}"),
+//!     None => report_to_the_queue(charged),
+//! }
+//! # Ok(())
+//! # }
+//! # async fn charge(_: &epoch_client::Grant, _: &epoch_client::IntentId) -> bool { true }
+//! # fn report_to_the_queue(_: bool) {}
+//! ```
+//!
 //! # Hand a grant over
 //!
 //! [`Grant::transfer`] gives a grant to the session with a given [`Session::hash`]. That session
@@ -346,7 +378,7 @@
 //! | Leader following | `transport/pool.rs` picks the next node, `transport/pool/hint.rs` follows hints, and `transport/pool/deposed.rs` notices a replaced leader. |
 //! | One call | `transport.rs` owns the pool. `transport/call.rs` makes attempts until the deadline, and `transport/attempts.rs` turns their failures into one error. |
 //! | Leases and the loss signal | `session_state/` calls no node. `session_state/lease.rs` computes when a lease ends and a keepalive is due, and `session_state/session.rs` signals the loss. `session_state/registry.rs` has a session's grants (`session_state/grant.rs`, `session_state/holding.rs`). `session_state/listing.rs` decides when to list them, and `session_state/certificate.rs` when to refresh a certificate. `session_state/open_sessions.rs` has a client's sessions, and `session_state/keepalive_handle.rs` the commands to their task. |
-//! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/wait.rs` splits a long wait into several calls. |
+//! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/wait.rs` splits a long wait into several calls. `client/replacement.rs` asks whether an attempt of a task was replaced. |
 //! | Background work | `session/keepalive.rs` renews all leases, on its own thread (`session/keepalive_thread.rs`). It lists grants (`session/holdings.rs`), and replaces certificates that are old (`session/refresh.rs`) or whose key was retired (`session/signers.rs`). |
 //! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, `session/transfer.rs`, `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
 //! | Watches | `watch.rs`, with `watch/compaction.rs`. |
@@ -384,7 +416,7 @@ pub use client::{Backup, Client};
 #[doc(hidden)]
 pub use clock::Clock;
 pub use error::{Error, ErrorKind};
-pub use event::{Event, EventKind};
+pub use event::{Ending, Event, EventKind};
 pub use gateway::{GatewayLayer, GatewayService};
 pub use loss::{GrantLoss, Loss};
 pub use session::{
@@ -401,7 +433,8 @@ pub use trust::{REFETCH_AFTER_DEFAULT, TrustFileError, TrustFollower, TrustSetti
 pub use watch::{Watch, Watched};
 
 pub use epoch_core::{
-    Certificate, Cursor, Epoch, Holder, HolderKey, Incarnation, IntentId, OpenId, Pin, Position,
-    Reason, Receipt, RequestId, Scope, SessionHash, SessionId, Thumbprint, VerifyError,
+    AttemptNumber, Certificate, Cursor, Epoch, Holder, HolderKey, Incarnation, IntentId, OpenId,
+    Pin, Position, Reason, Receipt, RequestId, Scope, SessionHash, SessionId, Task, TaskAttempt,
+    Thumbprint, VerifyError,
 };
 pub use epoch_proto::v1;

@@ -5,7 +5,8 @@ use std::fmt;
 /// Why a session is lost. Every loss is final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// The cluster no longer has the session.
+    /// The cluster no longer has the session. If it had a task,
+    /// [`Session::replaced_by`](crate::Session::replaced_by) says whether a retry has ended it.
     Expired,
     /// No keepalive was acknowledged for a TTL, or the keepalive task has ended. Another session
     /// may hold the scopes by now.

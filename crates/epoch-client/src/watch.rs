@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 use self::compaction::CompactionCheck;
 use crate::client::Client;
 use crate::error::Error;
-use crate::event::Event;
+use crate::event::{Ending, Event};
 use crate::transport::channel::Channel;
 use crate::transport::pool::RemoteNode;
 use crate::transport::retry::{AttemptOutcome, backoff};
@@ -50,8 +50,7 @@ pub struct Watch {
     watched: Watched,
     /// Everything up to here has been received.
     after: Option<Cursor>,
-    /// Each with its cause.
-    received: VecDeque<(Event, Option<String>)>,
+    received: VecDeque<(Event, Ending)>,
     stream: Option<(Arc<RemoteNode>, OpenWatchStream)>,
     opening: Option<(Arc<RemoteNode>, OpeningStream)>,
     /// When the wait for the stream's next answer began.
@@ -90,12 +89,18 @@ impl Watch {
     /// after that list's cursor. Unavailable if no node answered within a call's deadline: calling
     /// again resumes the watch. Any other refusal.
     pub async fn next(&mut self) -> Result<Event, Error> {
-        Ok(self.next_with_cause().await?.0)
+        Ok(self.next_with_ending().await?.0)
     }
 
     /// As [`next`](Self::next), with the cause for which the epoch [`Event::ended`] has ended, such
     /// as `ttl` or `stall_limit`. A cluster below format 3 gives none.
     pub async fn next_with_cause(&mut self) -> Result<(Event, Option<String>), Error> {
+        let (event, ending) = self.next_with_ending().await?;
+        Ok((event, ending.cause))
+    }
+
+    /// As [`next_with_cause`](Self::next_with_cause), with the cause's details.
+    pub async fn next_with_ending(&mut self) -> Result<(Event, Ending), Error> {
         loop {
             if let Some(event) = self.received.pop_front() {
                 return Ok(event);
@@ -208,17 +213,17 @@ impl Watch {
 
     /// Queues an answer's new events. A lagging node never moves the cursor back.
     fn accept(&mut self, answer: v1::WatchResponse) -> Result<(), WireError> {
-        let events = answer.events.into_iter().map(|mut event| {
-            let cause = event.cause.take();
-            Event::from_wire(event).map(|event| (event, cause))
+        let events = answer.events.into_iter().map(|event| {
+            let ending = Ending::from_wire(&event)?;
+            Event::from_wire(event).map(|event| (event, ending))
         });
         let events = events.collect::<Result<Vec<_>, _>>()?;
         let cursor: Cursor = wire::parse(&answer.cursor)?;
         let before = self.after;
-        for (event, cause) in events {
+        for (event, ending) in events {
             if self.after < Some(event.cursor) {
                 self.after = Some(event.cursor);
-                self.received.push_back((event, cause));
+                self.received.push_back((event, ending));
             }
         }
         self.after = self.after.max(Some(cursor));

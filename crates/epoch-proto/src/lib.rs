@@ -28,7 +28,7 @@ mod status;
 
 pub use cluster_name::{CLUSTER_HEADER, ClusterName};
 pub use size::parse_size;
-pub use status::{ERROR_DOMAIN, grpc_code, http_status, is_refusal, reason_of, refusal};
+pub use status::{ERROR_DOMAIN, detail_of, grpc_code, http_status, is_refusal, reason_of, refusal};
 
 /// The public API.
 #[expect(

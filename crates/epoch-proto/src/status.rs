@@ -82,6 +82,15 @@ pub fn reason_of(status: &Status) -> Option<Reason> {
     Reason::parse(&info.reason).filter(|_| info.domain == ERROR_DOMAIN)
 }
 
+/// One of the details that a node has given with its refusal, such as `attempt`.
+#[must_use]
+pub fn detail_of(status: &Status, name: &str) -> Option<String> {
+    let mut info = status.get_details_error_info()?;
+    info.metadata
+        .remove(name)
+        .filter(|_| info.domain == ERROR_DOMAIN)
+}
+
 /// Whether an epochd node refused the call, even for a reason that this version does not know. Any
 /// other status comes from the transport, a proxy or another server.
 #[must_use]

@@ -8,6 +8,7 @@ use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls,
 use epoch_core::{Holder, error_chain, trimmed};
 use pyo3::prelude::*;
 
+use crate::attempt;
 use crate::certificate::NativeCertificate;
 use crate::cluster::SharedNativeClient;
 use crate::error::ErrorDetail;
@@ -114,9 +115,15 @@ impl NativeClient {
     ) -> Result<(), ErrorDetail> {
         let mut open = OpenOptions::new(duration(arguments.ttl)?);
         open.stall_limit = arguments.stall_limit.map(duration).transpose()?;
+        let attempt = match (&arguments.task, arguments.attempt) {
+            (Some(task), Some(number)) => Some(attempt::parse(task, number)?),
+            (None, None) => None,
+            _ => return Err(ErrorDetail::usage("give both task and attempt, or neither")),
+        };
         let request = LeaseRequest {
             scope: arguments.scope.parse().map_err(ErrorDetail::usage)?,
             open,
+            attempt,
             wait: duration(arguments.wait)?,
             lock_delay: duration(arguments.lock_delay)?,
             metadata: arguments.metadata,
@@ -124,6 +131,18 @@ impl NativeClient {
             signatures: arguments.signatures,
         };
         lease.start(Arc::clone(self.0.get()?), request, tickets)
+    }
+
+    /// Answers with the task's highest attempt if that is above `attempt`, and otherwise with no text.
+    fn replaced_by(&self, task: &str, attempt: i128, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let attempt = attempt::parse(task, attempt)?;
+        let shared = Arc::clone(self.0.get()?);
+        self.0.get()?.runtime.spawn(async move {
+            let higher = shared.client.replaced_by(&attempt).await;
+            let text = higher.map(|by| by.map(|number| number.to_string()).unwrap_or_default());
+            shared.mailbox.post(ticket, text.map_err(ErrorDetail::from));
+        });
+        Ok(())
     }
 
     /// Answers with the chain of trust bundles, as `epochctl key bundle` prints it.
@@ -181,4 +200,6 @@ struct GrantArguments {
     metadata: String,
     audience: Vec<String>,
     signatures: u32,
+    task: Option<String>,
+    attempt: Option<i128>,
 }

@@ -84,7 +84,11 @@ impl From<Error> for ErrorDetail {
             }
             _ => error.next_step(),
         };
-        Self::new(kind, reason, &error.to_string(), next_step)
+        let detail = Self::new(kind, reason, &error.to_string(), next_step);
+        match error.replaced_by() {
+            Some(number) => detail.with("replaced_by", number.get()),
+            None => detail,
+        }
     }
 }
 

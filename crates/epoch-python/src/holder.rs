@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use epoch_client::{Client, Error, ErrorKind, OpenOptions, Session, v1};
-use epoch_core::{Holder, Reason};
+use epoch_core::{Holder, Reason, TaskAttempt};
 
 use crate::sync::lock;
 
@@ -30,10 +30,11 @@ impl HolderName {
         &self,
         client: &Client,
         options: &OpenOptions,
+        attempt: Option<&TaskAttempt>,
     ) -> Result<(Session, Holder), Error> {
         let known = lock(&self.known).clone();
         if let Some(holder) = known {
-            match client.open_session_with(&holder, options.clone()).await {
+            match open_as(client, &holder, options, attempt).await {
                 // Permissions were switched on, or the credential now has another principal.
                 Err(error)
                     if self.may_prefix && error.reason() == Some(Reason::PermissionDenied) => {}
@@ -41,7 +42,7 @@ impl HolderName {
             }
         }
         let holder = self.ask(client).await?;
-        let session = client.open_session_with(&holder, options.clone()).await?;
+        let session = open_as(client, &holder, options, attempt).await?;
         *lock(&self.known) = Some(holder.clone());
         Ok((session, holder))
     }
@@ -55,5 +56,18 @@ impl HolderName {
         };
         let prefixed = principal.and_then(|who| format!("{who}/{}", self.plain).parse().ok());
         Ok(prefixed.unwrap_or_else(|| self.plain.clone()))
+    }
+}
+
+async fn open_as(
+    client: &Client,
+    holder: &Holder,
+    options: &OpenOptions,
+    attempt: Option<&TaskAttempt>,
+) -> Result<Session, Error> {
+    let options = options.clone();
+    match attempt {
+        Some(attempt) => client.open_attempt(holder, options, attempt.clone()).await,
+        None => client.open_session_with(holder, options).await,
     }
 }

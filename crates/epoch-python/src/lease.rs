@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use epoch_client::{Error, Grant, OpenOptions, Scope, Session};
-use epoch_core::{Holder, HolderKey};
+use epoch_core::{Holder, HolderKey, TaskAttempt};
 use pyo3::prelude::*;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -24,6 +24,7 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 pub(crate) struct LeaseRequest {
     pub(crate) scope: Scope,
     pub(crate) open: OpenOptions,
+    pub(crate) attempt: Option<TaskAttempt>,
     pub(crate) wait: Duration,
     pub(crate) lock_delay: Duration,
     pub(crate) metadata: String,
@@ -163,7 +164,10 @@ async fn acquire(
     request: &LeaseRequest,
     opened: &mut Option<Session>,
 ) -> Result<(Grant, Holder), Error> {
-    let (session, holder) = client.holder.open(&client.client, &request.open).await?;
+    let (session, holder) = client
+        .holder
+        .open(&client.client, &request.open, request.attempt.as_ref())
+        .await?;
     let session = &*opened.insert(session);
     let acquire = session
         .request(&request.scope)

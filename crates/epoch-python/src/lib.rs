@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | Threads and forks | `runtime.rs` has the threads, and the mailbox for their results. `per_process.rs` keeps a forked child from its parent's values, and `sync.rs` has the locks. |
 //! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection and the cluster's keys, and `holder.rs` the holder's name. |
-//! | A grant | `lease.rs`, from the acquire to the close. |
+//! | A grant | `lease.rs`, from the acquire to the close. `attempt.rs` parses its task and attempt. |
 //! | Guards | `certificate.rs` decides for the SQLite guard. `objects.rs` guards buckets and folders, and `transfer.rs` streams their content. |
 //! | Errors | `error.rs` |
 //!
@@ -38,6 +38,7 @@
 // A test binary has no interpreter to link with: the tests are in Python.
 #![cfg(not(test))]
 
+mod attempt;
 mod certificate;
 mod client;
 mod cluster;
@@ -94,6 +95,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<runtime::Tripwire>()?;
     module.add_class::<transfer::ObjectTransfer>()?;
     module.add_function(wrap_pyfunction!(parse_duration, module)?)?;
+    module.add_function(wrap_pyfunction!(attempt::check_attempt, module)?)?;
+    module.add_function(wrap_pyfunction!(attempt::task_intent, module)?)?;
     module.add_function(wrap_pyfunction!(check_scope, module)?)?;
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;
     module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;

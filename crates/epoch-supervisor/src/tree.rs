@@ -305,7 +305,15 @@ async fn start_watchdog(
         true => link::send_file(&socket, File::open("/dev/null")?.as_fd())?,
         false => link::send_file(&socket, io::stdin().as_fd())?,
     }
-    let watchdog = watchdog::command(watchdogs_socket)
+    let mut command = watchdog::command(watchdogs_socket);
+    if let Some(attempt) = grant.session().attempt() {
+        let intent = attempt.task.intent("").map_err(io::Error::other)?;
+        command
+            .env("EPOCH_TASK", attempt.task.as_str())
+            .env("EPOCH_ATTEMPT", attempt.number.to_string())
+            .env("EPOCH_TASK_INTENT", intent.as_str());
+    }
+    let watchdog = command
         .env("EPOCH", grant.epoch().to_string())
         .env("EPOCH_SCOPE", grant.scope().as_str())
         .env("EPOCH_CERT_FILE", &files.certificate)
@@ -317,6 +325,8 @@ async fn start_watchdog(
         .env_remove("EPOCHCTL_SESSION")
         .env_remove("EPOCHCTL_OPEN_ID")
         .spawn()?;
+    // It owns the other end of the socket, which must close when the watchdog dies.
+    drop(command);
     socket.set_nonblocking(true)?;
     let mut socket = UnixStream::from_std(socket)?;
     socket.write_all(&link::line(assignment)).await?;

@@ -1,6 +1,7 @@
 //! Arguments that several commands share. Whatever can be checked without a node is refused during
 //! parsing, with exit code 2.
 
+mod attempt_flags;
 mod globals;
 mod grant_flags;
 mod root_key;
@@ -8,6 +9,7 @@ mod session_id;
 mod usage_error;
 mod values;
 
+pub(crate) use self::attempt_flags::AttemptFlags;
 pub(crate) use self::globals::Globals;
 pub(crate) use self::grant_flags::{AcquireFlags, SignaturesArg};
 pub(crate) use self::root_key::{RootKeyArg, read_root_key};

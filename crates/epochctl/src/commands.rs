@@ -27,6 +27,7 @@ mod run;
 mod scope;
 mod session;
 mod statement;
+mod task;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -70,6 +71,9 @@ pub(crate) enum CtlCommand {
     /// Open, keep alive, show and close sessions.
     #[command(subcommand)]
     Session(session::SessionCommand),
+    /// Show or clear the highest attempt of a job's task.
+    #[command(subcommand)]
+    Task(task::TaskCommand),
     /// Acquire one scope, waiting if asked to, or several scopes, all or none.
     Acquire(Box<acquire::AcquireArgs>),
     /// Cancel a wait for a scope.
@@ -198,6 +202,7 @@ pub(crate) fn execute(args: CtlArgs) -> CliResult<ExitCode> {
 async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
     match command {
         CtlCommand::Session(command) => command.run(cli).await?,
+        CtlCommand::Task(command) => command.run(cli).await?,
         CtlCommand::Acquire(args) => args.run(cli).await?,
         CtlCommand::CancelWait(args) => args.run(cli).await?,
         CtlCommand::Transfer(args) => args.run(cli).await?,

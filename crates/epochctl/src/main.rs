@@ -8,7 +8,7 @@
 //!
 //! | Subject | File | Commands |
 //! | --- | --- | --- |
-//! | Holding | `commands/session.rs` | `session` |
+//! | Holding | `commands/session.rs`, `commands/task.rs` | `session`; `task` |
 //! | | `commands/acquire.rs` | `acquire`, `cancel-wait` |
 //! | | `commands/grant.rs` | `release`, `transfer`, `certify` |
 //! | | `commands/run.rs`, `commands/held.rs` | `run` and `held`, on top of [`epoch_supervisor`] |

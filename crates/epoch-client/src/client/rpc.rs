@@ -10,6 +10,7 @@ use epoch_proto::v1::identity_service_client::IdentityServiceClient as Identity;
 use epoch_proto::v1::permission_service_client::PermissionServiceClient as Permissions;
 use epoch_proto::v1::record_service_client::RecordServiceClient as Records;
 use epoch_proto::v1::session_service_client::SessionServiceClient as Sessions;
+use epoch_proto::v1::task_service_client::TaskServiceClient as Tasks;
 use epoch_proto::v1::trust_service_client::TrustServiceClient as Trust;
 use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
 use epoch_proto::{duration, v1};
@@ -79,6 +80,15 @@ unary_rpcs! {
     get_session(GetSessionRequest) -> SessionState = Read Sessions.get;
     /// Lists one page of the live sessions, oldest first, without their ids.
     list_sessions(ListSessionsRequest) -> ListSessionsResponse = Read Sessions.list;
+
+    /// Reads a task's highest attempt.
+    get_task(GetTaskRequest) -> TaskState = Read Tasks.get;
+    /// Forgets a task's highest attempt. Not retried once it may have taken effect, because a repeat
+    /// could forget a later attempt.
+    ///
+    /// # Errors
+    /// It is refused while the task has sessions.
+    clear_task(ClearTaskRequest) -> ClearTaskResponse = Once Tasks.clear;
 
     /// Acquires several scopes, all or none, without waiting. A repeat with the same request id is
     /// the same acquire.
@@ -198,7 +208,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if `open_id` is not a UUID, or is a
-    /// placeholder such as all zeros: two programs would share one session.
+    /// placeholder such as all zeros: two programs would share one session. `UNIMPLEMENTED` if the
+    /// node has ignored `task` and `attempt`.
     pub async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session, Error> {
         match &request.open_id {
             Some(given) => {
@@ -207,13 +218,31 @@ impl Client {
             }
             None => request.open_id = Some(random_id()),
         }
-        call!(
+        let task = request.task.clone();
+        let attempt = request.attempt;
+        let opened = call!(
             self,
             CallEffect::Repeatable,
             Sessions.open,
             request,
             batched
-        )
+        )?;
+        if opened.task == task && opened.attempt == attempt {
+            return Ok(opened);
+        }
+        Err(Box::pin(self.close_without_attempt(opened)).await)
+    }
+
+    /// An older node drops the fields that it does not know. No retry could replace the session that
+    /// it has opened, so the caller must not get it.
+    async fn close_without_attempt(&self, opened: v1::Session) -> Error {
+        let session_id = opened.session_id;
+        if let Err(error) = self.close(v1::CloseRequest { session_id }).await {
+            tracing::debug!(%error, "a session without its attempt was not closed; it expires");
+        }
+        let message = "the node is too old for tasks and attempts, and has ignored them";
+        Error::refused(Reason::Unimplemented, message)
+            .with_next_step("upgrade all nodes, and raise the cluster to format 4")
     }
 
     /// Sends one keepalive.

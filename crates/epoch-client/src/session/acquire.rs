@@ -23,7 +23,8 @@ impl Session {
     /// reuses the request id. It therefore returns the grant that the first one may have made.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::SessionLost`] once the session is lost.
+    /// [`crate::ErrorKind::SessionLost`] once the session is lost, or `ATTEMPT_REPLACED` if a higher
+    /// attempt of its task has ended it.
     pub async fn acquire(&self, scope: &Scope) -> Result<Grant, Error> {
         self.request(scope).send().await
     }
@@ -135,6 +136,11 @@ impl Acquire {
     /// # Errors
     /// As for [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not become free in time.
     pub async fn send(self) -> Result<Grant, Error> {
+        let granted = self.call().await;
+        self.session.explain_replacement(granted).await
+    }
+
+    async fn call(&self) -> Result<Grant, Error> {
         let session = &self.session;
         session.check_not_lost()?;
         let wait_ms = duration::ceil_ms(self.wait);
@@ -167,12 +173,17 @@ impl Acquire {
 impl Acquire<Vec<Scope>> {
     /// Sends the acquire. The grants are in the order of the scopes.
     pub async fn send(self) -> Result<Vec<Grant>, Error> {
+        let granted = self.call().await;
+        self.session.explain_replacement(granted).await
+    }
+
+    async fn call(&self) -> Result<Vec<Grant>, Error> {
         let session = &self.session;
         session.check_not_lost()?;
         let key = AcquireKey {
-            scopes: self.of,
+            scopes: self.of.clone(),
             many: true,
-            options: self.options,
+            options: self.options.clone(),
             reissue: false,
         };
         let options = &key.options;

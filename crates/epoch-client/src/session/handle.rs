@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{SessionHash, SessionId};
+use epoch_core::{AttemptNumber, SessionHash, SessionId, TaskAttempt};
 use tokio_util::sync::CancellationToken;
 
 use super::request_id::RequestIds;
@@ -39,16 +39,23 @@ struct SessionHandle {
     client: Client,
     shared: Arc<SharedSession>,
     request_ids: RequestIds,
+    attempt: Option<TaskAttempt>,
     /// False for a resumed session, which another process may be using.
     closes_on_drop: bool,
 }
 
 impl Session {
-    pub(super) fn new(client: Client, shared: Arc<SharedSession>, is_resumed: bool) -> Self {
+    pub(super) fn new(
+        client: Client,
+        shared: Arc<SharedSession>,
+        is_resumed: bool,
+        attempt: Option<TaskAttempt>,
+    ) -> Self {
         let handle = Arc::new(SessionHandle {
             client,
             shared,
             request_ids: RequestIds::new(is_resumed),
+            attempt,
             closes_on_drop: !is_resumed,
         });
         Self { handle }
@@ -65,6 +72,21 @@ impl Session {
     #[must_use]
     pub fn hash(&self) -> SessionHash {
         self.id().hash()
+    }
+
+    /// The attempt that it was [opened for](Client::open_attempt).
+    #[must_use]
+    pub fn attempt(&self) -> Option<&TaskAttempt> {
+        self.handle.attempt.as_ref()
+    }
+
+    /// Asks the cluster which attempt has replaced this session's, if any. It also works after the
+    /// session is lost or closed. For a session without a task it makes no call.
+    pub async fn replaced_by(&self) -> Result<Option<AttemptNumber>, Error> {
+        match self.attempt() {
+            Some(attempt) => self.client().replaced_by(attempt).await,
+            None => Ok(None),
+        }
     }
 
     /// Its TTL.
@@ -211,6 +233,15 @@ impl Session {
             () = self.lost() => Err(Error::session_lost(self.loss().unwrap_or(Loss::Closed))),
             result = call => result,
         }
+    }
+
+    pub(super) async fn explain_replacement<T>(
+        &self,
+        result: Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.client()
+            .explain_replacement(self.attempt(), result)
+            .await
     }
 
     pub(super) fn check_not_lost(&self) -> Result<(), Error> {

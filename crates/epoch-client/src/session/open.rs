@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{Holder, OpenId, Thumbprint};
+use epoch_core::{Holder, OpenId, TaskAttempt, Thumbprint};
 use epoch_proto::{duration, v1};
 use uuid::Uuid;
 
@@ -73,7 +73,7 @@ impl Client {
         holder: &Holder,
         options: OpenOptions,
     ) -> Result<Session, Error> {
-        Session::open(self.clone(), holder, options, None).await
+        Session::open(self.clone(), holder, options, None, None).await
     }
 
     /// Opens a session under the caller's own open id, or takes over the live session with that id
@@ -94,7 +94,34 @@ impl Client {
         holder: &Holder,
         options: OpenOptions,
     ) -> Result<Session, Error> {
-        Session::open(self.clone(), holder, options, Some(open_id)).await
+        Session::open(self.clone(), holder, options, Some(open_id), None).await
+    }
+
+    /// Opens a session for one attempt of a task. The sessions of all lower attempts have ended when
+    /// this returns, even if they were still renewed. One attempt may have several sessions.
+    ///
+    /// # Errors
+    /// As for [`Client::open_session`]. `ATTEMPT_REPLACED`, with [`Error::replaced_by`], if a higher
+    /// attempt has begun. `NOT_READY` or `UNIMPLEMENTED` if the cluster is below format 4.
+    pub async fn open_attempt(
+        &self,
+        holder: &Holder,
+        options: OpenOptions,
+        attempt: TaskAttempt,
+    ) -> Result<Session, Error> {
+        Session::open(self.clone(), holder, options, None, Some(attempt)).await
+    }
+
+    /// [`Client::resume_session`] for [one attempt of a task](Client::open_attempt). Each attempt
+    /// needs an open id of its own.
+    pub async fn resume_attempt(
+        &self,
+        open_id: OpenId,
+        holder: &Holder,
+        options: OpenOptions,
+        attempt: TaskAttempt,
+    ) -> Result<Session, Error> {
+        Session::open(self.clone(), holder, options, Some(open_id), Some(attempt)).await
     }
 }
 
@@ -104,6 +131,7 @@ impl Session {
         holder: &Holder,
         options: OpenOptions,
         resumed: Option<OpenId>,
+        attempt: Option<TaskAttempt>,
     ) -> Result<Self, Error> {
         client.sessions().check_not_shut_down()?;
         let ttl_ms = whole_ms("TTL", options.ttl)?;
@@ -115,15 +143,16 @@ impl Session {
             open_id: Some(resumed.map_or_else(Uuid::new_v4, |id| id.0).to_string()),
             stall_limit: stall_limit_ms.transpose()?.map(duration::from_ms),
             holder_key: options.holder_key.map(|key| key.to_string()),
-            task: None,
-            attempt: None,
+            task: attempt.as_ref().map(|attempt| attempt.task.to_string()),
+            attempt: attempt.as_ref().map(|attempt| attempt.number.get()),
         };
         // The lease counts from the first attempt, which may be the one that opens the session.
         let sent_ms = client.transport().options.clock.now_ms();
         let opened = match resumed {
-            None => open_or_undo(&client, request).await?,
-            Some(_) => client.open(request).await?,
+            None => open_or_undo(&client, request).await,
+            Some(_) => client.open(request).await,
         };
+        let opened = client.explain_replacement(attempt.as_ref(), opened).await?;
         let malformed = |fault: WireError| Error::malformed("Open", fault);
         let id = wire::parse(&opened.session_id).map_err(malformed)?;
         let granted_ms = opened.ttl.as_ref().and_then(duration::to_ms);
@@ -136,10 +165,12 @@ impl Session {
         let shared = SharedSession::new(id, lease, stall_limit.is_some(), clock, keepalives);
         let shared = Arc::new(shared);
         shared.start_keepalives();
-        let session = Self::new(client, shared, resumed.is_some());
+        let session = Self::new(client, shared, resumed.is_some(), attempt);
         // After a concurrent shutdown this fails, and the drop closes the session.
         session.client().sessions().insert(session.shared())?;
-        session.check_not_lost()?;
+        session
+            .explain_replacement(session.check_not_lost())
+            .await?;
         Ok(session)
     }
 }

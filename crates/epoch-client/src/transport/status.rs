@@ -30,6 +30,10 @@ pub(super) fn timed_out() -> Status {
 pub(crate) fn to_error(status: &Status) -> Error {
     let text = describe(status);
     match (epoch_proto::reason_of(status), status.code()) {
+        (Some(reason @ Reason::AttemptReplaced), _) => {
+            let by = epoch_proto::detail_of(status, "attempt").and_then(|by| by.parse().ok());
+            Error::refused(reason, status.message()).with_replaced_by(by)
+        }
         (Some(reason), _) => Error::refused(reason, status.message()),
         // tonic's code for a message above the server's size limit.
         (None, Code::OutOfRange) => Error::refused(Reason::TooLarge, text),

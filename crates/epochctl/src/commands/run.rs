@@ -4,6 +4,7 @@ mod args;
 mod bundles;
 mod errors;
 mod remarks;
+mod replacement;
 mod session;
 
 use std::process::ExitCode;
@@ -14,6 +15,7 @@ use epoch_supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate,
 
 pub(crate) use self::args::RunArgs;
 use self::errors::{lost, not_started, ran_out, run_failed, watchdog_died};
+use self::replacement::unless_replaced;
 use self::session::{RELEASE_TIMEOUT, RunSession};
 use crate::args::Globals;
 use crate::commands::session::remark_on_short_ttl;
@@ -83,11 +85,12 @@ impl RunArgs {
             never = Box::pin(refresh_certificate(grant)) => match never {},
         };
         // A loss outranks the exit code: the command's last work may have come after it.
-        match grant.loss() {
+        let result = match grant.loss() {
             Some(loss) => Err(lost(grant, loss, self.open_id.is_some())),
             None if exit.ran_out => Err(ran_out(grant)),
             None => exit.code.map(ExitCode::from).ok_or_else(watchdog_died),
-        }
+        };
+        unless_replaced(result, grant.session(), signals).await
     }
 }
 

@@ -8,7 +8,7 @@ use epoch_client::ErrorKind;
 use epoch_core::{Holder, OpenId, Thumbprint};
 use epoch_proto::v1;
 
-use crate::args::{Globals, SessionPositional, positive, ttl};
+use crate::args::{AttemptFlags, Globals, SessionPositional, positive, ttl};
 use crate::exit::CliResult;
 use crate::output::{or_dash, pairs, remark, remark_if_unknown};
 use crate::times;
@@ -81,6 +81,8 @@ pub(crate) struct SessionOpenArgs {
     // A thumbprint may begin with a dash.
     #[arg(long, value_name = "THUMBPRINT", allow_hyphen_values = true)]
     holder_key: Option<Thumbprint>,
+    #[command(flatten)]
+    attempt: AttemptFlags,
 }
 
 impl SessionOpenArgs {
@@ -93,14 +95,15 @@ impl SessionOpenArgs {
         let failed = remark_if_unknown(format!(
             "the outcome is unknown; retry with --open-id {open_id}"
         ));
+        let attempt = self.attempt.given();
         let request = v1::OpenRequest {
             holder: self.holder.into(),
             ttl: Some(times::to_api(self.ttl)),
             open_id: Some(open_id),
             stall_limit: self.stall_limit.map(times::to_api),
             holder_key: self.holder_key.map(|key| key.to_string()),
-            task: None,
-            attempt: None,
+            task: attempt.as_ref().map(|attempt| attempt.task.to_string()),
+            attempt: attempt.as_ref().map(|attempt| attempt.number.get()),
         };
         let session = client.open(request).await.map_err(failed)?;
         let text = pairs(&[
@@ -110,6 +113,8 @@ impl SessionOpenArgs {
             ("ttl", &times::from_api(session.ttl)),
             ("stall limit", &times::from_api(session.stall_limit)),
             ("holder key", &or_dash(&session.holder_key)),
+            ("task", &or_dash(&session.task)),
+            ("attempt", &or_dash(&session.attempt)),
         ]);
         cli.printer.result(&session, || text)
     }

@@ -1,6 +1,6 @@
 //! `watch`: prints grant events, one a line.
 
-use epoch_client::{Error, Event, Watched};
+use epoch_client::{Ending, Error, Event, Watched};
 use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
 use epoch_supervisor::signals::CaughtSignals;
@@ -48,12 +48,13 @@ impl WatchArgs {
         let opened = client.watch(watched, self.after).await;
         let mut watch = opened.map_err(|error| watch_error(error, &prefix, None))?;
         loop {
-            let event = watch.next_with_cause().await;
-            let (event, cause) =
+            let event = watch.next_with_ending().await;
+            let (event, ending) =
                 event.map_err(|error| watch_error(error, &prefix, watch.cursor()))?;
-            let text = event_text(&event, cause.as_deref());
+            let text = event_text(&event, &ending);
             let json = v1::Event {
-                cause,
+                cause: ending.cause,
+                replaced_by: ending.replaced_by.map(u64::from),
                 ..event.into()
             };
             if !cli.printer.line(&json, text).await? {
@@ -81,7 +82,7 @@ fn watch_error(error: Error, prefix: &str, cursor: Option<Cursor>) -> CliError {
     ))
 }
 
-fn event_text(event: &Event, cause: Option<&str>) -> String {
+fn event_text(event: &Event, ending: &Ending) -> String {
     let time = times::rfc3339(event.time_ms);
     let epoch = event.epoch;
     let mut line = format!("{time}  {:<11}  {epoch}  {}", event.kind, event.scope);
@@ -91,7 +92,9 @@ fn event_text(event: &Event, cause: Option<&str>) -> String {
     if let Some(ended) = event.ended.filter(|ended| *ended != epoch) {
         line += &format!("  (ended {ended})");
     }
-    if let Some(cause) = cause {
+    if let Some(number) = ending.replaced_by {
+        line += &format!("  (replaced by attempt {number})");
+    } else if let Some(cause) = &ending.cause {
         line += &format!("  (cause {cause})");
     }
     line

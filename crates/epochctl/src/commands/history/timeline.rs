@@ -96,6 +96,9 @@ pub(crate) fn ending(grant: &HistoryGrant) -> String {
     let by = by
         .map(|principal| format!(", by {principal}"))
         .unwrap_or_default();
+    let replaced = grant
+        .replaced_by
+        .map(|number| format!(": replaced by attempt {number}"));
     let why = match grant.cause.as_deref().unwrap_or_default() {
         _ if grant.holder.is_none() => return format!("an epoch for barriers only{by}"),
         "restore" => return "held in the restored backup; it may have ended earlier".to_owned(),
@@ -103,7 +106,7 @@ pub(crate) fn ending(grant: &HistoryGrant) -> String {
         "stall_limit" => ": alive, but without progress",
         "closed" => ": its session was closed",
         "unclaimed" => ": the waiter never came back",
-        _ => &by,
+        _ => replaced.as_ref().unwrap_or(&by),
     };
     match grant.end_ms.unwrap_or(0).saturating_sub(grant.start_ms) {
         ms @ ..1_000 => format!("after {ms}ms{why}"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use epoch_core::{Holder, OpenId, Scope};
 
-use crate::args::{AcquireFlags, ttl};
+use crate::args::{AcquireFlags, AttemptFlags, ttl};
 
 /// Hold a scope while a command runs.
 ///
@@ -13,6 +13,8 @@ use crate::args::{AcquireFlags, ttl};
 /// id), and four files. EPOCH_CERT_FILE is the certificate; it is renewed, so read it again for each
 /// write. Touch EPOCH_PROGRESS_FILE to report progress for --stall-limit. `epochctl held` reads
 /// EPOCH_LEASE_FILE. `epochctl git` and `epochctl object` read the trust bundles in EPOCH_BUNDLE_FILE.
+/// With --task it also has EPOCH_TASK, EPOCH_ATTEMPT, and EPOCH_TASK_INTENT: an intent id that is the
+/// same in all attempts. Write with it, so that a retry does not repeat an effect.
 ///
 /// The command has no terminal. It is ended with all its descendants, whatever their process group or
 /// session, and the scope is released when all have exited. If the lease is not renewed, they get
@@ -45,6 +47,8 @@ pub(crate) struct RunArgs {
     #[arg(long, env = "EPOCHCTL_OPEN_ID", hide_env_values = true)]
     #[arg(value_name = "UUID")]
     pub(super) open_id: Option<OpenId>,
+    #[command(flatten)]
+    pub(super) attempt: AttemptFlags,
     #[command(flatten)]
     pub(super) flags: AcquireFlags,
     /// The command and its arguments. No shell is involved.

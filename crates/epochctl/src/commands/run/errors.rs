@@ -20,8 +20,8 @@ pub(super) fn not_acquired(error: Error) -> CliError {
         }
         Some(Reason::WaitExpired) => "run it again, with a longer --wait",
         Some(Reason::RequestIdReused) => {
-            "give the --holder, --ttl and --stall-limit that the session of this --open-id was \
-             opened with, or wait until it has expired"
+            "give the --holder, --ttl, --stall-limit, --task and --attempt that the session of this \
+             --open-id was opened with, or wait until it has expired"
         }
         Some(_) | None => return run_failed(error),
     };

@@ -33,9 +33,11 @@ impl<'a> RunSession<'a> {
         let mut options = OpenOptions::new(args.ttl);
         options.stall_limit = args.stall_limit;
         let holder = &args.holder;
-        let opened = match args.open_id {
-            None => client.open_session_with(holder, options).await,
-            Some(open_id) => client.resume_session(open_id, holder, options).await,
+        let opened = match (args.open_id, args.attempt.given()) {
+            (None, None) => client.open_session_with(holder, options).await,
+            (None, Some(attempt)) => client.open_attempt(holder, options, attempt).await,
+            (Some(id), None) => client.resume_session(id, holder, options).await,
+            (Some(id), Some(attempt)) => client.resume_attempt(id, holder, options, attempt).await,
         };
         Ok(Self {
             client,

@@ -5,7 +5,7 @@ use epoch_proto::v1;
 
 use crate::args::Globals;
 use crate::exit::CliResult;
-use crate::output::{pairs, table};
+use crate::output::{or_dash, pairs, table};
 use crate::paging::{PAGE_ROWS_MAX, PagingArgs, remark_on_next_page};
 use crate::times;
 
@@ -36,6 +36,8 @@ fn session_text(state: &v1::SessionState) -> String {
         ("ttl", &times::from_api(state.ttl)),
         ("left", &times::from_api(state.left)),
         ("stall limit", &times::from_api(state.stall_limit)),
+        ("task", &or_dash(&state.task)),
+        ("attempt", &or_dash(&state.attempt)),
     ])];
     if !state.grants.is_empty() {
         parts.push(table(
@@ -98,6 +100,8 @@ impl SessionListArgs {
                     ("LEFT", &|session| times::from_api(session.left)),
                     ("GRANTS", &|session| session.grants.to_string()),
                     ("WAITS", &|session| session.waits.to_string()),
+                    ("ATTEMPT", &|session| or_dash(&session.attempt)),
+                    ("TASK", &|session| or_dash(&session.task)),
                 ],
             )
         })?;
