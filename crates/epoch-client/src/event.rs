@@ -122,6 +122,7 @@ impl From<Event> for v1::Event {
             time_ms: event.time_ms,
             // A new field of `Event` would break programs that build or destructure one.
             cause: None,
+            replaced_by: None,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! wait for real, and do not depend on the machine's speed.
 
 mod acquire;
+mod attempts;
 mod calls;
 mod clusters;
 mod fake_node;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, Error, ErrorKind, TrustFollower, v1};
-use epoch_core::{Certificate, Epoch, GrantHash, Incarnation, Reason, RequestId, Scope, SessionId};
+use epoch_core::{
+    Certificate, Epoch, GrantHash, Incarnation, Reason, RequestId, Scope, SessionId, TaskAttempt,
+};
 use epoch_lab::{Answer, Call, Event, Request};
 use epoch_proto::duration;
 use parking_lot::Mutex;
@@ -99,25 +101,46 @@ impl Caller {
         Ok(())
     }
 
-    /// Runs in a task of its own: a cancelled open would leave a session that nobody knows.
     pub(crate) async fn open(&self, ttl: Duration) -> Result<RecordedSession> {
+        self.open_as(ttl, None).await
+    }
+
+    /// Runs in a task of its own: a cancelled open would leave a session that nobody knows.
+    pub(crate) async fn open_as(
+        &self,
+        ttl: Duration,
+        attempt: Option<TaskAttempt>,
+    ) -> Result<RecordedSession> {
         let caller = self.clone();
         self.opening
-            .spawn(async move { caller.open_now(ttl).await })
+            .spawn(async move { caller.open_now(ttl, attempt).await })
             .await?
     }
 
-    async fn open_now(&self, ttl: Duration) -> Result<RecordedSession> {
+    async fn open_now(
+        &self,
+        ttl: Duration,
+        attempt: Option<TaskAttempt>,
+    ) -> Result<RecordedSession> {
+        let (task, attempt) = attempt
+            .map(|attempt| (attempt.task, attempt.number))
+            .unzip();
         let ttl_ms = duration::ceil_ms(ttl);
         let sent_us = self.log.now_us();
         let request = v1::OpenRequest {
             holder: self.holder.clone(),
             ttl: Some(duration::from_ms(ttl_ms)),
+            task: task.clone().map(String::from),
+            attempt: attempt.map(u64::from),
             ..v1::OpenRequest::default()
         };
         let record = |id: Option<&SessionId>, answer| {
             let session = id.map(SessionId::hash);
-            let request = Request::Open { ttl_ms };
+            let request = Request::Open {
+                ttl_ms,
+                task: task.clone(),
+                attempt,
+            };
             self.log.record(Event::Call(Call {
                 sent_us,
                 session,

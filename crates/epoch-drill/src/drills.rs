@@ -11,6 +11,7 @@ mod processes;
 mod queue_storm;
 mod restart_command;
 mod rollbacks;
+mod stuck_attempt;
 mod stuck_leader;
 
 use std::time::Duration;
@@ -143,6 +144,8 @@ pub const DRILLS: &[Drill] = &[
         running: Some(|run, _| Box::pin(queue_storm::plain(run))),
         ..drill("queue-storm", "200 clients wait for one scope; some die")
     },
+    own!("stuck-attempt", Plain, stuck_attempt::run,
+        "Retries replace a job that hangs but renews"),
 ];
 
 impl Drill {

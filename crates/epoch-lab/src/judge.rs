@@ -1,9 +1,10 @@
-//! Turns a recording into records, and checks P1 to P6 on them.
+//! Turns a recording into records, and checks P1 to P7 on them.
 //!
 //! Lines that contradict each other break a promise in any recording. A line that is missing breaks
 //! one only in a [whole](Recording::is_whole) recording: a call is recorded when it returns, so the log
 //! can show its effect first.
 
+mod attempts;
 mod commits;
 mod leases;
 mod life;
@@ -34,7 +35,7 @@ pub(crate) struct Judged {
 type Checked = (usize, Result<(), Violation>);
 
 impl Recording {
-    /// Checks P1 to P6, as far as the observations allow.
+    /// Checks P1 to P7, as far as the observations allow.
     ///
     /// # Errors
     /// The first broken promise.
@@ -55,7 +56,7 @@ pub(crate) fn lives(recording: &Recording) -> Vec<Life<'_>> {
         .collect()
 }
 
-pub(crate) fn promises(recording: &Recording, lives: &[Life<'_>]) -> [Judged; 6] {
+pub(crate) fn promises(recording: &Recording, lives: &[Life<'_>]) -> [Judged; 7] {
     let in_each_life = |check: &dyn Fn(&Life<'_>) -> Checked| {
         let add = |(sum, first): Checked, (count, next): Checked| (sum + count, first.and(next));
         lives.iter().map(check).fold((0, Ok(())), add)
@@ -91,6 +92,11 @@ pub(crate) fn promises(recording: &Recording, lives: &[Life<'_>]) -> [Judged; 6]
             "P6 no early loss",
             "renewals",
             leases::check(recording, lives),
+        ),
+        (
+            promise::attempts::P7,
+            "calls of attempts",
+            attempts::check(recording),
         ),
     ]
     .map(|(name, unit, (checked, result))| Judged {

@@ -13,13 +13,14 @@
 //! | P4 provenance | [`provenance`] |
 //! | P5 no late write | [`no_late_write`] |
 //! | P6 no early loss | [`no_early_loss`] |
+//! | P7 the newest attempt wins | [`newest_attempt_wins`] |
 //!
 //! The command line, messages and the manual call a recording a drill's "history", and an observation
 //! its "entry". In the code, "history" is the cluster's history of grants.
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
-//! | Promises | `promise.rs`, `record.rs` | The checkers; the records that they take. |
+//! | Promises | `promise.rs`, `promise/attempts.rs`, `record.rs` | The checkers; the records that they take. |
 //! | A recording | `observation.rs`, `listing.rs` | One line, with every kind of event; a grant as a node's history lists it. |
 //! | | `recording.rs`, `recording_file.rs` | All observations of a run; reading and writing them. |
 //! | Its judgement | `judge.rs`, `judge/` | From a recording to each promise's records. `judge/listings.rs` compares it with the nodes' history. |
@@ -49,13 +50,14 @@ pub use listing::{ListedGrant, RestoredBackup};
 pub use observation::{
     Answer, Call, Event, LoggedKind, NodeState, Observation, Request, Start, seconds,
 };
+pub use promise::attempts::{Replacements, newest_attempt_wins};
 pub use promise::{
     Suspect, Violation, committed_before_seen, exactly_one, no_early_loss, no_late_write,
     provenance, unique_and_rising,
 };
 pub use record::{
-    AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, KeepaliveAck,
-    LoggedGrant, ObservedExpiry,
+    AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, AttemptGain, AttemptSuccess,
+    CommittedGrant, KeepaliveAck, LoggedGrant, ObservedExpiry,
 };
 pub use recording::{CallSpan, Recording};
 pub use recording_file::{LineError, RecordingError};

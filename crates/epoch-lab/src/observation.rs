@@ -4,7 +4,10 @@
 
 use std::fmt;
 
-use epoch_core::{Epoch, Incarnation, NodeId, Position, Reason, RequestId, Scope, SessionHash};
+use epoch_core::{
+    AttemptNumber, Epoch, Incarnation, NodeId, Position, Reason, RequestId, Scope, SessionHash,
+    Task, TaskAttempt,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::listing::{ListedGrant, RestoredBackup};
@@ -117,7 +120,7 @@ pub struct Start {
 
 impl Start {
     /// The format that this version writes. It also reads the earlier ones.
-    pub const FORMAT: u32 = 2;
+    pub const FORMAT: u32 = 3;
 }
 
 /// One call.
@@ -141,8 +144,14 @@ pub struct Call {
 #[serde(tag = "call", rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the fields are those of the API")]
 pub enum Request {
-    /// Opens a session.
-    Open { ttl_ms: u64 },
+    /// Opens a session, with both a task and an attempt or with neither.
+    Open {
+        ttl_ms: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        task: Option<Task>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        attempt: Option<AttemptNumber>,
+    },
     /// Renews the session.
     Keepalive { ttl_ms: u64 },
     /// Closes the session.
@@ -158,6 +167,19 @@ pub enum Request {
     Release { scope: Scope, epoch: Epoch },
     /// Writes to a guarded resource.
     Write { scope: Scope, epoch: Epoch },
+}
+
+impl Request {
+    /// The attempt, if it opens a session for one.
+    pub(crate) fn attempt(&self) -> Option<TaskAttempt> {
+        let Self::Open { task, attempt, .. } = self else {
+            return None;
+        };
+        Some(TaskAttempt {
+            task: task.clone()?,
+            number: (*attempt)?,
+        })
+    }
 }
 
 /// How a call ended.
@@ -312,7 +334,10 @@ impl fmt::Display for Call {
         let session = self.session.as_ref().map_or("?".to_owned(), short);
         write!(f, "session {session} ")?;
         match &self.request {
-            Request::Open { ttl_ms } => write!(f, "opens for {ttl_ms} ms"),
+            Request::Open { ttl_ms, .. } => match self.request.attempt() {
+                Some(attempt) => write!(f, "opens for {ttl_ms} ms as {attempt}"),
+                None => write!(f, "opens for {ttl_ms} ms"),
+            },
             Request::Keepalive { ttl_ms } => write!(f, "renews for {ttl_ms} ms"),
             Request::Close => f.write_str("closes"),
             Request::Acquire {

@@ -1,5 +1,7 @@
 //! One checker for each promise. Each takes O(n log n) time for n records.
 
+pub(crate) mod attempts;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::{Epoch, Incarnation, Scope, SessionHash};
@@ -245,7 +247,8 @@ pub fn no_late_write(records: &[AdmittedWrite]) -> Result<(), Violation> {
 /// P6: no session expires within the TTL of an acknowledged keepalive.
 ///
 /// A keepalive counts from when it was sent and an expiry from when it was observed, so network
-/// delay cannot cause a false alarm.
+/// delay cannot cause a false alarm. Leave out the ends that a
+/// [replacement](crate::Replacements) explains.
 ///
 /// # Errors
 /// The first session that expired too early.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use epoch_core::{Epoch, Incarnation, Position, RequestId, Scope, SessionHash};
+use epoch_core::{Epoch, Incarnation, Position, RequestId, Scope, SessionHash, TaskAttempt};
 use serde::{Deserialize, Serialize};
 
 /// The identity of a grant.
@@ -101,4 +101,30 @@ pub struct ObservedExpiry {
     pub session: SessionHash,
     /// When it was observed, on the keepalives' clock. The session expired then or earlier.
     pub seen_ms: u64,
+}
+
+/// What an attempt of a task has got from the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AttemptGain {
+    /// It opened a session.
+    Session,
+    /// A keepalive was acknowledged.
+    Renewal,
+    /// It got this epoch of this scope.
+    Grant(Scope, Epoch),
+}
+
+/// A call that succeeded for an attempt of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AttemptSuccess {
+    /// The attempt.
+    pub attempt: TaskAttempt,
+    /// Its session.
+    pub session: SessionHash,
+    /// What it got.
+    pub gain: AttemptGain,
+    /// When the call was sent. Any monotonic clock or counter will do, if all records share it.
+    pub sent: u64,
+    /// When the answer arrived, on the same clock.
+    pub returned: u64,
 }

@@ -56,6 +56,8 @@ pub enum LineError {
     GrantWithoutAcquire,
     #[error("the call names no session")]
     NoSession,
+    #[error("an open needs both \"task\" and \"attempt\", or neither")]
+    HalfAnAttempt,
 }
 
 impl Recording {
@@ -145,6 +147,11 @@ fn check_order(event: &Event, before: Option<&Event>) -> Result<(), LineError> {
 fn check_call(call: &Call, returned_us: u64) -> Result<(), LineError> {
     if call.sent_us > returned_us {
         return Err(LineError::ReturnedBeforeSent);
+    }
+    if let Request::Open { task, attempt, .. } = &call.request
+        && task.is_some() != attempt.is_some()
+    {
+        return Err(LineError::HalfAnAttempt);
     }
     let is_acquire = matches!(call.request, Request::Acquire { .. });
     let is_failed_open = matches!(call.request, Request::Open { .. }) && call.answer != Answer::Ok;

@@ -30,7 +30,7 @@ pub struct Verdict {
     pub passed: bool,
     /// Whether the recording has no end, and nothing else is wrong with it.
     pub incomplete: bool,
-    /// P1 to P6, the share of failed calls, the drill's own expectations, and the history of grants.
+    /// P1 to P7, the share of failed calls, the drill's own expectations, and the history of grants.
     pub checks: Vec<Check>,
     /// Counts and times.
     pub figures: Figures,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use epoch_core::Incarnation;
 use uuid::Uuid;
 
-use crate::MachineId;
+use crate::{MachineId, Millis};
 
 /// The first machine that is no node.
 pub(crate) const FIRST_WORKER: MachineId = 100;
@@ -17,3 +17,6 @@ pub(crate) const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
 
 /// The wall clock when a run begins.
 pub(crate) const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
+
+/// The most that a node's clock gains within a TTL or a lock delay, and its rounding.
+pub(crate) const DRIFT: Millis = 8;

@@ -56,6 +56,7 @@ impl Scenario {
             2 if scenario.tenants > 0 => scenario.ends = UNCLAIMED_END_BY,
             _ => {}
         }
+        scenario.has_jobs = random.bool();
         scenario
     }
 }

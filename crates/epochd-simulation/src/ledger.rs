@@ -10,13 +10,11 @@ use epoch_core::{OpenId, Reason, SessionId};
 use epoch_machine::{Batch, Command, SessionKey};
 
 use crate::Millis;
+use crate::constants::DRIFT;
 use crate::model::{Model, Place};
 use crate::operations::{
     Answer, Event, Operation, PREFIX, Read, TENANT_MARK, Value, Write, name, tenant_of_token,
 };
-
-/// The most that a node's clock gains within a TTL or a lock delay, and its rounding.
-const DRIFT: Millis = 8;
 
 pub(crate) type Outcome = Result<Answer, Reason>;
 

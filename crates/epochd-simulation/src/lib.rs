@@ -15,11 +15,13 @@
 //! | `restore.rs` | A new incarnation from a backup. |
 //! | `workers.rs` | Users of the client library, and an operator. |
 //! | `tenants.rs`, `hoarder.rs`, `probe.rs` | Clients that make single calls, through `caller.rs`. |
+//! | `jobs.rs`, `attempts.rs` | A job queue that delivers tasks repeatedly; the checks of what their attempts saw. |
 //! | `recording.rs` | What happened in a run, and the checks of the promises. |
 //! | `operations.rs`, `model.rs`, `ledger.rs` | The tenants' calls; what they should do; the comparison. |
 //! | `raft_rules.rs`, `history.rs` | Raft's own invariants; the check of each node's history of grants. |
 #![cfg(test)]
 
+mod attempts;
 mod caller;
 mod cluster;
 mod constants;
@@ -27,6 +29,7 @@ mod draw;
 mod faults;
 mod history;
 mod hoarder;
+mod jobs;
 mod ledger;
 mod model;
 mod network;

@@ -27,6 +27,9 @@ const RARE: &[&str] = &[
     "a member that is replaced",
     "a member that is removed",
     "a hoard that is closed",
+    "an attempt with a grant",
+    "an attempt that is ended",
+    "an attempt that is refused",
     "service beside a lasting fault",
     "a lasting outage",
     "Acquire: AlreadyHeld",
@@ -135,6 +138,7 @@ fn a_seed_repeats_exactly() {
         ends: 3_000,
         faults: Vec::new(),
         is_probed: false,
+        has_jobs: true,
         ..scenarios
             .find(|scenario| scenario.tenants > 0 && scenario.commit_time() < 20)
             .unwrap()

@@ -18,6 +18,7 @@ use epoch_lab::{
 use epoch_machine::{Batch, GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
 
 use crate::Millis;
+use crate::attempts::Attempts;
 use crate::constants::{FIRST_WALL, INCARNATION, WORK_PREFIX};
 use crate::ledger::Ledger;
 use crate::raft_rules::RaftRules;
@@ -56,6 +57,7 @@ thread_local! {
 pub(crate) struct Recording {
     pub(crate) raft: RaftRules,
     pub(crate) ledger: Ledger,
+    pub(crate) attempts: Attempts,
     pub(crate) probes: Probes,
     /// The operator's last backup.
     pub(crate) backup: Option<Vec<u8>>,

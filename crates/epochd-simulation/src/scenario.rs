@@ -149,6 +149,8 @@ pub(crate) struct Scenario {
     pub(crate) tenants: u64,
     /// Whether a client holds more scopes than one log entry may end.
     pub(crate) has_hoarder: bool,
+    /// Whether a job queue opens sessions for the attempts of its tasks.
+    pub(crate) has_jobs: bool,
     pub(crate) faults: Vec<Fault>,
     /// The run lasts until then, and further until a new acquire has been granted. Aimed faults end by
     /// then.
@@ -182,6 +184,7 @@ impl Scenario {
             },
             tenants: 0,
             has_hoarder: false,
+            has_jobs: false,
             faults: Vec::new(),
             ends,
             is_probed: false,

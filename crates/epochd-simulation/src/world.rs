@@ -20,7 +20,7 @@ use crate::process::{Process, STOPS};
 use crate::recording::{self, Recording};
 use crate::scenario::{Fault, Moment, Pace, Scenario};
 use crate::tenants::{self, Board, Tenant};
-use crate::{MachineId, Millis, history, hoarder, workers};
+use crate::{MachineId, Millis, history, hoarder, jobs, workers};
 
 /// What a node says when it stops because a majority has lost what it has applied.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
@@ -53,6 +53,8 @@ pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, St
         recording.check_grants()?;
         if !scenario.has_rollback() {
             recording.check_retries()?;
+            recording.attempts.check(scenario.work.ttl)?;
+            recording.reached.extend(recording.attempts.reached());
         }
         let verifier = cluster::verifier(world.nodes.keys().copied(), &world.restored_keys);
         recording.check_certificates(&verifier, scenario.has_rollback())?;
@@ -149,6 +151,9 @@ impl<'a> World<'a> {
         }
         if scenario.has_hoarder {
             world.add_client(hoarder::hoard);
+        }
+        if scenario.has_jobs {
+            world.add_client(|caller| jobs::deliver(caller, until));
         }
         world.apply_faults();
         world

@@ -51,8 +51,12 @@ async fn passes(drill: &str) -> Result<()> {
     ran.exits(0, &[])?;
     assert_eq!(ran.json()?["drills"][0]["history"]["nodes"], 3);
     for check in checks(&ran)? {
-        // Only some drills write to a resource.
-        let is_optional = check["name"] == "P5 no late write" && !drill.starts_with("late-writer");
+        // Only some drills write to a resource, or have attempts.
+        let is_optional = match check["name"].as_str() {
+            _ if drill == "stuck-attempt" => false,
+            Some("P5 no late write") => !drill.starts_with("late-writer"),
+            name => name == Some("P7 the newest attempt wins"),
+        };
         ensure!(
             check["held"] == true && (check["checked"] != 0 || is_optional),
             "{check}"
@@ -98,6 +102,7 @@ drills! {
     late_writer_postgres,
     late_writer_gateway,
     queue_storm,
+    stuck_attempt,
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `epochctl run`: a command that holds a scope.
 
+mod attempts;
 mod descendants;
 mod job;
 mod loss;

@@ -24,6 +24,7 @@ use crate::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use crate::v1::epoch_service_server::{EpochService, EpochServiceServer};
 use crate::v1::record_service_server::{RecordService, RecordServiceServer};
 use crate::v1::session_service_server::{SessionService, SessionServiceServer};
+use crate::v1::task_service_server::{TaskService, TaskServiceServer};
 use crate::v1::trust_service_server::{TrustService, TrustServiceServer};
 
 /// The streams of one connection: as many as load balancers commonly allow.
@@ -79,6 +80,10 @@ pub(super) struct NodeScript {
     /// Closes the open connections.
     hang_up: CancellationToken,
     pub(super) connects: usize,
+    /// Whether an open's answer lacks its task and attempt, as an older node's does.
+    pub(super) ignores_attempts: bool,
+    /// The highest attempt of every task.
+    pub(super) attempt: u64,
     /// Whether answers have nginx's `server` header.
     pub(super) behind_nginx: bool,
     /// How many requests each keepalive stream has had.
@@ -186,6 +191,7 @@ impl FakeNode {
             .add_service(ClusterServiceServer::new(self.clone()))
             .add_service(TrustServiceServer::new(self.clone()))
             .add_service(BatchServiceServer::new(self.clone()))
+            .add_service(TaskServiceServer::new(self.clone()))
             .add_service(FakeHealth(self.clone()))
     }
 
@@ -286,7 +292,8 @@ impl FakeNode {
     }
 
     fn refusal(&self, reason: Reason) -> Status {
-        let mut status = epoch_proto::refusal(reason, "refused by the test", &[]);
+        let details = [("attempt".to_owned(), self.script().attempt.to_string())];
+        let mut status = epoch_proto::refusal(reason, "refused by the test", &details);
         *status.metadata_mut() = self.respond(()).metadata().clone();
         status
     }
@@ -414,6 +421,8 @@ impl NodeScript {
         v1::Session {
             session_id: format!("{}.7.0", request.open_id.unwrap()),
             ttl: request.ttl,
+            task: request.task.filter(|_| !self.ignores_attempts),
+            attempt: request.attempt.filter(|_| !self.ignores_attempts),
             ..v1::Session::default()
         }
     }
@@ -518,6 +527,14 @@ fake_service! {
     }
     stream keep_alive(Streaming<KeepAliveRequest>) -> KeepAliveStream<KeepAliveResponse>
         = FakeNode::serve_keepalives;
+}
+
+fake_service! {
+    TaskService {
+        get(GetTaskRequest) -> TaskState
+            = |script, _| v1::TaskState { attempt: script.attempt, ..v1::TaskState::default() };
+        clear(ClearTaskRequest) -> ClearTaskResponse;
+    }
 }
 
 fake_service! {

@@ -1,24 +1,30 @@
-//! P6: while its lease lasts, a session neither expires nor loses a grant.
+//! P6: while its lease lasts, a session neither expires nor loses a grant, unless a higher attempt
+//! of its task replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::{Epoch, Reason, Scope, SessionHash};
 
-use super::Checked;
 use super::life::Life;
+use super::{Checked, attempts};
 use crate::observation::{Answer, Request};
 use crate::promise::{self, Violation, broken};
 use crate::record::{KeepaliveAck, LoggedGrant, ObservedExpiry};
 use crate::recording::{Recording, calls};
 
 /// When each release (with a grant) or close (without) was first sent. Whatever its outcome, it
-/// explains the end from then on, unless it is known to have had no effect.
+/// explains the end from then on, unless it is known to have had no effect. The open of a higher attempt
+/// counts as a close.
 type GivenUp<'a> = BTreeMap<(SessionHash, Option<(Epoch, &'a Scope)>), u64>;
 
 pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
     let mut acks = Vec::new();
     let mut refused = Vec::new();
-    let mut given_up = GivenUp::new();
+    let replaceable = attempts::replaceable_from_us(recording);
+    let mut given_up: GivenUp<'_> = replaceable
+        .iter()
+        .map(|(session, from_us)| ((*session, None), *from_us))
+        .collect();
     for (returned_us, call) in recording.calls() {
         let Some(session) = call.session else {
             continue;
@@ -31,7 +37,7 @@ pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
             (_, Answer::Failed { .. }) => {}
             (Request::Close, _) => give_up(None),
             (Request::Release { scope, epoch }, _) => give_up(Some((*epoch, scope))),
-            (&(Request::Open { ttl_ms } | Request::Keepalive { ttl_ms }), Answer::Ok) => {
+            (&(Request::Open { ttl_ms, .. } | Request::Keepalive { ttl_ms }), Answer::Ok) => {
                 acks.push(KeepaliveAck {
                     session,
                     sent_ms: call.sent_us / 1_000,
@@ -49,10 +55,15 @@ pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
             .get(&(*session, None))
             .is_none_or(|given_up_us| at_us < given_up_us)
     });
-    // The log shows a close as a release, so no close explains an expiry there.
+    // The log shows a close as a release, so no close explains an expiry there. A replacement does.
     let logged = lives.iter().flat_map(|life| &life.expired);
     let logged = logged.map(|expiry| (expiry.grant.session, expiry.seen_us));
     let expiries = logged
+        .filter(|(session, at_us)| {
+            replaceable
+                .get(session)
+                .is_none_or(|from_us| at_us < from_us)
+        })
         .chain(refused)
         .map(|(session, at_us)| ObservedExpiry {
             session,

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use epoch_core::{Epoch, Incarnation, NodeId, Position, Reason, Scope, SessionHash};
 
-use super::Judged;
+use super::{Judged, attempts};
 use crate::compared::Compared;
 use crate::listing::{ListedGrant, RestoredBackup};
 use crate::observation::{Answer, Call, Event, LoggedKind, Observation, Request};
@@ -52,6 +52,7 @@ struct Seen<'a> {
     ended_by_us: BTreeMap<Holding<'a>, u64>,
     expired: BTreeSet<GrantKey<'a>>,
     lease_ends_us: BTreeMap<SessionHash, u64>,
+    replaceable_from_us: BTreeMap<SessionHash, u64>,
     backup: Option<RestoredBackup>,
     listed: Vec<(&'a [NodeId], &'a ListedGrant)>,
 }
@@ -66,7 +67,10 @@ pub(crate) fn check(recording: &Recording) -> Judged {
             _ => surviving.push(observation),
         }
     }
-    let mut seen = Seen::default();
+    let mut seen = Seen {
+        replaceable_from_us: attempts::replaceable_from_us(recording),
+        ..Seen::default()
+    };
     Judged {
         name: NAME,
         checked: Compared::of(recording).grants,
@@ -136,7 +140,7 @@ impl<'a> Seen<'a> {
             (_, Answer::Failed { .. }) => {}
             (Request::Close, _) => give_up((session, None)),
             (Request::Release { scope, epoch }, _) => give_up((session, Some((scope, *epoch)))),
-            (Request::Open { ttl_ms } | Request::Keepalive { ttl_ms }, Answer::Ok) => {
+            (Request::Open { ttl_ms, .. } | Request::Keepalive { ttl_ms }, Answer::Ok) => {
                 let end_us = call.sent_us.saturating_add(ttl_ms.saturating_mul(1_000));
                 self.lease_ends_us.insert(session, end_us);
             }
@@ -168,6 +172,8 @@ impl<'a> Seen<'a> {
         let holdings = [(session, Some((scope, epoch))), (session, None)];
         let lease_end_us = self.lease_ends_us.get(&session).copied().unwrap_or(0);
         let mut causes = vec![("ttl", lease_end_us)];
+        let replaceable = self.replaceable_from_us.get(&session);
+        causes.extend(replaceable.map(|from_us| ("replaced", *from_us)));
         if !self.expired.contains(&key) {
             for (cause, holding) in ["released", "closed"].into_iter().zip(holdings) {
                 causes.extend(self.given_up_us.get(&holding).map(|us| (cause, *us)));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use epoch_core::Reason;
+
 use crate::judge::Life;
 use crate::observation::{Answer, Event, Request};
 use crate::recording::Recording;
@@ -21,6 +23,9 @@ pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static
     };
     let writes =
         has(|event| matches!(event, Event::Start(start) if start.drill.starts_with("late-writer")));
+    let retries =
+        has(|event| matches!(event, Event::Start(start) if start.drill == "stuck-attempt"));
+    let is_late_attempt = |event: &Event| matches!(event, Event::Call(call) if call.answer.is_refusal(Reason::AttemptReplaced));
     let last_fault_us = recording.faults().last().map(|(_, until)| *until);
     let last_grant_us = recording.grants().map(|(at_us, _)| at_us).max();
     [
@@ -39,6 +44,10 @@ pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static
         (
             !has(is_renewal),
             "no keepalive was acknowledged, so P6 is unchecked",
+        ),
+        (
+            retries && !has(is_late_attempt),
+            "no late attempt was refused, so P7 is unchecked",
         ),
         (last_fault_us.is_none(), "no fault was injected"),
         (

@@ -1,5 +1,6 @@
 //! Whole recordings, written as the lines of a file.
 
+mod attempts;
 mod listings;
 
 use epoch_core::SessionHash;
@@ -326,8 +327,8 @@ fn a_file_that_is_no_history_is_refused_with_the_line() {
         (" \n".to_owned(), "it is empty"),
         ("<html>".to_owned(), "line 1: expected value at column 1"),
         (
-            good.replace("\"format\":1", "\"format\":3"),
-            "line 1: the format is 3",
+            good.replace("\"format\":1", "\"format\":4"),
+            "line 1: the format is 4",
         ),
         (
             good[good.find('\n').unwrap()..].to_owned(),

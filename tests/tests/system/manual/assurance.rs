@@ -59,7 +59,7 @@ fn promises(text: &str) -> Vec<&str> {
 fn every_test_and_drill_on_the_assurance_page_exists() -> Result<()> {
     let page = ManualPage::named("internals/assurance.md")?;
     let promises = promises(&page.text);
-    assert_eq!(promises.len(), 6);
+    assert_eq!(promises.len(), 7);
     promises.iter().try_for_each(|section| check(section))?;
     // A misspelt drill, a renamed test, and a function that is no test.
     for (name, planted) in [

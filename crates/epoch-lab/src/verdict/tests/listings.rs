@@ -138,3 +138,20 @@ fn from_format_2_on_a_drill_reads_the_history_or_says_why_not() {
         json!({"why": "pruned"})
     )]));
 }
+
+#[test]
+fn a_grant_is_listed_as_replaced_only_after_a_higher_attempt() {
+    let open = |attempt: u8, of: u8| {
+        let request = json!({"call": "open", "ttl_ms": 1_000, "task": "t", "attempt": attempt});
+        call(55, with(request, json!({"session": session(of)})))
+    };
+    for (other, is_allowed) in [(1, false), (2, true)] {
+        let lines = [
+            open(1, 1),
+            granted(55, 3, 300, 30),
+            open(other, 2),
+            listed(300, 30, "replaced"),
+        ];
+        assert_eq!(sentence_with(&lines).is_empty(), is_allowed);
+    }
+}

@@ -1,0 +1,87 @@
+//! What the job queue's attempts saw, and the checks of P7 and of their leases.
+
+use epoch_core::{SessionHash, TaskAttempt};
+use epoch_lab::{
+    AttemptGain, AttemptSuccess, KeepaliveAck, ObservedExpiry, Replacements, newest_attempt_wins,
+    no_early_loss,
+};
+
+use crate::Millis;
+use crate::constants::DRIFT;
+
+#[derive(Debug, Default)]
+pub(crate) struct Attempts {
+    /// Every open, and when it was sent.
+    pub(crate) opens: Vec<(TaskAttempt, Millis)>,
+    /// When an open got `ATTEMPT_REPLACED`.
+    pub(crate) refusals: Vec<(TaskAttempt, Millis)>,
+    /// When a call got `SESSION_EXPIRED`. None follows its session's close.
+    pub(crate) ends: Vec<(TaskAttempt, SessionHash, Millis)>,
+    answered: Vec<AttemptSuccess>,
+    /// The opens and grants again, with their log indexes as the times.
+    logged: Vec<AttemptSuccess>,
+}
+
+impl Attempts {
+    pub(crate) fn succeeded(&mut self, success: AttemptSuccess, index: Option<u64>) {
+        self.logged.extend(index.map(|index| AttemptSuccess {
+            sent: index,
+            returned: index,
+            ..success.clone()
+        }));
+        self.answered.push(success);
+    }
+
+    /// Checks that a higher attempt ends and bars the lower ones, and that nothing else does.
+    pub(crate) fn check(&self, ttl: Millis) -> Result<(), String> {
+        let replacements = Replacements::of(self.opens.iter().cloned());
+        let is_newest = |attempt: &TaskAttempt, at: Millis| {
+            replacements
+                .possible_from(attempt)
+                .is_none_or(|from| at < from)
+        };
+        let renewals = self
+            .answered
+            .iter()
+            .filter(|success| !matches!(success.gain, AttemptGain::Grant(..)));
+        let leases = Vec::from_iter(renewals.map(|renewal| KeepaliveAck {
+            session: renewal.session,
+            sent_ms: renewal.sent,
+            ttl_ms: ttl - DRIFT,
+        }));
+        let unexplained = self
+            .ends
+            .iter()
+            .filter(|(attempt, _, at)| is_newest(attempt, *at));
+        let expiries = Vec::from_iter(
+            unexplained.map(|&(_, session, seen_ms)| ObservedExpiry { session, seen_ms }),
+        );
+        newest_attempt_wins(&self.answered)
+            .and_then(|()| newest_attempt_wins(&self.logged))
+            .and_then(|()| no_early_loss(&leases, &expiries))
+            .map_err(|broken| broken.to_string())?;
+        match self
+            .refusals
+            .iter()
+            .find(|(attempt, at)| is_newest(attempt, *at))
+        {
+            Some((attempt, at)) => Err(format!("{attempt} is refused at {at} ms, as the newest")),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn reached(&self) -> impl Iterator<Item = String> + use<> {
+        let is_grant = |success: &AttemptSuccess| matches!(success.gain, AttemptGain::Grant(..));
+        [
+            (
+                "an attempt with a grant",
+                self.answered.iter().any(is_grant),
+            ),
+            ("an attempt that is ended", !self.ends.is_empty()),
+            ("an attempt that is refused", !self.refusals.is_empty()),
+        ]
+        .into_iter()
+        .filter(|(_, is_reached)| *is_reached)
+        .map(|(state, _)| state.to_owned())
+    }
+}
