@@ -110,8 +110,7 @@ BEGIN
 
     PERFORM epoch_guard.refuse_if_void(claims.incarnation, fence.incarnation, facts);
     IF (claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch) THEN
-        recorded := EXISTS (SELECT FROM epoch_guard.live_intents i
-            WHERE (i.scope, i.intent, i.payload_sha256) = (scope, intent, payload_sha256));
+        recorded := ((epoch_guard.live_intent(scope, intent)).payload_sha256 = payload_sha256) IS TRUE;
         PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'fence',
             format('epoch %s is below the fence at %s', claims.epoch, fence.epoch) || CASE
                 WHEN recorded THEN '; this intent took effect before'

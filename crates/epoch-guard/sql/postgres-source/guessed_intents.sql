@@ -54,8 +54,8 @@ BEGIN
         SELECT FROM epoch_guard.call_order o WHERE o.scope = fence.scope AND o.last_stem = stem)) THEN
         skips := 0;
     ELSIF known.epoch = fence.epoch AND fence.revision <= known.revision + 1
-        AND EXISTS (SELECT FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.revision = fence.revision
-            AND i.intent = epoch_guard.occurrence_id(call, number))
+        AND (epoch_guard.live_intent(fence.scope, epoch_guard.occurrence_id(call, number))).revision
+            = fence.revision
         AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL) THEN
         -- None of the calls that came between is done or open.
         skips := 0;
@@ -68,8 +68,7 @@ BEGIN
     END IF;
     LOOP
         intent := epoch_guard.occurrence_id(call, number);
-        EXIT WHEN skips = 0 OR NOT EXISTS (
-            SELECT FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.intent = intent);
+        EXIT WHEN skips = 0 OR (epoch_guard.live_intent(fence.scope, intent)).intent IS NULL;
         number := number + 1;
         skips := skips - 1;
     END LOOP;
@@ -129,8 +128,7 @@ BEGIN
     DELETE FROM epoch_guard.guess WHERE ctid = ANY (ARRAY(
         SELECT g.ctid FROM epoch_guard.guess g
         WHERE epoch_guard.is_in_batch(g.ctid, page) AND g.used_at <= expired
-            AND (SELECT i.recorded_at > expired FROM epoch_guard.intent i
-                WHERE i.scope = g.scope AND i.intent = g.intent LIMIT 1) IS NOT TRUE
+            AND (epoch_guard.live_intent(g.scope, g.intent)).intent IS NULL
             AND (SELECT true FROM epoch_guard.call c WHERE c.scope = g.scope AND c.resolved IS NULL
                 AND (c.intent = g.intent OR g.intent IS NULL) LIMIT 1) IS NULL
         FOR UPDATE SKIP LOCKED));

@@ -24,18 +24,30 @@ BEGIN
     RETURN recorded_at > (SELECT epoch_guard.ago(intent_age) FROM epoch_guard.config WHERE single);
 END $$;
 
--- The intents that have not expired. Every lookup reads this view.
-CREATE VIEW epoch_guard.live_intents AS SELECT * FROM epoch_guard.intent WHERE epoch_guard.is_live(recorded_at);
+-- The intent, unless it has expired. Every lookup goes through here.
+--
+-- Where most scopes have one intent, the planner would take the index on (scope, number), and read all
+-- intents of a busy scope. A range with an order, and without sorting, leaves it only the primary key.
+CREATE FUNCTION epoch_guard.live_intent(scope text, intent text) RETURNS epoch_guard.intent
+LANGUAGE plpgsql STRICT SET enable_sort = off AS $$
+#variable_conflict use_variable
+DECLARE
+    live epoch_guard.intent;
+BEGIN
+    SELECT * INTO live FROM epoch_guard.intent i
+    WHERE i.scope = scope AND i.intent BETWEEN intent AND intent AND epoch_guard.is_live(i.recorded_at)
+    ORDER BY i.intent;
+    RETURN live;
+END $$;
 
 -- For an intent whose id has a row already. Returns that row if it is live. Otherwise `fresh` takes its
 -- place, and NULL comes back. The caller has locked the fence.
 CREATE FUNCTION epoch_guard.replace_if_expired(fresh epoch_guard.intent) RETURNS epoch_guard.intent
 LANGUAGE plpgsql AS $$
 DECLARE
-    live epoch_guard.intent;
+    live CONSTANT epoch_guard.intent := epoch_guard.live_intent(fresh.scope, fresh.intent);
 BEGIN
-    SELECT * INTO live FROM epoch_guard.live_intents i WHERE i.scope = fresh.scope AND i.intent = fresh.intent;
-    IF FOUND THEN
+    IF live.intent IS NOT NULL THEN
         RETURN live;
     END IF;
     FOR try IN 1..2 LOOP
@@ -54,10 +66,10 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Stores what a replay of the intent returns.
+-- Stores what a replay of the intent returns. It finds the row as live_intent() does.
 CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off AS $$
+SET enable_seqscan = off SET enable_sort = off AS $$
 #variable_conflict use_variable
 DECLARE
     bytes_max CONSTANT integer := (SELECT c.outcome_bytes FROM epoch_guard.config c WHERE c.single);
@@ -68,7 +80,9 @@ BEGIN
             'store less, or raise the setting outcome_bytes');
     END IF;
     UPDATE epoch_guard.intent i SET outcome = outcome
-    WHERE i.scope = scope AND i.intent = intent AND i.admitted_by = pg_current_xact_id()
+    WHERE i.ctid = (SELECT own.ctid FROM epoch_guard.intent own
+            WHERE own.scope = scope AND own.intent BETWEEN intent AND intent
+                AND own.admitted_by = pg_current_xact_id() ORDER BY own.intent)
         AND EXISTS (SELECT FROM epoch_guard.fence f WHERE f.scope = scope
             AND f.admitted_by = i.admitted_by AND age(f.xmin) <= 0);
     IF NOT FOUND THEN

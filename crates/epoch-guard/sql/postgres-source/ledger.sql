@@ -119,16 +119,16 @@ DECLARE
     is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
     intent text := call ->> 'intent';
     -- Only for telling a superseded caller that its intent took effect. No guess can tell that.
-    recorded CONSTANT bytea := (
-        SELECT i.payload_sha256 FROM epoch_guard.live_intents i
-        WHERE i.scope = scope AND i.intent = intent AND NOT is_guessed
-            AND encode(i.payload_sha256, 'hex') IN (call ->> 'payload_sha256', call ->> 'addressed'));
+    recorded bytea := CASE WHEN NOT is_guessed THEN (epoch_guard.live_intent(scope, intent)).payload_sha256 END;
     locked record;
     number bigint;
     begun jsonb;
 BEGIN
+    IF (encode(recorded, 'hex') IN (call ->> 'payload_sha256', call ->> 'addressed')) IS NOT TRUE THEN
+        recorded := '';
+    END IF;
     SELECT * INTO locked FROM epoch_guard.lock_fence(
-        certificate, scope, 'write', epoch_guard.pinned_config(), intent, coalesce(recorded, ''));
+        certificate, scope, 'write', epoch_guard.pinned_config(), intent, recorded);
     IF locked.raised IS NULL THEN
         RETURN NULL;
     END IF;
@@ -157,10 +157,9 @@ DECLARE
     expected CONSTANT numeric := call ->> 'expected_revision';
     reused CONSTANT text :=
         'the intent id was used before with another payload; use a new intent id for a new action';
-    recorded epoch_guard.intent;
+    recorded CONSTANT epoch_guard.intent := epoch_guard.live_intent(fence.scope, intent);
     blocker record;
 BEGIN
-    SELECT * INTO recorded FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.intent = intent;
     IF epoch_guard.is_proof_used(call) THEN
         RETURN epoch_guard.call_refused('CERTIFICATE_INVALID',
             'the proof was used before; make a fresh one, with a new jti, for every request');

@@ -32,12 +32,7 @@ CREATE SEQUENCE epoch_guard.next_sweep_ms MINVALUE 0;
 CREATE FUNCTION epoch_guard.duration_ms(duration interval) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT (date_part('epoch', duration) * 1000)::bigint
 $$;
-CREATE FUNCTION epoch_guard.is_live(recorded_at timestamptz) RETURNS boolean LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN recorded_at > (SELECT epoch_guard.ago(intent_age) FROM epoch_guard.config WHERE single);
-END $$;
 
-CREATE VIEW epoch_guard.live_intents AS SELECT * FROM epoch_guard.intent WHERE epoch_guard.is_live(recorded_at);
 CREATE VIEW epoch_guard.swept_tables AS
     SELECT t.position, t.target, t.relation, epoch_guard.duration_ms(t.age) AS age_ms
     FROM epoch_guard.config, (SELECT min(after) AS after FROM epoch_guard.forget_rule) shortest, LATERAL (VALUES
@@ -395,10 +390,9 @@ DECLARE
     expected CONSTANT numeric := call ->> 'expected_revision';
     reused CONSTANT text :=
         'the intent id was used before with another payload; use a new intent id for a new action';
-    recorded epoch_guard.intent;
+    recorded CONSTANT epoch_guard.intent := epoch_guard.live_intent(fence.scope, intent);
     blocker record;
 BEGIN
-    SELECT * INTO recorded FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.intent = intent;
     IF epoch_guard.is_proof_used(call) THEN
         RETURN epoch_guard.call_refused('CERTIFICATE_INVALID',
             'the proof was used before; make a fresh one, with a new jti, for every request');
@@ -518,6 +512,37 @@ BEGIN
     PERFORM set_config('idle_in_transaction_session_timeout', '3s', true);
     IF current_setting('synchronous_commit') = 'off' THEN
         PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+END $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea)
+ RETURNS void
+ LANGUAGE plpgsql
+ SECURITY DEFINER
+ SET search_path TO 'pg_catalog', 'pg_temp'
+ SET enable_seqscan TO 'off'
+ SET enable_sort TO 'off'
+AS $function$
+#variable_conflict use_variable
+DECLARE
+    bytes_max CONSTANT integer := (SELECT c.outcome_bytes FROM epoch_guard.config c WHERE c.single);
+BEGIN
+    IF length(outcome) > bytes_max THEN
+        PERFORM epoch_guard.refuse('TOO_LARGE', 'outcome',
+            format('the outcome has %s bytes; at most %s are stored', length(outcome), bytes_max),
+            'store less, or raise the setting outcome_bytes');
+    END IF;
+    UPDATE epoch_guard.intent i SET outcome = outcome
+    WHERE i.ctid = (SELECT own.ctid FROM epoch_guard.intent own
+            WHERE own.scope = scope AND own.intent BETWEEN intent AND intent
+                AND own.admitted_by = pg_current_xact_id() ORDER BY own.intent)
+        AND EXISTS (SELECT FROM epoch_guard.fence f WHERE f.scope = scope
+            AND f.admitted_by = i.admitted_by AND age(f.xmin) <= 0);
+    IF NOT FOUND THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'not_admitted',
+            format('this transaction has not admitted the intent %s in the scope %s',
+                epoch_guard.shown(intent), epoch_guard.shown(scope)),
+            'call finish in the transaction of its admit, and not after a replay');
     END IF;
 END $function$;
 
@@ -644,6 +669,14 @@ AS $function$
         ELSE place = ANY (epoch_guard.batch_places(page)) END
 $function$;
 
+CREATE OR REPLACE FUNCTION epoch_guard.is_live(recorded_at timestamp with time zone)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    RETURN recorded_at > (SELECT epoch_guard.ago(intent_age) FROM epoch_guard.config WHERE single);
+END $function$;
+
 CREATE OR REPLACE FUNCTION epoch_guard.is_sweep_due()
  RETURNS boolean
  LANGUAGE sql
@@ -651,6 +684,22 @@ AS $function$
     SELECT (pg_sequence_last_value('epoch_guard.next_sweep_ms') - epoch_guard.now_ms()
         <@ '[1, 60001]'::int8range) IS NOT TRUE
 $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.live_intent(scope text, intent text)
+ RETURNS epoch_guard.intent
+ LANGUAGE plpgsql
+ STRICT
+ SET enable_sort TO 'off'
+AS $function$
+#variable_conflict use_variable
+DECLARE
+    live epoch_guard.intent;
+BEGIN
+    SELECT * INTO live FROM epoch_guard.intent i
+    WHERE i.scope = scope AND i.intent BETWEEN intent AND intent AND epoch_guard.is_live(i.recorded_at)
+    ORDER BY i.intent;
+    RETURN live;
+END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.lock_fence(certificate text, scope text, operation text, config epoch_guard.config, intent text, payload_sha256 bytea, OUT fence epoch_guard.fence, OUT raised boolean)
  RETURNS record
@@ -717,8 +766,7 @@ BEGIN
 
     PERFORM epoch_guard.refuse_if_void(claims.incarnation, fence.incarnation, facts);
     IF (claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch) THEN
-        recorded := EXISTS (SELECT FROM epoch_guard.live_intents i
-            WHERE (i.scope, i.intent, i.payload_sha256) = (scope, intent, payload_sha256));
+        recorded := ((epoch_guard.live_intent(scope, intent)).payload_sha256 = payload_sha256) IS TRUE;
         PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'fence',
             format('epoch %s is below the fence at %s', claims.epoch, fence.epoch) || CASE
                 WHEN recorded THEN '; this intent took effect before'
@@ -799,8 +847,8 @@ BEGIN
         SELECT FROM epoch_guard.call_order o WHERE o.scope = fence.scope AND o.last_stem = stem)) THEN
         skips := 0;
     ELSIF known.epoch = fence.epoch AND fence.revision <= known.revision + 1
-        AND EXISTS (SELECT FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.revision = fence.revision
-            AND i.intent = epoch_guard.occurrence_id(call, number))
+        AND (epoch_guard.live_intent(fence.scope, epoch_guard.occurrence_id(call, number))).revision
+            = fence.revision
         AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL) THEN
         -- None of the calls that came between is done or open.
         skips := 0;
@@ -813,8 +861,7 @@ BEGIN
     END IF;
     LOOP
         intent := epoch_guard.occurrence_id(call, number);
-        EXIT WHEN skips = 0 OR NOT EXISTS (
-            SELECT FROM epoch_guard.live_intents i WHERE i.scope = fence.scope AND i.intent = intent);
+        EXIT WHEN skips = 0 OR (epoch_guard.live_intent(fence.scope, intent)).intent IS NULL;
         number := number + 1;
         skips := skips - 1;
     END LOOP;
@@ -1016,10 +1063,9 @@ CREATE OR REPLACE FUNCTION epoch_guard.replace_if_expired(fresh epoch_guard.inte
  LANGUAGE plpgsql
 AS $function$
 DECLARE
-    live epoch_guard.intent;
+    live CONSTANT epoch_guard.intent := epoch_guard.live_intent(fresh.scope, fresh.intent);
 BEGIN
-    SELECT * INTO live FROM epoch_guard.live_intents i WHERE i.scope = fresh.scope AND i.intent = fresh.intent;
-    IF FOUND THEN
+    IF live.intent IS NOT NULL THEN
         RETURN live;
     END IF;
     FOR try IN 1..2 LOOP
@@ -1325,8 +1371,7 @@ BEGIN
     DELETE FROM epoch_guard.guess WHERE ctid = ANY (ARRAY(
         SELECT g.ctid FROM epoch_guard.guess g
         WHERE epoch_guard.is_in_batch(g.ctid, page) AND g.used_at <= expired
-            AND (SELECT i.recorded_at > expired FROM epoch_guard.intent i
-                WHERE i.scope = g.scope AND i.intent = g.intent LIMIT 1) IS NOT TRUE
+            AND (epoch_guard.live_intent(g.scope, g.intent)).intent IS NULL
             AND (SELECT true FROM epoch_guard.call c WHERE c.scope = g.scope AND c.resolved IS NULL
                 AND (c.intent = g.intent OR g.intent IS NULL) LIMIT 1) IS NULL
         FOR UPDATE SKIP LOCKED));
@@ -1358,16 +1403,16 @@ DECLARE
     is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
     intent text := call ->> 'intent';
     -- Only for telling a superseded caller that its intent took effect. No guess can tell that.
-    recorded CONSTANT bytea := (
-        SELECT i.payload_sha256 FROM epoch_guard.live_intents i
-        WHERE i.scope = scope AND i.intent = intent AND NOT is_guessed
-            AND encode(i.payload_sha256, 'hex') IN (call ->> 'payload_sha256', call ->> 'addressed'));
+    recorded bytea := CASE WHEN NOT is_guessed THEN (epoch_guard.live_intent(scope, intent)).payload_sha256 END;
     locked record;
     number bigint;
     begun jsonb;
 BEGIN
+    IF (encode(recorded, 'hex') IN (call ->> 'payload_sha256', call ->> 'addressed')) IS NOT TRUE THEN
+        recorded := '';
+    END IF;
     SELECT * INTO locked FROM epoch_guard.lock_fence(
-        certificate, scope, 'write', epoch_guard.pinned_config(), intent, coalesce(recorded, ''));
+        certificate, scope, 'write', epoch_guard.pinned_config(), intent, recorded);
     IF locked.raised IS NULL THEN
         RETURN NULL;
     END IF;

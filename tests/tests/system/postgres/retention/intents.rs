@@ -68,3 +68,23 @@ async fn an_id_is_used_again_while_a_sweep_deletes_it() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_lookup_reads_no_other_intent_of_a_busy_scope_among_one_time_scopes() -> Result<()> {
+    let db = Database::new().await?;
+    let fill = "ALTER TABLE intent SET (autovacuum_enabled = off);
+        INSERT INTO intent SELECT n, md5(n::text), -n, 1, '1', now(), '' FROM generate_series(1, 3000) n;
+        ANALYZE intent;
+        INSERT INTO intent SELECT 'busy', intent, number, 1, '1', now(), '' FROM intent";
+    db.run(fill).await?;
+    let write = admit_once("busy", 1);
+    let lookups = format!(
+        "BEGIN; {write} SELECT epoch_guard.finish('busy', 'once', 'outcome'); {write} {}
+        SELECT sum(pg_stat_get_xact_tuples_returned(indexrelid)) FROM pg_index
+        WHERE indrelid = 'epoch_guard.intent'::regclass",
+        begin_call("busy", 1)
+    );
+    let read: u64 = db.write(&lookups).await.parse()?;
+    assert!((1..100).contains(&read), "{read}");
+    Ok(())
+}
