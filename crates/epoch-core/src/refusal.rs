@@ -29,12 +29,12 @@ pub enum Refusal {
         "the certificate has no holder and is valid only for barriers; a write needs the certificate of a grant"
     )]
     Holderless,
-    /// The fence has a higher epoch.
-    #[error("epoch {presented} is below the fence at {fence}; {}, {}", recorded(*intent_recorded), Reason::EpochSuperseded.next_step())]
+    /// The fence has a higher epoch, or may have had one before it was [forgotten](Self::forgotten).
+    #[error("{}", superseded(*presented, *fence, *intent_recorded))]
     Superseded {
         /// The certificate's epoch.
         presented: Epoch,
-        /// The fence's epoch.
+        /// The fence's epoch. It equals `presented` if the fence is forgotten.
         fence: Epoch,
         /// Whether this intent, with this payload, had taken effect before.
         intent_recorded: bool,
@@ -70,15 +70,34 @@ pub enum Refusal {
     },
 }
 
-fn recorded(intent_recorded: bool) -> &'static str {
-    if intent_recorded {
+fn superseded(presented: Epoch, fence: Epoch, intent_recorded: bool) -> String {
+    if presented == fence {
+        return format!(
+            "epoch {presented} is as old as scopes that this guard has forgotten, so it may have \
+             been replaced; if the work is still to be done, acquire the scope again"
+        );
+    }
+    let recorded = if intent_recorded {
         "this intent took effect before"
     } else {
         "this intent is not recorded"
-    }
+    };
+    let next_step = Reason::EpochSuperseded.next_step();
+    format!("epoch {presented} is below the fence at {fence}; {recorded}, {next_step}")
 }
 
 impl Refusal {
+    /// The refusal of an epoch at or below the floor of forgotten scopes, in a scope without a
+    /// fence. It is a [`Superseded`](Self::Superseded), so that code which stops on that stops here.
+    #[must_use]
+    pub fn forgotten(presented: Epoch) -> Self {
+        Self::Superseded {
+            presented,
+            fence: presented,
+            intent_recorded: false,
+        }
+    }
+
     /// The stable reason that the API reports for this error.
     #[must_use]
     pub fn reason(&self) -> Reason {

@@ -211,7 +211,7 @@ pub struct Finish {
     pub resolution: Option<Resolution>,
 }
 
-/// Who has ended a doubt, and why. It is kept for good.
+/// Who has ended a doubt, and why. It is kept until its scope is forgotten.
 #[derive(Debug, Clone)]
 pub struct Resolution {
     /// An operator, or a check.

@@ -64,8 +64,9 @@
 //!
 //! | Subject | Files | What is there |
 //! | --- | --- | --- |
-//! | SQLite | `sqlite/` | `sqlite/guard.rs` has the one transaction, and `sqlite/business.rs` runs the caller's closure in it. `sqlite/fence.rs`, `sqlite/intents.rs` and `sqlite/refusals.rs` each keep a table. `sqlite/protect.rs` adds the triggers. |
-//! | | `sqlite_format.rs` | The stored format: tables, statements and default bounds. |
+//! | SQLite | `sqlite/` | `sqlite/guard.rs` has the one transaction, and `sqlite/business.rs` runs the caller's closure in it. `sqlite/fence.rs`, `sqlite/intents.rs` and `sqlite/refusals.rs` each keep a table. `sqlite/protect.rs` adds the triggers. `sqlite/retention.rs` sets how long intents and scopes are kept. |
+//! | | `sqlite_format.rs`, `sqlite_format/` | The stored format, which Python shares: statements, default bounds and valid settings. |
+//! | | `../sql/sqlite/` | The tables, and the triggers that expire intents and forget scopes. |
 //! | PostgreSQL | `../sql/postgres-source/` | The guard itself, in SQL, by subject. Its README says how to review it, and how to change it. |
 //! | | `../sql/postgres/` | The numbered steps that install and upgrade it. `postgres/schema.rs` lists them. |
 //! | | `postgres/` | Calling that SQL: writes in `postgres/guard.rs` and `postgres/batch.rs`, barriers and bundles in `postgres/operate.rs`. A new driver implements `postgres/driver.rs`, as `postgres/with_sqlx.rs` does, and adds its error to `postgres/server_error.rs`. |

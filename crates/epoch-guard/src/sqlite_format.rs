@@ -3,20 +3,19 @@
 //! It links no SQLite. The Python package runs the same statements on its caller's connection, so
 //! that Rust and Python writers can share one file.
 
+pub(crate) mod values;
+
+pub use values::{ValueError, age_ms, check_prefix};
+
 /// The version of [`TABLES`].
 pub const VERSION: i64 = 1;
 
-/// How long intents are kept by default: 7 days, in milliseconds.
+/// How long intents are replayed by default: 7 days, in milliseconds.
 pub const INTENT_AGE_MS_MAX: u64 = 7 * 24 * 3_600_000;
-/// How many intents are kept per scope by default.
-pub const INTENTS_PER_SCOPE_MAX: u64 = 10_000;
 /// Longest stored outcome by default, in bytes.
 pub const OUTCOME_BYTES_MAX: usize = 64 * 1024;
 /// How many refusals are kept by default.
 pub const REFUSALS_MAX: u64 = 10_000;
-/// Most intents that one write deletes. A write adds at most one, so a backlog shrinks without
-/// slowing any write.
-pub const PRUNED_PER_WRITE_MAX: u64 = 64;
 
 macro_rules! statements {
     ($($name:ident = $sql:expr;)*) => {
@@ -33,10 +32,21 @@ statements! {
 
     IS_INSTALLED = "SELECT 1 FROM main.sqlite_schema WHERE type = 'table' AND name = 'epoch_meta'";
 
+    RETENTION = include_str!("../sql/sqlite/retention.sql");
+
+    HAS_RETENTION = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_sweep_intents'";
+
+    FORGETTING = concat!(
+        include_str!("../sql/sqlite/calls.sql"),
+        include_str!("../sql/sqlite/forgetting.sql"),
+    );
+
+    HAS_FORGETTING = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_sweep_scopes'";
+
     READ_VERSION = "SELECT version FROM main.epoch_meta WHERE only = 1";
 
     READ_FENCE = "SELECT incarnation, epoch, log_group, log_term, log_leader, log_index, log_offset,
-        holder, grant_hash, revision, intents FROM main.epoch_fence WHERE scope = :scope";
+        holder, grant_hash, revision FROM main.epoch_fence WHERE scope = :scope";
 
     RAISE_FENCE = "INSERT INTO main.epoch_fence (scope, incarnation, epoch, log_group, log_term,
             log_leader, log_index, log_offset, holder, grant_hash, raised_at_ms)
@@ -46,25 +56,54 @@ statements! {
             log_group = :group, log_term = :term, log_leader = :leader, log_index = :index,
             log_offset = :offset, holder = :holder, grant_hash = :grant, raised_at_ms = :now";
 
-    NOTE_WRITE = "UPDATE main.epoch_fence SET revision = :revision, intents = :intents
-        WHERE scope = :scope";
+    NOTE_WRITE = "UPDATE main.epoch_fence SET revision = :revision WHERE scope = :scope";
 
     READ_INTENT = "SELECT payload, outcome, revision FROM main.epoch_intent
-        WHERE scope = :scope AND intent = :intent";
+        WHERE scope = :scope AND intent = :intent
+        AND recorded_at_ms > :now - (SELECT intent_age_ms FROM main.epoch_retention)";
 
+    // A conflict is with an intent that has expired, and that no sweep has reached yet.
     RECORD_INTENT = "INSERT INTO main.epoch_intent
         (scope, intent, payload, outcome, revision, epoch, recorded_at_ms)
-        VALUES (:scope, :intent, :payload, :outcome, :revision, :epoch, :now)";
+        VALUES (:scope, :intent, :payload, :outcome, :revision, :epoch, :now)
+        ON CONFLICT (scope, intent) DO UPDATE SET payload = :payload, outcome = :outcome,
+            revision = :revision, epoch = :epoch, recorded_at_ms = :now";
 
-    PRUNE_INTENTS = "DELETE FROM main.epoch_intent WHERE rowid IN (
-        SELECT place FROM (
-            SELECT rowid AS place, recorded_at_ms, row_number() OVER (ORDER BY revision) AS rank
-            FROM (
-                SELECT rowid, revision, recorded_at_ms FROM main.epoch_intent
-                WHERE scope = :scope ORDER BY revision LIMIT :limit
+    // As many as the next sweep deletes.
+    EXPIRE_EXCESS = "UPDATE main.epoch_intent
+        SET recorded_at_ms = -(SELECT intent_age_ms FROM main.epoch_retention) WHERE rowid IN (
+            SELECT rowid FROM main.epoch_intent WHERE scope = :scope ORDER BY revision LIMIT (
+                SELECT min(max(intents - :kept, 0), 64) FROM main.epoch_fence WHERE scope = :scope
             )
-        ) WHERE rank <= :excess OR recorded_at_ms < :cutoff
-    )";
+        )";
+
+    // Its triggers do the work.
+    SWEEP = "UPDATE main.epoch_retention SET swept_at_ms = :now";
+
+    // The trigger `epoch_fence_is_above_floor` enforces this. Asking first gives a proper refusal.
+    IS_FORGOTTEN = "SELECT 1 FROM main.epoch_prefix WHERE substr(:scope, 1, length(prefix)) = prefix
+        AND (:incarnation, :epoch) <= (floor_incarnation, floor_epoch)
+        AND NOT EXISTS (SELECT 1 FROM main.epoch_fence WHERE scope = :scope)";
+
+    READ_INTENT_AGE = "SELECT intent_age_ms FROM main.epoch_retention";
+
+    SET_INTENT_AGE = "UPDATE main.epoch_retention SET chosen_intent_age_ms = :age";
+
+    DEMAND_INTENT_AGE = "UPDATE main.epoch_retention SET chosen_intent_age_ms = :age
+        WHERE coalesce(chosen_intent_age_ms, 0) < :age";
+
+    ADD_PREFIX = "INSERT INTO main.epoch_prefix (prefix) SELECT :prefix
+        WHERE NOT EXISTS (SELECT 1 FROM main.epoch_prefix WHERE prefix = :prefix)";
+
+    SET_RULE = "UPDATE main.epoch_prefix SET after_ms = :after WHERE prefix = :prefix";
+
+    FIND_EARLY_RULE = "SELECT prefix, after_ms, intent_age_ms
+        FROM main.epoch_prefix, main.epoch_retention
+        WHERE after_ms < intent_age_ms AND prefix = coalesce(:prefix, prefix)";
+
+    // Python's drivers fetch one row at a time.
+    NEXT_PREFIX = "SELECT prefix, after_ms, floor_incarnation, floor_epoch FROM main.epoch_prefix
+        WHERE prefix > :prefix ORDER BY prefix LIMIT 1";
 
     RECORD_REFUSAL = "INSERT INTO main.epoch_refusal
         (at_ms, operation, scope, reason, message, holder, incarnation, epoch, intent)

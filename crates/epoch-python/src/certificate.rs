@@ -132,6 +132,11 @@ impl NativeCertificate {
         })
     }
 
+    /// The refusal by the floor of forgotten scopes, as JSON.
+    fn forgotten(&self) -> String {
+        self.detail(&Refusal::forgotten(self.0.epoch()), false)
+    }
+
     /// Decides a barrier: whether the fence rises, and the refusal as JSON.
     fn decide_advance(
         &self,

@@ -78,6 +78,11 @@ fn check_intent(text: &str) -> Result<(), ErrorDetail> {
     IntentId::parse(text).map(drop).map_err(ErrorDetail::usage)
 }
 
+#[pyfunction]
+fn check_prefix(text: &str) -> Result<(), ErrorDetail> {
+    sqlite_format::check_prefix(text).map_err(ErrorDetail::usage)
+}
+
 /// The name of the PostgreSQL guard's schema, as SQL needs it.
 #[pyfunction]
 fn quoted_schema(name: &str) -> Result<String, ErrorDetail> {
@@ -99,6 +104,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(attempt::task_intent, module)?)?;
     module.add_function(wrap_pyfunction!(check_scope, module)?)?;
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;
+    module.add_function(wrap_pyfunction!(check_prefix, module)?)?;
     module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;
     module.add("Failed", module.py().get_type::<error::Failed>())?;
     module.add("CHUNK_BYTES", transfer::CHUNK_BYTES)?;
@@ -108,11 +114,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("SQLITE_STATEMENTS", statements)?;
     module.add("SQLITE_VERSION", sqlite_format::VERSION)?;
     module.add("INTENT_AGE_MS_MAX", sqlite_format::INTENT_AGE_MS_MAX)?;
-    module.add(
-        "INTENTS_PER_SCOPE_MAX",
-        sqlite_format::INTENTS_PER_SCOPE_MAX,
-    )?;
     module.add("OUTCOME_BYTES_MAX", sqlite_format::OUTCOME_BYTES_MAX)?;
-    module.add("PRUNED_PER_WRITE_MAX", sqlite_format::PRUNED_PER_WRITE_MAX)?;
     module.add("REFUSALS_MAX", sqlite_format::REFUSALS_MAX)
 }

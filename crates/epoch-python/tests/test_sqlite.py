@@ -139,7 +139,7 @@ def test_the_write_lock_is_held_before_the_fence_is_read(
             db.execute("BEGIN DEFERRED")
             g.admit(db)
         g.advance(db)
-    assert was_locked == [True, True]
+    assert set(was_locked) == {True}
 
 
 def test_intents_that_are_too_old_are_forgotten(

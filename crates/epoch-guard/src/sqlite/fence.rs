@@ -1,4 +1,4 @@
-//! The fence rows: one per scope, never lowered, never deleted.
+//! The fence rows: one per scope, never lowered, and deleted only behind a floor.
 
 use std::fmt::Display;
 
@@ -15,8 +15,6 @@ pub(super) struct FenceTableRow {
     pub(super) fence: Fence,
     /// How many writes were admitted.
     pub(super) revision: u64,
-    /// How many intents are recorded.
-    pub(super) intents: u64,
 }
 
 pub(super) fn read(
@@ -43,7 +41,6 @@ struct UnparsedFenceRow {
     holder: Option<String>,
     grant_hash: Option<String>,
     revision: u64,
-    intents: u64,
 }
 
 impl UnparsedFenceRow {
@@ -61,7 +58,6 @@ impl UnparsedFenceRow {
             holder: row.get(7)?,
             grant_hash: row.get(8)?,
             revision: row.get(9)?,
-            intents: row.get(10)?,
         })
     }
 
@@ -83,7 +79,6 @@ impl UnparsedFenceRow {
         Ok(FenceTableRow {
             fence,
             revision: self.revision,
-            intents: self.intents,
         })
     }
 }
@@ -118,17 +113,15 @@ pub(super) fn raise(
     execute(connection, "raise the fence", sql::RAISE_FENCE, params).map(drop)
 }
 
-/// Stores the revision and the number of recorded intents after an admitted write.
-pub(super) fn update_counts(
+/// Stores the revision after an admitted write.
+pub(super) fn set_revision(
     connection: &Connection,
     scope: &Scope,
     revision: u64,
-    intents: u64,
 ) -> Result<(), GuardError> {
     let params = named_params! {
         ":scope": scope.as_str(),
         ":revision": revision,
-        ":intents": intents,
     };
     execute(connection, "raise the revision", sql::NOTE_WRITE, params).map(drop)
 }

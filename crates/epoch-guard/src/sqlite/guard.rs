@@ -13,11 +13,10 @@ use epoch_lab::planted::Bug;
 use rusqlite::{Connection, Transaction};
 
 use super::error::{GuardError, WriteError};
-use super::fence::{self, FenceTableRow};
 use super::refusals::{self, AuditedRequest, RefusalRecord};
 use super::request::{Admitted, Presented, Write};
 use super::settings::SqliteSettings;
-use super::{business, intents, protect, schema};
+use super::{business, fence, intents, protect, retention, schema};
 
 /// Guards writes to SQLite databases. One guard serves any number of databases that have its
 /// tables.
@@ -123,6 +122,12 @@ impl SqliteGuard {
         operation(certificate)?.map_err(|refusal| refuse(Some(certificate), refusal))
     }
 
+    fn begin<'a>(&self, connection: &'a Connection) -> Result<Transaction<'a>, GuardError> {
+        let transaction = schema::begin_checked(connection)?;
+        retention::demand_intent_age(&transaction, self.settings.intent_age_ms_max)?;
+        Ok(transaction)
+    }
+
     /// Decides and writes in one transaction.
     fn try_write<E: Error + 'static>(
         &self,
@@ -136,16 +141,18 @@ impl SqliteGuard {
         let early = Bug::FenceOutsideTransaction
             .is_planted()
             .then(|| fence::read(connection, scope));
-        let transaction = schema::begin_checked(connection)?;
+        let transaction = self.begin(connection)?;
+        if let Some(refusal) = retention::floor_refusal(&transaction, scope, certificate)? {
+            return Ok(Err(refusal));
+        }
         let row = fence::read(&transaction, scope)?;
         #[cfg(feature = "planted-bugs")]
         let row = early.unwrap_or(Ok(row))?;
         let recorded = match write.intent {
-            Some(intent) => intents::read(&transaction, scope, &intent.id)?,
+            Some(intent) => intents::read(&transaction, scope, &intent.id, write.now_ms)?,
             None => None,
         };
-        let counts = |row: &FenceTableRow| (row.revision, row.intents);
-        let (revision, mut intent_count) = row.as_ref().map_or((0, 0), counts);
+        let revision = row.as_ref().map_or(0, |row| row.revision);
         let decision = decide(&Attempt {
             scope,
             fence: row.as_ref().map(|row| &row.fence),
@@ -177,12 +184,9 @@ impl SqliteGuard {
                 };
                 if let Some(intent) = write.intent {
                     intents::record(&transaction, write, intent, certificate.epoch(), &admitted)?;
-                    intent_count = intent_count.saturating_add(1);
                 }
-                let now_ms = write.now_ms;
-                let settings = &self.settings;
-                intent_count = intents::prune(&transaction, scope, now_ms, intent_count, settings)?;
-                fence::update_counts(&transaction, scope, admitted.revision, intent_count)?;
+                intents::expire_excess(&transaction, scope, self.settings.intents_per_scope_max)?;
+                fence::set_revision(&transaction, scope, admitted.revision)?;
                 Ok(admitted)
             }
             Verdict::Replay(record) => Ok(Admitted {
@@ -194,6 +198,7 @@ impl SqliteGuard {
         };
         // A replay or a refusal commits too if it raised the fence.
         if changed {
+            retention::sweep(&transaction, write.now_ms)?;
             schema::commit(transaction)?;
         }
         Ok(result)
@@ -235,11 +240,15 @@ impl SqliteGuard {
             now_ms,
         };
         self.verify_and_run(connection, &request, certificate.into(), |certificate| {
-            let transaction = schema::begin_checked(connection)?;
+            let transaction = self.begin(connection)?;
+            if let Some(refusal) = retention::floor_refusal(&transaction, scope, certificate)? {
+                return Ok(Err(refusal));
+            }
             let current = fence::read(&transaction, scope)?.map(|row| row.fence);
             let raised = match decide_advance(scope, current.as_ref(), certificate) {
                 Advance::Raise(fence) => {
                     fence::raise(&transaction, scope, &fence, now_ms)?;
+                    retention::sweep(&transaction, now_ms)?;
                     schema::commit(transaction)?;
                     true
                 }
@@ -256,7 +265,7 @@ impl SqliteGuard {
         })
     }
 
-    /// The scope's fence. `None` before its first certificate.
+    /// The scope's fence. `None` before its first certificate, and once it is forgotten.
     ///
     /// # Errors
     /// The tables are not installed or damaged, the database is locked, or SQLite fails.

@@ -5,17 +5,19 @@ use rusqlite::{Connection, named_params};
 
 use super::error::GuardError;
 use super::request::{Admitted, Write};
-use super::settings::SqliteSettings;
+use super::settings::INTENTS_PER_SCOPE_MAX;
 use super::statement::{execute, query_row, stored_ms};
-use crate::sqlite_format::{self as sql, PRUNED_PER_WRITE_MAX};
+use crate::sqlite_format as sql;
 
+/// `None` also for an intent that has expired.
 pub(super) fn read(
     connection: &Connection,
     scope: &Scope,
     id: &IntentId,
+    now_ms: u64,
 ) -> Result<Option<IntentRecord>, GuardError> {
     let step = "read the intent";
-    let key = (scope.as_str(), id.as_str());
+    let key = (scope.as_str(), id.as_str(), stored_ms(now_ms));
     query_row(connection, step, sql::READ_INTENT, key, |row| {
         Ok(IntentRecord {
             payload: PayloadDigest(row.get(0)?),
@@ -45,22 +47,15 @@ pub(super) fn record(
     execute(connection, "record the intent", sql::RECORD_INTENT, params).map(drop)
 }
 
-/// Deletes the scope's intents that exceed the age or count limit, among its oldest
-/// [`PRUNED_PER_WRITE_MAX`]. Returns how many of its `intents` remain.
-pub(super) fn prune(
+/// Ends the lifetime of the scope's oldest intents, if it has more than `kept_max`.
+pub(super) fn expire_excess(
     connection: &Connection,
     scope: &Scope,
-    now_ms: u64,
-    intents: u64,
-    settings: &SqliteSettings,
-) -> Result<u64, GuardError> {
-    let excess = intents.saturating_sub(settings.intents_per_scope_max);
-    let params = named_params! {
-        ":scope": scope.as_str(),
-        ":limit": PRUNED_PER_WRITE_MAX,
-        ":excess": excess.min(PRUNED_PER_WRITE_MAX),
-        ":cutoff": stored_ms(now_ms.saturating_sub(settings.intent_age_ms_max)),
-    };
-    let deleted = execute(connection, "delete old intents", sql::PRUNE_INTENTS, params)?;
-    Ok(intents.saturating_sub(u64::try_from(deleted).unwrap_or(u64::MAX)))
+    kept_max: u64,
+) -> Result<(), GuardError> {
+    if kept_max >= INTENTS_PER_SCOPE_MAX {
+        return Ok(());
+    }
+    let params = named_params! {":scope": scope.as_str(), ":kept": kept_max};
+    execute(connection, "expire old intents", sql::EXPIRE_EXCESS, params).map(drop)
 }

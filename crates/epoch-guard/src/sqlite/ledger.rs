@@ -20,11 +20,18 @@ use rusqlite::{Connection, Transaction};
 use self::cutoff::Cutoff;
 use super::error::GuardError;
 use super::statement::{execute, query_row};
-use super::{BUSY_TIMEOUT_MS, REFUSALS_MAX, RefusalRecord, refusals, schema};
+use super::{BUSY_TIMEOUT_MS, REFUSALS_MAX, RefusalRecord, refusals, retention, schema};
 use crate::ledger::CallRecord;
+use crate::sqlite_format::{HAS_RETENTION, RETENTION};
 
 /// The version of the ledger's tables.
 const VERSION: i64 = 1;
+const TABLES: &str = concat!(
+    include_str!("../../sql/sqlite/ledger.sql"),
+    include_str!("../../sql/sqlite/calls.sql"),
+);
+/// A sweep deletes four times as many intents and scopes, so a backlog shrinks under full batches.
+const ENTRIES_PER_SWEEP: u64 = 16;
 /// Without `fullfsync`, macOS leaves a commit in the drive's cache. Other systems ignore it.
 const PRAGMAS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
     PRAGMA temp_store = MEMORY; PRAGMA cache_size = -8192; PRAGMA wal_autocheckpoint = 4096";
@@ -43,6 +50,8 @@ pub struct LedgerBatch<'a> {
     transaction: Transaction<'a>,
     cutoff: &'a mut Cutoff,
     changes_before: u64,
+    /// How many writes and barriers it has decided.
+    entries: u64,
     now_ms: u64,
 }
 
@@ -60,8 +69,7 @@ impl SqliteLedger {
         connection.execute_batch(PRAGMAS).map_err(step())?;
         schema::install(&connection)?;
         let transaction = schema::begin(&connection)?;
-        let tables = include_str!("../../sql/sqlite/ledger.sql");
-        transaction.execute_batch(tables).map_err(step())?;
+        transaction.execute_batch(TABLES).map_err(step())?;
         let cutoff = Cutoff::new(commits(&transaction)?);
         schema::commit(transaction)?;
         Ok(Self { connection, cutoff })
@@ -100,10 +108,16 @@ impl SqliteLedger {
             true => schema::begin(&self.connection)?,
             false => (self.connection.transaction()).map_err(GuardError::at("begin to read"))?,
         };
+        // An older program's backup may have been restored into the open file.
+        if writes && schema::add(&transaction, HAS_RETENTION, RETENTION)? {
+            let created = transaction.execute_batch(TABLES);
+            created.map_err(GuardError::at("create the tables"))?;
+        }
         let now_ms = clock();
         self.cutoff.observe(commits(&transaction)?, now_ms);
         Ok(LedgerBatch {
             changes_before: transaction.total_changes(),
+            entries: 0,
             transaction,
             cutoff: &mut self.cutoff,
             now_ms,
@@ -137,6 +151,9 @@ impl LedgerBatch<'_> {
     /// Makes the batch durable. One without changes costs no flush.
     pub fn commit(self) -> Result<(), GuardError> {
         if self.transaction.total_changes() != self.changes_before {
+            for _ in 0..=self.entries / ENTRIES_PER_SWEEP {
+                retention::sweep(&self.transaction, self.now_ms)?;
+            }
             let sql = "UPDATE main.epoch_ledger SET commits = commits + 1";
             execute(&self.transaction, "count the commit", sql, [])?;
             schema::commit(self.transaction)?;

@@ -19,6 +19,7 @@ mod nesting;
 mod protect;
 mod refusals;
 mod request;
+mod retention;
 mod schema;
 mod settings;
 mod statement;
@@ -33,7 +34,10 @@ pub use guard::SqliteGuard;
 pub use ledger::{LedgerBatch, SqliteLedger};
 pub use refusals::RefusalRecord;
 pub use request::{Admitted, Presented, Write};
+pub use retention::{Forgetting, Retention, RetentionError};
 pub use settings::{
     BUSY_TIMEOUT_MS, INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX,
     SqliteSettings,
 };
+
+pub use crate::sqlite_format::ValueError;

@@ -16,11 +16,41 @@ pub(super) fn begin(connection: &Connection) -> Result<Transaction<'_>, GuardErr
         .map_err(GuardError::at("begin a transaction"))
 }
 
-/// Begins a transaction, and [checks](check) the guard's tables in it.
+/// Begins a transaction, and [checks](check) the guard's tables in it. It first completes the
+/// tables of an older program.
 pub(super) fn begin_checked(connection: &Connection) -> Result<Transaction<'_>, GuardError> {
     let transaction = begin(connection)?;
     check(&transaction)?;
-    Ok(transaction)
+    if !add(&transaction, sql::HAS_RETENTION, sql::RETENTION)? {
+        return Ok(transaction);
+    }
+    // Otherwise each replay would build the index, and roll it back.
+    commit(transaction)?;
+    begin_checked(connection)
+}
+
+/// Whether `query` finds its part of the schema.
+pub(super) fn has(connection: &Connection, query: &str) -> Result<bool, GuardError> {
+    Ok(
+        query_row(connection, "look for the guard tables", query, [], |_| {
+            Ok(())
+        })?
+        .is_some(),
+    )
+}
+
+/// Runs `script` unless `query` finds what it creates. Returns whether it ran.
+pub(super) fn add(
+    transaction: &Transaction<'_>,
+    query: &str,
+    script: &str,
+) -> Result<bool, GuardError> {
+    let is_missing = !has(transaction, query)?;
+    if is_missing {
+        let created = transaction.execute_batch(script);
+        created.map_err(GuardError::at("create the tables"))?;
+    }
+    Ok(is_missing)
 }
 
 pub(super) fn commit(transaction: Transaction<'_>) -> Result<(), GuardError> {
@@ -31,14 +61,10 @@ pub(super) fn commit(transaction: Transaction<'_>) -> Result<(), GuardError> {
 /// Creates the tables unless they exist.
 pub(super) fn install(connection: &Connection) -> Result<(), GuardError> {
     let transaction = begin(connection)?;
-    match check(&transaction) {
-        Err(GuardError::NotInstalled) => {
-            let created = transaction.execute_batch(sql::TABLES);
-            created.map_err(GuardError::at("create the tables"))?;
-            commit(transaction)
-        }
-        checked => checked,
-    }
+    add(&transaction, sql::IS_INSTALLED, sql::TABLES)?;
+    check(&transaction)?;
+    add(&transaction, sql::HAS_RETENTION, sql::RETENTION)?;
+    commit(transaction)
 }
 
 /// Refuses a database whose guard tables are missing or of another version.

@@ -1,19 +1,23 @@
 //! The bounds of a SQLite guard.
 
-pub use crate::sqlite_format::{
-    INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX,
-};
+pub use crate::sqlite_format::{INTENT_AGE_MS_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX};
 
+/// How many intents are kept per scope by default: all, for their lifetime.
+pub const INTENTS_PER_SCOPE_MAX: u64 = i64::MAX.unsigned_abs();
 /// How long to wait for a busy database by default, in milliseconds.
 pub const BUSY_TIMEOUT_MS: u32 = 5_000;
 
 /// The bounds of a guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SqliteSettings {
-    /// An intent may be deleted after this many milliseconds. A retry then counts as a new action,
-    /// so choose a longer time than any caller retries.
+    /// How long an intent is replayed, in milliseconds. A later retry counts as a new action.
+    ///
+    /// A file has one lifetime for all its writers. With the default here, the guard follows it.
+    /// Another value becomes the file's at the next write, unless a longer one was set:
+    /// [`SqliteGuard::set_intent_age`](super::SqliteGuard::set_intent_age) shortens that.
     pub intent_age_ms_max: u64,
-    /// Most intents kept per scope, at least 1. The oldest are deleted first.
+    /// Most intents kept per scope, at least 1. Beyond it, the oldest are deleted even within their
+    /// lifetime, and their retries run again.
     pub intents_per_scope_max: u64,
     /// Longest outcome a write may return, in bytes: it is stored for replays.
     pub outcome_bytes_max: usize,

@@ -42,7 +42,10 @@ _FENCE_COLUMNS = [
 
 
 async def lock(driver: Driver) -> None:
-    """Takes the write lock before anything is read, so that what is read cannot change."""
+    """Takes the write lock before anything is read, so that what is read cannot change.
+
+    It also completes the tables of an older program.
+    """
     try:
         await driver.run(_LOCK)
     except Exception as error:
@@ -59,6 +62,21 @@ async def lock(driver: Driver) -> None:
             f"{_native.SQLITE_VERSION}; use a newer one",
             {"reason": "NOT_READY"},
         )
+    if not await driver.row(SQL["HAS_RETENTION"]):
+        await run_script(driver, SQL["RETENTION"])
+
+
+async def run_script(driver: Driver, script: str) -> None:
+    """Unlike executescript(), it does not commit first."""
+    # Here, since an interpreter may be built without it.
+    import sqlite3
+
+    statement = ""
+    for line in script.splitlines(keepends=True):
+        statement += line
+        if sqlite3.complete_statement(statement):
+            await driver.run(statement)
+            statement = ""
 
 
 class SqliteGuard(Guard):
@@ -118,9 +136,9 @@ class SqliteGuard(Guard):
         await self._lock_unless_nested()
         if not self._owns_transaction:
             await self._require_writable_tables()
-        keys = {"scope": write.scope, "intent": write.intent}
+        keys = {"scope": write.scope, "intent": write.intent, "now": now_ms()}
         row = await self.driver.row(SQL["READ_FENCE"], keys)
-        revision, intents = (0, 0) if row is None else row[9:]
+        revision = 0 if row is None else row[9]
         recorded = None if write.intent is None else await self.driver.row(SQL["READ_INTENT"], keys)
         with translated():
             is_replay, raises, refusal = certificate.decide(
@@ -131,13 +149,15 @@ class SqliteGuard(Guard):
                 write.expected_revision,
                 revision,
             )
+        if row is None and raises and await self._is_forgotten(certificate):
+            refusal = certificate.forgotten()
         if refusal is not None:
             raise from_json(refusal)
         if raises:
             await self._raise_fence(certificate)
         if is_replay and recorded is not None:
             return Admission(True, recorded[2], recorded[1] or None)
-        await self._record_write(write, revision + 1, intents)
+        await self._record_write(write, revision + 1)
         return Admission(False, revision + 1)
 
     async def _lock_unless_nested(self) -> None:
@@ -157,21 +177,15 @@ class SqliteGuard(Guard):
                 "before your commit; use `with grant.transaction(connection):`"
             )
 
-    async def _record_write(self, write: Write, revision: int, intents: int) -> None:
-        """Records the intent and the revision, and forgets intents that are too old or too many."""
+    async def _record_write(self, write: Write, revision: int) -> None:
+        """Records the intent and the revision, and deletes some expired intents and scopes."""
         values = {"scope": write.scope, "revision": revision, "now": now_ms()}
         if write.intent is not None:
             intent = {"intent": write.intent, "payload": write.digest, "outcome": b""}
             epoch = self.lease.rank()[1]
             await self.driver.run(SQL["RECORD_INTENT"], {**values, **intent, "epoch": epoch})
-            intents += 1
-        bounds = {
-            "limit": _native.PRUNED_PER_WRITE_MAX,
-            "excess": max(intents - _native.INTENTS_PER_SCOPE_MAX, 0),
-            "cutoff": now_ms() - _native.INTENT_AGE_MS_MAX,
-        }
-        intents -= await self.driver.run(SQL["PRUNE_INTENTS"], {**values, **bounds})
-        await self.driver.run(SQL["NOTE_WRITE"], {**values, "intents": max(intents, 0)})
+        await self.driver.run(SQL["NOTE_WRITE"], values)
+        await self.driver.run(SQL["SWEEP"], values)
 
     async def _finish(self, intent: str, outcome: bytes) -> None:
         if len(outcome) > _native.OUTCOME_BYTES_MAX:
@@ -199,13 +213,22 @@ class SqliteGuard(Guard):
             raise from_json(refusal)
         if raises:
             await self._raise_fence(certificate)
+            await self.driver.run(SQL["SWEEP"], {"now": now_ms()})
         return raises
 
     async def _decide_advance(self, certificate: _native.Certificate) -> tuple[bool, str | None]:
         scope = self._attempt[0]
         row = await self.driver.row(SQL["READ_FENCE"], {"scope": scope})
         with translated():
-            return certificate.decide_advance(scope, _fence(row))
+            raises, refusal = certificate.decide_advance(scope, _fence(row))
+        if row is None and raises and await self._is_forgotten(certificate):
+            return False, certificate.forgotten()
+        return raises, refusal
+
+    async def _is_forgotten(self, certificate: _native.Certificate) -> bool:
+        incarnation, epoch = certificate.fence()[:2]
+        values = {"scope": self._attempt[0], "incarnation": incarnation, "epoch": epoch}
+        return await self.driver.row(SQL["IS_FORGOTTEN"], values) is not None
 
     async def _raise_fence(self, certificate: _native.Certificate) -> None:
         fence = dict(zip(_FENCE_COLUMNS, certificate.fence()))

@@ -62,7 +62,7 @@ class GrantArguments:
     attempt: int | None = None
 
 
-def seconds(name: str, value: Duration, least: float = 0) -> float:
+def seconds(name: str, value: Duration, least: float = 0, days_max: int = 1) -> float:
     """The seconds of a duration. A number without a unit is seconds, in text too."""
     if isinstance(value, timedelta):
         result = value.total_seconds()
@@ -76,8 +76,9 @@ def seconds(name: str, value: Duration, least: float = 0) -> float:
         result = value
     else:
         raise UsageError(f'{name}={value!r} is not a duration; give seconds, a timedelta or "30s"')
-    if not least <= result <= _SECONDS_MAX:
-        raise UsageError(f"{name}={value!r} is out of range; give from {least:g} s to 24 h")
+    if not least <= result <= days_max * _SECONDS_MAX:
+        most = "24 h" if days_max == 1 else f"{days_max} days"
+        raise UsageError(f"{name}={value!r} is out of range; give from {least:g} s to {most}")
     return float(result)
 
 

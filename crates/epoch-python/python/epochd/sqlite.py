@@ -6,18 +6,51 @@ file can change everything in it.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, overload
 
+from . import _native
 from ._drivers import AsyncConnection, Connection, Driver, driver_for
-from ._errors import UsageError
-from ._guard_sqlite import SQL, lock
-from ._settings import text
+from ._errors import UsageError, translated
+from ._guard_sqlite import SQL, lock, run_script
+from ._settings import Duration, seconds, text
 
-__all__ = ["install", "protect"]
+__all__ = [
+    "Forgetting",
+    "Retention",
+    "forget",
+    "install",
+    "protect",
+    "retention",
+    "set_intent_age",
+    "stop_forgetting",
+]
 
 #: The guard's tables are STRICT.
 _SQLITE_VERSION_MIN = (3, 37)
+_AGE_DAYS_MAX = 36_525
+
+
+@dataclass(frozen=True)
+class Forgetting:
+    """A prefix's rule and floor."""
+
+    prefix: str
+    #: None once forgetting has stopped.
+    after: timedelta | None
+    #: The highest (incarnation, epoch) that was forgotten.
+    floor: tuple[str, int] | None
+
+
+@dataclass(frozen=True)
+class Retention:
+    """What a file keeps, and for how long."""
+
+    intent_age: timedelta
+    forgetting: list[Forgetting]
 
 
 @overload
@@ -41,6 +74,61 @@ def protect(connection: object, table: str) -> Any:
     """
     driver = _sqlite(connection)
     return driver.call(_protect(driver, text("table", table)))
+
+
+@overload
+def set_intent_age(connection: Connection, age: Duration) -> None: ...
+@overload
+def set_intent_age(connection: AsyncConnection, age: Duration) -> Coroutine[Any, Any, None]: ...
+def set_intent_age(connection: object, age: Duration) -> Any:
+    """Sets how long intents are replayed, for all writers of the file, and commits.
+
+    The default is 7 days. After that time, the same intent runs again.
+    """
+    driver = _sqlite(connection)
+    return driver.call(_set_intent_age(driver, _age_ms("age", age)))
+
+
+@overload
+def forget(connection: Connection, prefix: str, after: Duration) -> None: ...
+@overload
+def forget(
+    connection: AsyncConnection, prefix: str, after: Duration
+) -> Coroutine[Any, Any, None]: ...
+def forget(connection: object, prefix: str, after: Duration) -> Any:
+    """Lets later writes delete each scope under `prefix` that is unused for `after`, and commits.
+
+    Late writes stay refused. A forgotten scope's revision starts again at 0, so name only scopes
+    that are used once. `after` must be at least the lifetime of intents.
+    """
+    driver = _sqlite(connection)
+    with translated():
+        _native.check_prefix(text("prefix", prefix))
+    return driver.call(_forget(driver, prefix, _age_ms("after", after)))
+
+
+@overload
+def stop_forgetting(connection: Connection, prefix: str) -> None: ...
+@overload
+def stop_forgetting(connection: AsyncConnection, prefix: str) -> Coroutine[Any, Any, None]: ...
+def stop_forgetting(connection: object, prefix: str) -> Any:
+    """Ends the rule for exactly this prefix, and commits. Its floor stays."""
+    driver = _sqlite(connection)
+    return driver.call(_stop_forgetting(driver, text("prefix", prefix)))
+
+
+@overload
+def retention(connection: Connection) -> Retention: ...
+@overload
+def retention(connection: AsyncConnection) -> Coroutine[Any, Any, Retention]: ...
+def retention(connection: object) -> Any:
+    """The lifetime of intents, and each prefix's rule and floor."""
+    driver = _sqlite(connection)
+    return driver.call(_retention(driver))
+
+
+def _age_ms(name: str, age: Duration) -> int:
+    return round(seconds(name, age, least=1, days_max=_AGE_DAYS_MAX) * 1000)
 
 
 def _sqlite(connection: object) -> Driver:
@@ -68,20 +156,20 @@ async def _install(driver: Driver) -> None:
             await driver.run("COMMIT")
         await driver.run("BEGIN IMMEDIATE")
         if not await driver.row(SQL["IS_INSTALLED"]):
-            # Not executescript(), which would commit first.
-            statement = ""
-            for line in SQL["TABLES"].splitlines(keepends=True):
-                statement += line
-                if sqlite3.complete_statement(statement):
-                    await driver.run(statement)
-                    statement = ""
+            await run_script(driver, SQL["TABLES"])
         await lock(driver)
 
 
-async def _protect(driver: Driver, table: str) -> None:
+@asynccontextmanager
+async def _locked(driver: Driver) -> AsyncIterator[None]:
     await _require_no_transaction(driver)
     async with driver.transaction():
         await lock(driver)
+        yield
+
+
+async def _protect(driver: Driver, table: str) -> None:
+    async with _locked(driver):
         found = await driver.row(SQL["FIND_TABLE"], {"name": table})
         if found is None:
             raise UsageError(f"there is no ordinary table {table!r} to protect; create it first")
@@ -89,6 +177,48 @@ async def _protect(driver: Driver, table: str) -> None:
             trigger = _quoted(f"epoch_protect_{change.lower()}_{found[1]}")
             sql = SQL["PROTECT"].format(trigger=trigger, change=change, table=_quoted(found[0]))
             await driver.run(sql)
+
+
+async def _set_intent_age(driver: Driver, age_ms: int) -> None:
+    async with _locked(driver):
+        await driver.run(SQL["SET_INTENT_AGE"], {"age": age_ms})
+        await _refuse_early_rule(driver, None)
+
+
+async def _forget(driver: Driver, prefix: str, after_ms: int) -> None:
+    async with _locked(driver):
+        if not await driver.row(SQL["HAS_FORGETTING"]):
+            await run_script(driver, SQL["FORGETTING"])
+        await driver.run(SQL["ADD_PREFIX"], {"prefix": prefix})
+        await driver.run(SQL["SET_RULE"], {"prefix": prefix, "after": after_ms})
+        await _refuse_early_rule(driver, prefix)
+
+
+async def _refuse_early_rule(driver: Driver, prefix: str | None) -> None:
+    if rule := await driver.row(SQL["FIND_EARLY_RULE"], {"prefix": prefix}):
+        after, intent_age = (timedelta(milliseconds=ms) for ms in rule[1:])
+        raise UsageError(
+            f"scopes under {rule[0]!r} would be forgotten after {after}, but intents would last "
+            f"{intent_age}; forget later, or give set_intent_age() a shorter time"
+        )
+
+
+async def _stop_forgetting(driver: Driver, prefix: str) -> None:
+    async with _locked(driver):
+        if not await driver.run(SQL["SET_RULE"], {"prefix": prefix, "after": None}):
+            raise UsageError(f"there is no rule for {prefix!r}; retention() lists the prefixes")
+
+
+async def _retention(driver: Driver) -> Retention:
+    async with _locked(driver):
+        (age_ms,) = await driver.row(SQL["READ_INTENT_AGE"]) or (_native.INTENT_AGE_MS_MAX,)
+        rules = []
+        prefix = ""
+        while row := await driver.row(SQL["NEXT_PREFIX"], {"prefix": prefix}):
+            prefix, after_ms, incarnation, epoch = row
+            after = None if after_ms is None else timedelta(milliseconds=after_ms)
+            rules.append(Forgetting(prefix, after, (incarnation, epoch) if epoch else None))
+    return Retention(timedelta(milliseconds=age_ms), rules)
 
 
 def _quoted(name: str) -> str:

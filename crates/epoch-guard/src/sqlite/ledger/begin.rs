@@ -7,7 +7,8 @@
 //!
 //! The order of the steps matters:
 //!
-//! 1. A grant that a restored file may wrongly take for current is confirmed first (`cutoff.rs`).
+//! 1. A grant at or below the floor of forgotten scopes is refused. One that a restored file may
+//!    wrongly take for current is confirmed (`cutoff.rs`).
 //! 2. The fence rises, even if the call is then blocked or refused. Otherwise a busy predecessor
 //!    could keep its successor waiting for ever.
 //! 3. A guessed intent gets the id of its occurrence (`guess.rs`).
@@ -24,7 +25,7 @@ use rusqlite::{named_params, params};
 use super::{LedgerBatch, corrupt};
 use crate::ledger::{Begun, CALL_LEASE_MS, Call, Entry, Matched, Matching, REQUEST_BYTES};
 use crate::sqlite::statement::{execute, query_row};
-use crate::sqlite::{GuardError, fence, intents};
+use crate::sqlite::{GuardError, fence, intents, retention};
 
 /// A used proof is kept this long after it has expired, in case the clock steps back.
 const PROOF_KEPT_MS: u64 = 60_000;
@@ -62,6 +63,10 @@ impl LedgerBatch<'_> {
         let db = &self.transaction;
         let scope = &entry.scope;
         let certificate = &*entry.certificate;
+        self.entries += 1;
+        if let Some(refusal) = retention::floor_refusal(db, scope, certificate)? {
+            return without_intent(refused(&refusal));
+        }
         let row = fence::read(db, scope)?;
         let fence = row.as_ref().map(|row| &row.fence);
         let revision = row.as_ref().map_or(0, |row| row.revision);
@@ -134,7 +139,7 @@ impl LedgerBatch<'_> {
         let recorded = call
             .intent
             .as_ref()
-            .map(|id| intents::read(&self.transaction, scope, id));
+            .map(|id| intents::read(&self.transaction, scope, id, self.now_ms));
         let recorded = recorded.transpose()?.flatten();
         let stored = recorded.as_ref().map(|record| record.payload);
         let is_same_request =

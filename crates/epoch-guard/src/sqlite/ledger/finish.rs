@@ -14,8 +14,7 @@ use uuid::Uuid;
 use super::{LedgerBatch, corrupt};
 use crate::ledger::{CALL_LEASE_MS, Finish, Finished, OUTCOME_BYTES_MAX, Outcome, Resend};
 use crate::sqlite::statement::{execute, query_row};
-use crate::sqlite::{GuardError, SqliteSettings, fence, intents};
-use crate::sqlite_format::PRUNED_PER_WRITE_MAX;
+use crate::sqlite::{GuardError, fence};
 
 const FINISH_STEP: &str = "finish the call";
 
@@ -59,33 +58,33 @@ impl LedgerBatch<'_> {
         let is_done = matches!(finish.outcome, Outcome::Done(_));
         // A resolution applies only to a call in doubt. The owner's report applies to any open
         // call. Its "done" also corrects a resolution of "not done", so that retries are replayed.
-        let sql = "SELECT scope, revision, intents, resolved IS NOT NULL
+        let sql = "SELECT scope, revision, resolved IS NOT NULL
             FROM main.epoch_call JOIN main.epoch_fence USING (scope) WHERE id = ?1 AND CASE
                 WHEN ?2 THEN resolved IS NULL AND (cause IS NOT NULL OR doubt_at_ms <= ?3)
                 ELSE resolved IS NULL OR resolved = 'not_done' AND ?4 END";
         let params = (id, finish.resolution.is_some(), now_ms, is_done);
-        let row: Option<(String, u64, u64, bool)> =
+        let row: Option<(String, u64, bool)> =
             query_row(db, FINISH_STEP, sql, params, |row| row.try_into())?;
-        let Some((scope, mut revision, mut intent_count, corrected)) = row else {
+        let Some((scope, mut revision, corrected)) = row else {
             return Ok(None);
         };
         if let Outcome::Done(outcome) = &finish.outcome {
             let scope = Scope::parse(&scope).map_err(corrupt)?;
             let fits = outcome.len() <= OUTCOME_BYTES_MAX;
             revision += 1;
-            let sql = "INSERT OR IGNORE INTO main.epoch_intent
+            // An intent from before the call had expired, or the call would have been a replay. A
+            // later one is that of a retry, after a wrong "not done".
+            let sql = "INSERT INTO main.epoch_intent
                     (scope, intent, payload, outcome, revision, epoch, recorded_at_ms)
                 SELECT scope, intent, payload, ?2, ?3, epoch, ?4 FROM main.epoch_call
-                WHERE id = ?1 AND intent IS NOT NULL";
+                WHERE id = ?1 AND intent IS NOT NULL
+                ON CONFLICT (scope, intent) DO UPDATE SET payload = excluded.payload, outcome = ?2,
+                    revision = ?3, epoch = excluded.epoch, recorded_at_ms = ?4
+                WHERE recorded_at_ms < (SELECT begun_at_ms FROM main.epoch_call WHERE id = ?1)
+                    OR recorded_at_ms <= ?4 - (SELECT intent_age_ms FROM main.epoch_retention)";
             let params = (id, if fits { &outcome[..] } else { &[] }, revision, now_ms);
-            let inserted = execute(db, FINISH_STEP, sql, params)?;
-            intent_count += u64::from(inserted > 0);
-            // Often enough that a backlog shrinks.
-            if revision.is_multiple_of(PRUNED_PER_WRITE_MAX / 2) {
-                intent_count =
-                    intents::prune(db, &scope, now_ms, intent_count, &SqliteSettings::default())?;
-            }
-            fence::update_counts(db, &scope, revision, intent_count)?;
+            execute(db, FINISH_STEP, sql, params)?;
+            fence::set_revision(db, &scope, revision)?;
         }
         // A doubt keeps the call's row open, and a resolution keeps it as a record for operators. A
         // call that its owner has closed needs no row.

@@ -22,7 +22,6 @@ use super::{LedgerBatch, corrupt};
 use crate::ledger::{Call, Entry, Matching};
 use crate::sqlite::statement::{execute, query_row};
 use crate::sqlite::{GuardError, intents};
-use crate::sqlite_format::INTENTS_PER_SCOPE_MAX;
 
 const STEP: &str = "order the calls";
 
@@ -76,6 +75,14 @@ impl LedgerBatch<'_> {
         let (last_user, first, latest, is_retry): (u64, u64, u64, bool) =
             known.unwrap_or((0, 1, 1, false));
 
+        let id_of = |number| match number {
+            1 => Ok(first_id.clone()),
+            _ => IntentId::parse(&format!("{stem}#{number}")).map_err(corrupt),
+        };
+        let is_done = |id: &IntentId| {
+            intents::read(db, &entry.scope, id, self.now_ms).map(|record| record.is_some())
+        };
+
         // The candidates are the occurrences from `number` to `last`. The call is the first of them
         // that is not done, and is sent. If all are done, it is the last, and is replayed.
         let (mut number, last) = if last_user == epoch && (is_last_call || is_retry) {
@@ -85,18 +92,23 @@ impl LedgerBatch<'_> {
             // Another write has ended the guess: this grant's, or that of one that never used it.
             (latest, u64::MAX)
         } else if last_user == epoch {
-            // The grant is still following its predecessor.
-            (latest, latest + 1)
+            // The grant is still following its predecessor, even if `latest` has just expired.
+            let next = latest + 1;
+            (
+                if is_done(&id_of(next)?)? {
+                    next
+                } else {
+                    latest
+                },
+                next,
+            )
         } else {
             // A successor's first use: it starts where its predecessor did.
             (first, first)
         };
         loop {
-            let intent = match number {
-                1 => first_id.clone(),
-                _ => IntentId::parse(&format!("{stem}#{number}")).map_err(corrupt)?,
-            };
-            if number == last || intents::read(db, &entry.scope, &intent)?.is_none() {
+            let intent = id_of(number)?;
+            if number == last || !is_done(&intent)? {
                 let caller_key = matching.caller_key.clone();
                 return Ok(Some(Occurrence {
                     stem,
@@ -156,9 +168,6 @@ impl LedgerBatch<'_> {
             ":key": occurrence.caller_key.as_ref().map(IntentId::as_str),
             ":revision": revision,
         };
-        execute(db, STEP, sql, params)?;
-        let sql = "DELETE FROM main.epoch_guess WHERE scope = ? AND revision < ?";
-        let oldest_kept = revision.saturating_sub(INTENTS_PER_SCOPE_MAX);
-        execute(db, STEP, sql, (scope, oldest_kept)).map(drop)
+        execute(db, STEP, sql, params).map(drop)
     }
 }

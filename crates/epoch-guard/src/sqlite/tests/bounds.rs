@@ -37,13 +37,28 @@ fn only_the_latest_intents_of_a_scope_are_kept() {
 }
 
 #[test]
+fn by_default_no_number_of_later_intents_ends_one() {
+    let mut db = TestDatabase::new();
+    write_at(&mut db, "first", NOW_MS);
+    db.sql(
+        "WITH RECURSIVE later (n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM later WHERE n < 10100)
+        INSERT INTO epoch_intent
+        SELECT scope, n, payload, outcome, n, epoch, recorded_at_ms FROM epoch_intent, later;
+        UPDATE epoch_fence SET revision = 10100",
+    );
+    write_at(&mut db, "last", NOW_MS);
+    assert_eq!(intents(&db), 10_101);
+    assert!(write_at(&mut db, "first", NOW_MS));
+}
+
+#[test]
 fn old_intents_are_deleted_at_most_64_in_one_write() {
     let mut db = TestDatabase::new();
     for number in 0..100 {
         write_at(&mut db, &format!("old {number}"), NOW_MS);
     }
     write_at(&mut db, "just young enough", NOW_MS + 1);
-    let later_ms = NOW_MS + INTENT_AGE_MS_MAX + 1;
+    let later_ms = NOW_MS + INTENT_AGE_MS_MAX;
     write_at(&mut db, "new", later_ms);
     assert_eq!(intents(&db), 102 - 64);
     write_at(&mut db, "newer", later_ms);

@@ -3,7 +3,11 @@
 mod bounds;
 mod fences;
 mod intents;
+mod jobs;
+#[cfg(feature = "ledger")]
+mod ledger;
 mod races;
+mod retention;
 mod tables;
 
 use std::path::Path;
@@ -206,11 +210,15 @@ fn key_set(secret: u8) -> KeySet {
     KeySet::from_iter([key.verifying_key().clone()])
 }
 
-/// Signed by key 1, and valid for 30 days.
 fn token(scope: &Scope, fence: Fence) -> String {
+    token_at(scope, fence, NOW_MS)
+}
+
+/// Signed by key 1, and valid for 30 days.
+fn token_at(scope: &Scope, fence: Fence, now_ms: u64) -> String {
     let validity = Validity {
-        issued_at_s: NOW_MS / 1000,
-        expires_at_s: NOW_MS / 1000 + 30 * 86_400,
+        issued_at_s: now_ms / 1000,
+        expires_at_s: now_ms / 1000 + 30 * 86_400,
         jti: "one".to_owned(),
     };
     let claims = Claims::new(cluster(), scope.clone(), fence, validity).unwrap();

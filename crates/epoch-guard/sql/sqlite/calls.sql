@@ -1,0 +1,67 @@
+-- What the ledger keeps for each scope. A file that forgets scopes has these tables even without a
+-- ledger, so that its triggers see the calls of a gateway that comes later.
+
+-- Open calls, and resolved doubts. A call that its owner finishes is deleted.
+CREATE TABLE IF NOT EXISTS epoch_call (
+    id TEXT NOT NULL PRIMARY KEY,
+    scope TEXT NOT NULL,
+    incarnation TEXT NOT NULL,
+    epoch INTEGER NOT NULL,
+    holder TEXT NOT NULL,
+    intent TEXT,
+    payload BLOB NOT NULL CHECK (length(payload) = 32),
+    summary TEXT NOT NULL,
+    check_request TEXT,
+    begun_at_ms INTEGER NOT NULL,
+    -- The owner keeps moving this ahead while the call is in flight.
+    doubt_at_ms INTEGER NOT NULL,
+    cause TEXT,
+    resolved TEXT CHECK (resolved IN ('done', 'not_done')),
+    resolved_by TEXT,
+    resolved_at_ms INTEGER,
+    note TEXT
+) STRICT, WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS epoch_call_open ON epoch_call (scope) WHERE resolved IS NULL;
+CREATE INDEX IF NOT EXISTS epoch_call_resolutions ON epoch_call (scope, resolved_at_ms)
+WHERE resolved IS NOT NULL;
+
+-- The order of a scope's calls, as far as guessed intents need it.
+CREATE TABLE IF NOT EXISTS epoch_call_order (
+    scope TEXT NOT NULL PRIMARY KEY,
+    -- That of the last call that was sent or replayed, if its intent was guessed.
+    last_stem TEXT,
+    -- The epoch of the last grant that has sent a call, and the revision before its first one.
+    sender INTEGER NOT NULL DEFAULT 0,
+    sender_revision INTEGER NOT NULL DEFAULT 0,
+    -- The epoch of the last grant before the sender that has a done call.
+    earlier_writer INTEGER NOT NULL DEFAULT 0
+) STRICT, WITHOUT ROWID;
+
+-- For each guessed intent: the last grant that has used it, and which occurrences that grant got.
+CREATE TABLE IF NOT EXISTS epoch_guess (
+    scope TEXT NOT NULL,
+    stem TEXT NOT NULL,
+    epoch INTEGER NOT NULL,
+    first INTEGER NOT NULL,
+    latest INTEGER NOT NULL,
+    caller_key TEXT,
+    -- The scope's at that time.
+    revision INTEGER NOT NULL,
+    PRIMARY KEY (scope, stem)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS epoch_guess_by_revision ON epoch_guess (scope, revision);
+
+-- A guess must outlive its occurrences. They have later revisions if calls overlapped, hence the
+-- margin, or if one was in doubt.
+CREATE TRIGGER IF NOT EXISTS epoch_guess_expires AFTER DELETE ON epoch_intent
+WHEN EXISTS (SELECT 1 FROM epoch_guess WHERE scope = OLD.scope)
+    AND NOT EXISTS (SELECT 1 FROM epoch_call WHERE scope = OLD.scope AND resolved IS NULL)
+BEGIN
+    DELETE FROM epoch_guess WHERE scope = OLD.scope AND revision < CASE
+        WHEN NOT EXISTS (SELECT 1 FROM epoch_intent WHERE scope = OLD.scope) THEN 9223372036854775807
+        WHEN NOT EXISTS (
+            SELECT 1 FROM epoch_call WHERE scope = OLD.scope AND resolved IS NOT NULL
+                AND begun_at_ms <= OLD.recorded_at_ms AND resolved_at_ms > OLD.recorded_at_ms
+        ) THEN OLD.revision - 10000
+    END;
+END;

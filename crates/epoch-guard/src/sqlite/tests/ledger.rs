@@ -1,0 +1,181 @@
+//! What expires in a ledger, and what never does.
+
+use epoch_core::Certificate;
+use uuid::Uuid;
+
+use super::jobs::{Jobs, PERIOD_MS};
+use super::*;
+use crate::ledger::{Begun, Call, Entry, Finish, Matching, Outcome, Resolution};
+
+fn ledger_of(jobs: &Jobs) -> SqliteLedger {
+    SqliteLedger::open(&jobs.db.folder.path().join("content.db")).unwrap()
+}
+
+fn committed<T>(
+    ledger: &mut SqliteLedger,
+    jobs: &Jobs,
+    work: impl FnOnce(&mut LedgerBatch<'_>) -> T,
+) -> T {
+    let mut batch = ledger.batch(true, || jobs.guard_ms).unwrap();
+    let result = work(&mut batch);
+    batch.commit().unwrap();
+    result
+}
+
+/// Begins a call whose intent is guessed from `request`. The cluster confirms every grant.
+fn begin(batch: &mut LedgerBatch<'_>, grant: &Certificate, request: &str) -> (Uuid, Begun) {
+    let id = Uuid::new_v4();
+    let mut entry = Entry {
+        scope: grant.scope().clone(),
+        token: "".into(),
+        certificate: Arc::new(grant.clone()),
+        confirmed: None,
+        call: Some(Call {
+            id,
+            intent: request.parse().ok(),
+            payload: PayloadDigest::of(request.as_bytes()),
+            expected_revision: None,
+            proof: None,
+            summary: String::new(),
+            check: None,
+        }),
+    };
+    let matching = Matching {
+        is_guessed: true,
+        ..Matching::default()
+    };
+    loop {
+        match batch.begin_matching(&entry, &matching).unwrap().begun {
+            Begun::Unconfirmed { challenge, .. } => entry.confirmed = Some(challenge),
+            begun => return (id, begun),
+        }
+    }
+}
+
+fn finish(batch: &LedgerBatch<'_>, call: Uuid, outcome: Outcome, resolver: Option<&str>) {
+    let resolution = resolver.map(|by| Resolution {
+        by: by.to_owned(),
+        note: String::new(),
+    });
+    batch
+        .finish(&Finish {
+            call,
+            outcome,
+            resolution,
+        })
+        .unwrap()
+        .unwrap();
+}
+
+fn doubt(batch: &mut LedgerBatch<'_>, grant: &Certificate) -> Uuid {
+    let (call, _) = begin(batch, grant, "doubt");
+    finish(batch, call, Outcome::InDoubt("reset".to_owned()), None);
+    call
+}
+
+/// Makes one call for each letter, and returns those that were sent and not replayed.
+fn send(batch: &mut LedgerBatch<'_>, grant: &Certificate, requests: &str) -> String {
+    let is_sent = |request: &char| match begin(batch, grant, &request.to_string()) {
+        (call, Begun::InFlight) => {
+            finish(batch, call, Outcome::Done(Vec::new()), None);
+            true
+        }
+        (_, Begun::Replay { .. }) => false,
+        (_, other) => panic!("{other:?}"),
+    };
+    requests.chars().filter(is_sent).collect()
+}
+
+#[test]
+fn a_recurring_job_is_sent_again_after_the_lifetime_and_its_retry_is_not() {
+    let mut jobs = Jobs::keeping();
+    let mut ledger = ledger_of(&jobs);
+    for expected in ["ABA", "", "ABA", "", "ABA", ""] {
+        let grant = jobs.grant("monthly");
+        let sent = committed(&mut ledger, &jobs, |batch| send(batch, &grant, "AABA"));
+        assert_eq!(sent, expected);
+        jobs.wait(PERIOD_MS / 2);
+    }
+}
+
+#[test]
+fn a_successor_still_follows_when_an_earlier_occurrence_expires() {
+    let mut jobs = Jobs::keeping();
+    let mut ledger = ledger_of(&jobs);
+    let [first, successor] = ["a"; 2].map(|scope| jobs.grant(scope));
+    for (grant, requests, expected) in [
+        (&first, "A", "A"),
+        (&first, "BA", "BA"),
+        (&successor, "AB", ""),
+        (&successor, "A", ""),
+    ] {
+        let sent = committed(&mut ledger, &jobs, |batch| send(batch, grant, requests));
+        assert_eq!(sent, expected);
+        jobs.wait(PERIOD_MS * 2 / 5);
+    }
+}
+
+#[test]
+fn under_a_rule_no_table_grows_with_one_time_jobs() {
+    let without_rule = ["epoch_call", "epoch_call_order", "epoch_fence"];
+    for (mut jobs, expected) in [
+        (Jobs::keeping(), &without_rule[..]),
+        (Jobs::forgetting(), &[]),
+    ] {
+        let mut ledger = ledger_of(&jobs);
+        let growing = jobs.growing_tables(|jobs, scope| {
+            let grant = jobs.grant(scope);
+            committed(&mut ledger, jobs, |batch| {
+                send(batch, &grant, "AB");
+                let call = doubt(batch, &grant);
+                finish(batch, call, Outcome::NotDone, Some("operator"));
+            });
+        });
+        assert_eq!(growing, expected);
+    }
+}
+
+#[test]
+fn doubts_keep_their_scopes_until_a_period_after_the_resolution_and_hold_up_no_other() {
+    let mut jobs = Jobs::forgetting();
+    let mut ledger = ledger_of(&jobs);
+    let grants = Vec::from_iter((0..70).map(|number| jobs.grant(&format!("jobs/{number}"))));
+    let calls = committed(&mut ledger, &jobs, |batch| {
+        Vec::from_iter(grants.iter().map(|grant| doubt(batch, grant)))
+    });
+    jobs.job("jobs/done");
+    for ms in [PERIOD_MS * 9, 0, 0, PERIOD_MS / 2] {
+        jobs.sweep_after(ms);
+    }
+    assert!(!jobs.knows("jobs/done"));
+    assert_eq!(jobs.count("epoch_use"), 70);
+
+    committed(&mut ledger, &jobs, |batch| {
+        finish(batch, calls[0], Outcome::NotDone, Some("operator"))
+    });
+    jobs.sweep_after(PERIOD_MS - 9);
+    assert!(jobs.knows("jobs/0"));
+    jobs.sweep_after(9);
+    let (_, late) = committed(&mut ledger, &jobs, |batch| begin(batch, &grants[0], "A"));
+    assert!(matches!(late, Begun::Refused { reason, .. } if reason == Reason::EpochSuperseded));
+    for table in ["epoch_call", "epoch_call_order", "epoch_guess"] {
+        assert_eq!(jobs.count(table), 69, "{table}");
+    }
+}
+
+#[test]
+fn a_full_batch_deletes_as_much_as_it_adds() {
+    let mut jobs = Jobs::forgetting();
+    let mut ledger = ledger_of(&jobs);
+    for period in 0..2 {
+        let grants =
+            Vec::from_iter((0..256).map(|job| jobs.grant(&format!("jobs/{period}/{job}"))));
+        committed(&mut ledger, &jobs, |batch| {
+            for grant in &grants {
+                send(batch, grant, "A");
+            }
+        });
+        jobs.wait(PERIOD_MS);
+    }
+    assert_eq!(jobs.count("epoch_fence"), 256);
+}
