@@ -37,6 +37,15 @@ const OPTIONALS: &[&str] = &[
     "PutRecordRequest.expected_revision",
     "PutRecordRequest.intent_id",
     "Record.epoch",
+    "Record.expires_ms",
+    "ListRecordsRequest.page",
+    "ListRecordsResponse.next_page",
+    "RecordInfo.expires_ms",
+    "RecordInfo.principal",
+    "RecordUsage.principal",
+    "Limits.record_bytes",
+    "Principal.record_bytes",
+    "SetLimitsResponse.record_bytes",
     "DeleteRecordRequest.expected_revision",
     "DeleteRecordRequest.intent_id",
     "KeepAliveResponse.reason",
@@ -151,11 +160,16 @@ fn main() -> Result<(), Box<dyn Error>> {
             "epochd.v1.Record.value",
             "#[serde(with = \"crate::base64url::option\", skip_serializing_if = \"Option::is_none\")]",
         );
-    // Older JSON clients refuse unknown fields, so this one is left out when it is empty.
-    builder = builder.field_attribute(
-        "epochd.v1.KeepAliveResponse.lost",
-        "#[serde(skip_serializing_if = \"Vec::is_empty\")]",
-    );
+    // Older JSON clients refuse unknown fields, so these are left out when they are empty.
+    for list in [
+        "KeepAliveResponse.lost",
+        "StatusResponse.records_near_limit",
+    ] {
+        builder = builder.field_attribute(
+            format!("epochd.v1.{list}"),
+            "#[serde(skip_serializing_if = \"Vec::is_empty\")]",
+        );
+    }
     for optional in OPTIONALS {
         builder = builder.field_attribute(
             format!("epochd.v1.{optional}"),

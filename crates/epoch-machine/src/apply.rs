@@ -9,13 +9,13 @@ mod sessions;
 use self::allowance::Allowance;
 pub(crate) use self::allowance::ENDS_PER_SESSION;
 pub use self::checks::RequestStatus;
-use epoch_core::{Epoch, Principal, Scope};
+use epoch_core::{Epoch, Principal};
 use epoch_history::Appender;
 
 use crate::map::PREFETCH_KEYS;
 use crate::{
     Applied, AuditAction, Batch, Command, CommandError, CommandResult, EntryId, ForeignLeadership,
-    Format, GrantOrigin, Outcome, REMOVED_KEPT_MS, State, StateEvent, epoch_rule,
+    Format, GrantOrigin, Outcome, State, StateEvent, epoch_rule,
 };
 
 /// Most rows of each kind that one batch forgets, so that no batch takes long. From format 4 on, it also
@@ -76,22 +76,16 @@ pub fn apply(
     Ok(Applied { outcomes, events })
 }
 
-/// Removes the rows of free scopes and deleted records that replicated time has made needless.
+/// Removes the rows of free scopes and ended records that replicated time has made needless.
 fn forget_old_rows(state: &mut State, most: usize) {
-    let passed = |oldest: Option<&(Epoch, Scope)>, time_ms| {
-        let (epoch, scope) = oldest?;
-        epoch_rule::forgettable(*epoch, time_ms).then(|| scope.clone())
-    };
-    let rows = &mut state.rows;
-    let deleted_before_ms = state.now_ms.saturating_sub(REMOVED_KEPT_MS);
+    state.forget_records(most);
     for _ in 0..most {
-        let free = passed(rows.scopes.index.free.first(), state.now_ms);
-        let deleted = passed(rows.records.index.deleted.first(), deleted_before_ms);
-        let free = free.and_then(|scope| rows.scopes.remove(&scope));
-        let deleted = deleted.and_then(|scope| rows.records.remove(&scope));
-        if free.is_none() && deleted.is_none() {
+        let oldest = state.rows.scopes.index.free.first();
+        let passed = oldest.filter(|(epoch, _)| epoch_rule::forgettable(*epoch, state.now_ms));
+        let Some((_, scope)) = passed.cloned() else {
             return;
-        }
+        };
+        state.rows.scopes.remove(&scope);
     }
 }
 

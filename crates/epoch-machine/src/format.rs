@@ -26,6 +26,7 @@ impl Format {
     pub const THIRD: Self = Self(3);
     /// A log entry ends a bounded part of a session, and [`Sweep`](crate::commands::Sweep) the rest. Lock
     /// delays count against their principal's limit, and tenants have their own share of the audit log.
+    /// Records have an owner, a limit for each owner, and a lifetime.
     pub const FOURTH: Self = Self(4);
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::FOURTH;

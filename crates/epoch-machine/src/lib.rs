@@ -6,6 +6,7 @@
 //! | --- | --- | --- |
 //! | The schema | `lib.rs` | The lists of all kinds of rows and commands. |
 //! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids. |
+//! | | `rows/record/expiry.rs`, `rows/record/room.rs` | When records and their intents end; the room that each principal has for them. |
 //! | | `commands/` | One file for each kind of command: its type, stored form and effect. |
 //! | | `terms.rs` | The bounds of TTL, wait, lock delay and metadata. |
 //! | | `format.rs` | The versions of all that is replicated and stored. |

@@ -38,6 +38,10 @@ impl MapKey for epoch_core::Principal {
     type Search = Direct;
 }
 
+impl MapKey for Option<epoch_core::Principal> {
+    type Search = Direct;
+}
+
 impl MapKey for u64 {
     type Search = Direct;
 }

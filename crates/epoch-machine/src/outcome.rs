@@ -224,6 +224,15 @@ pub enum CommandError {
     /// Too many bytes of records.
     #[error("the cluster has reached its limit on the size of all records")]
     RecordLimit,
+    /// Too many bytes of the principal's records.
+    #[error(
+        "the principal's records would exceed their limit of {bytes_max} bytes, which an operator \
+         sets with `epochctl permission limits --record-bytes`"
+    )]
+    PrincipalRecordLimit {
+        /// Its limit.
+        bytes_max: usize,
+    },
     /// The grant has ended.
     #[error("the grant has ended")]
     Superseded {
@@ -407,7 +416,7 @@ impl CommandError {
             }
             Self::RevisionMismatch { .. } => Reason::RevisionMismatch,
             Self::IntentReused => Reason::IntentReused,
-            Self::RecordLimit => Reason::RecordLimit,
+            Self::RecordLimit | Self::PrincipalRecordLimit { .. } => Reason::RecordLimit,
             Self::Superseded { .. } => Reason::EpochSuperseded,
             Self::NotTheHolder { .. } | Self::PermissionDenied => Reason::PermissionDenied,
             Self::RequestIdReused | Self::OpenIdReused | Self::TokenReused => {

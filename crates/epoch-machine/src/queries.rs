@@ -8,8 +8,8 @@ use epoch_core::{Epoch, Holder, Position, Principal, RequestId, Scope, SessionHa
 use epoch_history::{LoggedGrant, Query, Scopes};
 
 use crate::{
-    AuditRecord, IssuedGrant, Leadership, Metadata, Permission, Prefix, ScopeRow, SessionKey,
-    SessionState, State,
+    AuditRecord, IssuedGrant, Leadership, Metadata, Permission, Prefix, ScopeRecord, ScopeRow,
+    SessionKey, SessionState, State,
 };
 
 /// Most rows that one page looks at, so that a filter that rarely matches stays quick.
@@ -226,6 +226,24 @@ impl State {
             scopes.map(|scope| (scope.clone(), Some(self.scope(scope, 0)))),
             limit,
         )
+    }
+
+    /// The records with a value whose scopes begin with `prefix`, in byte order.
+    #[must_use]
+    pub fn list_records(
+        &self,
+        prefix: &str,
+        after: Option<&Scope>,
+        limit: usize,
+    ) -> Page<(&Scope, &ScopeRecord), &Scope> {
+        let is_reached = |scope: &Scope| scope.as_str() >= prefix && Some(scope) > after;
+        let rows = self.rows.records.iter_from(is_reached);
+        let rows = rows.take_while(|(scope, _)| scope.as_str().starts_with(prefix));
+        let rows = rows.map(|(scope, record)| {
+            let is_live = record.value.is_some() && !self.has_expired(scope, record, self.now_ms);
+            (scope, is_live.then_some((scope, record)))
+        });
+        Page::of(rows, limit)
     }
 
     /// The current grants that a query of the history selects, by scope.

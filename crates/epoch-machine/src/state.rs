@@ -114,7 +114,7 @@ impl State {
             spent,
             waits,
             records,
-            record_bytes: rows.records.index.bytes,
+            record_bytes: rows.records.index.total.bytes,
             admin: rows.count() - (sessions + scopes + spent + waits + records),
         }
     }

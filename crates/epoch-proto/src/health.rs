@@ -8,6 +8,7 @@ mod finding;
 mod keys;
 mod nodes;
 mod pace;
+mod records;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -44,6 +45,7 @@ pub fn assess(status: &StatusResponse) -> Health {
     findings.extend(clocks::findings(status));
     findings.extend(keys::findings(status));
     findings.extend(tls::findings(status));
+    findings.extend(records::findings(status));
     findings.extend(
         status
             .nodes

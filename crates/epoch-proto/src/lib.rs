@@ -8,7 +8,7 @@
 //! | Subject | Files |
 //! | --- | --- |
 //! | Errors | `status.rs` maps reasons to gRPC and HTTP codes. |
-//! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`) and TLS certificates (`health/tls.rs`). |
+//! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`) and TLS certificates (`health/tls.rs`). |
 //! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `codec.rs` is the codec of the generated code. |
 //! | Values in JSON and settings | Durations (`duration.rs`), sizes (`size.rs`), bytes (`base64url.rs`), and quoted numbers and `null` (`json.rs`). |
 //!
@@ -27,8 +27,12 @@ mod size;
 mod status;
 
 pub use cluster_name::{CLUSTER_HEADER, ClusterName};
-pub use size::parse_size;
+pub use size::{parse_size, rough_size};
 pub use status::{ERROR_DOMAIN, detail_of, grpc_code, http_status, is_refusal, reason_of, refusal};
+
+/// Begins the intent id that a client generates for the retries of one record write. No later grant
+/// repeats such an id, so a deleted record need not stay to remember it.
+pub const CALL_ID_PREFIX: &str = "epochd-call:";
 
 /// The public API.
 #[expect(

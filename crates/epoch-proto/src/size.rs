@@ -11,3 +11,14 @@ pub fn parse_size(text: &str) -> Option<u64> {
         .position(|prefix| *prefix == unit)?;
     number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }
+
+/// A number of bytes for people, rounded down: `512 bytes`, `4.0 KiB`, `204.8 MiB`.
+#[must_use]
+pub fn rough_size(bytes: u64) -> String {
+    let (unit, name) = match bytes {
+        0..1_024 => return format!("{bytes} bytes"),
+        1_024..1_048_576 => (1 << 10, "KiB"),
+        _ => (1 << 20, "MiB"),
+    };
+    format!("{}.{} {name}", bytes / unit, bytes % unit * 10 / unit)
+}

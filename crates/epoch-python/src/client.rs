@@ -80,7 +80,7 @@ fn duration(seconds: f64) -> Result<Duration, ErrorDetail> {
 
 #[pyclass(frozen, module = "epochd._native", name = "Client")]
 #[derive(Debug)]
-pub(crate) struct NativeClient(PerProcess<Arc<SharedNativeClient>>);
+pub(crate) struct NativeClient(pub(crate) PerProcess<Arc<SharedNativeClient>>);
 
 #[pymethods]
 impl NativeClient {

@@ -14,6 +14,7 @@
 //! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection and the cluster's keys, and `holder.rs` the holder's name. |
 //! | A grant | `lease.rs`, from the acquire to the close. `attempt.rs` parses its task and attempt. |
 //! | Guards | `certificate.rs` decides for the SQLite guard. `objects.rs` guards buckets and folders, and `transfer.rs` streams their content. |
+//! | Records | `records.rs` |
 //! | Errors | `error.rs` |
 //!
 //! # The Python package
@@ -27,6 +28,7 @@
 //! | Grants | The grant (`_grant.py`), the caller's current ones (`_current.py`), barriers (`_barriers.py`) and scope templates (`_template.py`). |
 //! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`, `_fence_wait.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). Admitted transactions (`_transactions.py`), and verifying in this process (`_verify.py`). |
 //! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one. |
+//! | Records | Reading, listing and writing them (`_records.py`). |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
 //! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_guesses.py` guesses which tool call is a retry. |
 //! | Job systems | A task's attempt, and the block that sets it (`_attempt.py`). The plugin for Temporal's workers (`temporal.py`). |
@@ -47,6 +49,7 @@ mod holder;
 mod lease;
 mod objects;
 mod per_process;
+mod records;
 mod runtime;
 mod sync;
 mod transfer;
@@ -106,6 +109,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;
     module.add_function(wrap_pyfunction!(check_prefix, module)?)?;
     module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;
+    module.add_function(wrap_pyfunction!(records::get_record, module)?)?;
+    module.add_function(wrap_pyfunction!(records::list_records, module)?)?;
+    module.add_function(wrap_pyfunction!(records::write_record, module)?)?;
     module.add("Failed", module.py().get_type::<error::Failed>())?;
     module.add("CHUNK_BYTES", transfer::CHUNK_BYTES)?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;

@@ -96,7 +96,7 @@ pub(crate) enum CtlCommand {
     History(Box<history::HistoryArgs>),
     /// Say where a certificate came from, and what became of its grant.
     Explain(Box<explain::ExplainArgs>),
-    /// Write, read and delete a scope's record.
+    /// Write, read, list and delete the records of scopes.
     #[command(subcommand)]
     Record(record::RecordCommand),
     /// Verify a certificate offline, and show its claims.

@@ -171,6 +171,13 @@ rpcs! {
             => delete_record, Verb(Acquire), delete "/v1/record" delete_record;
     }
 
+    RecordListService in record_list_service_server::RecordListServiceServer,
+        record_list_service_client::RecordListServiceClient<_>
+    {
+        LIST_RECORDS "List" list(ListRecordsRequest) -> ListRecordsResponse
+            => list_records, Verb(Read), get "/v1/records" query;
+    }
+
     HistoryService in history_service_server::HistoryServiceServer,
         history_service_client::HistoryServiceClient<_>
     {

@@ -21,6 +21,7 @@
 //! | | `access/issuer_keys.rs`, `access/key_fetches.rs` | When the leader fetches the keys of JWT issuers; how its fetches went. |
 //! | Operation | `monitoring/status.rs`, `monitoring/readiness.rs`, `monitoring/clock_status.rs` | The node's view of the cluster; the readiness check; the state of the clocks. |
 //! | | `monitoring/metrics.rs`, `monitoring/traces.rs` | The table of metrics; OTLP traces. |
+//! | | `monitoring/record_room.rs` | How full the limits on records are. |
 //! | | `backup_schedule.rs` | Scheduled backups. |
 //! | Tests | `planted.rs`, `bounds.rs` | The planted bugs of test builds; bounds that are tiny in tests. |
 //!

@@ -3,5 +3,6 @@
 pub(crate) mod clock_status;
 pub(crate) mod metrics;
 pub(crate) mod readiness;
+mod record_room;
 pub(crate) mod status;
 pub mod traces;

@@ -361,6 +361,7 @@ async fn write_record(to: Connection, write: Write) -> tonic::Result<Answer> {
         value,
         expected_revision,
         intent_id,
+        ttl: None,
     };
     Ok(match client.put(request).await?.into_inner() {
         reply if reply.replayed => Answer::Replayed(reply.revision),

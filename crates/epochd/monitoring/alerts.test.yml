@@ -53,6 +53,17 @@ tests:
           - { labels: '{alertname="EpochdTargetsVanished"}', value: 2 }
           - { labels: '{alertname="EpochdNoTargets"}', value: 1 }
 
+  - name: records approach a limit
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x20 }
+      - { series: 'epochd_records_full_ratio{job="epochd",node="1"}', values: 0.79x9 0.8x10 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: *firing, exp_samples: [] }
+      - eval_time: 16m
+        expr: *firing
+        exp_samples: [{ labels: '{alertname="EpochdRecordsNearLimit"}', value: 1 }]
+
   - name: backups stop on node 2, go on on node 1, and are not scheduled on node 3
     interval: 5m
     input_series:

@@ -196,6 +196,16 @@ groups:
           summary: "Node {{ $labels.node }} drops log lines."
           description: "Check the program that reads its standard error, or the disk that it goes to."
 
+      - alert: EpochdRecordsNearLimit
+        expr: max by (job) (epochd_records_full_ratio) >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The records of {{ $labels.job }}, or of one of its principals, take {{ $value | humanizePercentage }} of their limit."
+          description: "Run epochctl status: it names the principal. Delete old records, and give new ones a ttl."
+          runbook: runbook.md#records-fill-up
+
       - alert: EpochdBackupTooOld
         expr: epochd_backup_age_seconds > 2 * epochd_backup_interval_seconds
         for: 10m

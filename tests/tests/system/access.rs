@@ -2,6 +2,7 @@
 
 mod batched;
 mod every_call;
+mod record_limits;
 mod removed_token;
 mod streams;
 

@@ -8,12 +8,13 @@ use epoch_proto::v1::epoch_service_client::EpochServiceClient as Epochs;
 use epoch_proto::v1::history_service_client::HistoryServiceClient as History;
 use epoch_proto::v1::identity_service_client::IdentityServiceClient as Identity;
 use epoch_proto::v1::permission_service_client::PermissionServiceClient as Permissions;
+use epoch_proto::v1::record_list_service_client::RecordListServiceClient as RecordLists;
 use epoch_proto::v1::record_service_client::RecordServiceClient as Records;
 use epoch_proto::v1::session_service_client::SessionServiceClient as Sessions;
 use epoch_proto::v1::task_service_client::TaskServiceClient as Tasks;
 use epoch_proto::v1::trust_service_client::TrustServiceClient as Trust;
 use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
-use epoch_proto::{duration, v1};
+use epoch_proto::{CALL_ID_PREFIX, duration, v1};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -179,8 +180,6 @@ unary_rpcs! {
     add_token(AddTokenRequest) -> AddTokenResponse = Repeatable Permissions.add_token;
     /// Removes a bearer token.
     remove_token(RemoveTokenRequest) -> RemoveTokenResponse = Repeatable Permissions.remove_token;
-    /// Replaces all limits of a principal.
-    set_limits(SetLimitsRequest) -> SetLimitsResponse = Repeatable Permissions.set_limits;
 
     /// Reads one page of the operators' actions, or of the denials that one node remembers, newest
     /// first.
@@ -315,13 +314,36 @@ impl Client {
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current, `REVISION_MISMATCH` if the record is
-    /// not at the expected revision.
+    /// not at the expected revision. `UNIMPLEMENTED` if an older node wrote it without its `ttl`.
     pub async fn record_put(
         &self,
         mut request: v1::PutRecordRequest,
     ) -> Result<v1::PutRecordResponse, Error> {
-        request.intent_id.get_or_insert_with(random_id);
-        call!(self, CallEffect::Repeatable, Records.put, request, batched)
+        request.intent_id.get_or_insert_with(call_id);
+        let has_ttl = request.ttl.is_some();
+        let answer: v1::PutRecordResponse =
+            call!(self, CallEffect::Repeatable, Records.put, request, batched)?;
+        match has_ttl && answer.ttl.is_none() {
+            true => Err(ignored_option(
+                "wrote the record without its ttl, so it will not expire",
+            )),
+            false => Ok(answer),
+        }
+    }
+
+    /// Lists one page of the records under a prefix, in byte order and without their values. Only the
+    /// last page can be empty.
+    pub async fn record_list(
+        &self,
+        mut request: v1::ListRecordsRequest,
+    ) -> Result<v1::ListRecordsResponse, Error> {
+        loop {
+            let page = call!(self, CallEffect::Read, RecordLists.list, request.clone())?;
+            if !page.records.is_empty() || page.next_page.is_none() {
+                return Ok(page);
+            }
+            request.page = page.next_page;
+        }
     }
 
     /// Deletes a scope's record. A missing `intent_id` is generated.
@@ -332,7 +354,7 @@ impl Client {
         &self,
         mut request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse, Error> {
-        request.intent_id.get_or_insert_with(random_id);
+        request.intent_id.get_or_insert_with(call_id);
         call!(
             self,
             CallEffect::Repeatable,
@@ -340,6 +362,27 @@ impl Client {
             request,
             batched
         )
+    }
+
+    /// Replaces all limits of a principal.
+    ///
+    /// # Errors
+    /// `UNIMPLEMENTED` if an older node set them without `record_bytes`.
+    pub async fn set_limits(
+        &self,
+        request: v1::SetLimitsRequest,
+    ) -> Result<v1::SetLimitsResponse, Error> {
+        let record_bytes = request.limits.and_then(|limits| limits.record_bytes);
+        let answer = call!(
+            self,
+            CallEffect::Repeatable,
+            Permissions.set_limits,
+            request
+        )?;
+        match answer.record_bytes == record_bytes {
+            true => Ok(answer),
+            false => Err(ignored_option("set the limits without the one on records")),
+        }
     }
 
     /// Adds an identity rule, or replaces the one of that name.
@@ -467,4 +510,15 @@ pub(crate) fn keepalive_refusal(answer: &KeepAliveResponse) -> Option<Status> {
         Some(reason) => epoch_proto::refusal(reason, message, &[]),
         None => Status::unknown(format!("{message} [{text}]")),
     })
+}
+
+/// The intent id for the retries of one record write.
+fn call_id() -> String {
+    format!("{CALL_ID_PREFIX}{}", Uuid::new_v4())
+}
+
+/// Older nodes drop the fields that they do not know, and carry out the rest of the call.
+fn ignored_option(effect: &str) -> Error {
+    Error::refused(Reason::Unimplemented, format!("an older node {effect}"))
+        .with_next_step("upgrade every node, run `epochctl version raise --to 4`, and repeat this")
 }

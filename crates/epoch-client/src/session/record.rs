@@ -1,7 +1,9 @@
 //! Records: one small value for each scope, which only its current grant can write.
 
+use std::time::Duration;
+
 use epoch_core::{Epoch, IntentId, Scope};
-use epoch_proto::v1;
+use epoch_proto::{duration, v1};
 
 use super::grant::Grant;
 use crate::client::Client;
@@ -37,8 +39,8 @@ impl Client {
 pub struct RecordOptions {
     /// The revision that the record must be at, 0 for no record. `None` accepts any.
     pub expected_revision: Option<u64>,
-    /// Names this action, so that a repeat changes nothing. The latest 16 of each scope are kept.
-    /// If absent, one is generated, so the retries of one call count once.
+    /// Names this action, so that a repeat changes nothing. The latest 16 of each scope are kept,
+    /// for 7 days. If absent, one is generated, so the retries of one call count once.
     pub intent_id: Option<IntentId>,
 }
 
@@ -74,11 +76,35 @@ impl Grant {
         value: impl Into<Vec<u8>>,
         options: RecordOptions,
     ) -> Result<RecordWritten, Error> {
+        self.write_record(value.into(), None, options).await
+    }
+
+    /// Writes a record that expires after `ttl`, from 1 s to 365 days. A grant that is held at that
+    /// time keeps it until the grant ends. A later write replaces the lifetime too.
+    ///
+    /// # Errors
+    /// As for [`Grant::put_record`]. `INVALID_ARGUMENT` if the cluster is not at format 4 yet.
+    pub async fn put_record_with_ttl(
+        &self,
+        value: impl Into<Vec<u8>>,
+        ttl: Duration,
+        options: RecordOptions,
+    ) -> Result<RecordWritten, Error> {
+        self.write_record(value.into(), Some(ttl), options).await
+    }
+
+    async fn write_record(
+        &self,
+        value: Vec<u8>,
+        ttl: Option<Duration>,
+        options: RecordOptions,
+    ) -> Result<RecordWritten, Error> {
         let request = v1::PutRecordRequest {
             scope: self.scope().as_str().to_owned(),
             epoch: self.epoch().get(),
             session_id: self.session().id().to_string(),
-            value: value.into(),
+            value,
+            ttl: ttl.map(|ttl| duration::from_ms(duration::ceil_ms(ttl))),
             expected_revision: options.expected_revision,
             intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
         };

@@ -50,8 +50,12 @@ impl CommandKind for SetLimits {
         ];
         let [sessions, grants, waits, rate] =
             all.map(|limit| limit.map_or("-".to_owned(), |n| n.to_string()));
+        let records = limits
+            .record_bytes
+            .map_or(String::new(), |n| format!(", record bytes {n}"));
         let target = format!(
-            "sessions {sessions}, grants {grants}, waits {waits}, requests/s {rate} for {principal}"
+            "sessions {sessions}, grants {grants}, waits {waits}, requests/s {rate}{records} \
+             for {principal}"
         );
         cx.operate(by, AuditAction::LimitsSet, &target, |cx| {
             let table = &mut cx.state.rows.limits;

@@ -3,8 +3,8 @@
 use epoch_core::{Epoch, Scope, SessionId};
 
 use crate::{
-    Applying, CommandError, CommandKind, CommandResult, DoneIntent, INTENTS_KEPT, IntentDigest,
-    Outcome, RECORD_BYTES_MAX, ScopeRecord, Value, epoch_rule, stored_struct,
+    Applying, CommandError, CommandKind, CommandResult, DoneIntent, Format, INTENTS_KEPT,
+    IntentDigest, Outcome, RecordTtl, ScopeRecord, State, Value, epoch_rule, stored_struct,
 };
 
 /// Writes or deletes a scope's record. The checks of grant, intent and revision and the write are one
@@ -23,9 +23,13 @@ pub struct WriteRecord {
     pub expected_revision: Option<u64>,
     /// The caller's action, by which a retry is recognised.
     pub intent: Option<IntentDigest>,
+    /// Whether the intent names one call, so that no later grant repeats it.
+    pub is_call_id: bool,
+    /// The value's lifetime.
+    pub ttl: Option<RecordTtl>,
 }
 
-stored_struct!(WriteRecord as WriteRecord { scope, session, epoch, value, expected_revision, intent });
+stored_struct!(WriteRecord as WriteRecord { scope, session, epoch, value, expected_revision, intent, is_call_id, ttl as ttl_ms });
 
 impl CommandKind for WriteRecord {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
@@ -41,7 +45,7 @@ impl CommandKind for WriteRecord {
             })
         };
         let old = state.record(scope);
-        let intents = old.map_or(&[][..], |old| &old.intents);
+        let intents = old.map_or_else(Vec::new, |old| self.live_intents(state, old));
         if let Some(intent) = self.intent
             && let Some(done) = intents.iter().find(|done| done.intent.id == intent.id)
         {
@@ -61,12 +65,19 @@ impl CommandKind for WriteRecord {
         if !had_effect && self.intent.is_none() {
             return written(current, had_effect, false);
         }
-        let revision = epoch_rule::next(old.map(|old| old.revision), state.now_ms);
+        // Replicated time may then be far behind, and the record would expire early.
+        if self.ttl.is_some() && cx.wall_ms.is_none() {
+            return Err(CommandError::ClockUntrusted);
+        }
+        // An expired row counts too: time may not have passed its revision yet.
+        let last = state.rows.records.get(scope).map(|row| row.revision);
+        let revision = epoch_rule::next(last, state.now_ms);
         let revision = revision.ok_or(CommandError::EpochExhausted)?;
         let done = self.intent.map(|intent| DoneIntent {
             intent,
             revision,
             had_effect,
+            is_call_id: self.is_call_id,
         });
         let dropped = (intents.len() + usize::from(done.is_some())).saturating_sub(INTENTS_KEPT);
         let record = ScopeRecord {
@@ -74,17 +85,32 @@ impl CommandKind for WriteRecord {
             value: self.value.clone(),
             epoch: self.epoch,
             intents: intents.iter().copied().skip(dropped).chain(done).collect(),
+            owner: None,
+            expires_ms: match self.value {
+                Some(_) => self.ttl.map(|ttl| state.now_ms + ttl.ms()),
+                None => old.and_then(|old| old.expires_ms),
+            },
+            postponed_to_ms: None,
         };
-        // A write that does not grow the record is never refused.
-        let growth = record
-            .bytes(scope)
-            .saturating_sub(old.map_or(0, |old| old.bytes(scope)));
-        if growth > 0 && state.rows.records.index.bytes + growth > RECORD_BYTES_MAX {
-            return Err(CommandError::RecordLimit);
-        }
-        let scope = state.interned(scope);
-        state.rows.records.put(scope, record);
+        let writer = state.principal_of((&self.session).into()).cloned();
+        state.store_record(scope, record, writer)?;
         written(revision.get(), had_effect, false)
+    }
+
+    fn format(&self) -> Format {
+        Format::FOURTH.if_used(self.ttl.is_some() || self.is_call_id)
+    }
+}
+
+impl WriteRecord {
+    /// The intents of `old` that are still replayed.
+    fn live_intents(&self, state: &State, old: &ScopeRecord) -> Vec<DoneIntent> {
+        let mut intents = old.intents.to_vec();
+        if state.format() >= Format::FOURTH {
+            intents.retain(|done| state.now_ms < done.end_ms());
+            intents.retain(|done| !done.is_call_id || old.epoch == self.epoch);
+        }
+        intents
     }
 }
 
@@ -105,12 +131,34 @@ mod tests {
                 &epoch_core::IntentId::parse("i").unwrap(),
                 None,
             )),
+            is_call_id: false,
+            ttl: None,
         };
         assert_command(
             command,
             "225362510a016112190a1000000000000000000000000000000007120508ac021002188180808a97\
              8ca3032200280032240a10de7d1b721a1e0632b7cf04edf5032c8e12106e340b9cffb37a989ca544\
              e6bb780a2c",
+        );
+    }
+
+    #[test]
+    fn a_ttl_and_a_call_id_need_the_fourth_format() {
+        let command = WriteRecord {
+            scope: scope("a"),
+            session: session(),
+            epoch: epoch(1),
+            value: Value::new(b"").ok(),
+            expected_revision: None,
+            intent: None,
+            is_call_id: true,
+            ttl: RecordTtl::from_ms(1_000).ok(),
+        };
+        assert_eq!(command.format(), Format::FOURTH);
+        assert_command(
+            command,
+            "2230622e0a016112190a1000000000000000000000000000000007120508ac021002188180808a97\
+             8ca303220038e8074001",
         );
     }
 }

@@ -20,6 +20,8 @@ pub struct Limits {
     pub waits: Option<u32>,
     /// Requests a second. It is only stored here; the API enforces it.
     pub requests_per_second: Option<u32>,
+    /// Bytes of records. For `None`, see [`State::record_limit`].
+    pub record_bytes: Option<u64>,
     /// Limits nothing. It is the field that [`Format::DRILL`] adds.
     pub drill: Option<u32>,
 }
@@ -56,6 +58,7 @@ impl RowKind for Limits {
             grants: self.grants,
             waits: self.waits,
             requests_per_second: self.requests_per_second,
+            record_bytes: self.record_bytes,
             drill: self.drill,
         }
     }
@@ -66,6 +69,7 @@ impl RowKind for Limits {
             grants: row.grants,
             waits: row.waits,
             requests_per_second: row.requests_per_second,
+            record_bytes: row.record_bytes,
             drill: row.drill,
         };
         Ok((field!(row.principal), limits))
@@ -86,7 +90,10 @@ impl RowKind for Limits {
             hasher.flag(limit.is_some());
             limit.into_iter().fold(&mut *hasher, RowHasher::u32);
         }
-        // No flag, so that the rows of earlier formats keep their hash.
+        // No flags, so that the rows of earlier formats keep their hash. The two differ in length.
+        self.record_bytes
+            .into_iter()
+            .fold(&mut *hasher, RowHasher::u64);
         self.drill.into_iter().fold(hasher, RowHasher::u32);
     }
 
@@ -98,7 +105,8 @@ impl RowKind for Limits {
     }
 
     fn format(&self) -> Format {
-        self.drill.map_or(Format::FIRST, |_| Format::DRILL)
+        let of_records = Format::FOURTH.if_used(self.record_bytes.is_some());
+        of_records.max(Format::DRILL.if_used(self.drill.is_some()))
     }
 }
 
@@ -146,6 +154,17 @@ pub(crate) mod tests {
             "06036167656e74",
             "85ac47881193f9a43c6a9536e3a23a0a",
         );
+    }
+
+    #[test]
+    fn a_limit_on_records_is_stored_only_from_the_fourth_format_on() {
+        let limits = Limits {
+            record_bytes: Some(1),
+            ..Limits::default()
+        };
+        let row = AnyRow::Limits(principal("a"), limits);
+        assert_row(&row, "42050a01613801", "060361", "01e016acf93bba4ec94b94b6dfcbd5ca");
+        AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
     }
 
     #[test]

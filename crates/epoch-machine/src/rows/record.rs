@@ -1,25 +1,29 @@
 //! Records: one small value for each scope, which only its current holder can write.
 
+mod expiry;
+mod room;
+
 use std::fmt;
 use std::sync::Arc;
 
-use epoch_core::{Epoch, IntentId, PayloadDigest, Scope};
+use epoch_core::{Epoch, IntentId, PayloadDigest, Principal, Scope};
 
-use crate::map::OrdSet;
+pub use self::expiry::{RecordTtl, RecordTtlError};
+pub use self::room::{RecordUsage, record_bytes_max};
+use crate::map::{OrdMap, OrdSet};
 use crate::{
-    DecodeError, LoadError, Loader, RowHasher, RowKind, State, Stored, TableIndex, field, invalid,
-    proto, stored_struct, stored_value,
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored, TableIndex, field,
+    invalid, proto, stored_struct, stored_value,
 };
 
 /// Longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4_096;
 /// The latest intents kept for each scope.
 pub const INTENTS_KEPT: usize = 16;
-/// How long a deleted record's intents are kept, in milliseconds of replicated time: 7 days.
-pub const REMOVED_KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
-/// Most bytes of all records, with their scopes and intents: 256 MiB.
-pub const RECORD_BYTES_MAX: usize = if cfg!(test) { 1 << 16 } else { 256 << 20 };
-/// What that bound counts for each row and each intent.
+/// How long an intent is replayed, in milliseconds of replicated time: 7 days. Before format 4, this
+/// counts from the record's deletion.
+pub const INTENT_KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
+/// What the limits count for each row and each intent.
 const ROW_BYTES: usize = 64;
 const INTENT_BYTES: usize = 40;
 
@@ -67,7 +71,7 @@ stored_value!(Value as Vec<u8>, |value| value.0.to_vec(), |bytes| {
 pub struct IntentDigest {
     /// Of the intent id.
     pub id: [u8; 16],
-    /// Of the action: 1 and the value for a write, 0 for a delete.
+    /// Of the action: 1 and the value for a write, 2 and the value for one with a TTL, 0 for a delete.
     pub payload: [u8; 16],
 }
 
@@ -75,6 +79,21 @@ impl IntentDigest {
     /// For an action that writes `value`, or deletes the record.
     #[must_use]
     pub fn of(id: &IntentId, value: Option<&Value>) -> Self {
+        Self::of_action(
+            id,
+            u8::from(value.is_some()),
+            value.map_or(&[], Value::as_bytes),
+        )
+    }
+
+    /// For an action that writes `value` with a TTL. It is no replay of a write without one, whose
+    /// caller would otherwise believe that the record expires.
+    #[must_use]
+    pub fn of_expiring(id: &IntentId, value: &Value) -> Self {
+        Self::of_action(id, 2, value.as_bytes())
+    }
+
+    fn of_action(id: &IntentId, kind: u8, value: &[u8]) -> Self {
         let half = |bytes: &[u8]| {
             PayloadDigest::of(bytes)
                 .0
@@ -82,10 +101,7 @@ impl IntentDigest {
                 .copied()
                 .unwrap_or_default()
         };
-        let action = [
-            &[u8::from(value.is_some())][..],
-            value.map_or(&[], Value::as_bytes),
-        ];
+        let action = [&[kind], value];
         Self {
             id: half(id.as_str().as_bytes()),
             payload: half(&action.concat()),
@@ -103,25 +119,33 @@ pub(crate) struct DoneIntent {
     pub(crate) revision: Epoch,
     /// False for a delete that found no value.
     pub(crate) had_effect: bool,
+    /// It names one call, so no later grant repeats it.
+    pub(crate) is_call_id: bool,
 }
 
-stored_struct!(DoneIntent as DoneIntent { intent, revision, had_effect });
+stored_struct!(DoneIntent as DoneIntent { intent, revision, had_effect, is_call_id });
 
 /// A scope's record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScopeRecord {
     /// It follows the epoch rule, so a deleted record never comes back with a lower one.
     pub revision: Epoch,
-    /// `None` once deleted. The row then stays for [`REMOVED_KEPT_MS`], to recognise retries.
+    /// `None` once deleted. The row then stays as long as its intents, to recognise retries.
     pub value: Option<Value>,
     /// The epoch of the grant that last wrote or deleted it.
     pub epoch: Epoch,
     /// Oldest first.
     pub(crate) intents: Arc<[DoneIntent]>,
+    /// The principal against whose limit it counts.
+    pub owner: Option<Principal>,
+    /// The end of its TTL, in replicated time.
+    pub expires_ms: Option<u64>,
+    /// When its removal is next tried, if a grant has kept it past its end.
+    pub(crate) postponed_to_ms: Option<u64>,
 }
 
 impl ScopeRecord {
-    /// What [`RECORD_BYTES_MAX`] counts.
+    /// What the limits count.
     pub(crate) fn bytes(&self, scope: &Scope) -> usize {
         let value = self.value.as_ref().map_or(0, |value| value.0.len());
         ROW_BYTES + scope.as_str().len() + value + self.intents.len() * INTENT_BYTES
@@ -147,6 +171,9 @@ impl RowKind for ScopeRecord {
             value: self.value.store(),
             epoch: self.epoch.get(),
             intents: self.intents.iter().map(Stored::store).collect(),
+            owner: self.owner.store(),
+            expires_ms: self.expires_ms,
+            postponed_to_ms: self.postponed_to_ms,
         }
     }
 
@@ -160,6 +187,9 @@ impl RowKind for ScopeRecord {
             value: field!(row.value),
             epoch: field!(row.epoch),
             intents: intents.into(),
+            owner: field!(row.owner),
+            expires_ms: row.expires_ms,
+            postponed_to_ms: row.postponed_to_ms,
         };
         Ok((field!(row.scope), record))
     }
@@ -182,32 +212,74 @@ impl RowKind for ScopeRecord {
             hasher.bytes(&done.intent.id).bytes(&done.intent.payload);
             hasher.u64(done.revision.get()).flag(done.had_effect);
         }
+        // Only if any is set, so that the rows of earlier formats keep their hash.
+        if self.format() >= Format::FOURTH {
+            hasher.principal(self.owner.as_ref());
+            for time_ms in [self.expires_ms, self.postponed_to_ms] {
+                hasher.flag(time_ms.is_some()).u64(time_ms.unwrap_or(0));
+            }
+            for done in self.intents.iter() {
+                hasher.flag(done.is_call_id);
+            }
+        }
     }
 
     fn load(self, scope: Scope, loader: &mut Loader) -> Result<(), LoadError> {
         loader.state.rows.records.put_new(scope, self)
     }
+
+    fn format(&self) -> Format {
+        let has_time = self.expires_ms.is_some() || self.postponed_to_ms.is_some();
+        let has_call_id = self.intents.iter().any(|done| done.is_call_id);
+        Format::FOURTH.if_used(self.owner.is_some() || has_time || has_call_id)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RecordIndex {
-    /// Deleted records by revision, and so by time.
-    pub(crate) deleted: OrdSet<(Epoch, Scope)>,
-    /// What [`RECORD_BYTES_MAX`] counts.
-    pub(crate) bytes: usize,
+    /// Each owner's deleted records by revision, and so by time.
+    pub(crate) deleted: OrdSet<(Option<Principal>, Epoch, Scope)>,
+    /// The records that end, by the time at which their removal is due.
+    due: OrdSet<(u64, Scope)>,
+    pub(crate) total: RecordUsage,
+    by_owner: OrdMap<Option<Principal>, RecordUsage>,
+}
+
+impl RecordIndex {
+    fn usage_of(&self, owner: &Option<Principal>) -> RecordUsage {
+        self.by_owner.get(owner).copied().unwrap_or_default()
+    }
 }
 
 impl TableIndex<ScopeRecord> for RecordIndex {
     fn add(&mut self, scope: &Scope, record: &ScopeRecord) {
-        self.bytes += record.bytes(scope);
+        let owner = &record.owner;
+        let added = RecordUsage::of(scope, record);
+        self.total = self.total.plus(added);
+        self.by_owner
+            .insert(owner.clone(), self.usage_of(owner).plus(added));
         if record.value.is_none() {
-            self.deleted.insert((record.revision, scope.clone()));
+            self.deleted
+                .insert((owner.clone(), record.revision, scope.clone()));
+        }
+        if let Some(due_ms) = record.removal_due_ms() {
+            self.due.insert((due_ms, scope.clone()));
         }
     }
 
     fn remove(&mut self, scope: &Scope, record: &ScopeRecord) {
-        self.bytes -= record.bytes(scope);
-        self.deleted.remove(&(record.revision, scope.clone()));
+        let owner = &record.owner;
+        let removed = RecordUsage::of(scope, record);
+        self.total = self.total.minus(removed);
+        match self.usage_of(owner).minus(removed) {
+            RecordUsage { rows: 0, .. } => self.by_owner.remove(owner),
+            left => self.by_owner.insert(owner.clone(), left),
+        };
+        self.deleted
+            .remove(&(owner.clone(), record.revision, scope.clone()));
+        if let Some(due_ms) = record.removal_due_ms() {
+            self.due.remove(&(due_ms, scope.clone()));
+        }
     }
 }
 
@@ -217,10 +289,11 @@ impl State {
         self.rows.records.iter()
     }
 
-    /// A scope's record, which may be a deleted one.
+    /// A scope's record, which may be a deleted one, but not an expired one.
     #[must_use]
     pub fn record(&self, scope: &Scope) -> Option<&ScopeRecord> {
-        self.rows.records.get(scope)
+        let record = self.rows.records.get(scope)?;
+        (!self.has_expired(scope, record, self.now_ms)).then_some(record)
     }
 }
 
@@ -228,7 +301,7 @@ impl State {
 pub(crate) mod tests {
     use super::*;
     use crate::AnyRow;
-    use crate::tests::golden::{assert_fits, assert_invalid, assert_row, epoch, scope};
+    use crate::tests::golden::{assert_fits, assert_invalid, assert_row, epoch, principal, scope};
 
     pub(crate) fn sample() -> AnyRow {
         AnyRow::Record(scope("reports/held"), record(Some(b"value"), 1))
@@ -247,11 +320,15 @@ pub(crate) mod tests {
                 DoneIntent {
                     intent,
                     revision,
-                    had_effect: true
+                    had_effect: true,
+                    is_call_id: false
                 };
                 intents
             ]
             .into(),
+            owner: None,
+            expires_ms: None,
+            postponed_to_ms: None,
         }
     }
 
@@ -265,6 +342,29 @@ pub(crate) mod tests {
             "057265706f7274732f68656c64",
             "5e4c6ac002470c5e9f986795d98a09c5",
         );
+    }
+
+    fn of_fourth_format(record: ScopeRecord, owner: &str) -> ScopeRecord {
+        let as_call_id = |done: &DoneIntent| DoneIntent {
+            is_call_id: true,
+            ..*done
+        };
+        ScopeRecord {
+            intents: record.intents.iter().map(as_call_id).collect(),
+            owner: Some(principal(owner)),
+            expires_ms: Some(1 << 41),
+            postponed_to_ms: Some(1 << 42),
+            ..record
+        }
+    }
+
+    #[test]
+    fn owner_expiry_and_call_ids_are_stored_only_from_the_fourth_format_on() {
+        let row = AnyRow::Record(scope("a"), of_fourth_format(record(None, 1), "p"));
+        assert_row(&row, "2a5c0a0161108380808a978ca303208180808a978ca3032a330a240a100707070707070707070707\
+             0707070707121008080808080808080808080808080808108380808a978ca3031801200132017038\
+             8080808080404080808080808001", "0561", "149d32018d54ca514da68cf7962b0ee4");
+        AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
     }
 
     #[test]
@@ -289,7 +389,7 @@ pub(crate) mod tests {
         let value = [255; VALUE_BYTES_MAX];
         assert_fits(&AnyRow::Record(
             scope.clone(),
-            record(Some(&value), INTENTS_KEPT),
+            of_fourth_format(record(Some(&value), INTENTS_KEPT), &"p".repeat(256)),
         ));
         ScopeRecord::from_message(record(None, INTENTS_KEPT + 1).to_message(&scope)).unwrap_err();
         assert_invalid::<Value, _>([vec![7; VALUE_BYTES_MAX + 1]]);

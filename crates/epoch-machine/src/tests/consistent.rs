@@ -7,7 +7,7 @@ use epoch_core::Principal;
 use super::{CheckResult, named};
 use crate::{AnyRow, Loader, SessionKey, SessionTotals, State, StateHeader, Tables, Usage};
 use crate::{
-    INTENTS_KEPT, QUEUE_MAX, RECORD_BYTES_MAX, SESSIONS_MAX, SPENT_IDS_KEPT, WAITS_MAX, grants_max,
+    INTENTS_KEPT, QUEUE_MAX, SESSIONS_MAX, SPENT_IDS_KEPT, WAITS_MAX, grants_max, record_bytes_max,
 };
 
 /// Rebuilds the state from its rows, with all of the loader's checks, and compares.
@@ -84,7 +84,7 @@ fn bounds(state: &State) -> CheckResult {
     let within = counts.sessions <= SESSIONS_MAX
         && state.grants_and_delays() <= grants_max(state.format())
         && counts.waits <= WAITS_MAX
-        && counts.record_bytes <= RECORD_BYTES_MAX
+        && counts.record_bytes <= record_bytes_max(state.format())
         && state
             .rows
             .records

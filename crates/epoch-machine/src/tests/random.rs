@@ -13,9 +13,9 @@ use crate::commands::{
     WriteRecord,
 };
 use crate::{
-    Command, GrantEvent, GrantEventKind, GrantTerms, IntentDigest, Limits, LockDelay, Metadata,
-    Outcome, Permission, Prefix, Scopes, SessionKey, State, StateEvent, TokenHash, TokenLabel, Ttl,
-    Value, Verbs, Wait,
+    Command, Format, GrantEvent, GrantEventKind, GrantTerms, IntentDigest, Limits, LockDelay,
+    Metadata, Outcome, Permission, Prefix, RecordTtl, Scopes, SessionKey, State, StateEvent,
+    TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
 };
 use trust::trust_command;
 
@@ -63,6 +63,10 @@ pub(super) struct Workload {
 
 impl Workload {
     pub(super) const CLIENTS: Self = Self::new(None, None);
+    pub(super) const NEWEST: Self = Self {
+        sweeps: true,
+        ..Self::CLIENTS
+    };
     pub(super) const PRINCIPALS: Self = Self::new(Some(12), None);
     pub(super) const OPERATORS: Self = Self::new(Some(2), Some(3));
 
@@ -196,7 +200,7 @@ impl CommandSource {
             162..166 => self.end_wait(random),
             166..170 => self.end_delay(random),
             170..176 => self.transfer(random),
-            176..186 => self.write(random),
+            176..186 => self.write(random, state.format()),
             186..190 => match random.of(&self.answered).cloned() {
                 Some(command) => command,
                 None => self.acquire(random),
@@ -343,13 +347,18 @@ impl CommandSource {
         })
     }
 
-    fn write(&mut self, random: &mut Random) -> Command {
+    fn write(&mut self, random: &mut Random, format: Format) -> Command {
         let (scope, session, epoch) = self.grant(random);
         let value = Value::new(&[u8::try_from(random.below(3)).unwrap(); 30]).ok();
         let value = value.filter(|_| !random.one_in(4));
         let id = IntentId::parse(&format!("intent {}", random.below(12))).unwrap();
         let intent = IntentDigest::of(&id, value.as_ref());
+        let is_fourth = format >= Format::FOURTH;
+        let ttl =
+            (is_fourth && value.is_some() && random.one_in(2)).then(|| 1_000 + random.below(2_000));
         Command::WriteRecord(WriteRecord {
+            ttl: ttl.map(|ms| RecordTtl::from_ms(ms).unwrap()),
+            is_call_id: is_fourth && random.one_in(2),
             scope,
             session,
             epoch,
@@ -492,6 +501,7 @@ fn operator_command(random: &mut Random) -> Command {
                     grants: limit(),
                     waits: limit(),
                     requests_per_second: limit(),
+                    record_bytes: None,
                     drill: None,
                 },
             })

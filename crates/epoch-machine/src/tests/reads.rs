@@ -6,7 +6,7 @@ use super::consistent::consistent;
 use super::machine::{LEADERSHIP, TestMachine, epoch, principal, scope};
 use super::scenarios::Scenario;
 use crate::commands::Revoke;
-use crate::{Command, Page, REMOVED_KEPT_MS, ScopeRecord, ScopeState, SessionItem, State, Verb};
+use crate::{Command, INTENT_KEPT_MS, Page, ScopeRecord, ScopeState, SessionItem, State, Verb};
 
 fn state_after(lines: &[&str]) -> State {
     Scenario::after(lines).machine.state
@@ -226,6 +226,9 @@ fn many_removed_records_are_forgotten_over_several_batches() {
             value: None,
             epoch: epoch(1),
             intents: [].into(),
+            owner: None,
+            expires_ms: None,
+            postponed_to_ms: None,
         };
         machine
             .state
@@ -233,7 +236,7 @@ fn many_removed_records_are_forgotten_over_several_batches() {
             .records
             .put(scope(&n.to_string()), record);
     }
-    machine.wall_ms += REMOVED_KEPT_MS + 1_000;
+    machine.wall_ms += INTENT_KEPT_MS + 1_000;
     for left in [1_500 - 1_024, 0] {
         machine.apply(Vec::new());
         assert_eq!(machine.state.counts().records, left);

@@ -105,3 +105,23 @@ fn a_new_incarnation_is_higher_and_signed_by_the_same_root_key() {
     let empty = restored(&empty_state(), current + 1, ROOT, 0);
     assert_eq!(empty.unwrap_err(), RestoreError::Empty);
 }
+
+#[test]
+fn a_restored_record_keeps_its_owner_and_expires_on_time() {
+    let scenario = Scenario::after(&[
+        "at 1000",
+        "put-bundle signed=root keys=1:1",
+        "repeat 2..4 raise-format {n}",
+        "open bot principal=bot",
+        "acquire bot a id=1",
+        "put bot a 1000+1 value=x ttl=5s",
+    ]);
+    let old = &scenario.machine.state;
+    let early = restored(old, 9, ROOT, 5_999).unwrap();
+    assert_eq!(early.record(&scope("a")), old.record(&scope("a")));
+    assert_eq!(early.record_usage(&"bot".parse().ok()).bytes, 66);
+    assert_eq!(
+        restored(old, 9, ROOT, 6_000).unwrap().record(&scope("a")),
+        None
+    );
+}

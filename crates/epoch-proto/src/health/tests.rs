@@ -274,3 +274,27 @@ fn grants_may_time_out_if_the_only_signer_has_a_very_slow_disk() {
         "node 2 leads, but grants may time out: certificates wait for the disk of node 3"
     );
 }
+
+#[test]
+fn deleted_records_are_their_own_finding_only_where_they_make_room() {
+    for (format, deleted_bytes, kind) in [
+        (4, 0, "records_near_limit"),
+        (4, 900, "record_intents_near_limit"),
+        (3, 900, "records_near_limit"),
+    ] {
+        let usage = crate::v1::RecordUsage {
+            bytes: 1_000,
+            deleted_bytes,
+            bytes_max: 1_200,
+            ..Default::default()
+        };
+        let health = assess(&StatusResponse {
+            format,
+            records_near_limit: vec![usage],
+            ..healthy()
+        });
+        assert_eq!(health.verdict, DEGRADED);
+        assert_eq!(health.findings[0].kind, kind);
+        assert!(health.findings[0].problem.contains("1000 bytes of 1.1 KiB"));
+    }
+}

@@ -81,6 +81,8 @@ impl RandomBatches {
                 value: Value::new(&vec![7; if draw == 30 { 4_096 } else { 30 }]).ok(),
                 expected_revision: None,
                 intent: None,
+                is_call_id: false,
+                ttl: None,
             }),
             _ => Command::Acquire(Acquire {
                 scope,

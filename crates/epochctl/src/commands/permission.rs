@@ -4,7 +4,7 @@ mod principal;
 mod token;
 
 use epoch_core::Reason;
-use epoch_proto::v1;
+use epoch_proto::{parse_size, rough_size, v1};
 
 use self::principal::PrincipalArg;
 use crate::args::Globals;
@@ -70,9 +70,16 @@ pub(crate) struct LimitsArgs {
     /// Requests a second, at each node.
     #[arg(long, value_name = "NUMBER", group = "limit")]
     rate: Option<u32>,
+    /// The size of its records, such as 64MiB. Default: half of the room that all others leave.
+    #[arg(long, value_name = "SIZE", group = "limit", value_parser = size)]
+    record_bytes: Option<u64>,
     /// Remove all limits.
-    #[arg(long, group = "limit", conflicts_with_all = ["sessions", "grants", "waits", "rate"])]
+    #[arg(long, group = "limit", conflicts_with_all = ["sessions", "grants", "waits", "rate", "record_bytes"])]
     none: bool,
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    parse_size(text).ok_or("write a whole number and a unit, as in 512KiB or 64MiB")
 }
 
 fn verb(text: &str) -> Result<String, &'static str> {
@@ -129,6 +136,7 @@ impl PermissionCommand {
                     grants: args.grants,
                     waits: args.waits,
                     requests_per_second: args.rate,
+                    record_bytes: args.record_bytes,
                 };
                 let request = v1::SetLimitsRequest {
                     principal: args.of.principal.into(),
@@ -181,7 +189,17 @@ fn principals_table(principals: &[v1::Principal]) -> String {
                 ("requests a second", limits.requests_per_second),
             ];
             let each = each.map(|(unit, limit)| Some(format!("{} {unit}", limit?)));
-            add("limits", joined(each.iter().flatten(), ", "), String::new());
+            let records = limits
+                .record_bytes
+                .map(|bytes| format!("{} of records", rough_size(bytes)));
+            add(
+                "limits",
+                joined(each.iter().flatten().chain(&records), ", "),
+                String::new(),
+            );
+        }
+        if let Some(bytes) = principal.record_bytes {
+            add("records", rough_size(bytes), String::new());
         }
     }
     aligned(rows)
@@ -215,6 +233,7 @@ mod tests {
                 requests_per_second: Some(50),
                 ..v1::Limits::default()
             }),
+            record_bytes: Some(1_536),
         };
         assert_eq!(
             principals_table(&[principal]),
@@ -222,7 +241,8 @@ mod tests {
              app        permission  every scope                       read\n\
              app        permission  a/…                               acquire,read\n\
              app        token       t1                                until 2023-11-14T22:13:20.000Z\n\
-             app        limits      2 sessions, 50 requests a second"
+             app        limits      2 sessions, 50 requests a second\n\
+             app        records     1.5 KiB"
         );
         assert!(principals_table(&[]).starts_with("no permissions"));
     }

@@ -1,15 +1,19 @@
 //! `record`: the value that is stored with a scope.
 
+mod clear;
+mod list;
+
 use std::path::PathBuf;
+use std::time::Duration;
 
 use epoch_core::{IntentId, Scope};
-use epoch_proto::v1;
+use epoch_proto::{CALL_ID_PREFIX, v1};
 
-use crate::args::Globals;
+use crate::args::{Globals, positive};
 use crate::commands::grant::GrantArgs;
 use crate::exit::{CliError, CliResult};
-use crate::files;
 use crate::output::{remark, remark_if_unknown, revision_text};
+use crate::{files, times};
 
 /// More than a node accepts, so that the node reports the limit; bounded against endless input.
 const VALUE_BYTES_MAX: usize = 16 * 1_024;
@@ -27,6 +31,10 @@ pub(crate) enum RecordCommand {
         /// A file whose bytes are the value.
         #[arg(long)]
         file: Option<PathBuf>,
+        /// The record expires after this time, from 1s to 365d, but not under a grant that is held
+        /// then. Default: never.
+        #[arg(long, value_name = "DURATION", value_parser = positive)]
+        ttl: Option<Duration>,
     },
     /// Read the record; this needs no grant. Prints the raw value, or JSON with `-o json`.
     Get {
@@ -35,6 +43,11 @@ pub(crate) enum RecordCommand {
     },
     /// Delete the record, as the scope's current holder.
     Delete(RecordWriteArgs),
+    /// List the records under a prefix, without their values.
+    List(list::RecordListArgs),
+    /// Delete the records under a prefix. It acquires each scope for a moment, and skips those that
+    /// are held.
+    Clear(clear::RecordClearArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -52,13 +65,18 @@ pub(crate) struct RecordWriteArgs {
 impl RecordCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         match self {
-            Self::Put { write, value, file } => {
+            Self::Put {
+                write,
+                value,
+                file,
+                ttl,
+            } => {
                 let value = match (value, file) {
                     (Some(text), _) if text != "-" => text.into_bytes(),
                     (_, Some(path)) => files::read_file(&path, "value", VALUE_BYTES_MAX)?,
                     (_, None) => files::read_stdin("value", VALUE_BYTES_MAX)?,
                 };
-                write.put(cli, value).await
+                write.put(cli, value, ttl).await
             }
             Self::Get { scope } => {
                 let request = v1::GetRecordRequest {
@@ -72,18 +90,21 @@ impl RecordCommand {
                 cli.printer.raw(&record, value)
             }
             Self::Delete(write) => write.delete(cli).await,
+            Self::List(args) => args.run(cli).await,
+            Self::Clear(args) => Box::pin(args.run(cli)).await,
         }
     }
 }
 
 impl RecordWriteArgs {
-    async fn put(self, cli: &Globals, value: Vec<u8>) -> CliResult {
+    async fn put(self, cli: &Globals, value: Vec<u8>, ttl: Option<Duration>) -> CliResult {
         let (intent, failed) = intent(self.intent);
         let request = v1::PutRecordRequest {
             scope: self.grant.scope.into(),
             epoch: self.grant.epoch.get(),
             session_id: self.grant.session.id()?,
             value,
+            ttl: ttl.map(times::to_api),
             expected_revision: self.expected_revision,
             intent_id: Some(intent),
         };
@@ -112,7 +133,8 @@ impl RecordWriteArgs {
 
 /// The intent id, and an error mapping that names it if the outcome is unknown.
 fn intent(given: Option<IntentId>) -> (String, impl FnOnce(epoch_client::Error) -> CliError) {
-    let id = given.map_or_else(|| uuid::Uuid::new_v4().to_string(), |id| id.to_string());
+    let call_id = || format!("{CALL_ID_PREFIX}{}", uuid::Uuid::new_v4());
+    let id = given.map_or_else(call_id, |id| id.to_string());
     let advice = format!("the outcome is unknown; retry with --intent {id}");
     (id, remark_if_unknown(advice))
 }

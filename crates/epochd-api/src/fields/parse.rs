@@ -7,8 +7,8 @@ use epoch_core::{
     SessionId, is_placeholder,
 };
 use epoch_machine::{
-    GrantTerms, LockDelay, Metadata, Prefix, SCOPES_MAX, Scopes, ScopesError, Ttl, Verb, Verbs,
-    VerbsError, Wait,
+    GrantTerms, LockDelay, Metadata, Prefix, RecordTtl, RecordTtlError, SCOPES_MAX, Scopes,
+    ScopesError, Ttl, Verb, Verbs, VerbsError, Wait,
 };
 use epoch_proto::duration;
 use prost_types::Duration;
@@ -121,6 +121,11 @@ pub(crate) fn ttl(ttl: Option<&Duration>) -> Result<Ttl> {
     let ttl = ttl.ok_or("it is missing; give a duration from 1 s to 24 h");
     let ms = duration::to_ms(ttl.in_field("ttl")?).ok_or("it must be from 1 s to 24 h");
     Ttl::from_ms(ms.in_field("ttl")?).in_field("ttl")
+}
+
+pub(crate) fn record_ttl(ttl: &Duration) -> Result<RecordTtl> {
+    let ms = duration::to_ms(ttl).ok_or(RecordTtlError);
+    ms.and_then(RecordTtl::from_ms).in_field("ttl")
 }
 
 pub(crate) fn stall_limit(limit: Option<&Duration>) -> Result<Option<Ttl>> {

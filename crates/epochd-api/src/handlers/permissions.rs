@@ -129,13 +129,17 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::SET_LIMITS, AccessTarget::Nothing)?;
         let limits = limits_of(request.limits.as_ref(), self.node.state.read().format());
+        let record_bytes = limits.record_bytes;
+        if record_bytes.is_some() {
+            self.require_format(Format::FOURTH, "record_bytes", "a limit on records")?;
+        }
         let command = SetLimits {
             by,
             principal,
             limits,
         };
         self.operate(command).await?;
-        Ok(v1::SetLimitsResponse {})
+        Ok(v1::SetLimitsResponse { record_bytes })
     }
 
     pub(crate) async fn list_permissions(
@@ -174,6 +178,7 @@ fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
         grants: limits.grants,
         waits: limits.waits,
         requests_per_second: limits.requests_per_second,
+        record_bytes: limits.record_bytes,
         drill: limits_marker(format),
     }
 }
@@ -188,6 +193,7 @@ pub(crate) fn permission_messages(state: &State, principal: &Principal) -> Vec<v
 
 fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
     let limits = state.limits(principal);
+    let record_bytes = state.record_usage(&Some(principal.clone())).bytes as u64;
     v1::Principal {
         principal: principal.to_string(),
         permissions: permission_messages(state, principal),
@@ -204,7 +210,9 @@ fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
             grants: limits.grants,
             waits: limits.waits,
             requests_per_second: limits.requests_per_second,
+            record_bytes: limits.record_bytes,
         }),
+        record_bytes: (record_bytes > 0).then_some(record_bytes),
     }
 }
 

@@ -1,48 +1,53 @@
 //! Records: one small value for each scope, which only the scope's current grant may write.
 
-use epoch_core::{Epoch, Scope, SessionId};
-use epoch_machine::commands::WriteRecord;
-use epoch_machine::{IntentDigest, Outcome, Value};
-use epoch_proto::v1;
+use epoch_core::{IntentId, Reason, Scope};
+use epoch_machine::commands::{Sweep, WriteRecord};
+use epoch_machine::{Format, IntentDigest, Outcome, ScopeRecord, State, Value};
+use epoch_proto::{CALL_ID_PREFIX, v1};
 
 use crate::auth::access::AccessTarget;
 use crate::auth::needs::Rpc;
 use crate::context::Api;
-use crate::error::{Result, unexpected};
+use crate::error::{ApiError, Result, unexpected};
+use crate::fields::page;
 use crate::fields::parse::{self, InField as _};
 use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
-
-/// A parsed put or delete.
-struct RecordWrite {
-    scope: Scope,
-    session: SessionId,
-    epoch: Epoch,
-    /// `None` deletes the record.
-    value: Option<Value>,
-    expected_revision: Option<u64>,
-    intent: Option<IntentDigest>,
-}
 
 impl Api {
     pub(crate) async fn put_record(
         &self,
         request: v1::PutRecordRequest,
     ) -> Result<v1::PutRecordResponse> {
-        let value = Some(Value::new(&request.value).in_field("value")?);
-        let write = RecordWrite {
-            intent: intent(request.intent_id.as_deref(), value.as_ref())?,
+        let value = Value::new(&request.value).in_field("value")?;
+        let ttl = request.ttl.as_ref().map(parse::record_ttl).transpose()?;
+        let id = request
+            .intent_id
+            .as_deref()
+            .map(parse::intent_id)
+            .transpose()?;
+        let write = WriteRecord {
+            intent: id.as_ref().map(|id| match ttl {
+                Some(_) => IntentDigest::of_expiring(id, &value),
+                None => IntentDigest::of(id, Some(&value)),
+            }),
+            is_call_id: id.as_ref().is_some_and(is_call_id),
             scope: parse::scope(&request.scope)?,
             session: parse::session_id(&request.session_id)?,
             epoch: parse::epoch(request.epoch)?,
             expected_revision: request.expected_revision,
-            value,
+            value: Some(value),
+            ttl,
         };
         forward_unless_leader!(self, request);
         match self.write_record(rpcs::PUT_RECORD, write).await? {
             Outcome::RecordWritten {
                 revision, replayed, ..
-            } => Ok(v1::PutRecordResponse { revision, replayed }),
+            } => Ok(v1::PutRecordResponse {
+                revision,
+                replayed,
+                ttl: request.ttl,
+            }),
             other => Err(unexpected(&other)),
         }
     }
@@ -51,13 +56,20 @@ impl Api {
         &self,
         request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse> {
-        let write = RecordWrite {
-            intent: intent(request.intent_id.as_deref(), None)?,
+        let id = request
+            .intent_id
+            .as_deref()
+            .map(parse::intent_id)
+            .transpose()?;
+        let write = WriteRecord {
+            intent: id.as_ref().map(|id| IntentDigest::of(id, None)),
+            is_call_id: id.as_ref().is_some_and(is_call_id),
             scope: parse::scope(&request.scope)?,
             session: parse::session_id(&request.session_id)?,
             epoch: parse::epoch(request.epoch)?,
             expected_revision: request.expected_revision,
             value: None,
+            ttl: None,
         };
         forward_unless_leader!(self, request);
         match self.write_record(rpcs::DELETE_RECORD, write).await? {
@@ -74,49 +86,138 @@ impl Api {
         }
     }
 
-    async fn write_record(&self, rpc: Rpc, write: RecordWrite) -> Result<Outcome> {
-        let scope = write.scope;
-        let session = write.session;
-        let epoch = write.epoch;
-        self.admit_in(&session, rpc, AccessTarget::Scope(&scope))?;
-        let current = self
-            .node
-            .state
-            .read()
-            .current_grant(&scope, &session, epoch);
-        if let Ok(grant) = current {
-            self.claim(&grant);
-        }
-        let command = WriteRecord {
+    async fn write_record(&self, rpc: Rpc, mut write: WriteRecord) -> Result<Outcome> {
+        let WriteRecord {
             scope,
             session,
             epoch,
-            value: write.value,
-            expected_revision: write.expected_revision,
-            intent: write.intent,
-        };
-        self.propose(command).await
+            ..
+        } = &write;
+        self.admit_in(session, rpc, AccessTarget::Scope(scope))?;
+        if write.ttl.is_some() {
+            self.require_format(Format::FOURTH, "ttl", "a record's lifetime")?;
+        }
+        let current = self.node.state.read().current_grant(scope, session, *epoch);
+        if let Ok(grant) = current {
+            self.claim(&grant);
+        }
+        // Earlier formats keep a call's id as any other intent.
+        write.is_call_id &= self.node.state.read().format() >= Format::FOURTH;
+        match self.propose(write.clone()).await {
+            // Before format 4, a full cluster refuses a delete whose intent is larger than the value.
+            // The refusal shows that it is no replay, and without the intent it needs no room.
+            Err(error) if error.reason == Reason::RecordLimit && write.value.is_none() => {
+                write.intent = None;
+                self.propose(write).await
+            }
+            result => result,
+        }
     }
 
     pub(crate) async fn get_record(&self, request: v1::GetRecordRequest) -> Result<v1::Record> {
         let scope = parse::scope(&request.scope)?;
         forward_unless_leader!(self, request);
-        self.admit(rpcs::GET_RECORD, AccessTarget::Scope(&scope))?;
-        self.confirm_read(rpcs::GET_RECORD, AccessTarget::Scope(&scope))
-            .await?;
-        let state = self.node.state.read();
-        let record = state.record(&scope);
-        let found = record.and_then(|record| Some((record, record.value.as_ref()?)));
+        let target = AccessTarget::Scope(&scope);
+        self.admit(rpcs::GET_RECORD, target)?;
+        self.confirm_read(rpcs::GET_RECORD, target).await?;
+        let read = |state: &State, check: &mut ExpiryCheck| {
+            let record = state.record(&scope).filter(|record| record.value.is_some());
+            record
+                .inspect(|record| check.add(state, &scope, record))
+                .cloned()
+        };
+        let record = self.read_unexpired(rpcs::GET_RECORD, target, read).await?;
+        let record = record.as_ref();
         Ok(v1::Record {
             scope: request.scope,
-            value: found.map(|(_, value)| value.as_bytes().to_vec()),
-            revision: found.map_or(0, |(record, _)| record.revision.get()),
-            epoch: found.map(|(record, _)| record.epoch.get()),
+            value: record.and_then(|record| Some(record.value.as_ref()?.as_bytes().to_vec())),
+            revision: record.map_or(0, |record| record.revision.get()),
+            epoch: record.map(|record| record.epoch.get()),
+            expires_ms: record.and_then(|record| record.expires_ms),
         })
+    }
+
+    pub(crate) async fn list_records(
+        &self,
+        request: v1::ListRecordsRequest,
+    ) -> Result<v1::ListRecordsResponse> {
+        let prefix = parse::prefix(&request.prefix)?;
+        let limit = parse::rows("limit", request.limit)?;
+        let after = page::decode(request.page.as_deref())?;
+        self.reserve_large_reply().await?;
+        forward_unless_leader!(self, request);
+        let target = AccessTarget::Prefix(prefix);
+        self.admit(rpcs::LIST_RECORDS, target)?;
+        let _turn = self.confirm_scan(rpcs::LIST_RECORDS, target).await?;
+        let read = |state: &State, check: &mut ExpiryCheck| {
+            let found = state.list_records(prefix, after.as_ref(), limit);
+            for (scope, record) in &found.items {
+                check.add(state, scope, record);
+            }
+            v1::ListRecordsResponse {
+                records: found.items.into_iter().map(record_info).collect(),
+                next_page: found.next.map(page::encode),
+            }
+        };
+        self.read_unexpired(rpcs::LIST_RECORDS, target, read).await
+    }
+
+    /// Replicated time stands still on an idle cluster. If `read` finds a record that has expired in
+    /// real time, this commits the time and reads again. Only hiding the record would be wrong: a
+    /// later leader with a slower clock could show it again.
+    async fn read_unexpired<T>(
+        &self,
+        rpc: Rpc,
+        target: AccessTarget<'_>,
+        read: impl Fn(&State, &mut ExpiryCheck) -> T,
+    ) -> Result<T> {
+        let mut check = ExpiryCheck {
+            real_ms: self.node.known_ms(),
+            may_have_expired: false,
+        };
+        let found = read(&self.node.state.read(), &mut check);
+        if !check.may_have_expired {
+            return Ok(found);
+        }
+        if check.real_ms.is_none() {
+            let why =
+                "the nodes' clocks do not agree, so it is unknown whether a record has expired";
+            return Err(ApiError::new(Reason::ClockUntrusted, why));
+        }
+        Box::pin(self.propose(Sweep)).await?;
+        self.readmit(rpc, target)?;
+        Ok(read(&self.node.state.read(), &mut check))
     }
 }
 
-fn intent(id: Option<&str>, value: Option<&Value>) -> Result<Option<IntentDigest>> {
-    let id = id.map(parse::intent_id).transpose()?;
-    Ok(id.map(|id| IntentDigest::of(&id, value)))
+/// Compares the records of one read with real time.
+struct ExpiryCheck {
+    /// `None` while the leader does not know the time.
+    real_ms: Option<u64>,
+    may_have_expired: bool,
+}
+
+impl ExpiryCheck {
+    fn add(&mut self, state: &State, scope: &Scope, record: &ScopeRecord) {
+        self.may_have_expired |= state.has_expired(scope, record, self.real_ms.unwrap_or(u64::MAX));
+    }
+}
+
+fn is_call_id(id: &IntentId) -> bool {
+    id.as_str().starts_with(CALL_ID_PREFIX)
+}
+
+fn record_info((scope, record): (&Scope, &ScopeRecord)) -> v1::RecordInfo {
+    v1::RecordInfo {
+        scope: scope.to_string(),
+        revision: record.revision.get(),
+        epoch: record.epoch.get(),
+        size: record
+            .value
+            .as_ref()
+            .map_or(0, |value| value.as_bytes().len() as u64),
+        written_ms: record.written_ms(),
+        expires_ms: record.expires_ms,
+        principal: record.owner.as_ref().map(ToString::to_string),
+    }
 }

@@ -8,8 +8,11 @@ use serde_json::{Value, json};
 use super::proto::{Field, Proto};
 
 const DURATION: &str = ".google.protobuf.Duration";
-/// The one list that JSON leaves out when it is empty.
-const LOST: (&str, &str) = ("KeepAliveResponse", "lost");
+/// The lists that JSON leaves out when they are empty.
+const OMITTED_IF_EMPTY: [(&str, &str); 2] = [
+    ("KeepAliveResponse", "lost"),
+    ("StatusResponse", "records_near_limit"),
+];
 
 pub(super) fn reference(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
@@ -31,7 +34,9 @@ pub(super) fn shared(proto: &Proto) -> Value {
         let is_input = proto.is_input(name);
         let is_required = |field: &Field| match is_input {
             true => field.is_required(),
-            false => !may_be_unset(field) && (name.as_str(), field.name()) != LOST,
+            false => {
+                !may_be_unset(field) && !OMITTED_IF_EMPTY.contains(&(name.as_str(), field.name()))
+            }
         };
         let schema = |field: &Field| match may_be_unset(field) && field.message() != DURATION {
             true => json!({"anyOf": [of_field(proto, field), {"type": "null"}]}),

@@ -30,6 +30,8 @@ const IDLE_TICK: Duration = Duration::from_millis(100);
 /// A longer gap between ticks means that the process was paused. Well below the silence after which
 /// a paused leader is deposed anyway.
 const GAP_MAX: Duration = Duration::from_millis(250);
+/// How long the removal of an expired record waits for an ordinary log entry.
+const REMOVAL_LATE_MS: u64 = 1_000;
 
 /// Never returns. Each event comes with its log index; `None` means that this node has skipped a
 /// part of the log.
@@ -90,7 +92,7 @@ fn end_due(node: &Arc<Node>) {
     spawn(DueTimers::Waits(waits));
     spawn(DueTimers::Abandoned(abandoned));
     spawn(DueTimers::LockDelays(delays));
-    if node.state.read().needs_sweep()
+    if needs_sweep(node)
         && let Ok(only_sweep) = Arc::clone(&node.sweeping).try_lock_owned()
     {
         let node = Arc::clone(node);
@@ -101,10 +103,17 @@ fn end_due(node: &Arc<Node>) {
     }
 }
 
+/// Every log entry removes expired records, so only an idle cluster needs a sweep for them.
+fn needs_sweep(node: &Node) -> bool {
+    let due_ms = node.state.read().record_removal_due_ms();
+    let is_late = |due_ms: u64| node.known_ms() > Some(due_ms.saturating_add(REMOVAL_LATE_MS));
+    due_ms.is_some_and(is_late) || node.state.read().needs_sweep()
+}
+
 /// Ends what ended sessions still own, a log entry at a time. One entry ends a bounded number of
 /// grants and waits, so a larger session is dead at once, and its rows go later.
 async fn sweep(node: &Node, leadership: Leadership) {
-    while node.serving() == Some(leadership) && node.state.read().needs_sweep() {
+    while node.serving() == Some(leadership) && needs_sweep(node) {
         let begun = clock::boot();
         if node.commit(leadership, vec![Sweep.into()]).await.is_err() {
             return;

@@ -82,6 +82,10 @@ metrics_table! {
         sessions "epochd_sessions" "Live sessions";
         waits "epochd_waits" "Acquires that wait in a queue";
         scope_rows "epochd_scope_rows" "Rows of scopes, held or not yet forgotten";
+        records "epochd_records" "Records, with the deleted ones that still remember intents";
+        record_bytes "epochd_record_bytes" "Size of those records, as their limits count it";
+        records_full "epochd_records_full_ratio"
+            "How full the fullest limit on records is, the cluster's or a principal's: 0 to 1";
         snapshot_index "epochd_snapshot_index" "The log index of the newest snapshot";
         checkpoint_index "epochd_checkpoint_index"
             "The log index of the last checkpoint, or of the state this process started with";
@@ -255,6 +259,8 @@ impl Metrics {
         for (gauge, count) in [
             (&self.grants_held, counts.grants),
             (&self.sessions, counts.sessions),
+            (&self.records, counts.records),
+            (&self.record_bytes, counts.record_bytes),
             (&self.scope_rows, counts.rows),
             (&self.waits, counts.waits),
             (&self.followers_stalled, figures.stalled),

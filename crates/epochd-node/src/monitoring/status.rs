@@ -6,6 +6,7 @@ use epoch_machine::KeyStatus;
 use epoch_proto::raft::{HistoryFinding, TlsValidity};
 use epoch_proto::{health, v1};
 
+use super::record_room;
 use crate::node::Node;
 
 impl Node {
@@ -15,6 +16,8 @@ impl Node {
         let dropped = self.program.dropped_log_lines();
         self.metrics.log_lines_dropped.absolute(dropped);
         self.metrics.set_consensus(&self.consensus);
+        let fullest = record_room::fullest_ratio(&self.state.read());
+        self.metrics.records_full.set(fullest);
         self.metrics.render()
     }
 
@@ -54,6 +57,7 @@ impl Node {
         // Release the state's lock before `readiness` takes it again: with an apply queued between
         // two read locks, the node would deadlock.
         let format = self.state.read().format();
+        let records_near_limit = record_room::near_limit(&self.state.read(), caller);
         // The evidence names a scope, which may be another tenant's.
         let rollback =
             self.rollback()
@@ -77,6 +81,7 @@ impl Node {
             health: None,
             history: self.history_status(),
             half_removed: self.half_removed(),
+            records_near_limit,
         };
         status.health = Some(health::assess(&status));
         status

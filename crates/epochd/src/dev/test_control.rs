@@ -149,6 +149,8 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
             value: None,
             expected_revision: None,
             intent: Some(IntentDigest { id, payload: id }),
+            is_call_id: false,
+            ttl: None,
         })
     };
     try_join_all((0..INTENTS_KEPT).map(|_| apply(leader, delete()))).await?;

@@ -326,6 +326,8 @@ fn commands_of_sessions() -> Vec<Command> {
             expected_revision: Some(0),
             intent: Some(IntentDigest::of(&intent, Some(&value))),
             value: Some(value),
+            is_call_id: false,
+            ttl: None,
         }),
         Command::Transfer(Transfer {
             scope: scope(),

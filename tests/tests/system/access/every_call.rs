@@ -30,7 +30,7 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
         (_, "Session", "List" | "Close") | (_, "Trust", "Keys") | (_, "Cluster", "Status") => None,
         (
             Some("reader" | "colleague"),
-            "Epoch" | "Record" | "History",
+            "Epoch" | "Record" | "RecordList" | "History",
             "Get" | "List" | "Watch",
         ) => None,
         (_, "Session", "KeepAlive" | "Get")

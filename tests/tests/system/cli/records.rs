@@ -3,8 +3,11 @@
 use std::fs::{self, File};
 
 use anyhow::{Result, ensure};
+use epoch_tests::cluster::{Cluster, array, number};
 use epoch_tests::command_line::Subprocess;
 use epoch_tests::shell::Shell;
+use epoch_tests::wait;
+use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_is_put_read_and_deleted_by_its_holder_only() -> Result<()> {
@@ -62,5 +65,89 @@ async fn a_record_is_put_read_and_deleted_by_its_holder_only() -> Result<()> {
         record.get("value").is_none() && record["revision"] == 0,
         "{record}"
     );
+    shell.cluster.unharmed()
+}
+
+async fn listed(shell: &Shell, options: &str) -> Result<Vec<serde_json::Value>> {
+    let page = shell.json(format!("record list {options}")).await?;
+    let records = array(&page, "records")?.iter();
+    Ok(records.map(|record| record["scope"].clone()).collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_cluster_shows_no_expired_record_and_keeps_no_row_of_one_time_jobs() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    let session = shell.session("a").await?;
+    let client = shell.http()?;
+    for (path, field) in [("/v1/record", "scope"), ("/v1/records", "prefix")] {
+        let held = shell.acquire("s", &session).await?;
+        shell
+            .json(format!("record put s {held} x --ttl 1s"))
+            .await?;
+        let expires_ms = number(&shell.json("record get s").await?, "expires_ms")?;
+        shell.json(format!("release s {held}")).await?;
+        // The node estimates the time. The margin ends well before it would sweep by itself.
+        wait::until("the lifetime is over", async || {
+            let now_ms = std::time::UNIX_EPOCH.elapsed()?.as_millis();
+            ensure!(now_ms > u128::from(expires_ms) + 100);
+            Ok(())
+        })
+        .await?;
+        let read = client.get(path, &[(field, "s")]).await?.ok()?;
+        ensure!(
+            read["revision"] == 0 || read["records"] == json!([]),
+            "{read}"
+        );
+    }
+
+    let held = shell.acquire("deleted", &session).await?;
+    shell.json(format!("record put deleted {held} x")).await?;
+    shell.json(format!("record delete deleted {held}")).await?;
+    let held = shell.acquire("unread", &session).await?;
+    shell
+        .json(format!("record put unread {held} x --ttl 1s --intent i"))
+        .await?;
+    for (ttl, code) in [("0s", 2), ("999ms", 1), ("900d", 1)] {
+        let put = format!("record put unread {held} x --ttl {ttl}");
+        shell.run(put).await?.exits(code, &["ttl"])?;
+    }
+    assert_eq!(shell.cluster.metric(1, "epochd_records").await?, 2);
+    shell.json(format!("session close {session}")).await?;
+    wait::until("no row is left", async || {
+        ensure!(shell.cluster.metric(1, "epochd_record_bytes").await? == 0);
+        Ok(())
+    })
+    .await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_3_lists_and_clears_records_and_refuses_the_new_options_by_name() -> Result<()> {
+    let mut shell = Shell::start(Cluster::init_single_as(&["--format", "3"])?).await?;
+    let session = shell.session("a").await?;
+    for scope in ["jobs/1", "jobs/2", "jobs/held", "other"] {
+        let held = shell.acquire(scope, &session).await?;
+        shell.json(format!("record put {scope} {held} x")).await?;
+        shell.json(format!("release {scope} {held}")).await?;
+    }
+    let held = shell.acquire("jobs/held", &session).await?;
+    let put = format!("record put jobs/held {held} x --ttl 1h");
+    for command in [&*put, "permission limits a --record-bytes 1MiB"] {
+        shell.run(command).await?.exits(1, &["needs format 4"])?;
+    }
+    let first = shell.json("record list --prefix jobs/ --limit 2").await?;
+    let rest = format!(
+        "--prefix jobs/ --page {}",
+        epoch_tests::cluster::text(&first, "next_page")?
+    );
+    assert_eq!(listed(&shell, &rest).await?, ["jobs/held"]);
+
+    let clear = "record clear --prefix jobs/";
+    shell.run(clear).await?.exits(2, &["3 records", "--yes"])?;
+    let old = shell.json(format!("{clear} --older-than 1h --yes")).await?;
+    assert_eq!(old["deleted"], 0);
+    let all = shell.json(format!("{clear} --parallel 2 --yes")).await?;
+    assert_eq!(all, json!({"deleted": 2, "skipped": 1}));
+    assert_eq!(listed(&shell, "--limit 9").await?, ["jobs/held", "other"]);
     shell.cluster.unharmed()
 }

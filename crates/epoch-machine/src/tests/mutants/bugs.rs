@@ -198,6 +198,9 @@ pub(super) fn lets_an_old_holder_write(step: &mut Mutation<'_>) {
                 value: value.clone(),
                 epoch: *epoch,
                 intents: old.map_or_else(Arc::default, |old| old.intents),
+                owner: None,
+                expires_ms: None,
+                postponed_to_ms: None,
             };
             state.rows.records.put(scope.clone(), record);
             *outcome = Outcome::RecordWritten {
@@ -225,6 +228,24 @@ pub(super) fn executes_an_intent_again(step: &mut Mutation<'_>) {
             state.rows.records.put(scope.clone(), record);
         }
     });
+}
+
+pub(super) fn ignores_a_records_ttl(step: &mut Mutation<'_>) {
+    for command in &mut step.batch.commands {
+        if let Command::WriteRecord(write) = command {
+            write.ttl = None;
+        }
+    }
+    step.apply();
+}
+
+pub(super) fn expires_a_record_under_its_holder(step: &mut Mutation<'_>) {
+    step.apply();
+    for (name, record) in step.state.rows.records.clone().iter() {
+        if record.postponed_to_ms.is_some() {
+            step.state.rows.records.remove(name);
+        }
+    }
 }
 
 pub(super) fn forgets_an_intent(step: &mut Mutation<'_>) {

@@ -1,4 +1,7 @@
 //! Records, rebuilt from the outcomes of writes.
+//!
+//! The model has only what a caller can observe. It drops a record the moment that it expires, so it
+//! also shows that nothing depends on when the state machine removes the row.
 
 use std::collections::BTreeMap;
 
@@ -7,116 +10,173 @@ use epoch_core::{Epoch, Scope};
 use super::{CheckResult, Transition};
 use crate::commands::WriteRecord;
 use crate::{
-    Command, DoneIntent, GrantEventKind, INTENTS_KEPT, Outcome, REMOVED_KEPT_MS, ScopeRecord,
-    State, StateEvent,
+    Command, DoneIntent, Format, GrantEventKind, INTENT_KEPT_MS, INTENTS_KEPT, Outcome, State,
+    StateEvent, Value,
 };
 
 #[derive(Debug, PartialEq, Eq)]
+struct ModelRecord {
+    revision: Epoch,
+    value: Option<Value>,
+    epoch: Epoch,
+    intents: Vec<DoneIntent>,
+    expires_ms: Option<u64>,
+}
+
+impl ModelRecord {
+    /// From format 4 on. `held` is the epoch of the scope's current grant.
+    fn exists(&self, now_ms: u64, held: Option<Epoch>) -> bool {
+        let lasts_at = |time_ms| {
+            let is_repeatable = |done: &DoneIntent| !done.is_call_id && is_young(done, time_ms);
+            self.expires_ms.is_none_or(|end_ms| time_ms < end_ms)
+                && (self.value.is_some() || self.intents.iter().any(is_repeatable))
+        };
+        lasts_at(now_ms)
+            || held.is_some_and(|held| held == self.epoch || lasts_at(held.get() >> 10))
+    }
+}
+
+fn is_young(done: &DoneIntent, now_ms: u64) -> bool {
+    now_ms < (done.revision.get() >> 10) + INTENT_KEPT_MS
+}
+
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct RecordModel {
-    records: BTreeMap<Scope, ScopeRecord>,
+    records: BTreeMap<Scope, ModelRecord>,
+    format: Format,
+    now_ms: u64,
 }
 
 impl RecordModel {
     pub(super) fn of(state: &State) -> Self {
-        let records = state
-            .rows
-            .records
-            .iter()
-            .map(|(scope, row)| (scope.clone(), row.clone()));
-        let records = records.collect();
-        Self { records }
+        let records = state.records().filter_map(|(scope, _)| {
+            let row = state.record(scope)?;
+            let record = ModelRecord {
+                revision: row.revision,
+                value: row.value.clone(),
+                epoch: row.epoch,
+                intents: row.intents.to_vec(),
+                expires_ms: row.expires_ms,
+            };
+            Some((scope.clone(), record))
+        });
+        Self {
+            records: records.collect(),
+            format: state.format(),
+            now_ms: state.now_ms(),
+        }
     }
 
     pub(super) fn follow(&mut self, step: &Transition<'_>) -> CheckResult {
-        let forgotten = step.after.now_ms().saturating_sub(REMOVED_KEPT_MS) << 10;
-        self.records
-            .retain(|_, record| record.value.is_some() || record.revision.get() > forgotten);
+        self.now_ms = step.after.now_ms();
+        if self.format < Format::FOURTH {
+            let forgotten = self.now_ms.saturating_sub(INTENT_KEPT_MS) << 10;
+            self.records
+                .retain(|_, record| record.value.is_some() || record.revision.get() > forgotten);
+        }
         for (command, outcome) in step.results() {
-            if let Command::WriteRecord(WriteRecord { scope, epoch, .. }) = command
-                && let Outcome::RecordWritten { .. } = outcome
-            {
-                let was_held = step
-                    .before
-                    .held(scope)
-                    .is_some_and(|held| held.epoch == *epoch);
-                let in_this_entry = step.events.iter().any(|event| {
-                    matches!(event, StateEvent::Grant(change) if change.kind != GrantEventKind::Revoked
-                        && (&change.scope, change.epoch) == (scope, *epoch))
-                });
-                ensure!(was_held || in_this_entry, "{command:?} has no grant");
-                let possible = self.write(command, outcome).is_some();
-                ensure!(possible, "{command:?} cannot result in {outcome:?}");
+            match (command, outcome) {
+                (Command::RaiseFormat(raise), Outcome::Done { .. }) => self.format = raise.to,
+                (Command::WriteRecord(write), Outcome::RecordWritten { .. }) => {
+                    ensure!(has_grant(step, write), "{command:?} has no grant");
+                    let possible = self.write(write, outcome).is_some();
+                    ensure!(possible, "{command:?} cannot result in {outcome:?}");
+                }
+                _ => {}
             }
+        }
+        if self.format >= Format::FOURTH {
+            self.records.retain(|scope, record| {
+                let held = step.after.held(scope).map(|held| held.epoch);
+                let made_room = record.value.is_none() && has_made_room(step, scope);
+                record.exists(self.now_ms, held) && !made_room
+            });
         }
         ensure!(*self == Self::of(step.after), "expected {self:?}");
         Ok(())
     }
 
     /// `None` when the write cannot have had this outcome.
-    fn write(&mut self, command: &Command, outcome: &Outcome) -> Option<()> {
-        let (
-            Command::WriteRecord(WriteRecord {
-                scope,
-                epoch,
-                value,
-                expected_revision,
-                intent,
-                ..
-            }),
-            Outcome::RecordWritten {
-                revision,
-                had_effect,
-                replayed,
-            },
-        ) = (command, outcome)
+    fn write(&mut self, write: &WriteRecord, outcome: &Outcome) -> Option<()> {
+        let Outcome::RecordWritten {
+            revision,
+            had_effect,
+            replayed,
+        } = *outcome
         else {
             return None;
         };
-        let old = self.records.get(scope);
-        let mut intents: Vec<DoneIntent> =
-            old.map_or(Vec::new(), |old| old.intents.iter().copied().collect());
-        let known =
-            intent.and_then(|intent| intents.iter().find(|done| done.intent.id == intent.id));
-        if *replayed {
-            let known = known?;
-            let same = DoneIntent {
-                intent: (*intent)?,
-                revision: Epoch::new(*revision).ok()?,
-                had_effect: *had_effect,
-            };
-            return (*known == same).then_some(());
+        let expires = self.format >= Format::FOURTH;
+        let last = self.records.get(&write.scope);
+        let old = last.filter(|old| !expires || old.exists(self.now_ms, Some(write.epoch)));
+        let is_same_grant = old.is_some_and(|old| old.epoch == write.epoch);
+        let mut intents = old.map_or(Vec::new(), |old| old.intents.clone());
+        if expires {
+            intents
+                .retain(|done| is_young(done, self.now_ms) && (is_same_grant || !done.is_call_id));
         }
-        let current = old.map_or(0, |old| {
-            if old.value.is_some() {
-                old.revision.get()
-            } else {
-                0
-            }
-        });
+        let known = write
+            .intent
+            .and_then(|intent| intents.iter().find(|done| done.intent.id == intent.id));
+        if replayed {
+            let first = (known?.intent, known?.revision.get(), known?.had_effect);
+            return (first == (write.intent?, revision, had_effect)).then_some(());
+        }
+        let current = old
+            .filter(|old| old.value.is_some())
+            .map_or(0, |old| old.revision.get());
         let fits = known.is_none()
-            && expected_revision.is_none_or(|expected| expected == current)
-            && *had_effect == (value.is_some() || current > 0);
+            && write
+                .expected_revision
+                .is_none_or(|expected| expected == current)
+            && had_effect == (write.value.is_some() || current > 0);
         if !fits {
             return None;
         }
-        if !had_effect && intent.is_none() {
+        if !had_effect && write.intent.is_none() {
             return Some(());
         }
-        let rises = old.is_none_or(|old| *revision > old.revision.get());
-        let revision = Epoch::new(*revision).ok()?;
-        intents.extend(intent.map(|intent| DoneIntent {
+        let rises = last.is_none_or(|last| revision > last.revision.get());
+        let revision = Epoch::new(revision).ok()?;
+        intents.extend(write.intent.map(|intent| DoneIntent {
             intent,
             revision,
-            had_effect: *had_effect,
+            had_effect,
+            is_call_id: write.is_call_id,
         }));
-        let over = intents.len().saturating_sub(INTENTS_KEPT);
-        let record = ScopeRecord {
+        let inherited = old
+            .filter(|_| write.value.is_none())
+            .and_then(|old| old.expires_ms);
+        let record = ModelRecord {
             revision,
-            value: value.clone(),
-            epoch: *epoch,
-            intents: intents.split_off(over).into(),
+            value: write.value.clone(),
+            epoch: write.epoch,
+            intents: intents.split_off(intents.len().saturating_sub(INTENTS_KEPT)),
+            expires_ms: write.ttl.map(|ttl| self.now_ms + ttl.ms()).or(inherited),
         };
-        self.records.insert(scope.clone(), record);
+        self.records.insert(write.scope.clone(), record);
         rises.then_some(())
     }
+}
+
+fn has_grant(step: &Transition<'_>, WriteRecord { scope, epoch, .. }: &WriteRecord) -> bool {
+    let was_held = step
+        .before
+        .held(scope)
+        .is_some_and(|held| held.epoch == *epoch);
+    let in_this_entry = step.events.iter().any(|event| {
+        matches!(event, StateEvent::Grant(change) if change.kind != GrantEventKind::Revoked
+            && (&change.scope, change.epoch) == (scope, *epoch))
+    });
+    was_held || in_this_entry
+}
+
+/// Whether the entry removed a row that its owner has no room for.
+fn has_made_room(step: &Transition<'_>, scope: &Scope) -> bool {
+    let after = step.after;
+    let row = step.before.rows.records.get(scope);
+    row.filter(|_| !after.rows.records.contains_key(scope))
+        .is_some_and(|row| {
+            after.record_usage(&row.owner).bytes + row.bytes(scope) > after.record_limit(&row.owner)
+        })
 }

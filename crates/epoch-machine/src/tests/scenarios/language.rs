@@ -15,7 +15,7 @@ use crate::commands::{
 use crate::tests::CheckResult;
 use crate::{
     Command, Format, GrantTerms, IntentDigest, Limits, LockDelay, Metadata, Permission, Prefix,
-    Scopes, SessionKey, State, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs, Wait,
+    RecordTtl, Scopes, SessionKey, State, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs, Wait,
 };
 
 /// A verb, positional words, and `name=value` arguments.
@@ -256,11 +256,16 @@ impl SessionNames {
         };
         let intent = line.optional("intent").map(IntentId::parse);
         let intent = intent.transpose().map_err(text)?;
+        let ttl = line.optional("ttl").map(milliseconds).transpose()?;
         let expected = line.optional("expect").map(stamp);
         Ok(Command::WriteRecord(WriteRecord {
             session: self.of(line)?,
             scope: line.scope()?,
             epoch: line.epoch()?,
+            is_call_id: intent
+                .as_ref()
+                .is_some_and(|id| id.as_str().starts_with("call-")),
+            ttl: ttl.map(RecordTtl::from_ms).transpose().map_err(text)?,
             intent: intent.map(|id| IntentDigest::of(&id, value.as_ref())),
             value,
             expected_revision: expected.transpose()?,
@@ -308,6 +313,7 @@ fn operator_command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
                 grants: line.limit("grants")?,
                 waits: line.limit("waits")?,
                 requests_per_second: line.limit("rate")?,
+                record_bytes: line.limit("record-bytes")?.map(u64::from),
                 drill: line.limit("drill")?,
             },
         }),

@@ -56,7 +56,25 @@ impl Scenario {
                 let revision = stamp(record.revision.get());
                 let epoch = stamp(record.epoch.get());
                 let intents = record.intents.len();
-                format!("{value} revision {revision} by {epoch}, intents {intents}")
+                let until = record
+                    .expires_ms
+                    .map_or(String::new(), |ms| format!(", until {ms}"));
+                format!("{value} revision {revision} by {epoch}, intents {intents}{until}")
+            })),
+            "records" => {
+                let page = state.list_records(line.optional("prefix").unwrap_or(""), None, 100);
+                page.items
+                    .iter()
+                    .map(|(scope, _)| scope.to_string())
+                    .collect()
+            }
+            "room" => Vec::from_iter(state.record_owners().map(|owner| {
+                let name = owner.as_ref().map_or("nobody", |owner| owner.as_str());
+                format!(
+                    "{name}: {:?} of {}",
+                    state.record_usage(owner),
+                    state.record_limit(owner)
+                )
             })),
             "time" => vec![state.now_ms().to_string()],
             "issuers" => super::identity::issuers(state),

@@ -243,6 +243,7 @@ pub(super) fn refusal(refusal: &CommandError) -> String {
         CommandError::TokenReused => "a token",
         CommandError::PrincipalSessionLimit
         | CommandError::PrincipalGrantLimit
+        | CommandError::PrincipalRecordLimit { .. }
         | CommandError::PrincipalWaitLimit => "of the principal",
         _ => "",
     };

@@ -113,6 +113,8 @@ fn of_grants() -> Vec<Sample> {
         };
         "RecordService/Delete" "DELETE record?scope={SCOPE}" DeleteRecordRequest
             {"scope": SCOPE, "epoch": 42, "session_id": id, "expected_revision": 1};
+        "RecordListService/List" "GET records?prefix=reports/" ListRecordsRequest
+            {"prefix": "reports/"};
         "RecordService/Get" "GET record?scope={SCOPE}" GetRecordRequest {"scope": SCOPE};
     }
 }

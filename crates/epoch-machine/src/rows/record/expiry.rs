@@ -1,0 +1,137 @@
+//! When records and their intents end, and the removal of their rows.
+//!
+//! **Invariant: each lookup decides whether a record has expired.** Its row goes later, in bounded
+//! batches, and no outcome but a limit's depends on when.
+//!
+//! **Invariant: a row goes only once time has passed its revision,** so revisions never repeat.
+
+use std::ops::RangeInclusive;
+
+use epoch_core::Scope;
+use epoch_core::epoch_time::ms_of;
+
+use super::{DoneIntent, INTENT_KEPT_MS, ScopeRecord};
+use crate::{Format, State, stored_value};
+
+const TTL_MS: RangeInclusive<u64> = 1_000..=365 * 24 * 3_600 * 1_000;
+/// While a grant keeps a record past its end, the pause between tries to remove it doubles within
+/// these bounds. Removing it with the grant would cost every release a lookup.
+const POSTPONED_MS_MIN: u64 = 1_000;
+const POSTPONED_MS_MAX: u64 = 600_000;
+
+/// A record's lifetime: from 1 s to 365 days.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordTtl(u64);
+
+/// A lifetime out of bounds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it must be from 1 s to 365 days; leave it out for a record that never expires")]
+pub struct RecordTtlError;
+
+impl RecordTtl {
+    /// Checks the range.
+    ///
+    /// # Errors
+    /// Out of range.
+    pub fn from_ms(ms: u64) -> Result<Self, RecordTtlError> {
+        TTL_MS
+            .contains(&ms)
+            .then_some(Self(ms))
+            .ok_or(RecordTtlError)
+    }
+
+    /// In milliseconds.
+    #[must_use]
+    pub fn ms(self) -> u64 {
+        self.0
+    }
+}
+
+stored_value!(RecordTtl as u64, |ttl| ttl.ms(), |ms| Self::from_ms(ms));
+
+impl DoneIntent {
+    /// From this time on, the same id runs again.
+    pub(crate) fn end_ms(&self) -> u64 {
+        ms_of(self.revision.get()) + INTENT_KEPT_MS
+    }
+}
+
+impl ScopeRecord {
+    /// The time of the last write or deletion.
+    #[must_use]
+    pub fn written_ms(&self) -> u64 {
+        ms_of(self.revision.get())
+    }
+
+    /// A deleted record also ends with the last intent that a later grant could repeat.
+    fn end_ms(&self) -> Option<u64> {
+        if self.value.is_some() {
+            return self.expires_ms;
+        }
+        let last_named = self.intents.iter().rfind(|done| !done.is_call_id);
+        let needed_until_ms = last_named.map_or(self.written_ms(), DoneIntent::end_ms);
+        Some(needed_until_ms.min(self.expires_ms.unwrap_or(u64::MAX)))
+    }
+
+    pub(super) fn removal_due_ms(&self) -> Option<u64> {
+        let due_ms = self.postponed_to_ms.or(self.end_ms())?;
+        Some(due_ms.max(self.written_ms() + POSTPONED_MS_MIN))
+    }
+}
+
+impl State {
+    /// Whether `record` is gone at `time_ms`. It never vanishes under a holder: a grant that began
+    /// before its end keeps it. Later grants do not, so an expired record never comes back.
+    #[must_use]
+    pub fn has_expired(&self, scope: &Scope, record: &ScopeRecord, time_ms: u64) -> bool {
+        let Some(end_ms) = record.end_ms().filter(|end_ms| *end_ms <= time_ms) else {
+            return false;
+        };
+        let held = self
+            .rows
+            .scopes
+            .get(scope)
+            .filter(|row| row.held().is_some());
+        let is_kept =
+            held.is_some_and(|row| row.epoch == record.epoch || ms_of(row.epoch.get()) < end_ms);
+        !is_kept && self.format() >= Format::FOURTH
+    }
+
+    /// The time from which a log entry has a record to remove.
+    #[must_use]
+    pub fn record_removal_due_ms(&self) -> Option<u64> {
+        let (due_ms, _) = self.rows.records.index.due.first()?;
+        (self.format() >= Format::FOURTH).then_some(*due_ms)
+    }
+
+    /// Handles up to `most` of the records whose removal is due.
+    pub(crate) fn forget_records(&mut self, most: usize) {
+        for _ in 0..most {
+            let handled = match self.format() >= Format::FOURTH {
+                true => self.remove_or_postpone_next(),
+                // These formats have no owners.
+                false => {
+                    let before_ms = self.now_ms.saturating_sub(INTENT_KEPT_MS);
+                    self.forget_oldest_deleted(&None, before_ms).map(drop)
+                }
+            };
+            if handled.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// `None` if nothing is due.
+    fn remove_or_postpone_next(&mut self) -> Option<()> {
+        let next = self.rows.records.index.due.first();
+        let (_, scope) = next.filter(|(due_ms, _)| *due_ms <= self.now_ms)?.clone();
+        let Some(mut kept) = self.record(&scope).cloned() else {
+            return self.rows.records.remove(&scope).map(drop);
+        };
+        let overdue_ms = self.now_ms.saturating_sub(kept.end_ms().unwrap_or(0));
+        let pause_ms = overdue_ms.clamp(POSTPONED_MS_MIN, POSTPONED_MS_MAX);
+        kept.postponed_to_ms = Some(self.now_ms.saturating_add(pause_ms));
+        self.rows.records.put(scope, kept);
+        Some(())
+    }
+}

@@ -1,0 +1,181 @@
+//! How much room records take, and how much each principal has.
+//!
+//! Without a limit of its own, an owner may take half of what all others leave. So no tenant can take
+//! the rest, and one that is alone has the whole bound of the earlier formats. Records without a
+//! principal count as one owner's.
+
+use epoch_core::{Principal, Scope};
+
+use super::ScopeRecord;
+use crate::{CommandError, Format, State, epoch_rule};
+
+const EARLIER_BYTES_MAX: usize = if cfg!(test) { 1 << 16 } else { 256 << 20 };
+
+/// Most bytes of all records, with their scopes and intents: 512 MiB, or 256 MiB before format 4.
+#[must_use]
+pub fn record_bytes_max(format: Format) -> usize {
+    match format >= Format::FOURTH {
+        true => 2 * EARLIER_BYTES_MAX,
+        false => EARLIER_BYTES_MAX,
+    }
+}
+
+/// The room that some records take.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RecordUsage {
+    /// How many they are, with the deleted ones that are still remembered.
+    pub rows: usize,
+    /// Their size, as the limits count it.
+    pub bytes: usize,
+    /// The part of that which the deleted ones take.
+    pub deleted_bytes: usize,
+}
+
+impl RecordUsage {
+    pub(super) fn of(scope: &Scope, record: &ScopeRecord) -> Self {
+        let bytes = record.bytes(scope);
+        let deleted_bytes = if record.value.is_none() { bytes } else { 0 };
+        Self {
+            rows: 1,
+            bytes,
+            deleted_bytes,
+        }
+    }
+
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            rows: self.rows + other.rows,
+            bytes: self.bytes + other.bytes,
+            deleted_bytes: self.deleted_bytes + other.deleted_bytes,
+        }
+    }
+
+    pub(super) fn minus(self, other: Self) -> Self {
+        Self {
+            rows: self.rows - other.rows,
+            bytes: self.bytes - other.bytes,
+            deleted_bytes: self.deleted_bytes - other.deleted_bytes,
+        }
+    }
+
+    fn live_bytes(self) -> usize {
+        self.bytes - self.deleted_bytes
+    }
+}
+
+impl State {
+    /// The room that all records take.
+    #[must_use]
+    pub fn total_record_usage(&self) -> RecordUsage {
+        self.rows.records.index.total
+    }
+
+    /// The room that one owner's records take.
+    #[must_use]
+    pub fn record_usage(&self, owner: &Option<Principal>) -> RecordUsage {
+        self.rows.records.index.usage_of(owner)
+    }
+
+    /// The owners that have records.
+    pub fn record_owners(&self) -> impl Iterator<Item = &Option<Principal>> {
+        self.rows.records.index.by_owner.keys()
+    }
+
+    /// The bytes that an owner's records may take now, from format 4 on.
+    #[must_use]
+    pub fn record_limit(&self, owner: &Option<Principal>) -> usize {
+        let left = self.left_by_others(owner);
+        match owner
+            .as_ref()
+            .and_then(|principal| self.limits(principal).record_bytes)
+        {
+            Some(limit) => usize::try_from(limit).map_or(left, |limit| limit.min(left)),
+            None => left / 2,
+        }
+    }
+
+    fn left_by_others(&self, owner: &Option<Principal>) -> usize {
+        let others = self.total_record_usage().bytes - self.record_usage(owner).bytes;
+        record_bytes_max(self.format()).saturating_sub(others)
+    }
+
+    /// Stores a record if there is room for it, and sets its owner.
+    pub(crate) fn store_record(
+        &mut self,
+        scope: &Scope,
+        mut record: ScopeRecord,
+        writer: Option<Principal>,
+    ) -> Result<(), CommandError> {
+        let bytes = record.bytes(scope);
+        let scope = self.interned(scope);
+        if self.format() < Format::FOURTH {
+            let growth =
+                bytes.saturating_sub(self.record(&scope).map_or(0, |old| old.bytes(&scope)));
+            if growth > 0 && self.total_record_usage().bytes + growth > EARLIER_BYTES_MAX {
+                return Err(CommandError::RecordLimit);
+            }
+            self.rows.records.put(scope, record);
+            return Ok(());
+        }
+        let owner = self.owner_with_room(&scope, &record, writer)?;
+        record.owner.clone_from(&owner);
+        self.rows.records.put(scope, record);
+        // Twice its size, so that an owner above its limit comes back to it in bounded steps.
+        self.make_room(&owner, 2 * bytes);
+        Ok(())
+    }
+
+    /// A value counts against its writer. A delete, and a write that does not grow the record, are
+    /// never refused: they can stay with the previous owner.
+    fn owner_with_room(
+        &self,
+        scope: &Scope,
+        record: &ScopeRecord,
+        writer: Option<Principal>,
+    ) -> Result<Option<Principal>, CommandError> {
+        let old = self.rows.records.get(scope);
+        if record.value.is_none() {
+            return Ok(old.map_or(writer, |old| old.owner.clone()));
+        }
+        let old = old.filter(|old| old.value.is_some());
+        let own = old.filter(|old| old.owner == writer);
+        let needed = self.record_usage(&writer).live_bytes() + record.bytes(scope)
+            - own.map_or(0, |old| old.bytes(scope));
+        let bytes_max = self.record_limit(&writer);
+        match old {
+            _ if needed <= bytes_max => Ok(writer),
+            Some(old) if record.bytes(scope) <= old.bytes(scope) => Ok(old.owner.clone()),
+            _ if writer.is_none() || needed > self.left_by_others(&writer) => {
+                Err(CommandError::RecordLimit)
+            }
+            _ => Err(CommandError::PrincipalRecordLimit { bytes_max }),
+        }
+    }
+
+    /// While an owner is above its limit, forgets about `bytes_max` of its oldest deleted records.
+    /// Otherwise deletes, which are never refused, could fill the memory.
+    fn make_room(&mut self, owner: &Option<Principal>, bytes_max: usize) {
+        let limit = self.record_limit(owner);
+        let mut freed = 0;
+        while freed < bytes_max
+            && self.record_usage(owner).bytes > limit
+            && let Some(bytes) = self.forget_oldest_deleted(owner, self.now_ms)
+        {
+            freed += bytes;
+        }
+    }
+
+    /// Removes an owner's oldest deleted record, if it is from before `time_ms`. Returns its size.
+    pub(super) fn forget_oldest_deleted(
+        &mut self,
+        owner: &Option<Principal>,
+        time_ms: u64,
+    ) -> Option<usize> {
+        let deleted = &self.rows.records.index.deleted;
+        let (of, revision, scope) = deleted.iter_from(|(of, ..)| of >= owner).next()?.clone();
+        if of != *owner || !epoch_rule::forgettable(revision, time_ms) {
+            return None;
+        }
+        Some(self.rows.records.remove(&scope)?.bytes(&scope))
+    }
+}

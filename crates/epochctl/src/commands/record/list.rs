@@ -1,0 +1,54 @@
+//! `record list`: the records under a prefix.
+
+use epoch_proto::v1;
+
+use crate::args::Globals;
+use crate::exit::CliResult;
+use crate::output::{or_dash, table};
+use crate::paging::{PagingArgs, remark_on_next_page};
+use crate::times;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecordListArgs {
+    /// Only scopes that begin with this text, byte by byte.
+    #[arg(long, default_value = "")]
+    prefix: String,
+    #[command(flatten)]
+    paging: PagingArgs,
+}
+
+impl RecordListArgs {
+    pub(super) async fn run(self, cli: &Globals) -> CliResult {
+        let client = cli.client()?;
+        let listed = self.paging.collect(async |limit, page| {
+            let prefix = self.prefix.clone();
+            let request = v1::ListRecordsRequest {
+                prefix,
+                limit,
+                page,
+            };
+            let page = client.record_list(request).await?;
+            Ok((page.records, page.next_page))
+        });
+        let (records, next_page) = listed.await?;
+        let all = v1::ListRecordsResponse { records, next_page };
+        cli.printer.result(&all, || records_table(&all.records))?;
+        remark_on_next_page(all.next_page);
+        Ok(())
+    }
+}
+
+fn records_table(records: &[v1::RecordInfo]) -> String {
+    table(
+        records,
+        &[
+            ("SCOPE", &|record| record.scope.clone()),
+            ("BYTES", &|record| record.size.to_string()),
+            ("WRITTEN", &|record| times::rfc3339(record.written_ms)),
+            ("EXPIRES", &|record| {
+                or_dash(&record.expires_ms.map(times::rfc3339))
+            }),
+            ("PRINCIPAL", &|record| or_dash(&record.principal)),
+        ],
+    )
+}

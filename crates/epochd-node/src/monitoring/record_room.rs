@@ -1,0 +1,78 @@
+//! How full the limits on records are, for the status and the metrics.
+
+use std::cmp::Reverse;
+
+use epoch_core::Principal;
+use epoch_machine::{Format, RecordUsage, State, record_bytes_max};
+use epoch_proto::v1;
+
+/// From here on, the status has a finding. The alert in alerts.yml has the same threshold.
+const NEAR_LIMIT_PERCENT: usize = 80;
+/// Keeps the status short, however many principals are at their limits.
+const REPORTED_MAX: usize = 8;
+
+/// One limit, and the records that count against it.
+struct RecordRoom<'a> {
+    /// As in [`v1::RecordUsage`].
+    of: &'static str,
+    principal: Option<&'a Principal>,
+    usage: RecordUsage,
+    bytes_max: usize,
+}
+
+impl RecordRoom<'_> {
+    /// 100 once no further record of the average size fits: a small limit refuses writes well before
+    /// its last byte.
+    fn percent_full(&self) -> usize {
+        let RecordUsage { bytes, rows, .. } = self.usage;
+        match bytes + bytes / rows.max(1) > self.bytes_max {
+            true => 100,
+            false => bytes.saturating_mul(100) / self.bytes_max.max(1),
+        }
+    }
+}
+
+fn rooms(state: &State) -> impl Iterator<Item = RecordRoom<'_>> {
+    let cluster = RecordRoom {
+        of: "cluster",
+        principal: None,
+        usage: state.total_record_usage(),
+        bytes_max: record_bytes_max(state.format()),
+    };
+    // Once a cluster has permissions, nobody adds to the records without a principal.
+    let is_limited = |owner: &&Option<Principal>| {
+        state.format() >= Format::FOURTH && (owner.is_some() || state.is_open())
+    };
+    let owners = state
+        .record_owners()
+        .filter(is_limited)
+        .map(|owner| RecordRoom {
+            of: owner.as_ref().map_or("anonymous", |_| "principal"),
+            principal: owner.as_ref(),
+            usage: state.record_usage(owner),
+            bytes_max: state.record_limit(owner),
+        });
+    std::iter::once(cluster).chain(owners)
+}
+
+/// How full the fullest limit is, from 0 to 1.
+pub(super) fn fullest_ratio(state: &State) -> f64 {
+    let percent = rooms(state).map(|room| room.percent_full()).max();
+    percent.unwrap_or(0) as f64 / 100.0
+}
+
+/// Every caller gets the same entries, and so the same verdict, but not other tenants' names.
+pub(super) fn near_limit(state: &State, caller: Option<&Principal>) -> Vec<v1::RecordUsage> {
+    let near = rooms(state).filter(|room| room.percent_full() >= NEAR_LIMIT_PERCENT);
+    let mut near = Vec::from_iter(near);
+    near.sort_by_key(|room| Reverse(room.percent_full()));
+    let may_see = |principal: &&Principal| caller == Some(principal) || state.may_operate(caller);
+    let message = |room: &RecordRoom<'_>| v1::RecordUsage {
+        of: room.of.to_owned(),
+        principal: room.principal.filter(may_see).map(Principal::to_string),
+        bytes: room.usage.bytes as u64,
+        deleted_bytes: room.usage.deleted_bytes as u64,
+        bytes_max: room.bytes_max as u64,
+    };
+    near.iter().take(REPORTED_MAX).map(message).collect()
+}
