@@ -8,7 +8,7 @@ import { Grant } from './grant.js';
 import { Hold } from './hold.js';
 import { allHolds } from './holds.js';
 import type { ConnectOptions, GrantOptions } from './options.js';
-import { readRecord, type ScopeRecord } from './records.js';
+import { listRecords, readRecord, type RecordInfo, type ScopeRecord } from './records.js';
 import { requestOf, routeOf, type Settings, settingsOf } from './settings.js';
 import { testHooks } from './test-hooks.js';
 import { checkScope, isGenerator } from './values.js';
@@ -64,6 +64,11 @@ export class Client {
   /** Reads a scope's record. This needs no grant. */
   async getRecord(scope: string): Promise<ScopeRecord> {
     return readRecord(this.#open(), checkScope(scope));
+  }
+
+  /** All records whose scopes begin with `prefix`, in byte order and without their values. */
+  async listRecords(prefix = ''): Promise<RecordInfo[]> {
+    return listRecords(this.#open(), prefix);
   }
 
   /** Ends this client's waits, and releases its scopes. Blocks that still run lose their grant. */

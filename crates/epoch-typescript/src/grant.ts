@@ -8,7 +8,8 @@ import { CallInDoubt, GrantLost, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
 import * as postgres from './postgres/index.js';
 import type { Admission, Database, Transaction, TransactionOf, TransactionOptions } from './postgres/index.js';
-import { changeRecord, readRecord, type RecordChange, type RecordOptions, type ScopeRecord } from './records.js';
+import { changeRecord, readRecord } from './records.js';
+import type { PutRecordOptions, RecordChange, RecordOptions, ScopeRecord } from './records.js';
 import { bytes } from './values.js';
 
 type Work<D extends Database, T> = (tx: TransactionOf<D>, admission: Admission) => T | Promise<T>;
@@ -123,7 +124,7 @@ export class Grant {
   }
 
   /** Writes the scope's record, at most 4 KiB. The cluster checks the grant and writes in one step. */
-  async putRecord(value: string | Uint8Array, options: RecordOptions = {}): Promise<RecordChange> {
+  async putRecord(value: string | Uint8Array, options: PutRecordOptions = {}): Promise<RecordChange> {
     return this.#watch(changeRecord(this.#hold, options, bytes('value', value)));
   }
 

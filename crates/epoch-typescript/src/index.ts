@@ -53,6 +53,6 @@ export {
 export { Grant } from './grant.js';
 export type { ConnectOptions, Fetch, GrantOptions } from './options.js';
 export type { Admission, Database, Transaction, TransactionOptions, WriteOptions } from './postgres/index.js';
-export type { RecordChange, RecordOptions, ScopeRecord } from './records.js';
+export type { PutRecordOptions, RecordChange, RecordInfo, RecordOptions, ScopeRecord } from './records.js';
 export { scope, type ScopeValue } from './scope.js';
 export type { Duration } from './values.js';

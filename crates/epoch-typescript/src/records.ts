@@ -3,8 +3,13 @@
 import { Buffer } from 'node:buffer';
 import { randomUUID } from 'node:crypto';
 import type { Cluster } from './cluster.js';
+import { EpochError } from './errors.js';
 import type { Hold } from './hold.js';
-import { checkIntent, checkOptions, whole } from './values.js';
+import { checkIntent, checkOptions, type Duration, durationMs, text, whole } from './values.js';
+
+const TTL_DAYS_MAX = 365;
+/** Marks an intent that serves only one call's retries, so that a deleted record need not stay for it. */
+const CALL_ID_PREFIX = 'epochd-call:';
 
 /** It outlives the grant that wrote it: the next holder reads it. */
 export interface ScopeRecord {
@@ -15,6 +20,21 @@ export interface ScopeRecord {
   revision: number;
   /** That of the grant that wrote or deleted it. */
   epoch: number | undefined;
+  /** The end of its `ttl`, if it has one. */
+  expires?: Date;
+}
+
+/** A record in a list, without its value. */
+export interface RecordInfo {
+  scope: string;
+  revision: number;
+  epoch: number;
+  /** The value's length in bytes. */
+  size: number;
+  written: Date;
+  expires?: Date;
+  /** The principal against whose limit it counts. */
+  principal?: string;
 }
 
 export interface RecordOptions {
@@ -24,32 +44,75 @@ export interface RecordOptions {
   intent?: string | undefined;
 }
 
+export interface PutRecordOptions extends RecordOptions {
+  /** The record expires this long after the write, but not under a grant that is held then. Default: never. */
+  ttl?: Duration | undefined;
+}
+
 export interface RecordChange {
   revision: number;
   /** The intent had taken effect before, with this revision. */
   replayed: boolean;
 }
 
+interface RecordAnswer {
+  value?: string;
+  revision: number;
+  epoch?: number;
+  expires_ms?: number;
+}
+
+interface RecordPage {
+  records: (Omit<RecordInfo, 'written' | 'expires'> & { written_ms: number; expires_ms?: number })[];
+  next_page?: string;
+}
+
+const expiry = (ms: number | undefined) => (ms === undefined ? {} : { expires: new Date(ms) });
 const pathOf = (scope: string) => `/v1/record?scope=${encodeURIComponent(scope)}`;
 
 /** @internal */
 export async function readRecord(cluster: Cluster, scope: string): Promise<ScopeRecord> {
   const request = { method: 'GET', path: pathOf(scope) } as const;
-  const { body } = await cluster.call<{ value?: string; revision: number; epoch?: number }>(request);
+  const { body } = await cluster.call<RecordAnswer>(request);
   const value = body.value === undefined ? undefined : Buffer.from(body.value, 'base64url');
-  return { value: value && new Uint8Array(value), text: value?.toString(), revision: body.revision, epoch: body.epoch };
+  const { revision, epoch } = body;
+  return { value: value && new Uint8Array(value), text: value?.toString(), revision, epoch, ...expiry(body.expires_ms) };
+}
+
+/** @internal */
+export async function listRecords(cluster: Cluster, prefix: string): Promise<RecordInfo[]> {
+  const first = `/v1/records?limit=1000&prefix=${encodeURIComponent(text('prefix', prefix))}`;
+  const records: RecordInfo[] = [];
+  for (let path = first; ; ) {
+    const { body } = await cluster.call<RecordPage>({ method: 'GET', path });
+    for (const { written_ms, expires_ms, ...record } of body.records) {
+      records.push({ ...record, written: new Date(written_ms), ...expiry(expires_ms) });
+    }
+    if (body.next_page === undefined) return records;
+    path = `${first}&page=${encodeURIComponent(body.next_page)}`;
+  }
 }
 
 /** @internal Without a value, it deletes the record. */
-export async function changeRecord<T>(hold: Hold, options: RecordOptions, value?: Uint8Array): Promise<T> {
-  checkOptions(value ? 'putRecord()' : 'deleteRecord()', options, ['expectedRevision', 'intent']);
+export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, value?: Uint8Array): Promise<T> {
+  if (value) checkOptions('putRecord()', options, ['expectedRevision', 'intent', 'ttl']);
+  else checkOptions('deleteRecord()', options, ['expectedRevision', 'intent']);
   // With an intent, the retries of this call count once.
-  const { expectedRevision, intent = randomUUID() } = options;
+  const { expectedRevision, intent = CALL_ID_PREFIX + randomUUID(), ttl } = options;
   const body = {
     value: value && Buffer.from(value).toString('base64url'),
     expected_revision: expectedRevision === undefined ? undefined : whole('expectedRevision', expectedRevision),
     intent_id: checkIntent(intent),
+    ttl: ttl === undefined ? undefined : `${durationMs('ttl', ttl, 1000, TTL_DAYS_MAX) / 1000}s`,
   };
   hold.signal.throwIfAborted();
-  return hold.session.callAsHolder<T>({ method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body });
+  const request = { method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body } as const;
+  const { ttl: confirmed, ...change } = await hold.session.callAsHolder<{ ttl?: string }>(request);
+  if (ttl !== undefined && confirmed === undefined) {
+    const message =
+      'an older node wrote the record without its ttl, so it will not expire; ' +
+      'upgrade every node, run `epochctl version raise --to 4`, and repeat this';
+    throw new EpochError(message, { reason: 'UNIMPLEMENTED' });
+  }
+  return change as T;
 }

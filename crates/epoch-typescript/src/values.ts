@@ -16,15 +16,16 @@ const UNITS: [RegExp, number][] = [
   [/^(d|days?)$/, 86_400_000],
 ];
 
-export function durationMs(name: string, value: unknown, leastMs = 0): number {
+export function durationMs(name: string, value: unknown, leastMs = 0, daysMax = 1): number {
   const ms = typeof value === 'string' ? parseDuration(value.trim()) : value;
   const shown = typeof value === 'string' ? JSON.stringify(value) : String(value);
   if (typeof ms !== 'number' || Number.isNaN(ms)) {
     throw new UsageError(`${name}: ${shown} is not a duration; give text such as "30s", or a number of milliseconds`);
   }
-  if (ms < leastMs || ms > DURATION_MS_MAX) {
+  if (ms < leastMs || ms > daysMax * DURATION_MS_MAX) {
+    const most = daysMax === 1 ? '24 h' : `${daysMax} days`;
     const unit = typeof value === 'number' ? ' ms' : '';
-    throw new UsageError(`${name}: ${shown}${unit} is out of range; give from ${leastMs} ms to 24 h, such as "30s"`);
+    throw new UsageError(`${name}: ${shown}${unit} is out of range; give from ${leastMs} ms to ${most}, such as "30s"`);
   }
   return Math.ceil(ms);
 }

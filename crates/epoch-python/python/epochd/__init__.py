@@ -38,6 +38,7 @@ from ._hold import Hold
 from ._lease import Lost
 from ._objects.granted import Objects
 from ._objects.store import Listing, ObjectContent, ObjectInfo, ObjectReader, ObjectStore, Swept
+from ._records import Record, RecordChange, RecordInfo
 from ._template import scope
 from ._write import Admission
 
@@ -69,6 +70,9 @@ __all__ = [
     "ObjectReader",
     "ObjectStore",
     "Objects",
+    "Record",
+    "RecordChange",
+    "RecordInfo",
     "Refused",
     "RevisionMismatch",
     "ScopeHeld",

@@ -13,6 +13,7 @@ from ._cluster import Cluster
 from ._errors import UsageError, translated
 from ._hold import Hold
 from ._lease import Lease, leases_of, release, release_async
+from ._records import ClientRecords
 from ._settings import Duration, GrantArguments, Path, Settings, seconds, text
 
 #: A cluster has no more voters than this.
@@ -73,7 +74,7 @@ def connect(
     return client
 
 
-class Client:
+class Client(ClientRecords):
     """A client of one cluster, for any number of threads and event loops. See `connect`."""
 
     def __init__(self, cluster: Cluster, ttl: float, attempt: Attempt | None = None) -> None:

@@ -172,7 +172,7 @@ _BY_REASON: dict[str | None, type[Error]] = {
     "WAIT_EXPIRED": ScopeHeld,
     "WRONG_CLUSTER": Unavailable,
     **dict.fromkeys(["GRANT_LIMIT", "QUEUE_FULL", "SESSION_LIMIT", "WAIT_LIMIT"], Unavailable),
-    **dict.fromkeys(["CLOCK_UNTRUSTED", "OVERLOADED", "RATE_LIMITED"], Unavailable),
+    **dict.fromkeys(["CLOCK_UNTRUSTED", "OVERLOADED", "RATE_LIMITED", "RECORD_LIMIT"], Unavailable),
 }
 
 

@@ -14,11 +14,12 @@ from ._guard_sqlite import SqliteGuard
 from ._lease import Lease, Lost
 from ._objects.granted import Objects
 from ._objects.store import ObjectStore
+from ._records import GrantRecords
 from ._settings import Path
 from ._write import Admission, Write, as_bytes, intent_id
 
 
-class Grant:
+class Grant(GrantRecords):
     """A scope that this worker holds, as `with client.grant(...)` gives it.
 
     The methods that take a connection accept psycopg 3, psycopg2, asyncpg, sqlite3, Django and

@@ -149,6 +149,10 @@ class Lease:
         """For a driver's hook. It is equal for all blocks of one grant."""
         return self._session.hurry
 
+    @property
+    def native(self) -> _native.Lease:
+        return self._session.native
+
     def holder(self) -> str:
         with translated():
             return self._session.native.holder()

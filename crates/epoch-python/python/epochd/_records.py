@@ -1,0 +1,216 @@
+"""Records: one small value for each scope, which only its current grant can write."""
+
+from __future__ import annotations
+
+import base64
+import functools
+import json
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from typing import Any
+
+from . import _native, _settings
+from ._calls import calls
+from ._cluster import Cluster
+from ._errors import Error, GrantLost, Refused, UsageError, translated
+from ._lease import Lease
+from ._objects.steps import awaited, blocking, result
+from ._settings import Duration
+from ._write import as_bytes, intent_id
+
+_VALUE_BYTES_MAX = 4096
+_TTL_DAYS_MAX = 365
+
+
+@dataclass(frozen=True)
+class Record:
+    """A scope's record. It outlives the grant that wrote it: the next holder reads it."""
+
+    #: None if there is no record.
+    value: bytes | None
+    #: 0 if there is no record.
+    revision: int
+    #: That of the grant that wrote it.
+    epoch: int | None
+    #: The end of its `ttl`, if it has one.
+    expires: datetime | None
+
+    @property
+    def text(self) -> str | None:
+        """The value, read as UTF-8."""
+        return None if self.value is None else self.value.decode()
+
+    def __bool__(self) -> bool:
+        """Whether there is a record."""
+        return self.value is not None
+
+
+@dataclass(frozen=True)
+class RecordInfo:
+    """A record in a list, without its value."""
+
+    scope: str
+    revision: int
+    epoch: int
+    #: The value's length in bytes.
+    size: int
+    written: datetime
+    expires: datetime | None
+    #: The principal against whose limit it counts.
+    principal: str | None
+
+
+@dataclass(frozen=True)
+class RecordChange:
+    """The result of writing or deleting a record."""
+
+    revision: int
+    #: The intent had taken effect before, with this revision.
+    replayed: bool
+    #: Whether a delete found a value.
+    deleted: bool = False
+
+
+@dataclass(frozen=True)
+class RecordWrite:
+    """One write as the native module takes it. Without a value, it deletes the record."""
+
+    value: bytes | None
+    ttl_ms: int | None
+    intent: str | None
+    expected_revision: int | None
+
+    def __post_init__(self) -> None:
+        if self.value is not None and len(self.value) > _VALUE_BYTES_MAX:
+            raise UsageError(
+                f"value has {len(self.value)} bytes, and a record at most {_VALUE_BYTES_MAX}; "
+                "store it as an object or in a database"
+            )
+        if self.intent is not None:
+            intent_id(self.intent)
+        if self.expected_revision is not None:
+            _settings.whole("expected_revision", self.expected_revision, 0, 2**53 - 1)
+
+
+class ClientRecords:
+    """The methods of `Client` that read records. They need no grant."""
+
+    def _open_cluster(self) -> Cluster:
+        raise NotImplementedError
+
+    async def _get_record(self, scope: str) -> Record:
+        """Reads a scope's record."""
+        return await _read(self._open_cluster(), _settings.scope(scope))
+
+    async def _list_records(self, prefix: str = "") -> list[RecordInfo]:
+        """All records whose scopes begin with `prefix`, in byte order and without their values."""
+        prefix = _settings.text("prefix", prefix)
+        records: list[RecordInfo] = []
+        page = None
+        while True:
+            native = self._open_cluster().native
+            answer = await _call(functools.partial(_native.list_records, native, prefix, page))
+            records.extend(map(_info, answer["records"]))
+            page = answer.get("next_page")
+            if page is None:
+                return records
+
+    get_record, aget_record = blocking(_get_record), awaited(_get_record)
+    list_records, alist_records = blocking(_list_records), awaited(_list_records)
+
+
+class GrantRecords:
+    """The methods of `Grant` for its scope's record."""
+
+    _lease: Lease
+
+    async def _get_record(self) -> Record:
+        """Reads the scope's record, such as an earlier holder's checkpoint."""
+        return await _read(self._lease.cluster, self._lease.arguments.scope)
+
+    async def _put_record(
+        self,
+        value: bytes | str,
+        *,
+        ttl: Duration | None = None,
+        intent: str | None = None,
+        expected_revision: int | None = None,
+    ) -> RecordChange:
+        """Writes the scope's record, at most 4 KiB. The cluster checks the grant in the same step.
+
+        With a `ttl`, the record expires that long after this write, but not under a grant that is
+        held then. `intent` names the change, so that a repeat changes nothing, even from a later
+        holder. `expected_revision` is the revision that the record must be at; 0 for no record.
+        """
+        ttl_ms = None
+        if ttl is not None:
+            ttl_ms = math.ceil(1000 * _settings.seconds("ttl", ttl, 1, days_max=_TTL_DAYS_MAX))
+        write = RecordWrite(as_bytes("value", value), ttl_ms, intent, expected_revision)
+        return await _write(self._lease, write)
+
+    async def _delete_record(
+        self, *, intent: str | None = None, expected_revision: int | None = None
+    ) -> RecordChange:
+        """Deletes the scope's record. The options are those of `put_record`."""
+        return await _write(self._lease, RecordWrite(None, None, intent, expected_revision))
+
+    get_record, aget_record = blocking(_get_record), awaited(_get_record)
+    put_record, aput_record = blocking(_put_record), awaited(_put_record)
+    delete_record, adelete_record = blocking(_delete_record), awaited(_delete_record)
+
+
+async def _read(cluster: Cluster, scope: str) -> Record:
+    answer = await _call(functools.partial(_native.get_record, cluster.native, scope))
+    value = base64.urlsafe_b64decode(answer["value"] + "==") if "value" in answer else None
+    return Record(value, answer["revision"], answer.get("epoch"), _expiry(answer))
+
+
+async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
+    """The cluster's refusal of the grant comes first, then a loss, then any other error."""
+    lease.check()
+    start = functools.partial(_native.write_record, lease.cluster.native, lease.native, write)
+    try:
+        return RecordChange(**await _call(start))
+    except Error as error:
+        if isinstance(error, Refused):
+            error.intent = write.intent
+            error.payload = write.value
+        if isinstance(error, GrantLost):
+            lease.lose(error)
+        else:
+            lease.check()
+        raise
+
+
+async def _call(start: Callable[[int], None]) -> Any:
+    ticket, answer = calls().expect()
+    try:
+        with translated():
+            start(ticket)
+    except Error:
+        # Nothing else would answer the ticket, and free it.
+        calls().runtime.post(ticket, 0)
+        raise
+    return json.loads(await result(answer))
+
+
+def _info(listed: dict[str, Any]) -> RecordInfo:
+    return RecordInfo(
+        scope=listed["scope"],
+        revision=listed["revision"],
+        epoch=listed["epoch"],
+        size=listed["size"],
+        written=_time(listed["written_ms"]),
+        expires=_expiry(listed),
+        principal=listed.get("principal"),
+    )
+
+
+def _expiry(record: dict[str, Any]) -> datetime | None:
+    return _time(record["expires_ms"]) if "expires_ms" in record else None
+
+
+def _time(ms: int) -> datetime:
+    return datetime.fromtimestamp(ms / 1000, timezone.utc)
