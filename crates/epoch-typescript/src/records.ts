@@ -75,8 +75,8 @@ export async function readRecord(cluster: Cluster, scope: string): Promise<Scope
   const request = { method: 'GET', path: pathOf(scope) } as const;
   const { body } = await cluster.call<RecordAnswer>(request);
   const value = body.value === undefined ? undefined : Buffer.from(body.value, 'base64url');
-  const { revision, epoch } = body;
-  return { value: value && new Uint8Array(value), text: value?.toString(), revision, epoch, ...expiry(body.expires_ms) };
+  const { revision, epoch, expires_ms } = body;
+  return { value: value && new Uint8Array(value), text: value?.toString(), revision, epoch, ...expiry(expires_ms) };
 }
 
 /** @internal */
