@@ -17,7 +17,7 @@
 //! | | `commands/archive.rs` | `history export`, `history verify`, `history keys` |
 //! | Resources | `commands/record.rs`, `commands/object.rs` | `record`; `object` |
 //! | | `commands/git.rs` | `git push` and `git advance`, on top of [`epoch_git`] |
-//! | | `commands/guard.rs` | `guard`, for PostgreSQL and for a git server |
+//! | | `commands/guard.rs`, `sqlite_file.rs` | `guard`, for PostgreSQL, SQLite and a git server; opening a SQLite file |
 //! | Trust | `commands/verify.rs`, `commands/proof.rs` | `verify`; `holder-key`, `proof` |
 //! | | `commands/key.rs`, `commands/statement.rs` | `key`; `statement` |
 //! | Access | `commands/permission.rs`, `commands/identity.rs` | `permission`; `identity` |
@@ -56,6 +56,7 @@ mod files;
 mod local_run;
 mod output;
 mod paging;
+mod sqlite_file;
 mod stderr;
 mod termination;
 #[cfg(test)]

@@ -38,6 +38,7 @@ mod outcomes;
 mod process;
 mod replays;
 mod resend;
+mod retention;
 mod site;
 mod stored;
 mod stripe;

@@ -1,5 +1,6 @@
 //! `guard`: installs and operates the PostgreSQL guard. The SQL functions do the work.
 //! `guard git` is in [`git`], and the hook that it installs in [`git_hook`].
+//! What it does for a SQLite file is in [`sqlite`].
 
 mod database;
 mod forget;
@@ -8,6 +9,7 @@ pub(crate) mod git_hook;
 mod install;
 mod json;
 mod reseed;
+mod sqlite;
 mod status;
 mod upgrade;
 
@@ -54,9 +56,14 @@ impl GuardCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
         match self {
             Self::Sql(args) => args.run(cli)?,
-            Self::Install(args) => return status::status(cli, args.run(cli).await?).await,
-            Self::Status(database) => return status::check(cli, database.open(cli).await?).await,
-            Self::Forget(args) => return status::status(cli, args.run(cli).await?).await,
+            Self::Install(args) => return args.run(cli).await,
+            Self::Status(database) => {
+                return match database.file() {
+                    Some(file) => sqlite::status(cli, file),
+                    None => status::check(cli, database.open(cli).await?).await,
+                };
+            }
+            Self::Forget(args) => return args.run(cli).await,
             Self::Refusals(args) => args.run(cli).await?,
             Self::Overrides(args) => args.run(cli).await?,
             Self::Advance(args) => args.run(cli).await?,

@@ -1,5 +1,6 @@
 //! The connection to a guarded database, and its errors as [`CliError`]s.
 
+use std::path::Path;
 use std::time::Duration;
 
 use epoch_core::{Reason, error_chain};
@@ -17,6 +18,7 @@ use crate::exit::{CliError, CliResult, UNAVAILABLE};
 pub(crate) struct DatabaseArgs {
     /// postgresql://USER@HOST:PORT/DATABASE. As with psql, PGPASSWORD, ~/.pgpass and the other PG
     /// variables supply what it leaves out. Of several hosts (HOST:PORT,HOST:PORT), the primary is used.
+    /// For `install`, `forget` and `status`, also the SQLite file of a guard or a ledger.
     // Not parsed by clap, which would repeat a malformed URL with its password.
     #[arg(long, value_name = "URL")]
     #[arg(env = "EPOCHCTL_DATABASE", hide_env_values = true)]
@@ -42,6 +44,12 @@ impl DatabaseArgs {
         Self { database, schema }
     }
 
+    /// The SQLite file, if `--database` names a file. Other text may be a mistyped URL with a
+    /// password, which no message may repeat.
+    pub(super) fn file(&self) -> Option<&Path> {
+        Some(Path::new(epoch_core::trimmed(&self.database))).filter(|path| path.is_file())
+    }
+
     /// The database's name and its latest refusals, newest first.
     pub(crate) async fn refusals(
         &self,
@@ -64,10 +72,17 @@ impl DatabaseArgs {
 
     /// Of several hosts, it takes the first that accepts writes. They share the deadline.
     pub(super) async fn open(&self, cli: &Globals) -> CliResult<GuardConnection> {
+        if self.file().is_some() {
+            return Err(CliError::usage(
+                "--database is a file, and this command works only with PostgreSQL",
+                "for a SQLite file's refusals, run `epochctl history --database FILE`",
+            ));
+        }
         let hosts = connect_options(&self.database).map_err(|why| {
             CliError::usage(
                 format!("--database {why}"),
-                "write postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for an @ in a password",
+                "write postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for an @ in a password, \
+                 or the path of a SQLite file that exists",
             )
         })?;
         let limit = cli.deadline / u32::try_from(hosts.len()).unwrap_or(u32::MAX);

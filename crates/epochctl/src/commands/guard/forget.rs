@@ -1,10 +1,12 @@
 //! `guard forget`: names the prefixes whose scopes the guard may forget.
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use epoch_proto::duration;
 
-use super::database::{DatabaseArgs, GuardConnection};
+use super::database::DatabaseArgs;
+use super::{sqlite, status};
 use crate::args::Globals;
 use crate::exit::CliResult;
 
@@ -25,8 +27,10 @@ pub(crate) struct ForgetArgs {
 }
 
 impl ForgetArgs {
-    /// Returns the connection, for showing the status.
-    pub(super) async fn run(self, cli: &Globals) -> CliResult<GuardConnection> {
+    pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
+        if let Some(file) = self.database.file() {
+            return sqlite::forget(cli, file, &self.prefix, self.after);
+        }
         let mut connection = self.database.open(cli).await?;
         connection.begin_as_owner().await?;
         if let Some(after) = self.after {
@@ -38,6 +42,6 @@ impl ForgetArgs {
             connection.call(sql, &[&self.prefix]).await?;
         }
         connection.commit().await?;
-        Ok(connection)
+        status::status(cli, connection).await
     }
 }

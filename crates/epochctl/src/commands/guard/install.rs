@@ -1,11 +1,13 @@
 //! `guard install`: missing steps, pin, bundles, writers and settings, in one transaction.
 
+use std::process::ExitCode;
+
 use epoch_core::Pin;
 use epoch_guard::postgres::STEPS;
 
 use super::database::{DatabaseArgs, GuardConnection};
 use super::json::{cell, items};
-use super::upgrade;
+use super::{sqlite, status, upgrade};
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
@@ -49,12 +51,27 @@ fn setting(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl InstallArgs {
-    /// Returns the connection, for showing the status.
-    pub(super) async fn run(self, cli: &Globals) -> CliResult<GuardConnection> {
+    pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
+        if let Some(file) = self.database.file() {
+            self.refuse_postgres_flags()?;
+            return sqlite::install(cli, file, &self.set);
+        }
         let mut connection = self.database.open(cli).await?;
         install(cli, &mut connection, &self).await?;
         upgrade::finish(&mut connection).await?;
-        Ok(connection)
+        status::status(cli, connection).await
+    }
+
+    fn refuse_postgres_flags(&self) -> CliResult {
+        let roles = [&self.writer, &self.gateway, &self.maintainer];
+        let has_roles = self.owner.is_some() || roles.iter().any(|names| !names.is_empty());
+        if has_roles || self.pin.is_some() || self.bundle.is_some() {
+            return Err(CliError::usage(
+                "a SQLite file stores no pin, bundle or role",
+                "give only --set, and give the pin to its writers",
+            ));
+        }
+        Ok(())
     }
 }
 

@@ -109,16 +109,20 @@ fn status_text(status: &Value) -> String {
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
 }
 
+/// In days, as it was probably given: `human` would split 90 days into months and hours.
+pub(super) fn age_text(ms: u64) -> String {
+    match ms % DAY_MS {
+        0 => format!("{}d", ms / DAY_MS),
+        _ => times::human(Duration::from_millis(ms)),
+    }
+}
+
 /// A prefix has a rule, a floor or both.
-fn forgetting_rows(entry: &Value) -> Vec<(&'static str, String)> {
+pub(super) fn forgetting_rows(entry: &Value) -> Vec<(&'static str, String)> {
     let prefix = cell(&entry["prefix"]);
     let mut rows = Vec::new();
     if let Some(ms) = entry["after_ms"].as_u64() {
-        // In days, as it was probably given: `human` would split 90 days into months and hours.
-        let after = match ms % DAY_MS {
-            0 => format!("{}d", ms / DAY_MS),
-            _ => times::human(Duration::from_millis(ms)),
-        };
+        let after = age_text(ms);
         rows.push(("forgets", format!("{prefix} after {after}")));
     }
     if let Some(epoch) = entry["floor"]["epoch"].as_u64() {

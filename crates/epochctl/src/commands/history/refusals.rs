@@ -1,23 +1,17 @@
 //! Reads the refusals of guards and gateways. A gateway's ledger has the tables of a guard.
 
-use std::error::Error;
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use epoch_core::error_chain;
 use epoch_guard::postgres::Schema;
 use epoch_guard::sqlite::{GuardError, SqliteGuard};
-use reqwest::Url;
-use rusqlite::config::DbConfig;
-use rusqlite::{Connection, OpenFlags};
 use serde::Serialize;
 
 use crate::args::Globals;
 use crate::commands::guard::DatabaseArgs;
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
-use crate::times;
+use crate::{sqlite_file, times};
 
 /// Ten times what a guard keeps by default.
 const READ_MAX: u64 = 100_000;
@@ -123,38 +117,11 @@ fn in_file(cli: &Globals, given: &str) -> CliResult<Vec<RecordedRefusal>> {
             next_step,
         )
     };
-    let connection = open(cli, path).map_err(|error| unreadable(&error.to_string()))?;
+    let connection =
+        sqlite_file::open_to_read(cli, path).map_err(|error| unreadable(&error.to_string()))?;
     match SqliteGuard::refusals(&connection, READ_MAX) {
         Ok(records) => Ok(recorded!(records, given)),
         Err(GuardError::NotInstalled) => Err(unreadable("it has no tables of a guard")),
         Err(error) => Err(unreadable(&error_chain(&error))),
     }
-}
-
-/// In WAL mode even a reader creates the files `-wal` and `-shm`, which could lock the database's
-/// owner out. If one is missing, nobody shares the database, so it is read without them.
-fn open(cli: &Globals, path: &Path) -> Result<Connection, Box<dyn Error>> {
-    let path = path.canonicalize()?;
-    let mut header = [0; 20];
-    if !path.is_file()
-        || File::open(&path)?.read(&mut header)? == 0
-        || !header.starts_with(b"SQLite")
-    {
-        return Err("it is not a SQLite database".into());
-    }
-    let is_wal = header[19] == 2;
-    let lacks = |end| is_wal && !Path::new(&format!("{}{end}", path.display())).exists();
-    let (options, locking) = match (lacks("-wal"), lacks("-shm")) {
-        (true, _) => ("immutable=1", "NORMAL"),
-        // This keeps the log's index in memory, and takes no lock.
-        (false, true) => ("vfs=unix-none", "EXCLUSIVE"),
-        (false, false) => ("", "NORMAL"),
-    };
-    let url = Url::from_file_path(&path).map_err(|()| "its path is not absolute")?;
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
-    let connection = Connection::open_with_flags(format!("{url}?{options}"), flags)?;
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    connection.busy_timeout(cli.deadline.min(crate::args::TTL_MAX))?;
-    connection.pragma_update(None, "locking_mode", locking)?;
-    Ok(connection)
 }
