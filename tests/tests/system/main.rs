@@ -17,6 +17,7 @@ mod demo;
 mod dev;
 mod disk;
 mod drills;
+mod endurance;
 mod failover;
 mod gateway;
 mod git;

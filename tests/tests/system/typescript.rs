@@ -10,8 +10,8 @@ use tokio::process::Command;
 
 pub(crate) const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-typescript");
 
-/// Runs the tests whose paths begin with `prefix`.
-async fn suite(prefix: &str) -> Result<()> {
+/// Runs the tests whose paths begin with `prefix`, with further environment variables.
+pub(crate) async fn run_tests(prefix: &str, variables: &[(&str, &str)]) -> Result<()> {
     let status = Command::new("node")
         .args(["scripts/test.js", prefix])
         .current_dir(PACKAGE)
@@ -20,6 +20,7 @@ async fn suite(prefix: &str) -> Result<()> {
         .env("EPOCH_GATEWAY_BIN", binary("epoch-gateway")?)
         .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?)
         .env("LAUNCH_POSTGRES_BIN", binary("launch-postgres")?)
+        .envs(variables.iter().copied())
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .status();
@@ -34,7 +35,7 @@ macro_rules! suites {
 
         $(#[tokio::test]
         async fn $test() -> Result<()> {
-            suite($prefix).await
+            run_tests($prefix, &[]).await
         })*
     };
 }
@@ -56,7 +57,8 @@ fn every_test_file_is_in_a_suite() -> Result<()> {
     ensure!(!files.is_empty(), "{PACKAGE} has no tests");
     for file in files {
         let path = file.strip_prefix(PACKAGE)?.to_string_lossy();
-        let is_run = SUITES.iter().any(|prefix| path.starts_with(prefix));
+        let mut suites = SUITES.iter().chain(&crate::endurance::SUITES);
+        let is_run = suites.any(|prefix| path.starts_with(prefix));
         ensure!(is_run || !path.ends_with(".test.ts"), "no suite has {path}");
     }
     Ok(())

@@ -23,17 +23,17 @@ export class Server {
   readonly #poolers: Ready[] = [];
   #postgres!: Ready;
 
-  private constructor(flags: string[]) {
+  private constructor(flags: string[], variables: Record<string, string>) {
     // Debian installs PgBouncer in /usr/sbin.
-    const env = { ...process.env, PATH: `${process.env.PATH ?? ''}:/usr/sbin` };
+    const env = { ...process.env, ...variables, PATH: `${process.env.PATH ?? ''}:/usr/sbin` };
     const args = ['--superuser=admin', '--tcp', ...flags];
     this.#launcher = spawn(setting('LAUNCH_POSTGRES_BIN'), args, { env, stdio: ['pipe', 'pipe', 'inherit'] });
     this.#lines = createInterface(this.#launcher.stdout)[Symbol.asyncIterator]();
   }
 
   /** With `primary`, the new server is its standby as of now, and is promoted. */
-  static async start(primary?: Server): Promise<Server> {
-    const server = new Server(primary ? [`--standby-of=${address(primary.#postgres)}`] : []);
+  static async start(primary?: Server, variables: Record<string, string> = {}): Promise<Server> {
+    const server = new Server(primary ? [`--standby-of=${address(primary.#postgres)}`] : [], variables);
     server.#postgres = await server.#ready();
     if (primary) await sql(server.url('admin'), 'SELECT pg_promote()');
     return server;

@@ -74,13 +74,17 @@ export class Nodes {
   /** The variables with which a client or `epochctl` finds the cluster. */
   readonly env: Record<string, string> = {};
   readonly #processes = new Map<number, ChildProcess>();
+  #firstAdminAddress = '';
+  #variables: Record<string, string> = {};
 
-  /** `init` has further arguments for `epochd init`. */
-  static async start(count = 1, init: string[] = []): Promise<Nodes> {
+  /** `init` has further arguments for `epochd init`, and `variables` are for `epochd serve`. */
+  static async start(count = 1, init: string[] = [], variables: Record<string, string> = {}): Promise<Nodes> {
     const nodes = new Nodes();
+    nodes.#variables = variables;
     process.once('exit', () => nodes.stop());
     const free = await freeAddresses(3 * count);
     nodes.endpoints.push(...free.splice(0, count));
+    nodes.#firstAdminAddress = free[1] ?? '';
     const members = nodes.endpoints.map((client, at) => `--node=${at + 1}=${client},${free.splice(0, 2).join()}`);
     await run(setting('EPOCHD_BIN'), ['init', `--out=${nodes.folder}`, ...members, ...init]);
     nodes.env.EPOCHCTL_ENDPOINTS = nodes.endpoints.join();
@@ -92,7 +96,8 @@ export class Nodes {
 
   serve(node: number): void {
     const args = ['serve', `--data-dir=${this.folder}/node${node}`];
-    this.#processes.set(node, spawn(setting('EPOCHD_BIN'), args, { stdio: 'ignore' }));
+    const env = { ...process.env, ...this.#variables };
+    this.#processes.set(node, spawn(setting('EPOCHD_BIN'), args, { env, stdio: 'ignore' }));
   }
 
   signal(node: number, signal: NodeJS.Signals): void {
@@ -114,6 +119,11 @@ export class Nodes {
     const response = await fetch(`http://${this.endpoints[node - 1] ?? ''}${path}`);
     if (!response.ok) throw new Error(await response.text());
     return (await response.json()) as Record<string, unknown>;
+  }
+
+  /** The first node's metrics, in plaintext. */
+  async metrics(): Promise<string> {
+    return (await fetch(`http://${this.#firstAdminAddress}/metrics`)).text();
   }
 
   stop(): void {

@@ -1,0 +1,30 @@
+//! Long runs of many jobs on real processes. They are written in TypeScript, because BullMQ is.
+
+use anyhow::Result;
+
+use crate::typescript::run_tests;
+
+pub(crate) const SUITES: [&str; 3] = [JOBS, GROWTH, PLANTED];
+const JOBS: &str = "test/endurance/jobs.test";
+const GROWTH: &str = "test/endurance/growth.test";
+const PLANTED: &str = "test/endurance/planted.test";
+/// Without it, these tests are skipped.
+const LONG: &[(&str, &str)] = &[("EPOCHD_LONG", "1")];
+
+#[tokio::test]
+#[ignore = "takes minutes"]
+async fn ten_thousand_jobs_with_faults_have_one_effect_each_and_no_late_write() -> Result<()> {
+    run_tests(JOBS, LONG).await
+}
+
+#[tokio::test]
+#[ignore = "takes minutes"]
+async fn one_time_jobs_leave_nothing_behind_and_late_writes_stay_refused() -> Result<()> {
+    run_tests(GROWTH, LONG).await
+}
+
+#[tokio::test]
+#[ignore = "takes minutes"]
+async fn planted_bugs_fail_the_long_runs() -> Result<()> {
+    run_tests(PLANTED, LONG).await
+}
