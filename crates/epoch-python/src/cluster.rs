@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use epoch_core::{KeySet, Pin, Reason, SignedBundle, Trust, TrustError, Verifier};
+use epoch_core::{KeySet, Pin, Reason, SignedBundle, Trust, TrustError, Verifier, VerifyError};
 use serde_json::json;
 use tokio::runtime::Handle;
 
@@ -48,7 +48,15 @@ impl SharedNativeClient {
             ),
             Some(verifier) => match verifier.verify(token, now_ms) {
                 Ok(certificate) => return Ok(NativeCertificate(certificate)),
-                Err(error) => (error.to_string(), error.needs_newer_keys(), error.reason()),
+                Err(error) => {
+                    // A statement that allows the epoch comes with the bundles.
+                    let is_too_far = matches!(error, VerifyError::EpochTooFar { .. });
+                    (
+                        error.to_string(),
+                        error.needs_newer_keys() || is_too_far,
+                        error.reason(),
+                    )
+                }
             },
         };
         let message = format!("the certificate does not verify: {message}");
@@ -57,7 +65,7 @@ impl SharedNativeClient {
 
     pub(crate) async fn fetch_chain(&self) -> Result<String, ErrorDetail> {
         let (bundles, statements) = self.client.bundles(0).await?;
-        let verifier = self.verifier_of(&bundles).map_err(|error| {
+        let verifier = self.verifier_of(&bundles, &statements).map_err(|error| {
             let message = format!("the cluster's trust bundles are refused: {error}");
             ErrorDetail::refused(Reason::CertificateInvalid, message).with(
                 "next_step",
@@ -71,21 +79,30 @@ impl SharedNativeClient {
 
     /// Without a pin, the cluster that gave the certificate is trusted for its keys as well. A
     /// SQLite file has no name that an audience could be compared with.
-    fn verifier_of(&self, chain: &[SignedBundle]) -> Result<Verifier, ChainError> {
-        let verifier = match &self.pin {
-            Some(pin) => {
-                let mut trust = Trust::new(pin.clone());
-                trust.adopt(chain)?;
-                Verifier::pinned(trust)
-            }
-            None => {
-                let bundle = chain.last().ok_or(ChainError::Empty)?.bundle();
-                let mut keys = KeySet::default();
-                for key in bundle.keys() {
-                    keys.insert(key.key.clone());
-                }
-                Verifier::new(bundle.terms().cluster, keys)
-            }
+    fn verifier_of(
+        &self,
+        chain: &[SignedBundle],
+        statements: &[String],
+    ) -> Result<Verifier, ChainError> {
+        let newest = chain.last().ok_or(ChainError::Empty)?.bundle();
+        let terms = newest.terms();
+        let own_pin = || Pin {
+            cluster: terms.cluster,
+            root: terms.root.clone(),
+        };
+        let mut trust = Trust::new(self.pin.clone().unwrap_or_else(own_pin));
+        let now_ms = epoch_clock::unix_ms();
+        for statement in statements {
+            // One that has expired, or is meant for the cluster, allows nothing.
+            drop(trust.adopt_statement(statement, now_ms));
+        }
+        // Only a pinned verifier keeps a statement, and ends it on time.
+        let verifier = if self.pin.is_some() || trust.max_future_ms(now_ms).is_some() {
+            trust.adopt(chain)?;
+            Verifier::pinned(trust)
+        } else {
+            let keys = newest.keys().iter().map(|key| key.key.clone());
+            Verifier::new(terms.cluster, KeySet::from_iter(keys))
         };
         Ok(verifier.with_any_audience())
     }
