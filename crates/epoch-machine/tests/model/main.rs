@@ -9,7 +9,9 @@
 
 mod check;
 mod cluster;
+mod forgetting;
 mod machine;
+mod pruning;
 mod restores;
 mod rule;
 mod sessions;
@@ -18,7 +20,9 @@ use std::fmt::{Display, Write as _};
 
 use check::{Exploration, check};
 use cluster::{ClusterBounds, ClusterModel};
+use forgetting::{ForgettingFlaw, ForgettingModel};
 use machine::EpochSource;
+use pruning::{PruningFlaw, PruningModel};
 use restores::{CertificateCache, RestoreModel};
 use rule::SafetyRule;
 use sessions::SessionModel;
@@ -85,6 +89,15 @@ fn restores(removed: Option<SafetyRule>) -> RestoreModel {
     }
 }
 
+fn forgetting(flaw: Option<ForgettingFlaw>) -> ForgettingModel {
+    ForgettingModel {
+        flaw,
+        ticks: 1,
+        acquires: 2,
+        ..ForgettingModel::default()
+    }
+}
+
 /// The promise that is broken without a rule, and how.
 fn without(rule: SafetyRule) -> (&'static str, Exploration) {
     let removed = Some(rule);
@@ -131,6 +144,13 @@ fn table() -> String {
     row("sessions.rs", &model.bounds(), check(model));
     let model = restores(None);
     row("restores.rs", &model.bounds(), check(model));
+    let model = forgetting(None);
+    row("forgetting.rs", &model.bounds(), check(model));
+    row(
+        "pruning.rs",
+        &PruningModel::bounds(),
+        check(PruningModel(None)),
+    );
     table
 }
 
@@ -156,6 +176,14 @@ fn promises_are_kept_and_without_any_one_rule_broken_as_documented() {
         let (promise, checked) = without(rule);
         let title = format!("Without {}", rule.name());
         found += &section(&title, rule.removed(), promise, checked);
+    }
+    for (flaw, name, why) in ForgettingFlaw::ALL {
+        let title = format!("Forgetting with {name}");
+        found += &section(&title, why, "P5", check(forgetting(Some(flaw))));
+    }
+    for (flaw, name, why) in PruningFlaw::ALL {
+        let title = format!("Pruning with {name}");
+        found += &section(&title, why, "P5", check(PruningModel(Some(flaw))));
     }
     let retries = ClusterModel {
         retries: true,
@@ -212,4 +240,16 @@ fn promises_are_kept_within_wider_bounds() {
         println!("{bounds}: {} states", checked.states);
         assert_eq!(checked.story, None, "{bounds}");
     }
+}
+
+#[test]
+#[ignore = "takes long: scripts/test slow runs it"]
+fn the_floor_holds_within_wider_bounds() {
+    let checked = check(ForgettingModel {
+        ticks: 2,
+        acquires: 3,
+        ..forgetting(None)
+    });
+    println!("{} states", checked.states);
+    assert_eq!(checked.story, None);
 }

@@ -46,14 +46,14 @@ pub(crate) struct RestoreState {
 /// In order of age: a later restore is newer, and in one cluster a higher epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ModelGrant {
-    cluster: usize,
-    epoch: u64,
+    pub(crate) cluster: usize,
+    pub(crate) epoch: u64,
     /// Tells grants with the same epoch apart.
-    holder: usize,
+    pub(crate) holder: usize,
 }
 
 impl ModelGrant {
-    fn age(self) -> (usize, u64) {
+    pub(crate) fn age(self) -> (usize, u64) {
         (self.cluster, self.epoch)
     }
 }
@@ -72,7 +72,7 @@ pub(crate) enum RestoreStep {
 pub(crate) struct CertificateCache(Mutex<BTreeMap<(usize, ModelGrant), Certificate>>);
 
 impl CertificateCache {
-    fn of(&self, incarnation: usize, granted: ModelGrant) -> Certificate {
+    pub(crate) fn of(&self, incarnation: usize, granted: ModelGrant) -> Certificate {
         let mut known = self.0.lock();
         let certificate = known.entry((incarnation, granted));
         certificate
