@@ -1,7 +1,7 @@
 //! A scope's fence in git: a ref whose commits have no files, and the fence as their message.
 
 use epoch_core::Scope;
-use epoch_guard::document::{self, FenceDocument, stored_name};
+use epoch_guard::document::{self, FenceDocument, IntentDates, stored_name};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -12,8 +12,19 @@ use crate::error::RepositoryError;
 /// It sorts after `refs/heads` and `refs/tags`. A server commits a push's existing refs in that order, and
 /// unlocks each as it goes, so no barrier can pass a branch that is still to be moved.
 pub const FENCE_REFS: &str = "refs/x-epoch/";
-/// The message of a fence ref's first commit, if that only tests the server.
-pub(crate) const PROBE_MESSAGE: &str = "no fence yet\n";
+/// The last line of a fence ref's first commit, if that is only a probe.
+const NO_FENCE: &str = "no fence yet";
+/// Begins the line with the [`CommitDates`]. Programs of format 3 read only the last line.
+const DATES: &str = "dates ";
+
+/// No two are equal: a push that was decided on one probe cannot land after a prune.
+pub(crate) fn probe_message() -> String {
+    format!("{NO_FENCE}\n\n{}\n{NO_FENCE}\n", Uuid::new_v4())
+}
+
+pub(crate) fn is_probe(message: &str) -> bool {
+    message.trim_end().lines().next_back() == Some(NO_FENCE)
+}
 
 pub(crate) fn fence_ref(scope: &Scope) -> String {
     format!("{FENCE_REFS}{}", stored_name(scope))
@@ -33,14 +44,21 @@ pub(crate) struct FenceCommit {
     pub(crate) refs: Vec<String>,
     /// Makes each commit new. Git checks no lease on a ref that has the pushed value already.
     id: Uuid,
+    /// The pusher's clock at its decision, which the hook repeats. A pusher of format 3 gives none.
+    #[serde(skip)]
+    pub(crate) decided_s: Option<u64>,
 }
 
+/// The time of the decision, and the dates of the latest intents.
+type CommitDates = (Option<u64>, IntentDates);
+
 impl FenceCommit {
-    pub(crate) fn new(state: FenceDocument, refs: Vec<String>) -> Self {
+    pub(crate) fn new(state: FenceDocument, refs: Vec<String>, decided_s: u64) -> Self {
         Self {
             state,
             refs,
             id: Uuid::new_v4(),
+            decided_s: Some(decided_s),
         }
     }
 
@@ -54,11 +72,18 @@ impl FenceCommit {
             true => "raised the fence".to_owned(),
             false => format!("pushed {}", self.refs.join(" ")),
         };
+        self.message_about(&format!("{holder} {deed}"))
+    }
+
+    pub(crate) fn message_about(&self, event: &str) -> String {
+        let state = &self.state;
         let subject = format!(
-            "epoch {}, revision {}: {holder} {deed}",
-            fence.epoch, self.state.revision
+            "epoch {}, revision {}: {event}",
+            state.fence().epoch,
+            state.revision
         );
-        commit_message(&subject, self)
+        let dates = serde_json::json!([self.decided_s, state.intent_dates()]);
+        commit_message(&subject, self).replacen("\n\n", &format!("\n\n{DATES}{dates}\n"), 1)
     }
 
     /// The fence in a commit of this scope's ref.
@@ -66,8 +91,7 @@ impl FenceCommit {
         scope: &Scope,
         message: &str,
     ) -> Result<Option<FenceDocument>, RepositoryError> {
-        let last_line = message.trim_end().lines().next_back();
-        if last_line == Some(PROBE_MESSAGE.trim_end()) {
+        if is_probe(message) {
             return Ok(None);
         }
         Ok(Some(Self::parse(scope, message)?.state))
@@ -75,15 +99,25 @@ impl FenceCommit {
 
     /// Parses a commit of this scope's ref.
     pub(crate) fn parse(scope: &Scope, message: &str) -> Result<Self, RepositoryError> {
-        let name = fence_ref(scope);
-        let commit: Self = parse_message(&name, message)?;
-        match &commit.state.scope {
-            found if found == scope => Ok(commit),
-            found => Err(RepositoryError::OtherScope {
-                name,
-                scope: found.clone(),
-            }),
+        Self::parse_in(&fence_ref(scope), message)
+    }
+
+    /// Parses a commit of the fence ref `name`.
+    pub(crate) fn parse_in(name: &str, message: &str) -> Result<Self, RepositoryError> {
+        let mut commit: Self = parse_message(name, message)?;
+        if fence_ref(&commit.state.scope) != name {
+            return Err(RepositoryError::OtherScope {
+                name: name.to_owned(),
+                scope: commit.state.scope,
+            });
         }
+        let line = message.trim_end().lines().nth_back(1);
+        if let Some(json) = line.and_then(|line| line.strip_prefix(DATES)) {
+            let (decided_s, dates): CommitDates = parse_message(name, json)?;
+            commit.decided_s = decided_s;
+            commit.state.set_intent_dates(&dates);
+        }
+        Ok(commit)
     }
 }
 

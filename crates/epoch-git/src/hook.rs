@@ -5,21 +5,21 @@
 //! checks, and its transaction fails if the fence has moved meanwhile. In a push that is not atomic,
 //! a late branch would move all the same. No other hook is told whether a push is atomic.
 
-mod commits;
 mod error;
 
 use epoch_core::{Certificate, Refusal, SignedBundle};
 use epoch_guard::HAS_PLANTED_BUGS;
-use epoch_guard::document::Action;
+use epoch_guard::document::{Action, FenceDocument, IntentDates, Retention};
 use epoch_guard::proc_receive::{Push, RefUpdate};
 use epoch_lab::planted::Bug;
 
-use self::commits::{ReadCommit, read_commits};
 pub use self::error::{Fault, GuardedRef, HookError};
+use crate::commits::{ReadCommit, read_commits};
 use crate::fence::{FENCE_REFS, FenceCommit, fence_ref, notice_ref};
 use crate::protocol::{BUNDLE, CERTIFICATE, STATEMENT};
 use crate::remark::Remark;
 use crate::repository::Git;
+use crate::retention::{self, RETENTION_REF};
 use crate::settings::{GUARD_REF, HookSettings};
 
 /// Decides whether git may go on with a push to the current repository. It also stores the newer
@@ -29,7 +29,14 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
     let (fences, others): (Vec<_>, Vec<_>) = push.updates.iter().partition(is_fence);
     let old = fences.first().and_then(|fence| fence.old.as_deref());
     let new = fences.first().and_then(|fence| fence.new.as_deref());
-    let [guard, before, after] = read_commits([Some(GUARD_REF), old, new]).await?;
+    let created = fences
+        .first()
+        .filter(|_| old.is_none())
+        .map(|fence| &*fence.name);
+    // The floor after the fence: if that is missing because of a prune, the floor covers it.
+    let names = [created, Some(RETENTION_REF), Some(GUARD_REF), old, new];
+    let mut commits = read_commits(&Git::default(), &names).await?.into_iter();
+    let [existing, retention, guard, before, after] = names.map(|_| commits.next().flatten());
     let guard = guard.ok_or(HookError::NoSettings)?;
     let settings = HookSettings::parse(&guard.message)?;
     let mut protected = Vec::new();
@@ -77,7 +84,18 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
     let is_readable = before.is_some() == old.is_some();
     let after = after.filter(|commit| is_own && is_readable && commit.parents == old.as_slice());
     let after = after.ok_or_else(|| unfenced(Fault::NoFenceCommit))?;
-    match follows_from(&certificate, before, &after, !protected.is_empty())? {
+    let retention = retention::parse(retention.as_ref().map(|commit| &*commit.message))?;
+    // Git would refuse it too, unless a prune removes that fence first.
+    if existing.is_some() {
+        return Err(unfenced(Fault::FenceExists));
+    }
+    match follows_from(
+        &certificate,
+        &retention,
+        before,
+        &after,
+        !protected.is_empty(),
+    )? {
         true => Ok(()),
         false => Err(unfenced(Fault::WrongFenceCommit)),
     }
@@ -87,6 +105,7 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
 /// latest intent. Fails if the fence refuses the certificate.
 fn follows_from(
     certificate: &Certificate,
+    retention: &Retention,
     before: Option<ReadCommit>,
     after: &ReadCommit,
     moves_protected: bool,
@@ -101,7 +120,14 @@ fn follows_from(
     let retracted = current
         .as_ref()
         .and_then(|state| state.retracted(certificate));
-    let is_retraction = is_fence_only && retracted.as_ref() == Some(&pushed.state);
+    let is_pushed = |mut state: FenceDocument| {
+        // A pusher of format 3 drops the dates, which only lengthens the intents' lives.
+        if pushed.decided_s.is_none() {
+            state.set_intent_dates(&IntentDates::new());
+        }
+        state == pushed.state
+    };
+    let is_retraction = is_fence_only && retracted.is_some_and(is_pushed);
     let action = match is_fence_only {
         // The pin has said which cluster counts.
         true => Action::Barrier {
@@ -112,10 +138,16 @@ fn follows_from(
             expected_revision: None,
         },
     };
-    let decided = action.decide(scope, current.as_ref(), certificate);
+    let decided = action.decide_at(
+        scope,
+        current.as_ref(),
+        certificate,
+        retention,
+        pushed.decided_s,
+    );
     let is_expected = !decided.answer?.replayed
         && decided.writes != pushed.refs.is_empty()
-        && decided.next.as_ref() == Some(&pushed.state);
+        && decided.next.is_some_and(is_pushed);
     // The rest of the subject depends on the pusher's version.
     let is_honest = after
         .message

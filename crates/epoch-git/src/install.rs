@@ -166,7 +166,8 @@ pub async fn remove(repository: &Path) -> Result<(), InstallError> {
     Ok(())
 }
 
-async fn open(repository: &Path) -> Result<Git, InstallError> {
+/// Opens a repository on the server, to change it.
+pub(crate) async fn open(repository: &Path) -> Result<Git, InstallError> {
     let inner = repository.join(".git");
     let git_dir = if inner.is_dir() { &inner } else { repository };
     let git = Git::open(Some(git_dir)).await?;

@@ -18,14 +18,18 @@
 //! | | `push/failure.rs`, `push/recovery.rs` | Why a push failed; whether it took effect all the same. |
 //! | Server | `hook.rs`, `hook/` | The check of a push. |
 //! | | `install.rs`, `install/` | Installing, changing and removing the guard. |
+//! | Operator | `prune.rs`, `prune/` | Removing fences, and setting the lifetime of intents. |
 //! | Formats | `fence.rs` | The fence's ref and commits. |
 //! | | `settings.rs` | The hook's rules and trust, and their ref. |
+//! | | `retention.rs` | The ref with the lifetime of intents, and the floors. |
 //! | | `protocol.rs` | What pusher and hook send each other. |
 //! | Git | `repository.rs`, `program.rs` | A repository and its settings; running the `git` program. |
+//! | | `commits.rs` | Reading many commits at once. |
 //! | | `script.rs` | Writing a hook's script. |
 //! | Reports | `error.rs` | The errors that all operations share. Each has its own in its folder. |
 //! | | `remark.rs` | What the user should know although the operation goes on. |
 
+mod commits;
 mod error;
 mod fence;
 pub mod hook;
@@ -33,9 +37,11 @@ pub mod install;
 mod plan;
 mod program;
 mod protocol;
+pub mod prune;
 mod push;
 mod remark;
 mod repository;
+mod retention;
 mod script;
 mod settings;
 

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::error::RepositoryError;
 
-/// How much of an output is kept: its end, where git gives its verdict.
+/// How much of git's messages is kept: their end, where it gives its verdict. Data is kept whole.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// After git has exited, a shared ssh connection or a hook's daemon can keep its pipes open.
 const DRAIN_POLLS: u32 = 25;
@@ -119,8 +119,8 @@ pub(crate) async fn run(
     let exchange = async {
         tokio::join!(
             async { to_git?.write_all(input.as_bytes()).await.ok() },
-            collect(from_git, &mut stdout, results),
-            collect(messages, &mut stderr, shown.map(|_| io::stderr())),
+            collect(from_git, &mut stdout, results, shown.is_none()),
+            collect(messages, &mut stderr, shown.map(|_| io::stderr()), false),
         )
     };
     let drained = async {
@@ -152,13 +152,14 @@ async fn collect(
     pipe: Option<impl AsyncRead + Unpin>,
     kept: &mut Vec<u8>,
     mut shown: Option<impl Write>,
+    is_data: bool,
 ) {
     let Some(mut pipe) = pipe else { return };
     while let Ok(count @ 1..) = pipe.read_buf(kept).await {
         if let Some(shown) = &mut shown {
             drop(shown.write_all(&kept[kept.len() - count..]));
         }
-        if kept.len() > 2 * OUTPUT_BYTES_MAX {
+        if !is_data && kept.len() > 2 * OUTPUT_BYTES_MAX {
             kept.drain(..OUTPUT_BYTES_MAX);
         }
     }

@@ -25,8 +25,9 @@ use epoch_lab::planted::Bug;
 pub use self::error::{Doubt, GitMessage, PushError};
 use self::failure::failure;
 use self::memory::FenceMemory;
+pub(crate) use self::remote::RemoteAddress;
 use self::remote::{GitRemote, RemoteFence};
-use crate::fence::{FenceCommit, PROBE_MESSAGE, fence_ref, notice_ref};
+use crate::fence::{FenceCommit, fence_ref, notice_ref, probe_message};
 use crate::plan::{PushArguments, PushPlan};
 use crate::program::{self, GitOutput, Stream};
 use crate::protocol::Pusher;
@@ -129,14 +130,16 @@ impl<'a> FencedPush<'a> {
         let mut locked = 0;
         let mut is_renewed = false;
         for attempt in 1..=ATTEMPTS_MAX {
-            let decided = self.decide(&seen);
+            let decided_s = now_s();
+            let decided = self.decide_at(&seen, decided_s);
             self.check_memory(&decided)?;
             let Some(state) = decided.next.filter(|_| decided.writes || !is_dry) else {
                 return Ok(self.replayed(decided.answer?, &seen).await);
             };
             // A server that hides the fence ref drops it from a push, and still moves the branch.
-            // So the first commit of a fence goes alone, as a probe.
-            let is_probe = decided.writes && !is_dry && seen == RemoteFence::default();
+            // So the first commit of a fence goes alone, as a probe. The floor is read after it.
+            let is_probe =
+                decided.writes && !is_dry && seen.commit().is_none() && seen.hook.is_none();
             let writes = decided.writes && !is_probe;
             if writes && attempt > 1 && self.plan.payload(git).await? != payload {
                 return Err(PushError::LocalRefsChanged);
@@ -145,9 +148,9 @@ impl<'a> FencedPush<'a> {
                 true => (self.plan.targets(), PushedRefs::FenceAndUsers),
                 false => (Vec::new(), PushedRefs::FenceOnly),
             };
-            let next = FenceCommit::new(state, targets);
+            let next = FenceCommit::new(state, targets, decided_s);
             let message = match is_probe {
-                true => PROBE_MESSAGE.to_owned(),
+                true => probe_message(),
                 false => next.message(),
             };
             let commit = git.commit(seen.commit(), &message).await?;
@@ -155,7 +158,8 @@ impl<'a> FencedPush<'a> {
                 .push(&seen, &fence, seen.commit(), &commit, refs)
                 .await?;
             if pushed.succeeded && is_probe {
-                seen.tip.commit = Some(commit);
+                seen = self.fetch_after(Some(commit)).await?;
+                seen.commit().ok_or(PushError::InconsistentFence)?;
                 continue;
             } else if pushed.succeeded {
                 if !is_dry {
@@ -228,9 +232,10 @@ impl<'a> FencedPush<'a> {
         let is_own =
             |state: &FenceDocument| state.is_at(&self.pusher.certificate) && !state.is_notice_due();
         let is_likely = seen.state().is_some_and(is_own) && self.memory().check().is_ok();
-        match is_likely && self.decide(&seen).writes {
+        // No lease covers the retention.
+        match is_likely && !self.action.needs_retention(seen.state()) && self.decide(&seen).writes {
             true => Ok(seen),
-            false => self.fetch().await,
+            false => self.fetch_after(seen.tip.commit).await,
         }
     }
 
@@ -252,10 +257,20 @@ impl<'a> FencedPush<'a> {
         }
     }
 
-    async fn fetch(&self) -> Result<RemoteFence, PushError> {
-        let seen = self.remote.fetch().await?;
-        self.memory().record_remote(&seen);
-        Ok(seen)
+    /// A server does not list its refs atomically. So for a scope's first write, the floor counts only
+    /// if the fence's commit was `known` before the fetch began.
+    async fn fetch_after(&self, mut known: Option<String>) -> Result<RemoteFence, PushError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let seen = self.remote.fetch().await?;
+            self.memory().record_remote(&seen);
+            let is_first_write = matches!(self.action, Action::Write { .. })
+                && seen.state().is_none_or(|state| state.revision == 0);
+            if !is_first_write || seen.tip.commit == known {
+                return Ok(seen);
+            }
+            known = seen.tip.commit;
+        }
+        Err(PushError::Contended)
     }
 
     async fn fetch_again(
@@ -264,17 +279,29 @@ impl<'a> FencedPush<'a> {
         pushed: &GitOutput,
     ) -> Result<RemoteFence, PushError> {
         tokio::time::sleep(backoff(attempt)).await;
-        self.fetch().await.map_err(|error| match pushed.is_final() {
-            true => error,
-            false => Doubt::FetchFailed(Box::new(error)).into(),
-        })
+        self.fetch_after(None)
+            .await
+            .map_err(|error| match pushed.is_final() {
+                true => error,
+                false => Doubt::FetchFailed(Box::new(error)).into(),
+            })
     }
 
     fn decide(&self, seen: &RemoteFence) -> Transition {
+        self.decide_at(seen, now_s())
+    }
+
+    fn decide_at(&self, seen: &RemoteFence, now_s: u64) -> Transition {
         let Pusher {
             scope, certificate, ..
         } = &self.pusher;
-        let decided = self.action.decide(scope, seen.state(), certificate);
+        let decided = self.action.decide_at(
+            scope,
+            seen.state(),
+            certificate,
+            &seen.retention,
+            Some(now_s),
+        );
         decided.heed(seen.notice.state.as_ref(), certificate)
     }
 
@@ -291,7 +318,7 @@ impl<'a> FencedPush<'a> {
         {
             self.remark(Remark::RaisingNotice);
             let parent = seen.notice.commit.as_deref();
-            let message = FenceCommit::new(state, Vec::new()).message();
+            let message = FenceCommit::new(state, Vec::new(), now_s()).message();
             let commit = self.remote.git.commit(parent, &message).await?;
             self.push(
                 seen,
@@ -356,4 +383,8 @@ impl<'a> FencedPush<'a> {
         let shown = has_users_refs.then_some(self.output.git_stdout);
         Ok(program::run(command, "", shown).await?)
     }
+}
+
+fn now_s() -> u64 {
+    epoch_clock::unix_ms() / 1_000
 }

@@ -9,27 +9,37 @@
 //!
 //! A replaced worker that keeps writing could win that race forever. So a successor that keeps losing
 //! raises a second document, the *notice*, which writers only read. They stop when it is above them.
+//!
+//! A [`Prune`] removes documents, and leaves a floor in the [`Retention`]. The floor binds a scope
+//! until its first write, not only until it has a document: "create if absent" succeeds again after a
+//! prune, so a paused barrier can create a fence that is too low. For the same reason, a first write
+//! must replace something unique that was stored before its writer read the floor.
 
 mod intents;
+mod prune;
+mod retention;
 
 use std::time::Duration;
 
 use epoch_core::{
     Advance, Attempt, Certificate, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Incarnation,
-    Intent, IntentId, IntentRecord, PayloadDigest, Position, Reason, Refusal, Scope, Verdict,
-    decide, decide_advance,
+    Intent, PayloadDigest, Position, Reason, Refusal, Scope, Verdict, decide, decide_advance,
 };
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use self::intents::{OlderIntents, StoredIntent};
+pub use self::intents::IntentDates;
+use self::intents::{IntentClock, OlderIntents, StoredIntent};
+pub use self::prune::{KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned};
+pub use self::retention::{
+    FenceHeight, IntentLifetime, IntentLifetimeError, PrunedFloor, Retention,
+};
 
 /// The first format that has these documents. One without older intents keeps it, byte for byte.
 const FORMAT: u32 = 3;
 /// Programs that would forget the older intents cannot read this format.
 const FORMAT_WITH_OLDER_INTENTS: u32 = 4;
-/// How many of its latest intents a document keeps whatever their age. It keeps the others for at
-/// least 7 days.
+/// How many intents a document of format 3 has room for.
 pub const INTENTS_MAX: usize = 256;
 /// How many intents a document holds in all: one for each object of a full scope. Every write
 /// stores them all again.
@@ -45,12 +55,23 @@ const LABEL_CHARS_MAX: usize = 48;
 /// SHA-256. It has only `a-z`, `0-9` and `-`, so no file system folds two names into one.
 #[must_use]
 pub fn stored_name(scope: &Scope) -> String {
-    let words = scope.as_str().split(|c: char| !c.is_ascii_alphanumeric());
+    let label = label(scope.as_str());
+    let hash = hex::encode(&PayloadDigest::of(scope.as_str().as_bytes()).0[..16]);
+    format!("{label}-{hash}").trim_start_matches('-').to_owned()
+}
+
+/// The label of a scope begins with the label of each of its prefixes.
+fn label(text: &str) -> String {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
     let words = words.filter(|word| !word.is_empty());
     let mut label = Vec::from_iter(words).join("-").to_ascii_lowercase();
     label.truncate(LABEL_CHARS_MAX);
-    let hash = hex::encode(&PayloadDigest::of(scope.as_str().as_bytes()).0[..16]);
-    format!("{label}-{hash}").trim_start_matches('-').to_owned()
+    label
+}
+
+/// Tells a [`stored_name`] from the names beside it, such as `lost+found`.
+pub(crate) fn is_stored_name(name: &str) -> bool {
+    name.rsplit('-').next().is_some_and(|hash| hash.len() == 32)
 }
 
 /// A random pause after a failed attempt. Its bound doubles from 16 ms to a second.
@@ -76,6 +97,8 @@ pub struct FenceDocument {
     intents: Vec<StoredIntent>,
     #[serde(default, skip_serializing_if = "OlderIntents::is_empty")]
     older_intents: OlderIntents,
+    #[serde(skip)]
+    dates: IntentDates,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +110,20 @@ struct StoredFence {
     holder: Option<Holder>,
     grant: Option<GrantHash>,
 }
+
+const NO_FENCE: StoredFence = StoredFence {
+    incarnation: Incarnation(uuid::Uuid::nil()),
+    epoch: Epoch::FIRST,
+    position: Position {
+        group: 0,
+        term: 0,
+        leader: 0,
+        index: 0,
+        offset: 0,
+    },
+    holder: None,
+    grant: None,
+};
 
 fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     match u32::deserialize(from)? {
@@ -153,10 +190,22 @@ pub enum Denied {
     },
     /// The scope has no room for a new intent. Forgetting one early would let its retry write again.
     #[error(
-        "the scope has {ALL_INTENTS_MAX} intents, and none is old enough to be forgotten (8 days); \
-         nothing was written; use more scopes, write without an intent, or wait"
+        "the scope has {ALL_INTENTS_MAX} intents, and none has expired; \
+         nothing was written; use more scopes, write without an intent, or lower the intent age"
     )]
     TooManyIntents,
+    /// The scope may have had a higher fence, which was pruned.
+    #[error(
+        "epoch {presented} is not above the floor at {floor}, up to which fences were pruned here; \
+         nothing was written, and earlier intents are forgotten; if the work is still due, acquire \
+         the scope again"
+    )]
+    BelowFloor {
+        /// The certificate's epoch.
+        presented: Epoch,
+        /// The floor's epoch.
+        floor: Epoch,
+    },
 }
 
 impl Denied {
@@ -167,6 +216,7 @@ impl Denied {
             Self::Refused(refusal) => refusal.reason(),
             Self::OtherCluster { .. } => Reason::WrongCluster,
             Self::TooManyIntents => Reason::TooLarge,
+            Self::BelowFloor { .. } => Reason::EpochSuperseded,
         }
     }
 }
@@ -204,7 +254,7 @@ impl Action {
 
     /// Decides against the scope's current document, which is `None` before its first certificate.
     ///
-    /// The only clock is the certificate's time of issue, so git's hook reaches the pusher's result.
+    /// It assumes the default [`Retention`], and its only clock is the certificate.
     #[must_use]
     pub fn decide(
         &self,
@@ -212,25 +262,59 @@ impl Action {
         current: Option<&FenceDocument>,
         certificate: &Certificate,
     ) -> Transition {
-        self.decide_at(scope, current, certificate, 0)
+        self.decide_at(scope, current, certificate, &Retention::default(), None)
     }
 
-    /// For a writer whose certificate may be days old, as after a long upload. Its own clock,
-    /// `now_s`, can only lengthen an intent's life.
-    pub(crate) fn decide_at(
+    /// Whether the decision depends on the [`Retention`]. If so, read that after `current`.
+    #[must_use]
+    pub fn needs_retention(&self, current: Option<&FenceDocument>) -> bool {
+        match (self, current.filter(|current| current.revision > 0)) {
+            (_, None) => true,
+            (Self::Barrier { .. }, Some(_)) => false,
+            (Self::Write { intent, .. }, Some(current)) => {
+                current.needs_intent_age(intent.as_ref())
+            }
+        }
+    }
+
+    /// Like [`decide`](Self::decide), under the store's retention. `now_s` is the writer's clock.
+    #[must_use]
+    pub fn decide_at(
         &self,
         scope: &Scope,
         current: Option<&FenceDocument>,
         certificate: &Certificate,
-        now_s: u64,
+        retention: &Retention,
+        now_s: Option<u64>,
     ) -> Transition {
-        let issued_at_s = certificate.claims().validity().issued_at_s;
+        if current.is_none_or(|current| current.revision == 0)
+            && certificate.scope() == scope
+            && let Err(denied) = retention.check_floor(certificate)
+        {
+            return Transition {
+                next: None,
+                writes: false,
+                answer: Err(denied),
+            };
+        }
+        let clock = IntentClock::new(certificate, retention, now_s);
+        self.decide_on_fence(scope, current, certificate, clock)
+    }
+
+    fn decide_on_fence(
+        &self,
+        scope: &Scope,
+        current: Option<&FenceDocument>,
+        certificate: &Certificate,
+        clock: IntentClock,
+    ) -> Transition {
         let presented = certificate.claims().cluster();
         let foreign = current.filter(|current| current.cluster != presented);
         let fence = current
             .filter(|_| foreign.is_none())
             .map(FenceDocument::fence);
         let mut next = FenceDocument::raised(current, certificate);
+        next.date_intents(clock.date_s);
         let revision = next.revision;
         let accepted = |revision, replayed| Ok(Accepted { revision, replayed });
         let (raises, answer) = match (self, foreign) {
@@ -257,7 +341,9 @@ impl Action {
                 },
                 None,
             ) => {
-                let recorded = intent.as_ref().and_then(|intent| next.recorded(&intent.id));
+                let recorded = intent
+                    .as_ref()
+                    .and_then(|intent| next.recorded_since(&intent.id, clock.oldest_live_s));
                 let decision = decide(&Attempt {
                     scope,
                     fence: fence.as_ref(),
@@ -269,7 +355,7 @@ impl Action {
                 });
                 let answer = match decision.verdict {
                     Verdict::Admit => next
-                        .count_write(intent.as_ref(), issued_at_s, now_s)
+                        .count_write(intent.as_ref(), clock)
                         .and_then(|revision| accepted(revision, false)),
                     Verdict::Replay(record) => accepted(record.revision, true),
                     Verdict::Refuse(refusal) => Err(refusal.into()),
@@ -307,42 +393,28 @@ impl FenceDocument {
             older_intents: current
                 .map(|current| current.older_intents.clone())
                 .unwrap_or_default(),
+            dates: current
+                .map(|current| current.dates.clone())
+                .unwrap_or_default(),
         }
     }
 
-    /// Returns the new revision.
-    fn count_write(
-        &mut self,
-        intent: Option<&Intent>,
-        issued_at_s: u64,
-        now_s: u64,
-    ) -> Result<u64, Denied> {
-        // By the cluster's signed time, so that a writer's fast clock erases nothing.
-        self.older_intents.forget_expired(issued_at_s);
-        if intent.is_some() && self.intents.len() + self.older_intents.len() >= ALL_INTENTS_MAX {
-            return Err(Denied::TooManyIntents);
+    /// Stands for no fence. To a program of format 3, it is one below every certificate.
+    pub(crate) fn placeholder(scope: &Scope, cluster: ClusterId) -> Self {
+        Self {
+            format: FORMAT,
+            scope: scope.clone(),
+            cluster,
+            fence: NO_FENCE,
+            revision: 0,
+            intents: Vec::new(),
+            older_intents: OlderIntents::default(),
+            dates: IntentDates::new(),
         }
-        // Only an edited document gets that far. Its revision must still change.
-        self.revision = self.revision.wrapping_add(1);
-        self.intents.extend(intent.map(|intent| StoredIntent {
-            id: intent.id.clone(),
-            payload: intent.payload.0,
-            revision: self.revision,
-        }));
-        let surplus = self.intents.len().saturating_sub(INTENTS_MAX);
-        for displaced in self.intents.drain(..surplus) {
-            self.older_intents.add(&displaced, issued_at_s.max(now_s));
-        }
-        self.format = match self.older_intents.is_empty() {
-            true => FORMAT,
-            false => FORMAT_WITH_OLDER_INTENTS,
-        };
-        Ok(self.revision)
     }
 
-    /// How much of the stored document its older intents take.
-    pub(crate) fn older_intents_bytes(&self) -> usize {
-        serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.fence == NO_FENCE
     }
 
     /// The highest epoch that the scope has seen, and its grant.
@@ -376,41 +448,5 @@ impl FenceDocument {
     #[must_use]
     pub fn is_notice_due(&self) -> bool {
         self.revision % NOTICE_EVERY == NOTICE_EVERY - 1
-    }
-
-    /// The record of an intent that took effect. It has no outcome but its revision.
-    #[must_use]
-    pub fn recorded(&self, id: &IntentId) -> Option<IntentRecord> {
-        let Some(found) = self.intents.iter().find(|intent| intent.id == *id) else {
-            return self.older_intents.recorded(id);
-        };
-        Some(IntentRecord {
-            payload: PayloadDigest(found.payload),
-            outcome: Vec::new(),
-            revision: found.revision,
-        })
-    }
-
-    /// The document without the latest write's intent, if it had one and the fence is this grant's.
-    /// This is for a resource that stored the document and dropped the write.
-    #[must_use]
-    pub fn retracted(&self, certificate: &Certificate) -> Option<Self> {
-        self.latest_intent().filter(|_| self.is_at(certificate))?;
-        let mut next = self.clone();
-        next.intents.pop();
-        Some(next)
-    }
-
-    /// The intent of the latest write, if it had one.
-    #[must_use]
-    pub fn latest_intent(&self) -> Option<Intent> {
-        let latest = self
-            .intents
-            .last()
-            .filter(|intent| intent.revision == self.revision)?;
-        Some(Intent {
-            id: latest.id.clone(),
-            payload: PayloadDigest(latest.payload),
-        })
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{IntentId, Scope};
-use epoch_guard::document::Denied;
+use epoch_guard::document::{Denied, IntentLifetime};
 use epoch_guard::object::{Key, ObjectError, ObjectGuard, Write};
 use pyo3::prelude::*;
 use serde_json::{Value, json};
@@ -115,6 +115,20 @@ impl NativeStore {
                 .unwrap_or_default();
             objects.retain(|key, _| key.as_str().starts_with(&prefix));
             Ok(json!([revision, objects]))
+        })
+    }
+
+    /// Sets the age if one is given, and answers with the stored one, in seconds.
+    fn intent_age(&self, age_ms: Option<u64>, ticket: Ticket) -> Started {
+        let age = age_ms
+            .map(Duration::from_millis)
+            .map(IntentLifetime::try_from);
+        let age = age.transpose().map_err(ErrorDetail::usage)?;
+        self.start(ticket, false, |guard, _| async move {
+            if let Some(age) = age {
+                guard.set_intent_age(age).await?;
+            }
+            Ok(json!(guard.retention().await?.intent_age().as_secs()))
         })
     }
 

@@ -247,3 +247,17 @@ def test_no_secret_is_shown() -> None:
         with pytest.raises(epochd.UsageError) as refused:
             ObjectStore(url, {**options, **more})
         assert "hush" not in str(refused.value)
+
+
+def test_an_intent_is_replayed_until_the_age_that_the_store_has(
+    client: Client, store: ObjectStore, scope: str
+) -> None:
+    assert store.intent_age() == 7 * 86_400
+    assert store.intent_age("30d") == ObjectStore(store.url).intent_age() == 30 * 86_400
+    with pytest.raises(epochd.UsageError):
+        store.intent_age(0)
+    with client.grant(scope) as g:
+        objects = g.objects(store)
+        assert [objects.delete("k", intent="i").replayed for _ in range(2)] == [False, True]
+        store.intent_age("1s")
+        until(lambda: not objects.delete("k", intent="i").replayed)

@@ -16,7 +16,7 @@
 //! | History | `commands/history.rs`, `commands/explain.rs` | `history` and `explain`, which search it |
 //! | | `commands/archive.rs` | `history export`, `history verify`, `history keys` |
 //! | Resources | `commands/record.rs`, `commands/object.rs` | `record`; `object` |
-//! | | `commands/git.rs` | `git push` and `git advance`, on top of [`epoch_git`] |
+//! | | `commands/git.rs` | `git`, on top of [`epoch_git`] |
 //! | | `commands/guard.rs`, `sqlite_file.rs` | `guard`, for PostgreSQL, SQLite and a git server; opening a SQLite file |
 //! | Trust | `commands/verify.rs`, `commands/proof.rs` | `verify`; `holder-key`, `proof` |
 //! | | `commands/key.rs`, `commands/statement.rs` | `key`; `statement` |
@@ -41,6 +41,7 @@
 //! | | `termination.rs` | Cleaning up after a signal. |
 //! | Calls | `paging.rs` | Lists that come in pages. |
 //! | | `beforehand.rs` | Reading what exists before a removal, so that a retried one is reported as done. |
+//! | | `pruning.rs` | The flags and reports of `prune` and `retention`, and which scopes are held. |
 //! | Certificates | `chain.rs` | Trust bundles, from a file or from the cluster. |
 //! | | `writer.rs` | Finding and verifying the caller's own certificate. |
 //! | Local clusters | `local_run.rs` | The programs and the report's folder, for `drill run` and `bench`. |
@@ -56,6 +57,7 @@ mod files;
 mod local_run;
 mod output;
 mod paging;
+mod pruning;
 mod sqlite_file;
 mod stderr;
 mod termination;

@@ -35,7 +35,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 25] = [
+pub const TARGETS: [(&str, FuzzTarget); 26] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
@@ -59,6 +59,7 @@ pub const TARGETS: [(&str, FuzzTarget); 25] = [
     ("proc_receive", stored::proc_receive),
     ("proof", signed::proof),
     ("quorum_certificate", signed::quorum_certificate),
+    ("retention", stored::retention),
     ("root_key", stored::root_key),
     ("statement", signed::statement),
     ("stored_trust", stored::stored_trust),

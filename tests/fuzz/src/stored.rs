@@ -126,6 +126,17 @@ pub(crate) fn pointer(input: &[u8]) -> bool {
     true
 }
 
+/// The lifetime of intents and the floors are stored again as they were read.
+pub(crate) fn retention(input: &[u8]) -> bool {
+    let Ok(retention) = document::parse::<document::Retention>(input) else {
+        return false;
+    };
+    assert!(!retention.intent_age().is_zero());
+    let stored = serde_json::to_vec(&retention).expect("JSON");
+    assert_eq!(document::parse(&stored).ok(), Some(retention));
+    true
+}
+
 /// What the hook passes on to git has no way to end a word or a line.
 pub(crate) fn proc_receive(mut input: &[u8]) -> bool {
     let Ok(push) = Push::receive(&mut input, &mut Vec::new()) else {

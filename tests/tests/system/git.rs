@@ -5,6 +5,7 @@ mod coding_agent;
 mod hook;
 mod late;
 mod pitfalls;
+mod prune;
 mod refused;
 mod site;
 

@@ -4,6 +4,7 @@ mod certificate;
 mod files;
 mod intents;
 mod probe;
+mod prune;
 mod readers;
 mod s3;
 mod sample;

@@ -2,6 +2,7 @@
 
 pub(crate) mod checks;
 pub(crate) mod paused;
+pub(crate) mod pruning;
 pub(crate) mod story;
 
 use std::fmt::Debug;

@@ -43,6 +43,8 @@ pub enum Fault {
          epochctl"
     )]
     WrongFenceCommit,
+    #[error("creates a fence that another push has created meanwhile")]
+    FenceExists,
 }
 
 /// A ref that only a fenced push may move.

@@ -11,40 +11,24 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-use epoch_core::{Certificate, ClusterId, Epoch, Fence, Incarnation, Reason};
-use epoch_guard::document::{FenceDocument, stored_name};
+use epoch_core::{Certificate, ClusterId, Reason};
+use epoch_guard::document::{FenceDocument, FenceHeight, stored_name};
 
 use super::error::PushError;
 use super::remote::RemoteFence;
 use crate::remark::Remark;
 use crate::repository::Git;
 
-/// A fence's place among those of its cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct FenceHeight {
-    incarnation: Incarnation,
-    epoch: Epoch,
+fn file_name(height: FenceHeight) -> String {
+    format!("{}-{}", height.incarnation, height.epoch)
 }
 
-impl FenceHeight {
-    fn of(fence: &Fence) -> Self {
-        Self {
-            incarnation: fence.incarnation,
-            epoch: fence.epoch,
-        }
-    }
-
-    fn file_name(self) -> String {
-        format!("{}-{}", self.incarnation, self.epoch)
-    }
-
-    fn from_file_name(name: &str) -> Option<Self> {
-        let (incarnation, epoch) = name.rsplit_once('-')?;
-        Some(Self {
-            incarnation: incarnation.parse().ok()?,
-            epoch: epoch.parse().ok()?,
-        })
-    }
+fn parse_file_name(name: &str) -> Option<FenceHeight> {
+    let (incarnation, epoch) = name.rsplit_once('-')?;
+    Some(FenceHeight {
+        incarnation: incarnation.parse().ok()?,
+        epoch: epoch.parse().ok()?,
+    })
 }
 
 /// The memory for one certificate's scope and cluster. Epochs of two clusters have no order.
@@ -63,7 +47,7 @@ impl FenceMemory {
         Self {
             folder: git.common.join(format!("epoch-fences/{cluster}/{scope}")),
             cluster,
-            presented: FenceHeight::of(certificate.fence()),
+            presented: FenceHeight::from(certificate.fence()),
             on_remark,
         }
     }
@@ -78,7 +62,7 @@ impl FenceMemory {
     /// A failure is only a remark: it must not hide the outcome of a push that has been made.
     pub(super) fn record(&self, state: &FenceDocument) {
         if state.cluster == self.cluster
-            && let Err(source) = self.raise(FenceHeight::of(&state.fence()))
+            && let Err(source) = self.raise(FenceHeight::from(&state.fence()))
         {
             let folder = self.folder.clone();
             (self.on_remark)(Remark::UnwritableMemory { folder, source });
@@ -115,10 +99,10 @@ impl FenceMemory {
         }
         fs::create_dir_all(&self.folder)?;
         // The new file comes first, so that the highest one never drops, wherever this process stops.
-        fs::write(self.folder.join(height.file_name()), "")?;
+        fs::write(self.folder.join(file_name(height)), "")?;
         for lower in known {
             // Another process may have removed it, and one that stays does no harm.
-            drop(fs::remove_file(self.folder.join(lower.file_name())));
+            drop(fs::remove_file(self.folder.join(file_name(lower))));
         }
         Ok(())
     }
@@ -131,7 +115,7 @@ impl FenceMemory {
         let mut heights = Vec::new();
         for entry in entries {
             let name = entry?.file_name();
-            heights.extend(name.to_str().and_then(FenceHeight::from_file_name));
+            heights.extend(name.to_str().and_then(parse_file_name));
         }
         Ok(heights)
     }

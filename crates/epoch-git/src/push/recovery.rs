@@ -5,8 +5,8 @@ use epoch_guard::document::Accepted;
 
 use super::error::{Doubt, PushError};
 use super::remote::RemoteFence;
-use super::{FencedPush, PushedRefs};
-use crate::fence::{FenceCommit, commit_message, fence_ref};
+use super::{FencedPush, PushedRefs, now_s};
+use crate::fence::{FenceCommit, fence_ref};
 use crate::program::{self, GitOutput};
 use crate::remark::Remark;
 
@@ -54,12 +54,8 @@ impl FencedPush<'_> {
         let Some(state) = now.state().and_then(|state| state.retracted(certificate)) else {
             return Ok(true);
         };
-        let subject = format!(
-            "epoch {}, revision {}: the server rejected that push",
-            certificate.epoch(),
-            state.revision
-        );
-        let message = commit_message(&subject, &FenceCommit::new(state, Vec::new()));
+        let message = FenceCommit::new(state, Vec::new(), now_s())
+            .message_about("the server rejected that push");
         let commit = self.remote.git.commit(now.commit(), &message).await?;
         let fence = fence_ref(&self.pusher.scope);
         let pushing = self.push(now, &fence, now.commit(), &commit, PushedRefs::FenceOnly);

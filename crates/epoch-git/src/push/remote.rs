@@ -1,13 +1,14 @@
 //! Which remote a push goes to, and what its fence is.
 
 use epoch_core::{PayloadDigest, Scope};
-use epoch_guard::document::FenceDocument;
+use epoch_guard::document::{FenceDocument, Retention};
 
 use super::error::PushError;
 use crate::fence::{FENCE_REFS, FenceCommit, fence_ref, notice_ref};
 use crate::plan::PlanError;
 use crate::program;
 use crate::repository::Git;
+use crate::retention::{self, RETENTION_REF};
 use crate::settings::{GUARD_REF, HookSettings};
 
 /// Nothing but the given refs changes, whatever the user's settings.
@@ -33,6 +34,7 @@ pub(super) struct RemoteFence {
     pub(super) notice: FenceTip,
     /// Set if the server has the hook.
     pub(super) hook: Option<HookSettings>,
+    pub(super) retention: Retention,
 }
 
 /// A ref's commit, and what it says.
@@ -52,8 +54,19 @@ impl RemoteFence {
     }
 }
 
-impl<'a> GitRemote<'a> {
-    pub(super) fn new(git: &'a Git, given: Option<&str>, scope: &Scope) -> Result<Self, PlanError> {
+/// The names of one server.
+#[derive(Debug)]
+pub(crate) struct RemoteAddress {
+    /// For `git push`.
+    pub(crate) name: String,
+    /// For `git fetch`.
+    pub(crate) source: String,
+    url: String,
+}
+
+impl RemoteAddress {
+    /// The default is the remote of `git push`.
+    pub(crate) fn new(git: &Git, given: Option<&str>) -> Result<Self, PlanError> {
         let name = given
             .or(git.branch_setting("pushremote"))
             .or(git.value("remote.pushdefault"));
@@ -68,21 +81,33 @@ impl<'a> GitRemote<'a> {
                 return Err(PlanError::SeveralUrls { remote });
             }
         };
-        let server = PayloadDigest::of(push_url.as_deref().unwrap_or(url).as_bytes());
+        Ok(Self {
+            name: name.to_owned(),
+            url: push_url.clone().unwrap_or(url.to_owned()),
+            source: push_url.unwrap_or(name.to_owned()),
+        })
+    }
+}
+
+impl<'a> GitRemote<'a> {
+    pub(super) fn new(git: &'a Git, given: Option<&str>, scope: &Scope) -> Result<Self, PlanError> {
+        let RemoteAddress { name, source, url } = RemoteAddress::new(git, given)?;
+        let server = PayloadDigest::of(url.as_bytes());
         Ok(Self {
             git,
-            name: name.to_owned(),
-            source: push_url.unwrap_or(name.to_owned()),
+            name,
+            source,
             copies: format!("refs/epoch-seen/{}/", hex::encode(&server.0[..6])),
             scope: scope.clone(),
         })
     }
 
-    fn names(&self) -> [String; 3] {
+    fn names(&self) -> [String; 4] {
         [
             fence_ref(&self.scope),
             notice_ref(&self.scope),
             GUARD_REF.to_owned(),
+            RETENTION_REF.to_owned(),
         ]
     }
 
@@ -92,11 +117,14 @@ impl<'a> GitRemote<'a> {
 
     /// What this clone saw last.
     pub(super) async fn last_seen(&self) -> Result<RemoteFence, PushError> {
-        let [fence, notice, guard] = self.names().map(|name| self.copy_of(&name));
+        let [fence, notice, guard, retention] = self.names().map(|name| self.copy_of(&name));
         let format = "--format=%(refname)%00%(objectname)%00%(contents)%00";
         let found = self
             .git
-            .text(&["for-each-ref", format, &fence, &notice, &guard], "")
+            .text(
+                &["for-each-ref", format, &fence, &notice, &guard, &retention],
+                "",
+            )
             .await?;
         let mut seen = RemoteFence::default();
         for [name, commit, message] in Vec::from_iter(found.split('\0')).as_chunks().0 {
@@ -127,7 +155,7 @@ impl<'a> GitRemote<'a> {
     pub(super) async fn fetch(&self) -> Result<RemoteFence, PushError> {
         let fence = fence_ref(&self.scope);
         let mut command = self.git.command(&Vec::from_iter(FETCH.split(' ')));
-        // As patterns, because a missing ref is otherwise an error. The first covers the notice.
+        // As patterns, because a missing ref is otherwise an error. They cover the other two.
         let refspecs = [&*fence, GUARD_REF].map(|name| format!("+{name}*:{}*", self.copy_of(name)));
         command.arg(&self.source).args(refspecs);
         let fetched = program::run(command, "", None).await?;
@@ -177,6 +205,10 @@ impl<'a> GitRemote<'a> {
         let tip = match name.rsplit(['/', '-']).next() {
             Some("guard") => {
                 seen.hook = Some(HookSettings::parse(message)?);
+                return Ok(());
+            }
+            Some("retention") => {
+                seen.retention = retention::parse(Some(message))?;
                 return Ok(());
             }
             Some("notice") => &mut seen.notice,

@@ -1,19 +1,62 @@
-//! The intents that a document keeps: its latest ones, and older ones until their lifetime is over.
+//! The intents that a document keeps, and their lifetime.
+//!
+//! A lookup skips an expired intent. Among the latest ones, it keeps its place until it is displaced,
+//! repeated or pruned: a git hook of format 3 refuses a write that drops it earlier.
 
-use epoch_core::{IntentId, IntentRecord, PayloadDigest};
+use std::collections::BTreeMap;
+
+use epoch_core::{Certificate, Intent, IntentId, IntentRecord, PayloadDigest};
 use serde::{Deserialize, Serialize};
 
-/// Callers are promised 7 days. The eighth covers the age of the certificate that dated an intent.
-const KEPT_S: u64 = 8 * 86_400;
+use super::{
+    ALL_INTENTS_MAX, Denied, FORMAT, FORMAT_WITH_OLDER_INTENTS, FenceDocument, INTENTS_MAX,
+    Retention,
+};
+
+/// When the latest intents took effect, in seconds since 1970, by their revisions.
+///
+/// Format 3 has no room for them, so a guard stores them beside the document's JSON. An intent
+/// without a date is live, and gets that of the document's next version.
+pub type IntentDates = BTreeMap<u64, u64>;
+
+/// The times of one decision.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct IntentClock {
+    /// The date of a new intent.
+    pub(super) date_s: u64,
+    pub(super) oldest_live_s: u64,
+}
+
+impl IntentClock {
+    /// For expiry, the writer's clock counts only within the certificate's signed validity, so that a
+    /// fast one cannot erase intents. A date can lie beyond it, as after a long upload.
+    pub(super) fn new(
+        certificate: &Certificate,
+        retention: &Retention,
+        now_s: Option<u64>,
+    ) -> Self {
+        let validity = certificate.claims().validity();
+        let earliest_s = now_s
+            .unwrap_or(0)
+            .min(validity.expires_at_s)
+            .max(validity.issued_at_s);
+        Self {
+            date_s: now_s
+                .unwrap_or(validity.expires_at_s)
+                .max(validity.issued_at_s),
+            oldest_live_s: retention.oldest_live_s(earliest_s),
+        }
+    }
+}
 
 /// One of the latest intents, with its whole id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StoredIntent {
-    pub(super) id: IntentId,
+    id: IntentId,
     #[serde(with = "hex")]
-    pub(super) payload: [u8; 32],
-    pub(super) revision: u64,
+    payload: [u8; 32],
+    revision: u64,
 }
 
 /// The hash of its id, its payload's digest, its revision, and its date in seconds since 1970.
@@ -27,38 +70,170 @@ struct OlderIntent(
     u64,
 );
 
-/// An intent is dated when it enters this list, because format 3 has no dates.
+/// The live intents that later ones have displaced.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct OlderIntents(Vec<OlderIntent>);
 
 impl OlderIntents {
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn add(&mut self, intent: &StoredIntent, date_s: u64) {
-        let id = hash(&intent.id);
-        self.0
-            .push(OlderIntent(id, intent.payload, intent.revision, date_s));
+    fn drop_before(&mut self, oldest_s: u64) {
+        self.0.retain(|&OlderIntent(.., date_s)| date_s >= oldest_s);
+    }
+}
+
+impl FenceDocument {
+    /// What a guard must store beside the JSON.
+    #[must_use]
+    pub fn intent_dates(&self) -> &IntentDates {
+        &self.dates
     }
 
-    pub(super) fn forget_expired(&mut self, now_s: u64) {
-        self.0
-            .retain(|&OlderIntent(.., date_s)| now_s.saturating_sub(date_s) < KEPT_S);
+    /// Takes the dates that were stored beside the JSON.
+    pub fn set_intent_dates(&mut self, dates: &IntentDates) {
+        let revisions = self.intents.iter().map(|intent| intent.revision);
+        self.dates = revisions
+            .filter_map(|revision| Some((revision, *dates.get(&revision)?)))
+            .collect();
     }
 
-    pub(super) fn recorded(&self, id: &IntentId) -> Option<IntentRecord> {
+    /// Dates the intents that have no date.
+    pub(super) fn date_intents(&mut self, date_s: u64) {
+        for intent in &self.intents {
+            self.dates.entry(intent.revision).or_insert(date_s);
+        }
+    }
+
+    pub(super) fn intent_count(&self) -> usize {
+        self.intents.len() + self.older_intents.0.len()
+    }
+
+    /// Whether a write would find, displace or drop an intent.
+    pub(super) fn needs_intent_age(&self, intent: Option<&Intent>) -> bool {
+        !self.older_intents.is_empty()
+            || intent.is_some_and(|intent| {
+                self.intents.len() >= INTENTS_MAX || self.recorded(&intent.id).is_some()
+            })
+    }
+
+    /// Returns the new revision. All intents must have dates.
+    pub(super) fn count_write(
+        &mut self,
+        intent: Option<&Intent>,
+        clock: IntentClock,
+    ) -> Result<u64, Denied> {
+        self.older_intents.drop_before(clock.oldest_live_s);
+        if intent.is_some() && self.intent_count() >= ALL_INTENTS_MAX {
+            return Err(Denied::TooManyIntents);
+        }
+        // Only an edited document gets that far. Its revision must still change.
+        self.revision = self.revision.wrapping_add(1);
+        if let Some(Intent { id, payload }) = intent.cloned() {
+            for expired in self.intents.extract_if(.., |stored| stored.id == id) {
+                self.dates.remove(&expired.revision);
+            }
+            self.intents.push(StoredIntent {
+                id,
+                payload: payload.0,
+                revision: self.revision,
+            });
+            self.dates.insert(self.revision, clock.date_s);
+        }
+        let surplus = self.intents.len().saturating_sub(INTENTS_MAX);
+        for StoredIntent {
+            id,
+            payload,
+            revision,
+        } in self.intents.drain(..surplus)
+        {
+            let date_s = self.dates.remove(&revision).unwrap_or(clock.date_s);
+            if date_s >= clock.oldest_live_s {
+                self.older_intents
+                    .0
+                    .push(OlderIntent(hash(&id), payload, revision, date_s));
+            }
+        }
+        self.choose_format();
+        Ok(self.revision)
+    }
+
+    /// All intents must have dates.
+    pub(super) fn drop_intents_before(&mut self, oldest_s: u64) {
+        self.older_intents.drop_before(oldest_s);
+        self.dates.retain(|_, date_s| *date_s >= oldest_s);
+        self.intents
+            .retain(|intent| self.dates.contains_key(&intent.revision));
+        self.choose_format();
+    }
+
+    fn choose_format(&mut self) {
+        self.format = match self.older_intents.is_empty() {
+            true => FORMAT,
+            false => FORMAT_WITH_OLDER_INTENTS,
+        };
+    }
+
+    /// How much of the stored document its older intents take.
+    pub(crate) fn older_intents_bytes(&self) -> usize {
+        serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
+    }
+
+    /// The record of an intent that took effect, even if it has expired. It has no outcome but its
+    /// revision.
+    #[must_use]
+    pub fn recorded(&self, id: &IntentId) -> Option<IntentRecord> {
+        self.recorded_since(id, 0)
+    }
+
+    pub(super) fn recorded_since(&self, id: &IntentId, oldest_s: u64) -> Option<IntentRecord> {
         let wanted = hash(id);
-        let found = self.0.iter().find(|OlderIntent(id, ..)| *id == wanted);
-        found.map(|&OlderIntent(_, payload, revision, _)| IntentRecord {
+        let latest = self
+            .intents
+            .iter()
+            .find(|intent| intent.id == *id)
+            .map(|found| {
+                let date_s = self.dates.get(&found.revision).copied().unwrap_or(u64::MAX);
+                OlderIntent(wanted, found.payload, found.revision, date_s)
+            });
+        let older = || {
+            self.older_intents
+                .0
+                .iter()
+                .copied()
+                .find(|OlderIntent(id, ..)| *id == wanted)
+        };
+        let OlderIntent(_, payload, revision, date_s) = latest.or_else(older)?;
+        (date_s >= oldest_s).then(|| IntentRecord {
             payload: PayloadDigest(payload),
             outcome: Vec::new(),
             revision,
+        })
+    }
+
+    /// The document without the latest write's intent, if it had one and the fence is this grant's.
+    /// This is for a resource that stored the document and dropped the write.
+    #[must_use]
+    pub fn retracted(&self, certificate: &Certificate) -> Option<Self> {
+        self.latest_intent().filter(|_| self.is_at(certificate))?;
+        let mut next = self.clone();
+        next.intents.pop();
+        next.dates.remove(&self.revision);
+        Some(next)
+    }
+
+    /// The intent of the latest write, if it had one.
+    #[must_use]
+    pub fn latest_intent(&self) -> Option<Intent> {
+        let latest = self
+            .intents
+            .last()
+            .filter(|intent| intent.revision == self.revision)?;
+        Some(Intent {
+            id: latest.id.clone(),
+            payload: PayloadDigest(latest.payload),
         })
     }
 }

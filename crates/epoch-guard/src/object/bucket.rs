@@ -18,6 +18,7 @@ use super::content::Content;
 use super::error::{ALLOW_IN_BUCKET, ObjectError, ObjectResult};
 use super::pointer::POINTER_BYTES_MAX;
 use super::store::{Children, ListedFile, Store, Versioned};
+use super::transport::DELETE_IF_MATCH;
 
 /// S3 needs 5 MiB at least. R2 needs all parts but the last to be equal.
 const PART_BYTES_MIN: usize = 8 << 20;
@@ -112,6 +113,14 @@ impl Bucket {
         }
     }
 
+    fn condition(&self, old: &Versioned) -> UpdateVersion {
+        let mut version = old.version.clone();
+        if self.unquotes_etags.load(Ordering::Relaxed) {
+            version.e_tag = version.e_tag.map(|tag| tag.trim_matches('"').to_owned());
+        }
+        version
+    }
+
     /// Like [`Store::swap`], and hands `extensions` to the transport.
     pub(super) async fn swap_with(
         &self,
@@ -120,13 +129,7 @@ impl Bucket {
         new: Bytes,
         extensions: Extensions,
     ) -> ObjectResult<bool> {
-        let mode = old.map_or(PutMode::Create, |old| {
-            let mut version = old.version.clone();
-            if self.unquotes_etags.load(Ordering::Relaxed) {
-                version.e_tag = version.e_tag.map(|tag| tag.trim_matches('"').to_owned());
-            }
-            PutMode::Update(version)
-        });
+        let mode = old.map_or(PutMode::Create, |old| PutMode::Update(self.condition(old)));
         let options = PutOptions {
             mode,
             extensions,
@@ -238,6 +241,27 @@ impl Store for Bucket {
                 modified: object.last_modified.into(),
             })),
         })
+    }
+
+    async fn remove_if_unchanged(&self, path: &str, old: &Versioned) -> ObjectResult<bool> {
+        let tag = self.condition(old).e_tag.and_then(|tag| tag.parse().ok());
+        let tag = tag.ok_or_else(|| ObjectError::damaged(path, "it has no valid ETag"))?;
+        let path = self.path(path);
+        match self
+            .timed(DELETE_IF_MATCH.scope(tag, self.store.delete(&path)))
+            .await?
+        {
+            Ok(()) => Ok(true),
+            Err(
+                Error::Precondition { .. } | Error::AlreadyExists { .. } | Error::NotFound { .. },
+            ) => Ok(false),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
+    /// A bucket has no folders apart from its objects.
+    async fn remove_empty_folder(&self, _path: &str) -> ObjectResult<()> {
+        Ok(())
     }
 
     async fn remove(&self, path: &str) -> ObjectResult<()> {

@@ -6,6 +6,7 @@
 
 use std::time::UNIX_EPOCH;
 
+use bytes::Bytes;
 use epoch_core::{Certificate, Scope};
 use futures::{StreamExt as _, stream};
 use uuid::Uuid;
@@ -13,11 +14,13 @@ use uuid::Uuid;
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
 use super::pointer::{
-    DATA, DataName, EMPTY_POINTER, Key, LISTING_BYTES_MAX, Listing, NOTICE, POINTER, REPLACED,
-    StoredObject,
+    DATA, DataName, Key, LISTING_BYTES_MAX, Listing, NOTICE, POINTER, REPLACED, StoredObject,
 };
+use super::retention;
 use super::store::{Store, Versioned};
-use crate::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, backoff, stored_name};
+use crate::document::{
+    Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Retention, Transition, backoff, stored_name,
+};
 
 /// How many later writes a writer whose answer was lost can look back over.
 const WRITES_KEPT: usize = 256;
@@ -50,12 +53,11 @@ impl ReadPointer {
             let lost = || ObjectError::damaged(&path, "it is missing, but the scope has contents");
             stored = Some(store.read(&path).await?.ok_or_else(lost)?);
         }
-        let listing = stored
-            .as_ref()
-            .filter(|stored| stored.bytes != EMPTY_POINTER);
+        let listing = stored.as_ref().filter(|stored| stored.has_listing());
         let listing = listing
             .map(|stored| Listing::parse(folder, &stored.bytes))
-            .transpose()?;
+            .transpose()?
+            .filter(|listing| !listing.state.is_placeholder());
         Ok(Self { stored, listing })
     }
 
@@ -69,27 +71,40 @@ impl ReadPointer {
         Ok(Self { stored, listing })
     }
 
-    /// Makes sure that there is a pointer.
+    /// Makes sure that there is a pointer, and one that no prune can bring back.
     pub(super) async fn create_if_missing(
-        &self,
+        mut self,
         store: &dyn Store,
-        folder: &str,
-    ) -> ObjectResult<()> {
+        certificate: &Certificate,
+    ) -> ObjectResult<Self> {
+        let folder = stored_name(certificate.scope());
         let path = format!("{folder}/{POINTER}");
-        let mut exists = self.stored.is_some();
         for _ in 0..FAILURES_MAX {
-            exists = exists
-                || twice(|| store.swap(&path, None, EMPTY_POINTER.into())).await?
-                || store.read(&path).await?.is_some();
+            if self.exists() {
+                return Ok(self);
+            }
+            let bytes = Listing::placeholder(certificate.scope(), certificate.claims().cluster())?;
+            twice(|| store.swap(&path, self.stored.as_ref(), bytes.clone())).await?;
+            self = Self::of(store, &folder).await?;
         }
-        exists
-            .then_some(())
-            .ok_or_else(|| ObjectError::Unavailable(format!("cannot create {path}")))
+        Err(ObjectError::Unavailable(format!("cannot create {path}")))
+    }
+
+    fn exists(&self) -> bool {
+        self.stored.as_ref().is_some_and(Versioned::has_listing)
+    }
+
+    fn bytes(&self) -> Option<&Bytes> {
+        self.stored.as_ref().map(|stored| &stored.bytes)
     }
 
     pub(super) fn state(&self) -> Option<&FenceDocument> {
         self.listing.as_ref().map(|listing| &listing.state)
     }
+}
+
+pub(super) fn now_s() -> Option<u64> {
+    UNIX_EPOCH.elapsed().ok().map(|since| since.as_secs())
 }
 
 /// Repeats a request once. After this process was paused, its time-out says nothing about the store.
@@ -129,26 +144,21 @@ impl Commit<'_> {
         let unknown = |why: &dyn std::fmt::Display| ObjectError::Unknown(why.to_string());
         let mut failures = 0;
         let mut may_have_landed = false;
+        let mut retention = self.retention(&read).await?;
         for attempt in 1..=ATTEMPTS_MAX {
-            let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-            let decided = self
-                .action
-                .decide_at(self.scope, read.state(), self.certificate, now_s);
-            // Not while a request of this write may be on its way.
-            let heeds = failures == 0 && read.state().is_some_and(FenceDocument::is_notice_due);
-            let decided = match heeds && decided.writes {
-                true => decided.heed(
-                    ReadPointer::notice(self.store, &folder).await?.state(),
-                    self.certificate,
-                ),
-                false => decided,
-            };
+            // No notice counts while a request of this write may be on its way.
+            let decided = self.decide(&read, &retention, failures == 0).await?;
             let Some(next) = decided.next else {
                 self.discard_upload(&read).await;
                 return Ok(decided.answer?);
             };
             if decided.writes && (may_have_landed || matches!(self.edit, Edit::Nothing)) {
                 return Err(unknown(&"other writes have overtaken this one"));
+            }
+            if decided.writes && !read.exists() {
+                read = read.create_if_missing(self.store, self.certificate).await?;
+                retention = self.retention(&read).await?;
+                continue;
             }
             let (bytes, replaced) =
                 self.next_pointer(&read, &next, decided.writes.then_some(id))?;
@@ -164,21 +174,17 @@ impl Commit<'_> {
             if epoch_lab::planted::Bug::PointerOverwritten.is_planted() {
                 read.stored = self.store.read(&path).await?;
             }
-            let swapped = match self
-                .store
-                .swap(&path, read.stored.as_ref(), bytes.into())
-                .await
-            {
+            let swapped = match self.store.swap(&path, read.stored.as_ref(), bytes).await {
                 Err(error @ ObjectError::Unknown(_)) => return Err(error),
                 swapped => swapped,
             };
             if !matches!(swapped, Ok(true)) {
                 tokio::time::sleep(backoff(attempt)).await;
-                let before = read.state().cloned();
+                let before = read.bytes().cloned();
                 read = ReadPointer::of(self.store, &folder)
                     .await
                     .map_err(|error| unknown(&error))?;
-                if read.state() == before.as_ref() {
+                if read.bytes() == before.as_ref() {
                     failures += 1;
                     match swapped {
                         Err(error) if failures == 1 && !error.retryable() => return Err(error),
@@ -186,6 +192,10 @@ impl Commit<'_> {
                         Err(error) => return Err(unknown(&error)),
                         Ok(_) => return Err(unknown(&"the store keeps refusing the pointer")),
                     }
+                } else {
+                    // Only now can the earlier request no longer land, whatever a new floor says.
+                    let reading = self.retention(&read);
+                    retention = reading.await.map_err(|error| unknown(&error))?;
                 }
                 // A request that is still on its way has the same condition as the next one.
                 let Some(now) = &read.listing else { continue };
@@ -206,13 +216,34 @@ impl Commit<'_> {
         ))
     }
 
+    async fn retention(&self, read: &ReadPointer) -> ObjectResult<Retention> {
+        retention::read_for(self.store, &self.action, read.state()).await
+    }
+
+    async fn decide(
+        &self,
+        read: &ReadPointer,
+        retention: &Retention,
+        heeds_notice: bool,
+    ) -> ObjectResult<Transition> {
+        let state = read.state();
+        let decided =
+            self.action
+                .decide_at(self.scope, state, self.certificate, retention, now_s());
+        if !(heeds_notice && decided.writes && state.is_some_and(FenceDocument::is_notice_due)) {
+            return Ok(decided);
+        }
+        let notice = ReadPointer::notice(self.store, &stored_name(self.scope)).await?;
+        Ok(decided.heed(notice.state(), self.certificate))
+    }
+
     async fn raise_notice(&self, folder: &str) -> ObjectResult<()> {
         let read = ReadPointer::notice(self.store, folder).await?;
         if let Some(next) = Action::NOTICE
             .decide(self.scope, read.state(), self.certificate)
             .next
         {
-            let bytes = self.next_pointer(&read, &next, None)?.0.into();
+            let bytes = self.next_pointer(&read, &next, None)?.0;
             self.store
                 .swap(&format!("{folder}/{NOTICE}"), read.stored.as_ref(), bytes)
                 .await?;
@@ -226,13 +257,14 @@ impl Commit<'_> {
         read: &ReadPointer,
         state: &FenceDocument,
         write: Option<Uuid>,
-    ) -> ObjectResult<(Vec<u8>, Vec<DataName>)> {
+    ) -> ObjectResult<(Bytes, Vec<DataName>)> {
         let kept = read
             .listing
             .clone()
-            .map(|listing| (listing.writes, listing.objects));
+            .map(|listing| (listing.write_ids(), listing.objects));
         let (mut writes, mut objects) = kept.unwrap_or_default();
-        writes.extend(write);
+        // A first barrier gets an id too: after a prune, its pointer must not come back.
+        writes.extend(write.or_else(|| read.listing.is_none().then(Uuid::new_v4)));
         writes.drain(..writes.len().saturating_sub(WRITES_KEPT));
         let edit = write.map(|_| &self.edit);
         let revision = state.revision;
@@ -247,8 +279,7 @@ impl Commit<'_> {
             Some(Edit::Delete(keys)) => keys.iter().filter_map(|key| objects.remove(key)).collect(),
             Some(Edit::Nothing) | None => Vec::new(),
         };
-        let bytes = serde_json::to_vec(&Listing::new(state.clone(), writes, objects));
-        let bytes = bytes.map_err(|error| ObjectError::damaged(POINTER, error))?;
+        let bytes = Listing::new(state.clone(), writes, objects).to_bytes()?;
         // The reserve is for intents and the fence, so that a barrier or a delete always fits.
         let fits = |len: usize| len as u64 + (1 << 20) <= LISTING_BYTES_MAX;
         let has_room = fits(bytes.len()) || fits(bytes.len() - state.older_intents_bytes());

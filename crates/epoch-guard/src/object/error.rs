@@ -67,6 +67,15 @@ pub enum ObjectError {
     /// The write may have taken effect, or still may.
     #[error("the outcome is unknown: {0}. Retry with the same intent, or read the scope")]
     Unknown(String),
+    /// The store failed a prune's probe.
+    #[error(
+        "the store {store} does not honour If-Match on a delete, so a prune could remove a fence that \
+         has moved; nothing was pruned; upgrade the store, or prune only intents"
+    )]
+    UnconditionalDelete {
+        /// The store's URL and endpoint.
+        store: String,
+    },
 }
 
 impl ObjectError {
@@ -77,7 +86,9 @@ impl ObjectError {
             Self::Denied(denied) => Some(denied.reason()),
             Self::Invalid(_) => Some(Reason::InvalidArgument),
             Self::NotFound { .. } => Some(Reason::NotFound),
-            Self::Unconditional { .. } => Some(Reason::Unimplemented),
+            Self::Unconditional { .. } | Self::UnconditionalDelete { .. } => {
+                Some(Reason::Unimplemented)
+            }
             Self::Full => Some(Reason::TooLarge),
             _ => None,
         }

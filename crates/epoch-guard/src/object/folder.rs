@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,12 +82,11 @@ impl Store for Folder {
             let draft = path.with_file_name(format!("{DRAFT}{}", Uuid::new_v4()));
             let mut file = create(root, &draft)?;
             let written = file.write_all(&new).and_then(|()| file.sync_all());
+            let rename = || fs::rename(&draft, path);
             let swapped = written.and_then(|()| {
-                let lock = lock(root, &path.with_file_name(LOCK))?;
-                let renamed = rename_if_unchanged(&draft, path, old.as_ref());
-                // Closing is not enough if this process has forked meanwhile.
-                drop(lock.unlock());
-                renamed
+                locked(root, path, || {
+                    if_unchanged(&draft, path, old.as_ref(), rename)
+                })
             });
             if !matches!(swapped, Ok(true)) {
                 drop(fs::remove_file(&draft));
@@ -159,18 +158,73 @@ impl Store for Folder {
         listing.await
     }
 
+    /// Its draft is a link to the folder, and it removes the file through that link. So a writer that
+    /// deletes the draft stops a paused removal, as it stops a paused rename.
+    async fn remove_if_unchanged(&self, path: &str, old: &Versioned) -> ObjectResult<bool> {
+        let old = old.bytes.clone();
+        let removing = self.spawn(path, move |root, path| {
+            let draft = path.with_file_name(format!("{DRAFT}{}", Uuid::new_v4()));
+            if existing(symlink(".", &draft))?.is_none() {
+                return Ok(false);
+            }
+            let remove = || fs::remove_file(draft.join(path.file_name().unwrap_or_default()));
+            let removed = locked(root, path, || {
+                if_unchanged(&draft, path, Some(&old), remove)
+            });
+            drop(fs::remove_file(&draft));
+            removed
+        });
+        removing.await
+    }
+
+    async fn remove_empty_folder(&self, path: &str) -> ObjectResult<()> {
+        self.spawn(path, |_, path| existing(remove_if_empty(path)).map(drop))
+            .await
+    }
+
     async fn remove(&self, path: &str) -> ObjectResult<()> {
         self.spawn(path, |_, path| existing(fs::remove_file(path)).map(drop))
             .await
     }
 }
 
-/// The atomic step, under the lock.
+/// Locks do not count as files. Any writer may remove one, because the drafts keep a swap atomic.
+fn remove_if_empty(folder: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            remove_if_empty(&entry.path())?;
+        }
+    }
+    existing(fs::remove_file(folder.join(LOCK)))?;
+    match fs::remove_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Runs `step` under the lock beside `path`. It is false if a prune has removed the folder.
+fn locked(root: &Path, path: &Path, step: impl FnOnce() -> io::Result<bool>) -> io::Result<bool> {
+    let Some(lock) = existing(lock(root, &path.with_file_name(LOCK)))? else {
+        return Ok(false);
+    };
+    let result = existing(step());
+    // Closing is not enough if this process has forked meanwhile.
+    drop(lock.unlock());
+    Ok(result? == Some(true))
+}
+
+/// The atomic step, under the lock. `change` must need the draft.
 ///
 /// A writer can be paused between its comparison and its rename, and then lose the lock. So each
 /// writer deletes all other drafts before it compares. The paused one has then either renamed
 /// already, which the comparison sees, or has nothing left to rename.
-fn rename_if_unchanged(draft: &Path, path: &Path, old: Option<&Bytes>) -> io::Result<bool> {
+fn if_unchanged(
+    draft: &Path,
+    path: &Path,
+    old: Option<&Bytes>,
+    change: impl FnOnce() -> io::Result<()>,
+) -> io::Result<bool> {
     // A writer that has lost already must not make others lose.
     if read(path)?.as_ref() != old || !draft.try_exists()? {
         return Ok(false);
@@ -181,7 +235,7 @@ fn rename_if_unchanged(draft: &Path, path: &Path, old: Option<&Bytes>) -> io::Re
             existing(fs::remove_file(path.with_file_name(name)))?;
         }
     }
-    Ok(read(path)?.as_ref() == old && existing(fs::rename(draft, path))?.is_some())
+    Ok(read(path)?.as_ref() == old && existing(change())?.is_some())
 }
 
 /// Takes the kernel's lock, which ends with its process. It replaces the file of a paused holder.
@@ -216,6 +270,16 @@ fn read(path: &Path) -> io::Result<Option<Bytes>> {
 }
 
 fn create(root: &Path, path: &Path) -> io::Result<File> {
+    // A prune can remove each folder on the way once, while it is empty.
+    for _ in path.ancestors() {
+        if let Some(file) = existing(create_with_folders(root, path))? {
+            return Ok(file);
+        }
+    }
+    create_with_folders(root, path)
+}
+
+fn create_with_folders(root: &Path, path: &Path) -> io::Result<File> {
     let folders = Vec::from_iter(
         path.ancestors()
             .skip(1)

@@ -11,13 +11,15 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::bucket::Bucket;
-use super::commit::{Commit, Edit, ReadPointer, twice};
+use super::commit::{Commit, Edit, ReadPointer, now_s, twice};
 use super::content::Content;
 use super::error::ObjectError;
 use super::location::Location;
-use super::pointer::{DATA, DataName, Key, Listing, StoredObject};
+use super::pointer::{DATA, DataName, Key, Listing, POINTER, StoredObject};
+use super::prune;
+use super::retention::{self, RETENTION_FOLDER};
 use super::sweep::{self, Swept};
-use crate::document::{Accepted, Action, stored_name};
+use crate::document::{Accepted, Action, IntentLifetime, Prune, Pruned, Retention, stored_name};
 
 /// How long a passed probe counts. The server behind an endpoint can change under a running process.
 const PROBE_LIFETIME: Duration = Duration::from_secs(600);
@@ -109,18 +111,23 @@ impl ObjectGuard {
         let store = self.location.store();
         let read = self.read_for_write(scope).await?;
         let mut edit = Edit::Nothing;
-        if write.intent.is_some_and(|id| {
-            read.state()
-                .is_some_and(|state| state.recorded(id).is_some())
-        }) {
+        let trial = write.action("");
+        let retention = retention::read_for(store, &trial, read.state()).await?;
+        let decided = trial.decide_at(scope, read.state(), certificate, &retention, now_s());
+        // A recorded intent that is admitted has expired.
+        if !decided.writes
+            && write.intent.is_some_and(|id| {
+                read.state()
+                    .is_some_and(|state| state.recorded(id).is_some())
+            })
+        {
             // Only the digest tells a replay from a reused id.
             while content.next().await?.is_some() {}
         } else {
-            let decided = write.action("").decide(scope, read.state(), certificate);
             if let (None, Err(denied)) = (decided.next, decided.answer) {
                 return Err(denied.into());
             }
-            read.create_if_missing(store, &stored_name(scope)).await?;
+            read.create_if_missing(store, certificate).await?;
             let data = DataName::new(certificate);
             let path = data.path(scope, DATA);
             if let Err(error) = store.upload(&path, &mut content).await {
@@ -142,8 +149,7 @@ impl ObjectGuard {
         let action = write.action(&format!("put\n{}\n{sha256}", key.as_str()));
         let turn = usize::from(PayloadDigest::of(scope.as_str().as_bytes()).0[0]);
         let _turn = self.turns[turn].lock().await;
-        // The upload may have taken hours.
-        let read = ReadPointer::of(store, &stored_name(scope)).await?;
+        let read = self.read_after_upload(scope, &edit).await?;
         Commit {
             store,
             scope,
@@ -239,6 +245,50 @@ impl ObjectGuard {
         grace: Duration,
     ) -> Result<Swept, ObjectError> {
         sweep::run(self.location.store(), scope, grace).await
+    }
+
+    /// The lifetime of intents in this store, and the floors that prunes have left.
+    pub async fn retention(&self) -> Result<Retention, ObjectError> {
+        retention::read(self.location.store()).await
+    }
+
+    /// Sets for how long intents are replayed, for all scopes and writers of this store.
+    pub async fn set_intent_age(&self, age: IntentLifetime) -> Result<(), ObjectError> {
+        // First, because some stores create a misspelled bucket for a write.
+        self.retention().await?;
+        self.location.probe(RETENTION_FOLDER).await?;
+        retention::update(self.location.store(), |retention| {
+            retention.set_intent_age(age)
+        })
+        .await
+    }
+
+    /// Removes idle scopes that have no objects, behind a floor, and drops the expired intents of
+    /// those that have some. It is safe beside writers, and can be repeated after a failure.
+    ///
+    /// Removing needs conditional deletes, which a guard from [`new`](Self::new) cannot send.
+    pub async fn prune(&self, prune: &Prune) -> Result<Pruned, ObjectError> {
+        prune::run(&self.location, prune).await
+    }
+
+    /// The upload may have taken hours. If the scope was pruned meanwhile, the content must go, or the
+    /// scope would look damaged for good.
+    async fn read_after_upload(
+        &self,
+        scope: &Scope,
+        edit: &Edit<'_>,
+    ) -> Result<ReadPointer, ObjectError> {
+        let store = self.location.store();
+        let folder = stored_name(scope);
+        let read = ReadPointer::of(store, &folder).await;
+        if let (Err(ObjectError::Damaged { .. }), Edit::Put(_, object)) = (&read, edit)
+            && store.read(&format!("{folder}/{POINTER}")).await?.is_none()
+        {
+            store.remove(&object.data.path(scope, DATA)).await?;
+            let cause = "the scope was pruned during the upload, and nothing was written";
+            return Err(ObjectError::Unavailable(cause.to_owned()));
+        }
+        read
     }
 
     async fn commit(

@@ -96,6 +96,14 @@ impl Location {
         }
     }
 
+    /// Checks that [`Store::remove_if_unchanged`] is conditional. It must follow [`Self::probe`].
+    pub(super) async fn probe_removal(&self, folder: &str) -> ObjectResult<()> {
+        match self {
+            Self::Bucket(bucket) => probe::removal(bucket, folder).await,
+            Self::Folder(_) => Ok(()),
+        }
+    }
+
     /// Checks that [`Store::swap`] is conditional, within a scope's folder.
     pub(super) async fn probe(&self, folder: &str) -> ObjectResult<()> {
         match self {

@@ -4,17 +4,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use epoch_core::{Certificate, Epoch, Incarnation, PayloadDigest, Scope};
+use bytes::Bytes;
+use epoch_core::{Certificate, ClusterId, Epoch, Incarnation, PayloadDigest, Scope};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::error::{ObjectError, ObjectResult};
+use super::stamp;
+use super::store::Versioned;
 use crate::document::{self, FenceDocument, stored_name};
 
 /// The pointer, within a scope's folder.
 pub(super) const POINTER: &str = "pointer.json";
-/// The pointer while a scope's first content is uploaded, so that a missing one means a lost one.
-pub(super) const EMPTY_POINTER: &str = "{}";
+/// What programs of format 3 store in place of a [placeholder](Listing::placeholder).
+const EMPTY_POINTER: &str = "{}";
 /// The scope's [notice](crate::document), as a pointer without objects.
 pub(super) const NOTICE: &str = "notice/fence.json";
 /// Contents, which never change.
@@ -133,6 +136,7 @@ pub struct Listing {
     /// Fence and revision. One of them changes with each write, so no two pointers share an ETag.
     pub state: FenceDocument,
     /// Random ids of the latest writes, the newest last. A writer whose answer was lost finds its own.
+    /// The [dates of intents](stamp) come before them.
     pub(super) writes: Vec<Uuid>,
     /// The objects.
     pub objects: BTreeMap<Key, StoredObject>,
@@ -141,28 +145,68 @@ pub struct Listing {
     sha256: [u8; 32],
 }
 
+impl Versioned {
+    pub(super) fn has_listing(&self) -> bool {
+        self.bytes != EMPTY_POINTER
+    }
+}
+
 impl Listing {
     pub(super) fn new(
         state: FenceDocument,
-        writes: Vec<Uuid>,
+        write_ids: Vec<Uuid>,
         objects: BTreeMap<Key, StoredObject>,
     ) -> Self {
-        let json = serde_json::to_vec(&(&state, &writes, &objects)).unwrap_or_default();
-        Self {
+        let stamps = state
+            .intent_dates()
+            .iter()
+            .map(|(revision, date_s)| stamp::encode(*revision, *date_s));
+        let writes = stamps.chain(write_ids).collect();
+        let mut listing = Self {
             state,
             writes,
             objects,
-            sha256: PayloadDigest::of(&json).0,
-        }
+            sha256: [0; 32],
+        };
+        listing.sha256 = listing.checksum();
+        listing
+    }
+
+    /// The pointer of a scope that has contents but no fence, so that a missing one means a lost one.
+    /// No two are equal: a write that was decided on one cannot land after a prune.
+    pub(super) fn placeholder(scope: &Scope, cluster: ClusterId) -> ObjectResult<Bytes> {
+        let state = FenceDocument::placeholder(scope, cluster);
+        Self::new(state, vec![Uuid::new_v4()], BTreeMap::new()).to_bytes()
+    }
+
+    pub(super) fn write_ids(&self) -> Vec<Uuid> {
+        self.writes
+            .iter()
+            .copied()
+            .filter(|id| stamp::decode(id).is_none())
+            .collect()
+    }
+
+    pub(super) fn to_bytes(&self) -> ObjectResult<Bytes> {
+        serde_json::to_vec(self)
+            .map(Bytes::from)
+            .map_err(|error| ObjectError::damaged(POINTER, error))
+    }
+
+    fn checksum(&self) -> [u8; 32] {
+        let json = serde_json::to_vec(&(&self.state, &self.writes, &self.objects));
+        PayloadDigest::of(&json.unwrap_or_default()).0
     }
 
     /// Parses the pointer of a scope's folder.
     pub(super) fn parse(folder: &str, bytes: &[u8]) -> ObjectResult<Self> {
         let damaged = |detail| ObjectError::damaged(&format!("{folder}/{POINTER}"), detail);
-        let stored: Self = document::parse(bytes).map_err(|error| damaged(error.to_string()))?;
-        let pointer = Self::new(stored.state, stored.writes, stored.objects);
+        let mut pointer: Self =
+            document::parse(bytes).map_err(|error| damaged(error.to_string()))?;
+        let dates = pointer.writes.iter().filter_map(stamp::decode).collect();
+        pointer.state.set_intent_dates(&dates);
         match &pointer.state.scope {
-            _ if pointer.sha256 != stored.sha256 => {
+            _ if pointer.sha256 != pointer.checksum() => {
                 Err(damaged("its checksum is wrong".to_owned()))
             }
             scope if stored_name(scope) == folder => Ok(pointer),

@@ -42,6 +42,25 @@ pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
     Ok(())
 }
 
+/// A delete with an outdated ETag must leave the object, and one with its own must remove it.
+pub(super) async fn removal(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
+    let path = new_path(folder);
+    bucket.swap(&path, None, "first".into()).await?;
+    let first = read(bucket, &path).await?;
+    bucket.swap(&path, Some(&first), "second".into()).await?;
+    bucket.remove_if_unchanged(&path, &first).await?;
+    if let Some(second) = bucket.read(&path).await? {
+        bucket.remove_if_unchanged(&path, &second).await?;
+        if bucket.read(&path).await?.is_none() {
+            return Ok(());
+        }
+        drop(bucket.remove(&path).await);
+    }
+    Err(ObjectError::UnconditionalDelete {
+        store: bucket.name.clone(),
+    })
+}
+
 /// A write that must succeed is judged by what is stored, because its answer may have been lost.
 async fn fault(bucket: &Bucket, folder: &str, path: &str) -> ObjectResult<Option<StoreFault>> {
     let started = Instant::now();

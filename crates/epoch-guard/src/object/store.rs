@@ -49,4 +49,10 @@ pub(super) trait Store: Debug + Send + Sync {
 
     /// A missing object is no error.
     async fn remove(&self, path: &str) -> ObjectResult<()>;
+
+    /// Removes an object if it is still `old`. As with a swap, false does not prove that it stays.
+    async fn remove_if_unchanged(&self, path: &str, old: &Versioned) -> ObjectResult<bool>;
+
+    /// Removes a scope's folder, unless it has a file.
+    async fn remove_empty_folder(&self, path: &str) -> ObjectResult<()>;
 }

@@ -12,7 +12,7 @@ use super::commit::{PARALLEL_REQUESTS, ReadPointer};
 use super::error::ObjectResult;
 use super::pointer::{DATA, DataName, PROBE, REPLACED};
 use super::store::{ListedFile, Store};
-use crate::document::stored_name;
+use crate::document::{is_stored_name, stored_name};
 
 /// How long replaced contents stay by default, for readers that have begun.
 pub const GRACE_DEFAULT: Duration = Duration::from_secs(15 * 60);
@@ -40,8 +40,7 @@ pub(super) async fn run(
         Some(scope) => vec![stored_name(scope)],
         None => store.list("").await?.folders,
     };
-    // The root may have other folders, such as `lost+found`.
-    folders.retain(|name| name.rsplit('-').next().is_some_and(|hash| hash.len() == 32));
+    folders.retain(|name| is_stored_name(name));
     let mut swept = Swept::default();
     let mut failure = None;
     for folder in folders {
@@ -117,7 +116,7 @@ async fn one_scope(
     remove(store, spent).await
 }
 
-async fn remove(store: &dyn Store, paths: Vec<String>) -> ObjectResult<()> {
+pub(super) async fn remove(store: &dyn Store, paths: Vec<String>) -> ObjectResult<()> {
     let removals = stream::iter(paths).map(|path| async move { store.remove(&path).await });
     removals
         .buffer_unordered(PARALLEL_REQUESTS)

@@ -1,4 +1,5 @@
-//! HTTP below the S3 library. It adds the retries that AWS's SDKs make, and stalls a probe's write.
+//! HTTP below the S3 library. It adds the retries that AWS's SDKs make, stalls a probe's write, and
+//! makes a delete conditional.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -34,6 +35,12 @@ const PASSING_CODES: [&str; 16] = [
     "TooManyRequestsException",
 ];
 
+tokio::task_local! {
+    /// The ETag that this task's deletes must match. The library's delete takes no options. A prune's
+    /// probe shows that the condition arrives.
+    pub(super) static DELETE_IF_MATCH: http::HeaderValue;
+}
+
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, Default)]
@@ -64,7 +71,12 @@ struct S3Transport {
 
 #[async_trait]
 impl HttpService for S3Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if request.method() == http::Method::DELETE
+            && let Ok(tag) = DELETE_IF_MATCH.try_with(Clone::clone)
+        {
+            request.headers_mut().insert(http::header::IF_MATCH, tag);
+        }
         // A retry comes after the race, so only the first attempt takes part.
         let racer = request.extensions().get::<Arc<Racer>>().cloned();
         let racer = racer.filter(|racer| racer.first_answer.get().is_none());

@@ -3,12 +3,14 @@
 
 mod push_args;
 
+use epoch_git::prune::FenceRepository;
 use epoch_git::{FencedPush, Git, PushOutput, Pusher, Stream, needs_other_repository};
 
 use self::push_args::GitPushArgs;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{Printer, remark, revision_text};
+use crate::pruning::{self, IntentAgeArg, PruneArgs};
 use crate::termination::before_termination;
 use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, WriterArgs};
 
@@ -37,6 +39,27 @@ pub(crate) enum GitCommand {
         #[command(flatten)]
         barrier: BarrierArgs,
     },
+    /// Remove the fences of idle scopes. No branch changes. Without --yes, it only reports.
+    Prune {
+        #[command(flatten)]
+        at: RepositoryArg,
+        #[command(flatten)]
+        args: PruneArgs,
+    },
+    /// Show or set the lifetime of the repository's intents, and show the floors that prunes have left.
+    Retention {
+        #[command(flatten)]
+        at: RepositoryArg,
+        #[command(flatten)]
+        change: IntentAgeArg,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RepositoryArg {
+    /// On the server, the repository's folder. In a clone, a remote's name or URL; the server's hook
+    /// allows no change that way. Default: the remote that `git push` takes.
+    repository: Option<String>,
 }
 
 impl GitCommand {
@@ -45,6 +68,18 @@ impl GitCommand {
         match self {
             Self::Push { write, push, .. } => fenced_push(cli, write, &push).await,
             Self::Advance { remote, barrier } => advance(cli, remote.as_deref(), &barrier).await,
+            Self::Prune { at, args } => {
+                let repository = FenceRepository::open(at.repository.as_deref()).await?;
+                let prune = args.ask_cluster(cli).await?;
+                pruning::print_report(cli, &prune, &repository.prune(&prune).await?)
+            }
+            Self::Retention { at, change } => {
+                let repository = FenceRepository::open(at.repository.as_deref()).await?;
+                if let Some(age) = change.intent_age {
+                    repository.set_intent_age(age).await?;
+                }
+                pruning::print_retention(cli, &repository.retention().await?)
+            }
         }
     }
 }

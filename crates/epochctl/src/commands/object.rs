@@ -18,6 +18,7 @@ use crate::args::Globals;
 use crate::escape;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, remark, revision_text, table};
+use crate::pruning::{self, IntentAgeArg, PruneArgs};
 use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, required_scope};
 
 #[derive(Debug, clap::Subcommand)]
@@ -78,6 +79,20 @@ pub(crate) enum ObjectCommand {
         /// How long replaced and deleted objects stay, for readers that have begun. Default: 15m.
         #[arg(long, value_name = "DURATION", value_parser = epoch_proto::duration::parse)]
         grace: Option<Duration>,
+    },
+    /// Remove idle scopes that have no objects, and expired intents. Without --yes, it only reports.
+    Prune {
+        #[command(flatten)]
+        store: StoreUrl,
+        #[command(flatten)]
+        args: PruneArgs,
+    },
+    /// Show or set the lifetime of the store's intents, and show the floors that prunes have left.
+    Retention {
+        #[command(flatten)]
+        store: StoreUrl,
+        #[command(flatten)]
+        change: IntentAgeArg,
     },
 }
 
@@ -143,6 +158,18 @@ impl ObjectCommand {
             Self::Get { read, name, file } => return read.get(cli, &name, file).await,
             Self::List { read, prefix } => {
                 return read.list(cli, &prefix.unwrap_or_default()).await;
+            }
+            Self::Prune { store, args } => {
+                let guard = store.open()?;
+                let prune = args.ask_cluster(cli).await?;
+                return pruning::print_report(cli, &prune, &guard.prune(&prune).await?);
+            }
+            Self::Retention { store, change } => {
+                let guard = store.open()?;
+                if let Some(age) = change.intent_age {
+                    guard.set_intent_age(age).await?;
+                }
+                return pruning::print_retention(cli, &guard.retention().await?);
             }
             Self::Sweep {
                 store,

@@ -3,6 +3,7 @@
 use epoch_core::Reason;
 use epoch_git::hook::HookError;
 use epoch_git::install::InstallError;
+use epoch_git::prune::PruneError;
 use epoch_git::{FENCE_REFS, PlanError, PushError, RepositoryError};
 
 use crate::exit::CliError;
@@ -133,6 +134,25 @@ impl From<InstallError> for CliError {
                 Self::usage(error, "list the rules with `epochctl guard git REPOSITORY`")
             }
             E::InvalidBranch { .. } => Self::usage(error, "give a name, or its beginning and a *"),
+        }
+    }
+}
+
+impl From<PruneError> for CliError {
+    fn from(error: PruneError) -> Self {
+        use PruneError as E;
+        match error {
+            E::Repository(error) => error.into(),
+            E::Remote(error) => error.into(),
+            E::Folder(error) => error.into(),
+            E::NoRepository(_) => Self::usage(
+                error,
+                "give the repository's folder on the server, or run this in a clone",
+            ),
+            E::Guarded => Self::refused(Reason::PermissionDenied, error).with_next_step(
+                "run this on the server, as the repository's owner, with its folder",
+            ),
+            E::Contended => Self::unavailable(error, "try again"),
         }
     }
 }

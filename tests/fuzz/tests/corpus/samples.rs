@@ -388,7 +388,7 @@ fn commands_of_operators() -> Vec<Command> {
     ]
 }
 
-fn fences() -> [Sample; 5] {
+fn fences() -> [Sample; 7] {
     let id = incarnation();
     let digest = "ab".repeat(32);
     let position = json!({"group": 0, "index": 1, "leader": 1, "offset": 0, "term": 1});
@@ -409,6 +409,7 @@ fn fences() -> [Sample; 5] {
     .to_string();
     let older = json!([["cd".repeat(16), digest, 1, 2]]);
     let older = pointer.replace(r#"mat":3"#, &format!(r#"mat":4,"older_intents":{older}"#));
+    let retention = r#"{"format":4,"intent_age_s":1,"floors":[]}"#;
     let push = "0014version=1\0atomic0000001000 ab refs/x00000005o0000";
     [
         sample("pointer", "valid-object", &pointer),
@@ -418,6 +419,8 @@ fn fences() -> [Sample; 5] {
             "refused-format",
             pointer.replace(r#"mat":3"#, r#"mat":5"#),
         ),
+        sample("retention", "valid-age", retention),
+        sample("retention", "refused-zero", retention.replace('1', "0")),
         sample("proc_receive", "valid-push", push),
         sample("proc_receive", "refused-space", push.replace('/', " ")),
     ]

@@ -8,12 +8,16 @@ use crate::writers::SCOPE;
 
 /// A certificate for [`SCOPE`], issued on this day after a start in 2025.
 pub(super) fn certificate(epoch: u64, day: u64) -> Result<Certificate> {
+    certificate_for(SCOPE, epoch, day)
+}
+
+pub(super) fn certificate_for(scope: &str, epoch: u64, day: u64) -> Result<Certificate> {
     let issued_at_s = 1_750_000_000 + day * 86_400;
     let cluster = "018f4d1c-0000-7000-8000-00000000000a".parse()?;
     let grant = SampleGrant {
         cluster,
         incarnation: "018f4d1c-0000-7000-8000-000000000001".parse()?,
-        scope: SCOPE.parse()?,
+        scope: scope.parse()?,
         epoch: Epoch::new(epoch)?,
         holder: Holder::parse("worker")?,
         valid_s: issued_at_s..issued_at_s + 60,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::{Certificate, Intent, IntentId, PayloadDigest, Reason};
-use epoch_guard::document::{self, Action, Denied, FenceDocument};
+use epoch_guard::document::{self, Action, Denied, FenceDocument, Retention};
 use epoch_guard::object::object_store::memory::InMemory;
 use epoch_guard::object::{Content, ObjectGuard, Write};
 
@@ -87,10 +87,12 @@ fn intents_last_seven_days_and_format_4_begins_with_the_257th() -> Result<()> {
     ensure!(stored.json()?.contains(r#""format":4"#));
     for (day, is_kept) in [(7, true), (8, false)] {
         let later = certificate(day, day)?;
-        stored.write(None, &later)?;
-        ensure!(stored.write(Some("2"), &later)?, "the latest 256 stay");
-        assert_eq!(stored.write(Some("1"), &later)?, is_kept, "day {day}");
+        for id in ["1", "257"] {
+            assert_eq!(stored.write(Some(id), &later)?, is_kept, "day {day}");
+            ensure!(stored.write(Some(id), &later)?);
+        }
     }
+    ensure!(stored.json()?.contains(r#""format":3"#));
     Ok(())
 }
 
@@ -115,5 +117,38 @@ fn a_full_scope_refuses_new_intents_and_forgets_none() -> Result<()> {
     ensure!(stored.write(Some("1"), &second)?);
     ensure!(!stored.write(None, &second)?);
     ensure!(!stored.write(Some("new"), &certificate(3, 8)?)?);
+    Ok(())
+}
+
+#[test]
+fn an_intent_without_a_date_counts_from_the_next_version() -> Result<()> {
+    let json = StoredDocument::after(1, &certificate(1, 0)?)?.json()?;
+    let mut stored = StoredDocument(document::parse(json.as_bytes())?);
+    for (day, is_kept) in [(30, true), (37, true), (38, false)] {
+        assert_eq!(
+            stored.write(Some("1"), &certificate(day, day)?)?,
+            is_kept,
+            "day {day}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_clock_beyond_the_certificates_validity_ends_no_intent() -> Result<()> {
+    let own = certificate(1, 0)?;
+    let state = StoredDocument::after(1, &own)?.0.context("no document")?;
+    let retry = Action::Write {
+        intent: state.latest_intent(),
+        expected_revision: None,
+    };
+    let decided = retry.decide_at(
+        own.scope(),
+        Some(&state),
+        &own,
+        &Retention::default(),
+        Some(u64::MAX),
+    );
+    ensure!(decided.answer?.replayed);
     Ok(())
 }

@@ -9,7 +9,8 @@ use epoch_tests::shell::Shell;
 use serde_json::json;
 
 use super::site::{KEY, ObjectPoint, ObjectSite};
-use super::sweep;
+use super::{prune, sweep};
+use crate::writers::pruning::{self, FirstRequest};
 use crate::writers::{SCOPE, Site as _, Writer, checks, story, succeeds};
 
 async fn seaweedfs() -> Result<(Shell, ObjectSite)> {
@@ -120,5 +121,16 @@ async fn each_request_of_an_upload_survives_a_passing_error() -> Result<()> {
         output.exits(exit, &[])?;
         ensure!((site.read().await? == content) == (exit == 0), "{code}");
     }
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_prune_admits_no_late_write_and_loses_no_new_one() -> Result<()> {
+    let (mut shell, site) = seaweedfs().await?;
+    pruning::a_paused_first_writer_is_refused(&shell, &site, FirstRequest::Write).await?;
+    let a = Writer::next(&shell, "a").await?;
+    succeeds(&mut site.command(&a, &format!("delete {KEY}"))?).await?;
+    succeeds(&mut site.reader("sweep --grace 0s")?).await?;
+    prune::a_paused_prune_loses_no_write(&shell, &site).await?;
     shell.cluster.unharmed()
 }

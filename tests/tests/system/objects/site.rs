@@ -7,12 +7,14 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_tests::command_line::epochctl;
 use epoch_tests::ports::Ports;
 use epoch_tests::s3::{BUCKET, Exchange, S3Proxy, S3Server};
+use epoch_tests::shell::Shell;
 use epoch_tests::wait;
 use rustix::process::Signal;
 use tempfile::{NamedTempFile, TempDir};
 use tokio::process::Command;
 
 use crate::writers::paused::{Hold, Paused};
+use crate::writers::pruning::PrunedSite;
 use crate::writers::{SCOPE, Site, Writer, stored_scope, succeeds, wrapped};
 
 pub(super) const KEY: &str = "manifest";
@@ -24,6 +26,8 @@ pub(super) enum ObjectPoint {
     /// In a folder: it has the lock, has compared, and is entering `rename`.
     BeforeRename,
     Swapped,
+    /// A prune is about to remove the pointer.
+    BeforeRemoval,
 }
 
 pub(super) struct ObjectSite {
@@ -85,11 +89,11 @@ impl ObjectSite {
         command
     }
 
-    /// Sends the write through a proxy, which holds its first request to replace the pointer.
+    /// Sends the write through a proxy, which holds its first request to change the pointer.
     pub(super) async fn intercept(&self, write: &mut Command) -> Result<S3Proxy> {
         let mut is_first = true;
         let hold = move |it: &Exchange| {
-            it.method == "PUT"
+            matches!(&*it.method, "PUT" | "DELETE")
                 && it.target.ends_with("/pointer.json")
                 && std::mem::take(&mut is_first)
         };
@@ -105,6 +109,12 @@ impl ObjectSite {
         let proxy = self.server.as_ref().context("no S3")?.proxy(hold).await?;
         write.envs(proxy.env());
         Ok(proxy)
+    }
+}
+
+impl PrunedSite for ObjectSite {
+    fn operate(&self, shell: &Shell, args: &str) -> Result<Command> {
+        Ok(self.completed(shell.command("-o json object")?, args))
     }
 }
 
@@ -148,6 +158,7 @@ async fn pause_in_a_folder(write: &Command, point: ObjectPoint) -> Result<Paused
     let (call, delay, mark) = match point {
         ObjectPoint::Decided => ("flock", "enter", "flock("),
         ObjectPoint::BeforeRename => ("/^rename", "enter", "pointer.json"),
+        ObjectPoint::BeforeRemoval => ("/^unlink", "enter", "pointer.json"),
         ObjectPoint::Swapped => ("/^rename", "exit", "= 0"),
     };
     let (trace, mut strace) = (NamedTempFile::new()?, Command::new("strace"));

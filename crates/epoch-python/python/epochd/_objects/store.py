@@ -79,6 +79,12 @@ class ObjectStore:
         swept = await call(partial(self._open().sweep, scope, grace_ms), None)
         return Swept(swept["removed"], swept["removed_bytes"], swept["kept"])
 
+    async def _intent_age(self, age: Duration | None = None) -> float:
+        """For how many seconds an intent is replayed. `age` sets that, for all writers."""
+        age_ms = None if age is None else int(_settings.seconds("age", age, 1, 3_653) * 1000)
+        return float(await call(partial(self._open().intent_age, age_ms), None))
+
+    intent_age, aintent_age = blocking(_intent_age), awaited(_intent_age)
     sweep, asweep = blocking(_sweep), awaited(_sweep)
 
     def __repr__(self) -> str:

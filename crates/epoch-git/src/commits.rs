@@ -1,0 +1,61 @@
+//! Reads many commits with one process.
+
+use crate::error::RepositoryError;
+use crate::repository::Git;
+
+#[derive(Clone)]
+pub(crate) struct ReadCommit {
+    pub(crate) id: String,
+    pub(crate) parents: Vec<String>,
+    /// By the committer's clock, in seconds since 1970.
+    pub(crate) committed_s: Option<u64>,
+    pub(crate) message: String,
+}
+
+/// Reads them in order. Anything that is no commit is `None`.
+pub(crate) async fn read_commits(
+    git: &Git,
+    names: &[Option<&str>],
+) -> Result<Vec<Option<ReadCommit>>, RepositoryError> {
+    // Each answer begins and ends with a mark that no pusher can put into a commit. Git writes the
+    // second one when it reports that no object has that name.
+    let mark = uuid::Uuid::new_v4().to_string();
+    let asked = names
+        .iter()
+        .enumerate()
+        .filter_map(|(index, name)| Some(format!("{} {index}\n{mark}\n", (*name)?)));
+    let format = format!("--batch={mark}%(rest) %(objecttype) %(objectname)");
+    let found = git
+        .text(&["cat-file", &format], &String::from_iter(asked))
+        .await?;
+    let mut commits = vec![None; names.len()];
+    for (index, text) in found
+        .split(&mark)
+        .filter_map(|answer| answer.split_once(' '))
+    {
+        if let Some(slot) = index
+            .parse()
+            .ok()
+            .and_then(|index: usize| commits.get_mut(index))
+        {
+            *slot = text.strip_prefix("commit ").and_then(parse);
+        }
+    }
+    Ok(commits)
+}
+
+fn parse(commit: &str) -> Option<ReadCommit> {
+    let (headers, message) = commit.split_once("\n\n")?;
+    // After the id and the tree. Git ignores a parent that stands anywhere else.
+    let parents = headers
+        .lines()
+        .skip(2)
+        .map_while(|line| line.strip_prefix("parent "));
+    let committer = headers.lines().find(|line| line.starts_with("committer "));
+    Some(ReadCommit {
+        id: headers.lines().next()?.to_owned(),
+        parents: parents.map(str::to_owned).collect(),
+        committed_s: committer.and_then(|line| line.rsplit(' ').nth(1)?.parse().ok()),
+        message: message.to_owned(),
+    })
+}

@@ -1,0 +1,160 @@
+//! Lists and changes the guard's refs: in the server's folder, or by fetch and push.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::error::PruneError;
+use crate::error::RepositoryError;
+use crate::fence::FENCE_REFS;
+use crate::install;
+use crate::push::RemoteAddress;
+use crate::repository::Git;
+use crate::settings::GUARD_REF;
+
+/// Each transaction rewrites the server's list of all refs.
+const TRANSACTION_REFS_MAX: usize = 10_000;
+/// Each ref takes about 300 bytes of the command line.
+const PUSH_REFS_MAX: usize = 1_000;
+/// No ref of the clone changes, whatever its settings.
+const FETCH: &str = "fetch --quiet --no-prune --no-tags --refmap= --no-write-fetch-head \
+                     --no-recurse-submodules --no-auto-gc --no-write-commit-graph --stdin --";
+const PUSH: &str = "push --atomic --quiet --no-verify --no-follow-tags --recurse-submodules=no";
+
+/// Commits by the names of their refs.
+pub(super) type ListedRefs = BTreeMap<String, String>;
+
+/// A change on the condition that the ref is still `old`. `None` is a missing ref.
+#[derive(Debug, Clone)]
+pub(super) struct RefChange {
+    pub(super) name: String,
+    pub(super) old: Option<String>,
+    pub(super) new: Option<String>,
+}
+
+/// The repository that has the fences, for its operator.
+#[derive(Debug)]
+pub struct FenceRepository {
+    pub(super) git: Git,
+    /// `None` if `git` is that repository itself.
+    remote: Option<RemoteAddress>,
+}
+
+impl FenceRepository {
+    /// Takes a remote of the current clone, or else a folder, or else a URL.
+    pub async fn open(given: Option<&str>) -> Result<Self, PruneError> {
+        let clone = Git::open(None).await;
+        let is_remote = |name| {
+            clone
+                .as_ref()
+                .is_ok_and(|git| git.value(&format!("remote.{name}.url")).is_some())
+        };
+        if let Some(folder) = given.filter(|name| !is_remote(*name) && Path::new(name).is_dir()) {
+            let git = install::open(Path::new(folder)).await?;
+            return Ok(Self { git, remote: None });
+        }
+        let git = clone.map_err(PruneError::NoRepository)?;
+        let remote = Some(RemoteAddress::new(&git, given)?);
+        Ok(Self { git, remote })
+    }
+
+    /// Says early what the hook would say. Only the right to write the server's folder gets past it.
+    pub(super) fn check_writable(&self, refs: &ListedRefs) -> Result<(), PruneError> {
+        match self.remote.is_some() && refs.contains_key(GUARD_REF) {
+            true => Err(PruneError::Guarded),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) async fn list(&self) -> Result<ListedRefs, RepositoryError> {
+        let pattern = format!("{FENCE_REFS}*");
+        let command = match &self.remote {
+            Some(remote) => ["ls-remote", "--", &remote.source, &pattern],
+            None => [
+                "for-each-ref",
+                "--format=%(objectname)%09%(refname)",
+                "--",
+                &pattern,
+            ],
+        };
+        let listed = self.git.text(&command, "").await?;
+        let refs = listed.lines().filter_map(|line| line.split_once('\t'));
+        Ok(refs
+            .map(|(commit, name)| (name.to_owned(), commit.to_owned()))
+            .collect())
+    }
+
+    /// Makes these commits readable.
+    pub(super) async fn fetch(&self, commits: &[&str]) -> Result<(), RepositoryError> {
+        if let Some(remote) = self.remote.as_ref().filter(|_| !commits.is_empty()) {
+            let command = Vec::from_iter(FETCH.split(' ').chain([&*remote.source]));
+            self.git.text(&command, &commits.join("\n")).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the changes in order. Returns the names of the refs that it left, because they had moved.
+    pub(super) async fn change(
+        &self,
+        changes: &[RefChange],
+    ) -> Result<Vec<String>, RepositoryError> {
+        let batch_refs = match self.remote {
+            Some(_) => PUSH_REFS_MAX,
+            None => TRANSACTION_REFS_MAX,
+        };
+        let mut moved = Vec::new();
+        for batch in changes.chunks(batch_refs) {
+            let mut due = batch.to_vec();
+            // Each round has fewer changes.
+            while !due.is_empty()
+                && let Err(error) = self.change_atomically(&due).await
+            {
+                let now = self.list().await?;
+                let count = due.len();
+                for change in
+                    due.extract_if(.., |change| now.get(&change.name) != change.old.as_ref())
+                {
+                    // Unless only the answer was lost.
+                    if now.get(&change.name) != change.new.as_ref() {
+                        moved.push(change.name);
+                    }
+                }
+                if due.len() == count {
+                    return Err(error);
+                }
+            }
+        }
+        Ok(moved)
+    }
+
+    async fn change_atomically(&self, changes: &[RefChange]) -> Result<String, RepositoryError> {
+        let changes = changes.iter().map(|RefChange { name, old, new }| {
+            (
+                name,
+                old.as_deref().unwrap_or_default(),
+                new.as_deref().unwrap_or_default(),
+            )
+        });
+        let Some(remote) = &self.remote else {
+            // An empty value stands for a missing ref. Git commits nothing if the input breaks off.
+            let lines = changes.map(|(name, old, new)| format!("update {name} {new} {old}\n"));
+            let input = format!("start\n{}commit\n", String::from_iter(lines));
+            return self
+                .git
+                .text(&["update-ref", "--no-deref", "--stdin"], &input)
+                .await;
+        };
+        let (leases, refspecs): (Vec<_>, Vec<_>) = changes
+            .map(|(name, old, new)| {
+                (
+                    format!("--force-with-lease={name}:{old}"),
+                    format!("{new}:{name}"),
+                )
+            })
+            .unzip();
+        let mut command = Vec::from_iter(PUSH.split(' '));
+        command.extend(leases.iter().map(String::as_str));
+        command.extend(["--", &remote.name]);
+        command.extend(refspecs.iter().map(String::as_str));
+        self.git.text(&command, "").await
+    }
+}

@@ -1,0 +1,158 @@
+//! What a prune does with each scope. The store or repository carries it out.
+//!
+//! Invariant: the floor is stored before any fence goes, and a fence goes only if it is still the one
+//! that was judged. Clocks only choose the scopes, so a wrong one admits no late write.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use epoch_core::{ClusterId, Incarnation, Scope, epoch_time};
+use serde::Serialize;
+
+use super::{FenceDocument, FenceHeight, Retention, label};
+
+/// Which scopes to prune, and what their cluster says about them.
+#[derive(Debug, Clone)]
+pub struct Prune {
+    /// Only scopes that begin with this.
+    pub prefix: String,
+    /// Fences go if they were unused for longer. With `None`, only expired intents go.
+    pub older_than: Option<Duration>,
+    /// Whether only to report.
+    pub is_dry_run: bool,
+    /// Fences of other clusters stay.
+    pub cluster: ClusterId,
+    /// The cluster's present one. A floor above it would shut out every new grant.
+    pub incarnation: Incarnation,
+    /// The current grants under the prefix.
+    pub held: BTreeMap<Scope, FenceHeight>,
+    /// Seconds since 1970.
+    pub now_s: u64,
+}
+
+/// A scope, as a prune finds it.
+#[derive(Debug, Clone, Copy)]
+pub struct PruneCandidate<'a> {
+    /// Its document.
+    pub state: &'a FenceDocument,
+    /// What its floor must cover: the fence, and any upload that would go with it.
+    pub height: FenceHeight,
+    /// When it was last changed, in seconds since 1970.
+    pub changed_s: u64,
+    /// Whether data would go with the fence.
+    pub has_objects: bool,
+}
+
+/// Why a fence stays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum KeptFor {
+    /// It is of another cluster, or of an incarnation that this one does not know.
+    OtherCluster,
+    /// The scope has a holder.
+    Held,
+    /// Only intents were to go.
+    IntentsOnly,
+    /// The scope has objects.
+    Objects,
+    /// It was used too recently.
+    RecentUse,
+    /// A retry could still be replayed.
+    LiveIntents,
+    /// It has changed during the prune.
+    Moved,
+}
+
+impl std::fmt::Display for KeptFor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::OtherCluster => "of another cluster",
+            Self::Held => "held",
+            Self::IntentsOnly => "only intents were to go",
+            Self::Objects => "with objects",
+            Self::RecentUse => "used too recently",
+            Self::LiveIntents => "with intents that have not expired",
+            Self::Moved => "changed meanwhile",
+        })
+    }
+}
+
+/// What to do with one scope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PruneVerdict {
+    /// Remove its fence, once the floor covers it.
+    Forget,
+    /// Keep its fence. If it has expired intents, store this document, which lacks them.
+    Keep(KeptFor, Option<Box<FenceDocument>>),
+}
+
+/// What a prune did, or would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Pruned {
+    /// The scopes whose fences went.
+    pub forgotten: Vec<Scope>,
+    /// How many of the other scopes lost expired intents.
+    pub trimmed: u64,
+    /// How many fences stayed, by cause.
+    pub kept: BTreeMap<KeptFor, u64>,
+    /// The error for each fence that could not be read. It stays.
+    pub damaged: Vec<String>,
+}
+
+impl Pruned {
+    /// Counts a fence that stays.
+    pub fn keep(&mut self, cause: KeptFor) {
+        *self.kept.entry(cause).or_default() += 1;
+    }
+}
+
+impl Prune {
+    /// Whether this can be the [stored name](super::stored_name) of a scope under the prefix.
+    #[must_use]
+    pub fn may_cover(&self, stored_name: &str) -> bool {
+        super::is_stored_name(stored_name) && stored_name.starts_with(&label(&self.prefix))
+    }
+
+    /// `None` for a scope outside the prefix.
+    #[must_use]
+    pub fn judge(&self, found: &PruneCandidate<'_>, retention: &Retention) -> Option<PruneVerdict> {
+        let state = found.state;
+        if !state.scope.as_str().starts_with(&self.prefix) {
+            return None;
+        }
+        if state.cluster != self.cluster || found.height.incarnation > self.incarnation {
+            return Some(PruneVerdict::Keep(KeptFor::OtherCluster, None));
+        }
+        if self.held.contains_key(&state.scope) {
+            return Some(PruneVerdict::Keep(KeptFor::Held, None));
+        }
+        // The epoch's age keeps the floor below every new grant.
+        let used_s = found
+            .changed_s
+            .max(epoch_time::ms_of(found.height.epoch.get()) / 1_000);
+        let mut trimmed = state.clone();
+        trimmed.date_intents(used_s);
+        trimmed.drop_intents_before(retention.oldest_live_s(self.now_s));
+        let cause = match self.older_than {
+            None => KeptFor::IntentsOnly,
+            Some(_) if found.has_objects => KeptFor::Objects,
+            Some(age) if self.now_s.saturating_sub(used_s) <= age.as_secs() => KeptFor::RecentUse,
+            Some(_) if trimmed.intent_count() > 0 => KeptFor::LiveIntents,
+            Some(_) => return Some(PruneVerdict::Forget),
+        };
+        // Storing a document looks like a use, and would put off the end of a fence that only waits.
+        let stays = matches!(cause, KeptFor::IntentsOnly | KeptFor::Objects);
+        let shrinks = stays && trimmed.intent_count() < state.intent_count();
+        Some(PruneVerdict::Keep(
+            cause,
+            shrinks.then(|| Box::new(trimmed)),
+        ))
+    }
+
+    /// Makes the floor cover the `highest` of the candidates that are to be forgotten.
+    pub fn raise_floor(&self, retention: &mut Retention, highest: FenceHeight) {
+        retention.raise_floor(self.cluster, &self.prefix, highest, &self.held);
+    }
+}

@@ -1,0 +1,179 @@
+//! What all scopes of a store or repository share: the lifetime of intents, and the floors that stand
+//! in for pruned fences.
+//!
+//! Invariant: a scope's floor never falls, and is at least as high as each fence of it that was pruned.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use epoch_core::{Certificate, ClusterId, Epoch, Fence, Incarnation, Scope};
+use serde::{Deserialize, Serialize};
+
+use super::{Denied, FORMAT_WITH_OLDER_INTENTS, known_format};
+
+const DAY_S: u64 = 86_400;
+const INTENT_AGE_S_DEFAULT: u64 = 7 * DAY_S;
+/// Each scope's first write reads the list. Holders beyond it may have to acquire again.
+const SPARED_MAX: usize = 10_000;
+
+/// A fence's place among those of its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FenceHeight {
+    /// Compared first.
+    pub incarnation: Incarnation,
+    /// Compared within one incarnation.
+    pub epoch: Epoch,
+}
+
+impl From<&Fence> for FenceHeight {
+    fn from(fence: &Fence) -> Self {
+        Self {
+            incarnation: fence.incarnation,
+            epoch: fence.epoch,
+        }
+    }
+}
+
+/// The highest fence that was pruned under one prefix.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PrunedFloor {
+    /// It binds only this cluster's certificates.
+    pub cluster: ClusterId,
+    /// It binds the scopes that begin with this.
+    pub prefix: String,
+    /// A scope's first write must be above it.
+    pub height: FenceHeight,
+    /// Scopes that the latest prune left alone because they were held, with the floor that they had.
+    spared: BTreeMap<Scope, Option<FenceHeight>>,
+}
+
+impl PrunedFloor {
+    fn height_for(&self, scope: &Scope) -> Option<FenceHeight> {
+        self.spared.get(scope).copied().unwrap_or(Some(self.height))
+    }
+}
+
+/// A lifetime for intents: whole seconds, at least one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct IntentLifetime(std::num::NonZeroU64);
+
+/// The duration is no [`IntentLifetime`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "an intent age of {0:?} is too short; give at least 1s, and more than your latest retry takes"
+)]
+pub struct IntentLifetimeError(Duration);
+
+impl TryFrom<Duration> for IntentLifetime {
+    type Error = IntentLifetimeError;
+
+    /// Rounds up.
+    fn try_from(age: Duration) -> Result<Self, Self::Error> {
+        let seconds = std::num::NonZeroU64::new(age.as_secs()).ok_or(IntentLifetimeError(age))?;
+        Ok(Self(
+            seconds.saturating_add(u64::from(age.subsec_nanos() > 0)),
+        ))
+    }
+}
+
+/// The default is that of a store where nothing was set or pruned.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Retention {
+    #[serde(deserialize_with = "known_format")]
+    format: u32,
+    intent_age_s: Option<IntentLifetime>,
+    floors: Vec<PrunedFloor>,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self {
+            format: FORMAT_WITH_OLDER_INTENTS,
+            intent_age_s: None,
+            floors: Vec::new(),
+        }
+    }
+}
+
+impl Retention {
+    /// For how long an intent is replayed.
+    #[must_use]
+    pub fn intent_age(&self) -> Duration {
+        Duration::from_secs(
+            self.intent_age_s
+                .map_or(INTENT_AGE_S_DEFAULT, |age| age.0.get()),
+        )
+    }
+
+    /// It applies to the intents that are stored already, too.
+    pub fn set_intent_age(&mut self, age: IntentLifetime) {
+        self.intent_age_s = Some(age);
+    }
+
+    /// One for each prefix that was pruned.
+    #[must_use]
+    pub fn floors(&self) -> &[PrunedFloor] {
+        &self.floors
+    }
+
+    /// Intents with an earlier date have expired.
+    pub(super) fn oldest_live_s(&self, now_s: u64) -> u64 {
+        now_s.saturating_sub(self.intent_age().as_secs())
+    }
+
+    /// Refuses the floor itself too: its holder and its intents are forgotten.
+    pub(super) fn check_floor(&self, certificate: &Certificate) -> Result<(), Denied> {
+        let scope = certificate.scope();
+        let binding = self.floors.iter().filter(|floor| {
+            floor.cluster == certificate.claims().cluster()
+                && scope.as_str().starts_with(&floor.prefix)
+        });
+        match binding.filter_map(|floor| floor.height_for(scope)).max() {
+            Some(floor) if FenceHeight::from(certificate.fence()) <= floor => {
+                Err(Denied::BelowFloor {
+                    presented: certificate.epoch(),
+                    floor: floor.epoch,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Raises the floor of all scopes under `prefix` but the `held` ones, which must not be pruned.
+    pub(super) fn raise_floor(
+        &mut self,
+        cluster: ClusterId,
+        prefix: &str,
+        height: FenceHeight,
+        held: &BTreeMap<Scope, FenceHeight>,
+    ) {
+        let is_same = |floor: &PrunedFloor| floor.cluster == cluster && floor.prefix == prefix;
+        let old = self
+            .floors
+            .iter()
+            .position(is_same)
+            .map(|index| self.floors.remove(index));
+        let height = old.as_ref().map_or(height, |old| old.height.max(height));
+        let spared = held
+            .iter()
+            .filter(|(_, grant)| **grant <= height)
+            .take(SPARED_MAX)
+            .map(|(scope, _)| {
+                (
+                    scope.clone(),
+                    old.as_ref().and_then(|old| old.height_for(scope)),
+                )
+            })
+            .collect();
+        self.floors.push(PrunedFloor {
+            cluster,
+            prefix: prefix.to_owned(),
+            height,
+            spared,
+        });
+    }
+}

@@ -1,0 +1,212 @@
+//! Removes the folders of scopes that have no objects, and drops the expired intents of the others.
+//!
+//! Invariant: a pointer is removed or replaced only if it is unchanged, and a content is removed only
+//! once the floor keeps its writer from committing it. Each step leaves a scope that works.
+
+use std::time::UNIX_EPOCH;
+
+use epoch_core::Scope;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use uuid::Uuid;
+
+use super::commit::PARALLEL_REQUESTS;
+use super::error::{ObjectError, ObjectResult};
+use super::location::Location;
+use super::pointer::{DATA, DataName, Listing, NOTICE, POINTER, PROBE, REPLACED};
+use super::retention::{self, RETENTION_FOLDER};
+use super::store::{ListedFile, Store, Versioned};
+use super::sweep;
+use crate::document::{
+    FenceHeight, KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned, Retention, stored_name,
+};
+
+/// How many scopes are in memory at once, and share one raise of the floor.
+const BATCH_SCOPES: usize = 1_000;
+
+/// A scope that is to be forgotten, as it was judged.
+struct SpentScope {
+    scope: Scope,
+    pointer: Versioned,
+    height: FenceHeight,
+    /// The paths of its contents, which the pointer does not name.
+    contents: Vec<String>,
+}
+
+enum Examined {
+    Outside,
+    Kept { cause: KeptFor, is_trimmed: bool },
+    Spent(SpentScope),
+}
+
+pub(super) async fn run(location: &Location, prune: &Prune) -> ObjectResult<Pruned> {
+    let store = location.store();
+    let mut folders = store.list("").await?.folders;
+    folders.retain(|name| prune.may_cover(name));
+    folders.sort();
+    if !prune.is_dry_run && !folders.is_empty() {
+        location.probe(RETENTION_FOLDER).await?;
+        if prune.older_than.is_some() {
+            location.probe_removal(RETENTION_FOLDER).await?;
+        }
+    }
+    let mut report = Pruned::default();
+    for batch in folders.chunks(BATCH_SCOPES) {
+        one_batch(store, prune, batch.to_vec(), &mut report).await?;
+    }
+    Ok(report)
+}
+
+async fn one_batch(
+    store: &dyn Store,
+    prune: &Prune,
+    folders: Vec<String>,
+    report: &mut Pruned,
+) -> ObjectResult<()> {
+    let retention = retention::read(store).await?;
+    let mut examined = stream::iter(folders)
+        .map(|folder| examine(store, prune, &retention, folder))
+        .buffered(PARALLEL_REQUESTS);
+    let mut spent = Vec::new();
+    while let Some(result) = examined.next().await {
+        match result {
+            Ok(Examined::Outside) => {}
+            Ok(Examined::Kept { cause, is_trimmed }) => {
+                report.keep(cause);
+                report.trimmed += u64::from(is_trimmed);
+            }
+            Ok(Examined::Spent(found)) if prune.is_dry_run => report.forgotten.push(found.scope),
+            Ok(Examined::Spent(found)) => spent.push(found),
+            Err(error @ ObjectError::Damaged { .. }) => report.damaged.push(error.to_string()),
+            Err(error) => return Err(error),
+        }
+    }
+    let Some(highest) = spent.iter().map(|found| found.height).max() else {
+        return Ok(());
+    };
+    retention::update(store, |retention| prune.raise_floor(retention, highest)).await?;
+    let mut removals = stream::iter(spent)
+        .map(|found| forget(store, prune, found))
+        .buffered(PARALLEL_REQUESTS);
+    while let Some(forgotten) = removals.try_next().await? {
+        match forgotten {
+            Some(scope) => report.forgotten.push(scope),
+            None => report.keep(KeptFor::Moved),
+        }
+    }
+    Ok(())
+}
+
+/// Judges a scope. If it stays, this also drops its expired intents.
+async fn examine(
+    store: &dyn Store,
+    prune: &Prune,
+    retention: &Retention,
+    folder: String,
+) -> ObjectResult<Examined> {
+    let path = format!("{folder}/{POINTER}");
+    let Some(pointer) = store.read(&path).await?.filter(Versioned::has_listing) else {
+        return Ok(Examined::Outside);
+    };
+    let listing = Listing::parse(&folder, &pointer.bytes)?;
+    // After the read, so that no date is earlier than that pointer's.
+    let mut files = store.list(&folder).await?.files;
+    files.retain(|file| file.name == POINTER);
+    let mut height = FenceHeight::from(&listing.state.fence());
+    let mut contents = Vec::new();
+    if listing.objects.is_empty() {
+        for file in files_in(store, &folder, DATA).await? {
+            // A file that the guard did not write is someone's data.
+            let Some(DataName {
+                incarnation, epoch, ..
+            }) = DataName::parse(&file.name)
+            else {
+                return Ok(Examined::Kept {
+                    cause: KeptFor::Objects,
+                    is_trimmed: false,
+                });
+            };
+            height = height.max(FenceHeight { incarnation, epoch });
+            contents.push(format!("{folder}/{DATA}/{}", file.name));
+            files.push(file);
+        }
+    }
+    let changed = files
+        .iter()
+        .filter_map(|file| file.modified.duration_since(UNIX_EPOCH).ok())
+        .max();
+    let candidate = PruneCandidate {
+        state: &listing.state,
+        height,
+        changed_s: changed.map_or(prune.now_s, |since| since.as_secs()),
+        has_objects: !listing.objects.is_empty(),
+    };
+    Ok(match prune.judge(&candidate, retention) {
+        None => Examined::Outside,
+        Some(PruneVerdict::Forget) => Examined::Spent(SpentScope {
+            scope: listing.state.scope,
+            pointer,
+            height,
+            contents,
+        }),
+        Some(PruneVerdict::Keep(cause, None)) => Examined::Kept {
+            cause,
+            is_trimmed: false,
+        },
+        Some(PruneVerdict::Keep(cause, Some(state))) => {
+            let next = Listing::new(*state, listing.write_ids(), listing.objects).to_bytes()?;
+            let is_trimmed = prune.is_dry_run || store.swap(&path, Some(&pointer), next).await?;
+            Examined::Kept { cause, is_trimmed }
+        }
+    })
+}
+
+/// Returns the scope, unless a writer was faster.
+async fn forget(
+    store: &dyn Store,
+    prune: &Prune,
+    spent: SpentScope,
+) -> ObjectResult<Option<Scope>> {
+    let SpentScope {
+        scope,
+        mut pointer,
+        contents,
+        ..
+    } = spent;
+    let folder = stored_name(&scope);
+    let path = format!("{folder}/{POINTER}");
+    let placeholder = || Listing::placeholder(&scope, prune.cluster);
+    if !contents.is_empty() {
+        // While the fence stands, its holder can commit one of them. Without any pointer, they would
+        // make the scope look damaged.
+        let bytes = placeholder()?;
+        store.swap(&path, Some(&pointer), bytes.clone()).await?;
+        match store.read(&path).await? {
+            Some(now) if now.bytes == bytes => pointer = now,
+            _ => return Ok(None),
+        }
+        sweep::remove(store, contents).await?;
+    }
+    // Listed while the pointer stands, so that none of them is a later holder's.
+    let mut leftovers = vec![format!("{folder}/{NOTICE}")];
+    for kind in [REPLACED, PROBE] {
+        for file in files_in(store, &folder, kind).await? {
+            if DataName::parse(&file.name).is_some() || Uuid::parse_str(&file.name).is_ok() {
+                leftovers.push(format!("{folder}/{kind}/{}", file.name));
+            }
+        }
+    }
+    if !store.remove_if_unchanged(&path, &pointer).await? && store.read(&path).await?.is_some() {
+        return Ok(None);
+    }
+    if !files_in(store, &folder, DATA).await?.is_empty() {
+        // An upload has arrived meanwhile.
+        store.swap(&path, None, placeholder()?).await?;
+    }
+    sweep::remove(store, leftovers).await?;
+    store.remove_empty_folder(&folder).await?;
+    Ok(Some(scope))
+}
+
+async fn files_in(store: &dyn Store, folder: &str, kind: &str) -> ObjectResult<Vec<ListedFile>> {
+    Ok(store.list(&format!("{folder}/{kind}")).await?.files)
+}

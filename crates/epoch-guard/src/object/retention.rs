@@ -1,0 +1,72 @@
+//! The store's [`Retention`], as one object beside the scopes' folders.
+
+use epoch_core::PayloadDigest;
+use serde::{Deserialize, Serialize};
+
+use super::commit::twice;
+use super::error::{ObjectError, ObjectResult};
+use super::store::{Store, Versioned};
+use crate::document::{self, Action, FenceDocument, Retention, backoff};
+
+/// A folder of its own, because a swap in a folder reads all names beside it.
+pub(super) const RETENTION_FOLDER: &str = "epoch-retention";
+const PATH: &str = "epoch-retention/retention.json";
+/// Only operators race here.
+const ATTEMPTS_MAX: u64 = 10;
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredRetention {
+    retention: Retention,
+    #[serde(with = "hex")]
+    sha256: [u8; 32],
+}
+
+fn checksum(retention: &Retention) -> [u8; 32] {
+    PayloadDigest::of(&serde_json::to_vec(retention).unwrap_or_default()).0
+}
+
+fn parse(stored: Option<&Versioned>) -> ObjectResult<Retention> {
+    let Some(stored) = stored else {
+        return Ok(Retention::default());
+    };
+    let StoredRetention { retention, sha256 } =
+        document::parse(&stored.bytes).map_err(|error| ObjectError::damaged(PATH, error))?;
+    match checksum(&retention) == sha256 {
+        true => Ok(retention),
+        false => Err(ObjectError::damaged(PATH, "its checksum is wrong")),
+    }
+}
+
+pub(super) async fn read(store: &dyn Store) -> ObjectResult<Retention> {
+    parse(twice(|| store.read(PATH)).await?.as_ref())
+}
+
+/// Saves the request if the decision is the same under every retention.
+pub(super) async fn read_for(
+    store: &dyn Store,
+    action: &Action,
+    current: Option<&FenceDocument>,
+) -> ObjectResult<Retention> {
+    match action.needs_retention(current) {
+        true => read(store).await,
+        false => Ok(Retention::default()),
+    }
+}
+
+/// `change` may be repeated on its own result.
+pub(super) async fn update(store: &dyn Store, change: impl Fn(&mut Retention)) -> ObjectResult<()> {
+    for attempt in 1..=ATTEMPTS_MAX {
+        let old = store.read(PATH).await?;
+        let mut retention = parse(old.as_ref())?;
+        change(&mut retention);
+        let sha256 = checksum(&retention);
+        let bytes = serde_json::to_vec(&StoredRetention { retention, sha256 });
+        let bytes = bytes.map_err(|error| ObjectError::damaged(PATH, error))?;
+        if store.swap(PATH, old.as_ref(), bytes.into()).await? {
+            return Ok(());
+        }
+        tokio::time::sleep(backoff(attempt)).await;
+    }
+    Err(ObjectError::Unavailable(format!("cannot replace {PATH}")))
+}
