@@ -18,6 +18,8 @@ use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, Write, WriteError};
 use epoch_tests::binaries::{binary, installed};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::command_line::{run, run_epochctl};
+use epoch_tests::eventually;
+use epoch_tests::grants::JsonGrant;
 use epoch_tests::postgres::Postgres;
 use rusqlite::Connection;
 use tempfile::TempDir;
@@ -118,6 +120,44 @@ async fn the_package_passes_its_suite() -> Result<()> {
         "--ignore", FIXTURE, "--ignore", JOBS,
     ];
     python.run(&suite).await?;
+    cluster.unharmed()
+}
+
+#[tokio::test]
+async fn guards_in_the_process_honour_a_max_future_statement() -> Result<()> {
+    const DAY_MS: u32 = 86_400_000;
+    let mut cluster = Cluster::init_nodes(1, &[])?;
+    cluster.make_bendable()?;
+    let mut cluster = cluster.started().await?;
+    let client = cluster.leader_client().await?;
+    let grant = async || JsonGrant::acquire(&client, &uuid::Uuid::new_v4().to_string()).await;
+    let first = grant().await?.epoch;
+    cluster.bend(1, (3 * DAY_MS).into())?;
+    eventually!(epoch_core::epoch_time::ms_of(grant().await?.epoch - first) > u64::from(DAY_MS));
+    cluster.bend(1, 0)?;
+    eventually!(client.cluster().await?["clock"]["poisoned"] == true);
+    let root = format!("--root={}/root-key.json", cluster.path().display());
+    let clock = cluster
+        .epochctl_ok(&["statement", "make", "clock", "--for=1h", &root])
+        .await?;
+    cluster
+        .epochctl_ok(&["statement", "put", clock.trim()])
+        .await?;
+    eventually!(grant().await.is_ok());
+    let future = cluster
+        .epochctl_ok(&[
+            "statement",
+            "make",
+            "max-future",
+            "--ahead=4d",
+            "--for=1h",
+            &root,
+        ])
+        .await?;
+    let pin = cluster.pin()?.to_string();
+    Python::of(&cluster)?
+        .run(&["tests/programs/far_epochs.py", future.trim(), &pin])
+        .await?;
     cluster.unharmed()
 }
 
