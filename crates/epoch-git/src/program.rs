@@ -92,6 +92,28 @@ impl GitOutput {
     }
 }
 
+/// How many settings the environment of this process gives to git.
+pub(crate) fn inherited_settings() -> usize {
+    let count = std::env::var("GIT_CONFIG_COUNT").ok();
+    count
+        .and_then(|count| count.parse::<u16>().ok())
+        .map_or(0, usize::from)
+}
+
+/// They go into the environment, because other users can read arguments. Call it once for a command.
+pub(crate) fn add_settings(
+    command: &mut Command,
+    settings: impl IntoIterator<Item = (impl AsRef<str>, String)>,
+) {
+    let mut count = inherited_settings();
+    for (name, value) in settings {
+        command.env(format!("GIT_CONFIG_KEY_{count}"), name.as_ref());
+        command.env(format!("GIT_CONFIG_VALUE_{count}"), value);
+        count += 1;
+    }
+    command.env("GIT_CONFIG_COUNT", count.to_string());
+}
+
 /// Runs git to its end. With `shown`, its output also goes to the user as it comes: its stdout to that
 /// stream, and its stderr to stderr.
 pub(crate) async fn run(

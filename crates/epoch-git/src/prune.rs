@@ -3,6 +3,7 @@
 //! Invariant: the floor is stored in a transaction of its own before any fence goes, and each ref
 //! changes only if it is still at the commit that was judged.
 
+mod by_push;
 mod error;
 mod refs;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::by_push;
 use super::error::PruneError;
 use crate::error::RepositoryError;
 use crate::fence::FENCE_REFS;
@@ -13,12 +14,11 @@ use crate::settings::GUARD_REF;
 
 /// Each transaction rewrites the server's list of all refs.
 const TRANSACTION_REFS_MAX: usize = 10_000;
-/// Each ref takes about 300 bytes of the command line.
-const PUSH_REFS_MAX: usize = 1_000;
+/// Each ref takes about 250 bytes of the command line.
+const PUSH_REFS_MAX: usize = 2_000;
 /// No ref of the clone changes, whatever its settings.
 const FETCH: &str = "fetch --quiet --no-prune --no-tags --refmap= --no-write-fetch-head \
                      --no-recurse-submodules --no-auto-gc --no-write-commit-graph --stdin --";
-const PUSH: &str = "push --atomic --quiet --no-verify --no-follow-tags --recurse-submodules=no";
 
 /// Commits by the names of their refs.
 pub(super) type ListedRefs = BTreeMap<String, String>;
@@ -126,35 +126,24 @@ impl FenceRepository {
         Ok(moved)
     }
 
-    async fn change_atomically(&self, changes: &[RefChange]) -> Result<String, RepositoryError> {
-        let changes = changes.iter().map(|RefChange { name, old, new }| {
-            (
-                name,
-                old.as_deref().unwrap_or_default(),
-                new.as_deref().unwrap_or_default(),
-            )
+    async fn change_atomically(&self, changes: &[RefChange]) -> Result<(), RepositoryError> {
+        if let Some(remote) = &self.remote {
+            self.fetch(&Vec::from_iter(
+                changes.iter().filter_map(|change| change.old.as_deref()),
+            ))
+            .await?;
+            return by_push::change(&self.git, &remote.name, changes).await;
+        }
+        let lines = changes.iter().map(|RefChange { name, old, new }| {
+            // An empty value stands for a missing ref.
+            let [old, new] = [old, new].map(|commit| commit.as_deref().unwrap_or_default());
+            format!("update {name} {new} {old}\n")
         });
-        let Some(remote) = &self.remote else {
-            // An empty value stands for a missing ref. Git commits nothing if the input breaks off.
-            let lines = changes.map(|(name, old, new)| format!("update {name} {new} {old}\n"));
-            let input = format!("start\n{}commit\n", String::from_iter(lines));
-            return self
-                .git
-                .text(&["update-ref", "--no-deref", "--stdin"], &input)
-                .await;
-        };
-        let (leases, refspecs): (Vec<_>, Vec<_>) = changes
-            .map(|(name, old, new)| {
-                (
-                    format!("--force-with-lease={name}:{old}"),
-                    format!("{new}:{name}"),
-                )
-            })
-            .unzip();
-        let mut command = Vec::from_iter(PUSH.split(' '));
-        command.extend(leases.iter().map(String::as_str));
-        command.extend(["--", &remote.name]);
-        command.extend(refspecs.iter().map(String::as_str));
-        self.git.text(&command, "").await
+        // Git commits nothing if the input breaks off.
+        let input = format!("start\n{}commit\n", String::from_iter(lines));
+        self.git
+            .text(&["update-ref", "--no-deref", "--stdin"], &input)
+            .await
+            .map(drop)
     }
 }

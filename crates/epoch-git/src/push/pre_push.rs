@@ -8,6 +8,7 @@ use tokio::process::Command;
 
 use super::remote::GitRemote;
 use crate::error::RepositoryError;
+use crate::program::{add_settings, inherited_settings};
 use crate::script;
 
 const WRAPPER: &str = r#"#!/bin/sh
@@ -19,17 +20,12 @@ done
 grep -av ' refs/x-epoch/' | "$EPOCH_PRE_PUSH" "$@"
 "#;
 
-/// Sets the options for the server. They go into the environment, because other users can read
-/// arguments. An empty one drops those before it.
+/// Sets the options for the server. An empty one drops those before it.
 pub(super) fn configure(
     remote: &GitRemote<'_>,
     push: &mut Command,
     for_server: Vec<String>,
 ) -> Result<(), RepositoryError> {
-    let before = std::env::var("GIT_CONFIG_COUNT")
-        .ok()
-        .and_then(|count| count.parse::<u16>().ok());
-    let before = usize::from(before.unwrap_or(0));
     let mut settings = Vec::from_iter(
         for_server
             .into_iter()
@@ -47,12 +43,8 @@ pub(super) fn configure(
         script::replace(&folder.join("pre-push"), WRAPPER)?;
         settings.push(("core.hooksPath", folder.display().to_string()));
         push.env("EPOCH_PRE_PUSH", hook)
-            .env("EPOCH_GIT_CONFIG_COUNT", before.to_string());
+            .env("EPOCH_GIT_CONFIG_COUNT", inherited_settings().to_string());
     }
-    push.env("GIT_CONFIG_COUNT", (before + settings.len()).to_string());
-    for (index, (name, value)) in (before..).zip(settings) {
-        push.env(format!("GIT_CONFIG_KEY_{index}"), name);
-        push.env(format!("GIT_CONFIG_VALUE_{index}"), value);
-    }
+    add_settings(push, settings);
     Ok(())
 }

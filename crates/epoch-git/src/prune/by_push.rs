@@ -1,0 +1,83 @@
+//! Changes thousands of a remote's refs in one atomic push.
+//!
+//! Git compares each named ref and each explicit lease with all of the server's refs, in every way that
+//! a name can be abbreviated. That takes hours for 100,000 fences. So each ref is a pattern here, which
+//! `--prune` deletes if it has no source, and its lease is a tracking ref of a remote that exists only
+//! for this push. If a pattern matches any other ref, that one has no lease, and the push fails.
+
+use uuid::Uuid;
+
+use super::refs::RefChange;
+use crate::error::RepositoryError;
+use crate::fence::FENCE_REFS;
+use crate::program::{self, add_settings};
+use crate::repository::Git;
+
+const PUSH: &str = "push --atomic --prune --force-with-lease --no-force-if-includes --quiet \
+                    --no-verify --no-follow-tags --recurse-submodules=no";
+/// The settings of a remote that say how to reach it.
+const CONNECTION: [&str; 6] = [
+    "url",
+    "pushurl",
+    "proxy",
+    "proxyauthmethod",
+    "receivepack",
+    "vcs",
+];
+
+/// A server can reject every ref with the same words.
+const ERROR_LINES_MAX: usize = 8;
+
+/// The clone must have all the commits, the old ones too.
+pub(super) async fn change(
+    git: &Git,
+    remote: &str,
+    changes: &[RefChange],
+) -> Result<(), RepositoryError> {
+    let alias = Uuid::new_v4().simple().to_string();
+    let scratch = format!("refs/epoch-seen/{alias}");
+    let mut command = git.command(&Vec::from_iter(PUSH.split(' ').chain([&*alias])));
+    let mut setup = Vec::new();
+    let mut cleanup = Vec::new();
+    for RefChange { name, old, new } in changes {
+        let name = name.trim_start_matches(FENCE_REFS);
+        command.arg(format!("{scratch}/new/*{name}:{FENCE_REFS}*{name}"));
+        for (side, commit) in [("old", old), ("new", new)] {
+            setup.extend(
+                commit
+                    .iter()
+                    .map(|commit| format!("create {scratch}/{side}/{name} {commit}\n")),
+            );
+            cleanup.push(format!("delete {scratch}/{side}/{name}\n"));
+        }
+    }
+    let mut settings = vec![("fetch", format!("+{FENCE_REFS}*:{scratch}/old/*"))];
+    for key in CONNECTION {
+        let value = git.value(&format!("remote.{remote}.{key}"));
+        let value = value.or((key == "url").then_some(remote));
+        settings.extend(value.map(|value| (key, value.to_owned())));
+    }
+    add_settings(
+        &mut command,
+        settings
+            .into_iter()
+            .map(|(key, value)| (format!("remote.{alias}.{key}"), value)),
+    );
+
+    git.text(&["update-ref", "--stdin"], &setup.concat())
+        .await?;
+    let pushed = program::run(command, "", None).await;
+    // Refs that stay do no harm.
+    drop(
+        git.text(&["update-ref", "--stdin"], &cleanup.concat())
+            .await,
+    );
+    let mut pushed = pushed?;
+    // Git has a line for each ref, and most of them only say that another one has failed.
+    let causes = pushed
+        .stderr
+        .lines()
+        .filter(|line| !line.contains("(atomic "));
+    pushed.stderr = Vec::from_iter(causes.take(ERROR_LINES_MAX)).join("\n");
+    pushed.text().map(drop)
+}
