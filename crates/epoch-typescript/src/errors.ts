@@ -72,7 +72,7 @@ export class Denied extends EpochError {
   declare readonly _Denied: never;
 }
 
-/** The guard is not installed, not pinned, too old, or closed to this role; or the cluster's format is too old. */
+/** The database's guard is not installed, not pinned, too old, or closed to this role. */
 export class NotReady extends EpochError {
   protected static override readonly kinds = ['NotReady', ...EpochError.kinds];
   declare readonly _NotReady: never;
