@@ -102,7 +102,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::open_session`]. `ATTEMPT_REPLACED`, with [`Error::replaced_by`], if a higher
-    /// attempt has begun. `NOT_READY` or `UNIMPLEMENTED` if the cluster is below format 4.
+    /// attempt has begun. `INVALID_ARGUMENT` or `UNIMPLEMENTED` if the cluster is below format 4.
     pub async fn open_attempt(
         &self,
         holder: &Holder,

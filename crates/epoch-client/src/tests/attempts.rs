@@ -50,6 +50,7 @@ async fn a_lost_session_counts_as_replaced_only_if_the_cluster_says_so() {
     let node = FakeNode::start();
     let session = open_second_attempt(&node).await.unwrap();
     node.reply::<AcquireRequest>(&[Refuse(Reason::SessionExpired)]);
+    node.reply::<v1::AcquireManyRequest>(&[Refuse(Reason::SessionExpired)]);
     let acquire = async || session.acquire(&scope("s")).await.unwrap_err();
     for highest in [0, 1, 2] {
         node.script().attempt = highest;
