@@ -13,7 +13,7 @@ export EPOCHCTL_ENDPOINTS=127.0.0.1:7700 EPOCHCTL_SESSION
 epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &
 until grep -qs 'the cluster is ready' dev.log; do kill -0 $!; sleep 0.1; done
 # A node's health check stands in for the API.
-"$EPOCH_GATEWAY_BIN" --listen $gateway --upstream http://127.0.0.1:7720 --methods GET --scope-prefix jobs/ \
+"$EPOCH_GATEWAY_BIN" --listen $gateway --upstream http://127.0.0.1:7700 --methods GET --scope-prefix jobs/ \
     --intent '{digest}' --ledger ledger.db --pin "$(epochctl key pin --root epochd-data/root-key.json)" 2>gateway.log &
 until grep -qs 'the gateway is listening' gateway.log; do kill -0 $!; sleep 0.1; done
 epochctl guard install --database ledger.db --set "intent_age=${seconds}s" >/dev/null
