@@ -12,7 +12,7 @@ trap 'jobs -p | xargs -r kill; wait; rm -r "$work"' EXIT
 export EPOCHCTL_ENDPOINTS=127.0.0.1:7700 EPOCHCTL_SESSION
 epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &
 until grep -qs 'the cluster is ready' dev.log; do kill -0 $!; sleep 0.1; done
-# A node's health check stands in for the API.
+# A read of the cluster stands in for the API.
 "$EPOCH_GATEWAY_BIN" --listen $gateway --upstream http://127.0.0.1:7700 --methods GET --scope-prefix jobs/ \
     --intent '{digest}' --ledger ledger.db --pin "$(epochctl key pin --root epochd-data/root-key.json)" 2>gateway.log &
 until grep -qs 'the gateway is listening' gateway.log; do kill -0 $!; sleep 0.1; done
@@ -33,7 +33,7 @@ for period in {1..10}; do
         early_us=$((began_us + job * seconds * 1000000 / jobs - ${EPOCHREALTIME/[.,]/}))
         ((early_us <= 0)) || sleep "${early_us}e-6"
         certificate=$(epochctl acquire "jobs/$RANDOM$RANDOM-$job" -o json | jq -r .certificate)
-        curl -fsS --noproxy '*' -o /dev/null -H "Epoch-Certificate: $certificate" http://$gateway/healthz
+        curl -fsS --noproxy '*' -o /dev/null -H "Epoch-Certificate: $certificate" "http://$gateway/v1/scope?scope=a"
     done
     echo "period $period: $(sizes)"
     epochctl session close >/dev/null
