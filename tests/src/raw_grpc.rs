@@ -96,6 +96,8 @@ requests! {
     "PermissionService.AddToken" => AddTokenRequest;
     "PermissionService.RemoveToken" => RemoveTokenRequest;
     "PermissionService.SetLimits" => SetLimitsRequest;
+    "TaskService.Get" => GetTaskRequest;
+    "TaskService.Clear" => ClearTaskRequest;
     "IdentityService.PutRule" => PutIdentityRuleRequest;
     "IdentityService.RemoveRule" => RemoveIdentityRuleRequest;
     "IdentityService.ListRules" => ListIdentityRulesRequest;

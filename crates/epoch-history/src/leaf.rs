@@ -96,7 +96,8 @@ pub struct EndedGrant<'a> {
     pub grant: LoggedGrant<'a>,
     /// Why.
     pub cause: Cause,
-    /// The principal that revoked it; otherwise, or if unknown, empty.
+    /// The principal that revoked it, if known, or the number of the attempt that replaced it. Otherwise
+    /// empty.
     #[serde(borrow)]
     pub by: Cow<'a, str>,
 }
@@ -123,6 +124,8 @@ pub enum Cause {
     Reissued,
     /// It was granted to a waiter whose caller never came back.
     Unclaimed,
+    /// A higher attempt of its holder's task began. From format 4 on.
+    Replaced,
 }
 
 impl Cause {
@@ -139,6 +142,7 @@ impl Cause {
             Self::Restore => "restore",
             Self::Reissued => "reissued",
             Self::Unclaimed => "unclaimed",
+            Self::Replaced => "replaced",
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The events of applying an entry, for the leader's leases and timers, for watches and for metrics.
 
-use epoch_core::{Cursor, Epoch, Holder, RequestId, Scope, SessionId};
+use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, RequestId, Scope, SessionId};
 use epoch_history::{Block, Cause};
 
 use crate::{LockDelay, SessionKey, Ttl, Wait};
@@ -22,9 +22,13 @@ pub enum StateEvent {
     SessionEnded {
         /// The session.
         session: SessionKey,
-        /// By expiry, not by its own Close.
+        /// By expiry, not by its own Close or by a higher attempt.
         expired: bool,
     },
+    /// A higher attempt has begun. The ends of the lower one's sessions follow.
+    AttemptReplaced,
+    /// A task was forgotten before its time, to make room.
+    TaskEvicted,
     /// A grant began or ended.
     Grant(GrantEvent),
     /// The history's leaves for all of a batch's grant events.
@@ -97,6 +101,8 @@ pub struct GrantEvent {
     pub ended: Option<Epoch>,
     /// Why it ended, once the history has begun.
     pub cause: Option<Cause>,
+    /// The attempt that replaced its holder.
+    pub replaced_by: Option<AttemptNumber>,
     /// The request id that a new grant answers.
     pub request_id: Option<RequestId>,
     /// The new holder, or the one that lost it.
@@ -112,7 +118,7 @@ pub enum GrantEventKind {
     Granted,
     /// It was given back, or its session was closed.
     Released,
-    /// Its session expired.
+    /// Its session expired, or was replaced.
     Expired,
     /// An operator ended it, or skipped an epoch of a free scope.
     Revoked,

@@ -8,12 +8,12 @@
 //! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids. |
 //! | | `rows/record/expiry.rs`, `rows/record/room.rs` | When records and their intents end; the room that each principal has for them. |
 //! | | `commands/` | One file for each kind of command: its type, stored form and effect. |
-//! | | `terms.rs` | The bounds of TTL, wait, lock delay and metadata. |
+//! | | `terms.rs`, `attempt.rs` | The bounds of TTL, wait, lock delay and metadata; a session's task and attempt. |
 //! | | `format.rs` | The versions of all that is replicated and stored. |
 //! | Applying | `batch.rs`, `apply.rs` | The value of one log entry; applying it. |
 //! | | `epoch_rule.rs` | How the next epoch is computed. |
 //! | | `apply/checks.rs`, `apply/grants.rs` | Checks that commands share; shared steps, such as the handover to the next waiter. |
-//! | | `apply/sessions.rs`, `apply/allowance.rs` | Ending a session in as many entries as it takes; how much one entry may end. |
+//! | | `apply/sessions.rs`, `apply/allowance.rs` | Ending a session, or those of a replaced attempt, in as many entries as it takes; how much one entry may end. |
 //! | | `apply/history.rs` | Adding grants and their ends to the history. |
 //! | | `outcome.rs`, `event.rs` | Results and errors of commands; events for timers, watches and metrics. |
 //! | | `quoted.rs`, `quoted/` | Quoting for the audit log, with a Unicode table that no compiler changes. |
@@ -64,6 +64,7 @@
 )]
 
 mod apply;
+mod attempt;
 mod batch;
 mod command;
 mod epoch_rule;
@@ -103,6 +104,7 @@ mod rows {
     pub(crate) mod session;
     pub(crate) mod spent;
     pub(crate) mod statement;
+    pub(crate) mod task;
     pub(crate) mod token;
     pub(crate) mod wait;
 }
@@ -129,6 +131,7 @@ table::tables! {
     issuer_keys: IssuerKey(issuer_key::IssuerKeyRow),
     identity_rules: IdentityRule(identity_rule::IdentityRule),
     history: History(history::HistoryRow),
+    tasks: Task(task::TaskRow),
 }
 
 /// The commands. Each value is already checked for form; [`apply`] checks it against the state.
@@ -139,6 +142,7 @@ pub mod commands {
     mod begin_history;
     mod cancel_wait;
     mod change_node;
+    mod clear_task;
     mod close;
     mod end_delay;
     mod end_wait;
@@ -174,10 +178,11 @@ pub mod commands {
         transfer::Transfer, transfer_leader::TransferLeader, write_record::WriteRecord,
         put_identity_rule::PutIdentityRule, put_issuer_keys::PutIssuerKeys,
         remove_identity_rule::RemoveIdentityRule, begin_history::BeginHistory, sweep::Sweep,
+        clear_task::ClearTask,
     }
 }
 
 pub(crate) use self::command::CommandKind;
 pub use self::commands::{Command, NodeChange, SCOPES_MAX, Scopes, ScopesError};
-pub use self::{apply::*, batch::*, event::*, format::*, hash::*, load::*, outcome::*};
+pub use self::{apply::*, attempt::*, batch::*, event::*, format::*, hash::*, load::*, outcome::*};
 pub use self::{queries::*, restore::*, signing_keys::*, state::*, stored::*, table::*, terms::*};

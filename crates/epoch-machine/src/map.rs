@@ -38,7 +38,7 @@ impl MapKey for epoch_core::Principal {
     type Search = Direct;
 }
 
-impl MapKey for Option<epoch_core::Principal> {
+impl<K: Clone + Ord> MapKey for Option<K> {
     type Search = Direct;
 }
 
@@ -219,6 +219,10 @@ impl<K: MapKey> OrdSet<K> {
 
     pub(crate) fn remove(&mut self, key: &K) {
         self.0.remove(key);
+    }
+
+    pub(crate) fn last(&self) -> Option<&K> {
+        self.0.last().map(|(key, ())| key)
     }
 
     pub(crate) fn first(&self) -> Option<&K> {

@@ -1,10 +1,11 @@
 //! The results of applying an entry: one outcome for each command.
 
 use epoch_core::{
-    BUNDLE_NODES_MAX, Epoch, Holder, NodeId, Position, Reason, RequestId, Scope, SessionId,
+    AttemptNumber, BUNDLE_NODES_MAX, Epoch, Holder, NodeId, Position, Reason, RequestId, Scope,
+    SessionId,
 };
 
-use crate::{Format, GrantTerms, QUEUE_MAX, StateEvent, Ttl};
+use crate::{Format, GrantTerms, QUEUE_MAX, StateEvent, TASK_SESSIONS_MAX, Ttl};
 
 pub(crate) type CommandResult = Result<Outcome, CommandError>;
 
@@ -171,6 +172,20 @@ pub enum CommandError {
     /// No such session.
     #[error("the session has expired or was closed")]
     SessionExpired,
+    /// The task has had a higher attempt.
+    #[error("this attempt was replaced by attempt {highest}")]
+    AttemptReplaced {
+        /// The task's highest attempt.
+        highest: AttemptNumber,
+    },
+    /// The task has as many sessions as it may.
+    #[error(
+        "this attempt has {TASK_SESSIONS_MAX} sessions already; let its grants share a session"
+    )]
+    TaskSessionLimit,
+    /// The task has live sessions.
+    #[error("the task has a live session, and can be cleared only once that has ended")]
+    TaskRunning,
     /// Another session holds the scope.
     #[error("the scope is held by another session, at epoch {epoch}")]
     ScopeHeld {
@@ -249,7 +264,9 @@ pub enum CommandError {
     #[error("the request id was used before, with another scope, lock_delay or metadata")]
     RequestIdReused,
     /// The open id is of a live session with another holder, TTL, stall limit or holder key.
-    #[error("the open_id is of a live session with another holder, ttl, stall_limit or holder key")]
+    #[error(
+        "the open_id is of a live session with another holder, ttl, stall_limit, holder key, task or attempt"
+    )]
     OpenIdReused,
     /// The request ids of an AcquireMany run out of range.
     #[error("request_id and as many after it as there are scopes must stay below 2^53")]
@@ -399,6 +416,7 @@ impl CommandError {
     pub fn reason(&self) -> Reason {
         match self {
             Self::SessionExpired => Reason::SessionExpired,
+            Self::AttemptReplaced { .. } => Reason::AttemptReplaced,
             Self::ScopeHeld { .. } => Reason::ScopeHeld,
             Self::AlreadyHeld { .. } => Reason::AlreadyHeld,
             Self::AlreadyWaiting => Reason::AlreadyWaiting,
@@ -423,11 +441,15 @@ impl CommandError {
                 Reason::RequestIdReused
             }
             Self::RequestIdTooOld { .. } => Reason::RequestIdTooOld,
-            Self::RequestIdsOver | Self::EpochUnknown { .. } => Reason::InvalidArgument,
+            Self::RequestIdsOver | Self::TaskRunning | Self::EpochUnknown { .. } => {
+                Reason::InvalidArgument
+            }
             Self::EpochExhausted => Reason::EpochExhausted,
             Self::ClockUntrusted => Reason::ClockUntrusted,
             Self::ClockPoisoned => Reason::ClockPoisoned,
-            Self::SessionLimit | Self::PrincipalSessionLimit => Reason::SessionLimit,
+            Self::SessionLimit | Self::TaskSessionLimit | Self::PrincipalSessionLimit => {
+                Reason::SessionLimit
+            }
             Self::GrantLimit | Self::PrincipalGrantLimit => Reason::GrantLimit,
             Self::KeyLimit | Self::BundleLimit | Self::OfferLimit | Self::NodeLimit => {
                 Reason::KeyLimit

@@ -39,7 +39,7 @@ pub enum RestoreError {
 
 impl State {
     /// This state as a new incarnation starts with it. All sessions end, and the new bundle replaces
-    /// all keys. Last epochs stay, and lock delays start again. For the other tables, see
+    /// all keys. Last epochs and attempts stay, and lock delays start again. For the other tables, see
     /// `SURVIVES_RESTORE` in `rows/`. Also returns the first leaves of the new history.
     ///
     /// # Errors
@@ -57,6 +57,11 @@ impl State {
         let mut state = Self::new(self.cluster_id, new, self.group);
         state.now_ms = self.now_ms.max(start.now_ms);
         state.rows.restore_from(&self.rows);
+        for (_, session) in self.sessions() {
+            if let Some((task, attempt)) = session.task().zip(session.attempt_terms()) {
+                state.remember_attempt(task, attempt);
+            }
+        }
         for (scope, row) in self.rows.scopes.iter() {
             let status = match &row.status {
                 ScopeStatus::Held(held) => {

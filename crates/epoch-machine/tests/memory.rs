@@ -60,6 +60,7 @@ fn a_held_scope_of_64_bytes_takes_at_most_280() {
             stall_limit: None,
             principal: None,
             holder_key: None,
+            attempt: None,
         })
     };
     let outcomes = applied(&mut state, 1, (0..SESSIONS).map(open).collect());

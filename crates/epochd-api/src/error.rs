@@ -110,8 +110,11 @@ impl ApiError {
         });
         if let Some(members) = problem.as_object_mut() {
             for (name, text) in self.details {
-                // An epoch is a JSON number everywhere. It is below 2^53, so the number is exact.
-                let number = text.parse::<u64>().ok().filter(|_| name == "epoch");
+                // These are JSON numbers everywhere. They are below 2^53, so the number is exact.
+                let number = text
+                    .parse::<u64>()
+                    .ok()
+                    .filter(|_| name == "epoch" || name == "attempt");
                 let value = number.map_or_else(|| json!(text), |n| json!(n));
                 members.entry(name).or_insert(value);
             }
@@ -139,6 +142,9 @@ fn truncated(message: impl Display) -> String {
 impl From<CommandError> for ApiError {
     fn from(refusal: CommandError) -> Self {
         let error = Self::new(refusal.reason(), refusal);
+        if let CommandError::AttemptReplaced { highest } = refusal {
+            return error.with_detail("attempt", highest);
+        }
         match refusal.epoch() {
             Some(epoch) => error.with_detail("epoch", epoch),
             None => error,

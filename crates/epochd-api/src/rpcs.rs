@@ -135,6 +135,15 @@ rpcs! {
             => list_sessions, AnyPermission, get "/v1/sessions" query;
     }
 
+    TaskService in task_service_server::TaskServiceServer,
+        task_service_client::TaskServiceClient<_>
+    {
+        GET_TASK "Get" get(GetTaskRequest) -> TaskState
+            => get_task, AnyPermission, get "/v1/task" query;
+        CLEAR_TASK "Clear" clear(ClearTaskRequest) -> ClearTaskResponse
+            => clear_task, Verb(Operate), post "/v1/task/clear" body;
+    }
+
     EpochService in epoch_service_server::EpochServiceServer,
         epoch_service_client::EpochServiceClient<_>
     {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use epoch_consensus::Storage;
 use epoch_consensus::timing::Timing;
+use epoch_machine::TaskRetention;
 use epoch_store::history::Bounds;
 use epochd_login::fetch::IssuerCredentials;
 use reqwest::Url;
@@ -23,6 +24,8 @@ pub struct NodeConfig {
     pub collector: Option<Collector>,
     /// The history of grants.
     pub history: HistorySettings,
+    /// How long a task's highest attempt is kept after its last session.
+    pub task_retention: TaskRetention,
     /// What this node presents to token issuers.
     pub issuer_credentials: Vec<IssuerCredentials>,
     /// The values of the label `rpc` in the histogram of call times.

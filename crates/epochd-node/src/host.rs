@@ -37,6 +37,8 @@ impl NodeHost {
             StateEvent::Grant(grant) if matches!(grant.kind, Granted | Transferred) => {
                 self.metrics.grants.increment(1);
             }
+            StateEvent::AttemptReplaced => self.metrics.attempts_replaced.increment(1),
+            StateEvent::TaskEvicted => self.metrics.tasks_evicted.increment(1),
             _ => {}
         }
     }

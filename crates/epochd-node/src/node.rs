@@ -99,6 +99,8 @@ pub struct Node {
     pub(crate) serving: watch::Sender<Option<Leadership>>,
     /// Cancelled when the node stops.
     pub stopping: CancellationToken,
+    /// How long a task's highest attempt is kept after its last session.
+    pub task_retention: epoch_machine::TaskRetention,
     pub(crate) program: &'static dyn Program,
     pub(crate) _lock: FolderLock,
 }

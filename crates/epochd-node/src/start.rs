@@ -106,6 +106,7 @@ impl Node {
             rollback: Mutex::default(),
             serving,
             stopping: stop.clone(),
+            task_retention: config.task_retention,
             program: config.program,
             _lock: foundation.lock,
         });

@@ -252,6 +252,7 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
         storage: STORAGE,
         collector: None,
         history: HistorySettings::default(),
+        task_retention: epoch_machine::TaskRetention::default(),
         issuer_credentials: Vec::new(),
         timed_calls: epochd_api::timed_calls().collect(),
         program: &SimulatedProgram,

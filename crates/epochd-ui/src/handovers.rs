@@ -1,6 +1,6 @@
 //! The latest changes of holder, from grant events.
 
-use epoch_core::Scope;
+use epoch_core::{AttemptNumber, Scope};
 use epoch_history::Cause;
 use epoch_machine::GrantEventKind::{Expired, Granted, Released, Revoked, Transferred};
 use epochd_node::events::watch::WatchEvent;
@@ -14,6 +14,7 @@ pub(crate) struct Handover {
     pub(crate) scope: Scope,
     /// How the previous grant ended; `granted` if none is known.
     pub(crate) cause: &'static str,
+    pub(crate) replaced_by: Option<AttemptNumber>,
     pub(crate) from: Option<String>,
     pub(crate) to: Option<String>,
 }
@@ -32,10 +33,12 @@ pub(crate) fn of(events: &[WatchEvent], now_ms: u64) -> Vec<Handover> {
     while let Some(event) = older.pop() {
         let mut earlier = older.iter().copied().enumerate();
         let previous = earlier.rfind(|(_, other)| other.scope == event.scope);
+        let mut replaced_by = event.replaced_by;
         let (cause, from, to) = match (event.kind, previous) {
             (Granted, _) if event.ended.is_some() => ("reissued", None, holder(event)),
             (Granted, Some((at, end))) if matches!(end.kind, Released | Expired | Revoked) => {
                 older.remove(at);
+                replaced_by = end.replaced_by;
                 (cause(end), holder(end), holder(event))
             }
             (Granted | Transferred, previous) => {
@@ -48,6 +51,7 @@ pub(crate) fn of(events: &[WatchEvent], now_ms: u64) -> Vec<Handover> {
             age: text::age(event.time_ms, now_ms),
             scope: event.scope.clone(),
             cause,
+            replaced_by,
             from,
             to,
         });

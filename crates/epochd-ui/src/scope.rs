@@ -3,7 +3,7 @@
 use askama::Template;
 use epoch_consensus::clock;
 use epoch_core::{Principal, Scope, SessionId};
-use epoch_machine::{ScopeState, SessionState};
+use epoch_machine::{AttemptTerms, ScopeState, SessionState};
 use epoch_proto::duration;
 use epochd_api::{AccessTarget, Api, Result};
 use epochd_node::Node;
@@ -34,6 +34,7 @@ struct Lease {
     left: String,
     ttl: String,
     stall_limit: Option<String>,
+    attempt: Option<AttemptTerms>,
     /// Only the leader knows.
     has_stalled: bool,
 }
@@ -87,10 +88,11 @@ impl Lease {
             (None, None) => "unknown".to_owned(),
         };
         Self {
-            principal: session.principal,
+            principal: session.principal.clone(),
             left,
             ttl: text::term(session.ttl),
             stall_limit: session.stall_limit.map(text::term),
+            attempt: session.attempt_terms().cloned(),
             has_stalled: node.leases().has_stalled(id.into()),
         }
     }

@@ -18,7 +18,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::server::{BoundSockets, Server};
-use crate::settings::{HistoryArgs, NodeArgs, TraceArgs, Tuning};
+use crate::settings::{HistoryArgs, NodeArgs, TaskArgs, TraceArgs, Tuning};
 
 const READY_POLL: Duration = Duration::from_millis(50);
 
@@ -61,6 +61,8 @@ pub struct DevArgs {
     traces: TraceArgs,
     #[command(flatten)]
     history: HistoryArgs,
+    #[command(flatten)]
+    tasks: TaskArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -121,6 +123,7 @@ async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> 
         let mut settings =
             NodeArgs::new(data_dir, args.tuning.clone(), args.traces.clone()).settings()?;
         settings.history = args.history.settings()?;
+        settings.task_retention = args.tasks.retention()?;
         let server = Server::start_within(files, &mut bound, &settings, None).await?;
         endpoints.push(server.client_address().to_string());
         servers.push(server);

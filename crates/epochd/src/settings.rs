@@ -3,6 +3,7 @@
 mod backups;
 mod error;
 mod history;
+mod tasks;
 
 use std::path::{Path, PathBuf};
 
@@ -14,6 +15,8 @@ use serde::Deserialize;
 use self::backups::BackupArgs;
 pub use self::error::SettingsError;
 pub(crate) use self::history::HistoryArgs;
+pub(crate) use self::tasks::TaskArgs;
+use epoch_machine::TaskRetention;
 use epochd_login::fetch::IssuerCredentials;
 use epochd_net::tls::TlsFiles;
 use epochd_node::monitoring::traces::Collector;
@@ -72,6 +75,9 @@ pub struct NodeArgs {
     #[command(flatten)]
     #[serde(default)]
     history: HistoryArgs,
+    #[command(flatten)]
+    #[serde(default)]
+    task: TaskArgs,
 }
 
 /// Where traces go.
@@ -149,6 +155,8 @@ pub struct Settings {
     pub backups: Option<BackupSettings>,
     /// The history of grants.
     pub history: HistorySettings,
+    /// How long a task's highest attempt is kept after its last session.
+    pub task_retention: TaskRetention,
     /// What this node presents to token issuers.
     pub issuer_credentials: Vec<IssuerCredentials>,
 }
@@ -161,6 +169,7 @@ impl Settings {
             storage: self.storage,
             collector: self.collector.clone(),
             history: self.history.clone(),
+            task_retention: self.task_retention,
             issuer_credentials: self.issuer_credentials.clone(),
             timed_calls: epochd_api::timed_calls().collect(),
             program: &Epochd,
@@ -213,6 +222,7 @@ impl NodeArgs {
             },
             backup: self.backup.or(file.backup),
             history: self.history.or(file.history),
+            task: self.task.or(file.task),
         }
     }
 
@@ -247,6 +257,7 @@ impl NodeArgs {
             collector: self.traces.collector()?,
             backups: self.backup.settings()?,
             history: self.history.settings()?,
+            task_retention: self.task.retention()?,
             issuer_credentials: self.issuer_credentials.unwrap_or_default(),
         })
     }

@@ -125,6 +125,8 @@ def work(node):
     node("EpochService_CancelWait", scope="x", request_id=9, **in_a)
     node("EpochService_Revoke", scope="7")
     node("SessionService_Close", **of_b)
+    node("TaskService_Get", task="job")
+    node("TaskService_Clear", task="job")
     assert any("lost" in line for line in list(losses))
     assert any(event["kind"] == "revoked" for line in events for event in line["events"])
 

@@ -5,6 +5,7 @@ mod every_call;
 mod record_limits;
 mod removed_token;
 mod streams;
+mod tasks;
 
 use std::time::Duration;
 

@@ -54,6 +54,7 @@ async fn open_sample(format: u8) -> Result<()> {
     restored.call_as(token.trim_end());
     tokio::try_join!(cluster.start_all(), restored.start_all())?;
 
+    check_tasks(&cluster, format).await?;
     check_identity([&cluster, &restored], format).await?;
     let client = cluster.client(2)?;
     assert_eq!(
@@ -108,6 +109,17 @@ async fn open_sample(format: u8) -> Result<()> {
     ensure!(fence(&reports)?.incarnation > stored.incarnation);
     restored.unharmed()?;
     cluster.unharmed()
+}
+
+/// Before format 4, every node refuses a task, and names the cure.
+async fn check_tasks(cluster: &Cluster, format: u8) -> Result<()> {
+    let open = json!({"holder": "operator/c", "ttl": "10m", "task": "job", "attempt": 2});
+    for client in cluster.clients() {
+        let answer = client.post("/v1/sessions", &open).await?.text;
+        let is_refused = answer.contains("a task needs format 4");
+        ensure!(is_refused == (Format(format) < Format::FOURTH), "{answer}");
+    }
+    Ok(())
 }
 
 /// The stored rule and key accept their token. An earlier format refuses rules, and names the cure.

@@ -34,8 +34,10 @@ fn the_bytes_of_every_kind_of_leaf_and_cause_never_change() {
         Restore,
         Reissued,
         Unclaimed,
+        Replaced,
     ];
-    let names = "released closed ttl stall_limit transferred revoked restore reissued unclaimed";
+    let names =
+        "released closed ttl stall_limit transferred revoked restore reissued unclaimed replaced";
     assert_eq!(causes.map(Cause::as_str).join(" "), names);
     for (number, cause) in (0..).zip(causes) {
         check(

@@ -148,10 +148,15 @@ impl State {
         ensure(row.is_available(), CommandError::LockDelayed { epoch })
     }
 
-    pub(crate) fn check_session_quota(&self, principal: Option<&Principal>) -> Checked {
+    /// Whether there is room for a session, which adds `more` to its principal's count.
+    pub(crate) fn check_session_quota(
+        &self,
+        principal: Option<&Principal>,
+        more: usize,
+    ) -> Checked {
         let (usage, limits) = self.quota(principal);
         ensure(
-            fits(usage.sessions, 1, limits.sessions),
+            fits(usage.sessions, more, limits.sessions),
             CommandError::PrincipalSessionLimit,
         )?;
         ensure(

@@ -86,7 +86,17 @@ impl Applying<'_> {
         by: Option<&Principal>,
     ) {
         let mut event = self.grant_event(kind, scope, epoch);
-        event.cause = self.log_end(scope, cause, by);
+        if cause == Cause::Replaced
+            && let Some((_, (_, session))) = &grant
+        {
+            event.replaced_by = self.state.replaced_by(session.into());
+        }
+        let attempt = event.replaced_by.map(|number| number.to_string());
+        event.cause = self.log_end(
+            scope,
+            cause,
+            attempt.as_deref().or(by.map(Principal::as_str)),
+        );
         (event.ended, event.who) = grant.unzip();
         self.events.push(StateEvent::Grant(event));
     }
@@ -104,6 +114,7 @@ impl Applying<'_> {
             epoch,
             ended: None,
             cause: None,
+            replaced_by: None,
             request_id: None,
             who: None,
             from: None,

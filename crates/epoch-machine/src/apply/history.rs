@@ -20,7 +20,7 @@ impl Applying<'_> {
         &mut self,
         scope: &Scope,
         cause: Cause,
-        by: Option<&Principal>,
+        by: Option<&str>,
     ) -> Option<Cause> {
         let history = self.history.as_mut()?;
         let state = &*self.state;
@@ -28,7 +28,7 @@ impl Applying<'_> {
             time_ms: state.now_ms,
             grant: state.logged(scope, state.rows.scopes.get(scope)?)?,
             cause,
-            by: by.map_or("", Principal::as_str).into(),
+            by: by.unwrap_or("").into(),
         }));
         Some(cause)
     }

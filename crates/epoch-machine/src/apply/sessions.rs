@@ -3,27 +3,72 @@
 //! A session is dead from the first of them on. Its grants keep their scopes until they are swept, and its
 //! waits are never granted.
 
+use std::sync::Arc;
+
+use epoch_core::AttemptNumber;
 use epoch_history::Cause;
 
-use crate::{Applying, Ending, GrantEventKind, SessionKey, SessionState, StateEvent, WaitEnd};
+use crate::{Applying, Ending, GrantEventKind, SessionKey, StateEvent, WaitEnd};
 
 impl Applying<'_> {
     /// Ends a session. Returns how many grants it had, if it was live.
     pub(crate) fn end_session(&mut self, session: SessionKey, ending: Ending) -> Option<usize> {
         let row = self.state.rows.sessions.get(&session);
-        let grants = count(row.filter(|row| row.ending.is_none())?.owned.grants);
+        let row = row.filter(|row| row.ending.is_none())?;
+        let grants = count(row.owned.grants);
+        let attempt = row.task().zip(row.attempt.clone());
         self.allowance.begin_session();
         if !self.clear_session(session, ending) {
-            let row = SessionState {
-                ending: Some(ending),
-                ..self.state.rows.sessions.get(&session)?.clone()
-            };
-            self.state.rows.sessions.put(session, row);
+            self.mark_ended(session, ending, None);
         }
         let expired = ending.expired;
         self.events
             .push(StateEvent::SessionEnded { session, expired });
+        if let Some((task, attempt)) = attempt
+            && self.state.sessions_of_task(&task).next().is_none()
+        {
+            let has_evicted = self.state.remember_attempt(task, &attempt.terms);
+            self.events
+                .extend(has_evicted.then_some(StateEvent::TaskEvicted));
+        }
         Some(grants)
+    }
+
+    /// Ends the live sessions of a lower attempt. Their holders may still be working, so lock delays apply
+    /// as after an expiry.
+    pub(crate) fn replace_sessions(&mut self, sessions: &[SessionKey], by: AttemptNumber) {
+        let ending = Ending {
+            expired: true,
+            stalled: false,
+        };
+        self.events.push(StateEvent::AttemptReplaced);
+        // All of them first, so that none is handed a scope of another.
+        for session in sessions {
+            self.mark_ended(*session, ending, Some(by));
+        }
+        self.allowance.begin_session();
+        for &session in sessions {
+            self.clear_session(session, ending);
+            self.events.push(StateEvent::SessionEnded {
+                session,
+                expired: false,
+            });
+        }
+    }
+
+    fn mark_ended(
+        &mut self,
+        session: SessionKey,
+        ending: Ending,
+        replaced_by: Option<AttemptNumber>,
+    ) {
+        if let Some(mut row) = self.state.rows.sessions.get(&session).cloned() {
+            row.ending = Some(ending);
+            if let Some(attempt) = &mut row.attempt {
+                Arc::make_mut(attempt).replaced_by = replaced_by;
+            }
+            self.state.rows.sessions.put(session, row);
+        }
     }
 
     /// Goes on with the sessions that have ended, the smallest first.
@@ -61,6 +106,9 @@ impl Applying<'_> {
 
     fn clear_grants(&mut self, session: SessionKey, Ending { expired, stalled }: Ending) -> bool {
         let (kind, cause) = match expired {
+            true if self.state.replaced_by(session).is_some() => {
+                (GrantEventKind::Expired, Cause::Replaced)
+            }
             true => (GrantEventKind::Expired, Cause::Ttl),
             false => (GrantEventKind::Released, Cause::Closed),
         };

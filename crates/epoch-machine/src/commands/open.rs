@@ -1,10 +1,13 @@
 //! Opening a session.
 
+use std::sync::Arc;
+
 use epoch_core::{Holder, OpenId, Principal};
 
 use crate::{
-    Applying, CommandError, CommandKind, CommandResult, Outcome, SessionKey, SessionState,
-    SessionTotals, StateEvent, Ttl, Verb, stored_struct,
+    Applying, AttemptTerms, CommandError, CommandKind, CommandResult, Format, Outcome,
+    SessionAttempt, SessionKey, SessionState, SessionTotals, StateEvent, TASK_SESSIONS_MAX,
+    TaskKey, Ttl, Verb, stored_struct,
 };
 
 /// Opens a session, or finds the live one with the same open id.
@@ -22,11 +25,21 @@ pub struct Open {
     pub principal: Option<Principal>,
     /// The SHA-256 thumbprint (RFC 7638) of the holder's key.
     pub holder_key: Option<[u8; 32]>,
+    /// The attempt that it belongs to. It replaces the lower ones of its task.
+    pub attempt: Option<AttemptTerms>,
 }
 
-stored_struct!(Open as Open { open_id, holder, ttl as ttl_ms, stall_limit as stall_limit_ms, principal, holder_key });
+stored_struct!(Open as Open { open_id, holder, ttl as ttl_ms, stall_limit as stall_limit_ms, principal, holder_key, attempt });
 
 impl CommandKind for Open {
+    fn format(&self) -> Format {
+        Format::FOURTH.if_used(self.attempt.is_some())
+    }
+
+    fn weight(&self) -> usize {
+        self.attempt.as_ref().map_or(1, |_| crate::ENDS_PER_SESSION)
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let principal = self.principal.as_ref();
         let owns = principal.is_some_and(|principal| principal.owns(&self.holder));
@@ -66,16 +79,54 @@ impl CommandKind for Open {
 
 impl Open {
     fn asks_for(&self, session: &SessionState) -> bool {
-        (
-            &session.holder,
-            session.ttl,
-            session.stall_limit,
-            session.holder_key,
-        ) == (&self.holder, self.ttl, self.stall_limit, self.holder_key)
+        // Not the retention: a retry may reach a leader with another setting.
+        let named = |terms: &AttemptTerms| (terms.task.clone(), terms.number);
+        let is_same_attempt =
+            session.attempt_terms().map(named) == self.attempt.as_ref().map(named);
+        is_same_attempt
+            && (
+                &session.holder,
+                session.ttl,
+                session.stall_limit,
+                session.holder_key,
+            ) == (&self.holder, self.ttl, self.stall_limit, self.holder_key)
+    }
+
+    /// Refuses a lower attempt than the task's highest, and makes way for a higher one.
+    fn begin_attempt(
+        &self,
+        cx: &mut Applying<'_>,
+        attempt: &AttemptTerms,
+    ) -> Result<(), CommandError> {
+        let principal = self.principal.as_ref();
+        let task = TaskKey::new(principal, &attempt.task);
+        let highest = cx.state.highest_attempt(&task).unwrap_or(attempt.number);
+        if highest > attempt.number {
+            return Err(CommandError::AttemptReplaced { highest });
+        }
+        let running = Vec::from_iter(cx.state.sessions_of_task(&task));
+        if highest < attempt.number && !running.is_empty() {
+            // It takes their place. Otherwise stuck attempts could fill the quota, and keep out their retries.
+            cx.state.check_session_quota(principal, 0)?;
+            cx.replace_sessions(&running, attempt.number);
+        } else if running.len() < TASK_SESSIONS_MAX {
+            cx.state.check_session_quota(principal, 1)?;
+            cx.state.rows.tasks.remove(&task);
+        } else {
+            return Err(CommandError::TaskSessionLimit);
+        }
+        Ok(())
     }
 
     fn create(&self, cx: &mut Applying<'_>) -> Result<SessionKey, CommandError> {
-        cx.state.check_session_quota(self.principal.as_ref())?;
+        match &self.attempt {
+            Some(attempt) => self.begin_attempt(cx, attempt)?,
+            None => cx.state.check_session_quota(self.principal.as_ref(), 1)?,
+        }
+        let attempt = self.attempt.clone().map(|terms| SessionAttempt {
+            terms,
+            replaced_by: None,
+        });
         let index = cx.index;
         let offset = cx.offset;
         let key = SessionKey { index, offset };
@@ -86,6 +137,7 @@ impl Open {
             stall_limit: self.stall_limit,
             principal: self.principal.clone(),
             holder_key: self.holder_key,
+            attempt: attempt.map(Arc::new),
             forgotten: 0,
             ending: None,
             owned: SessionTotals::default(),
@@ -98,7 +150,7 @@ impl Open {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::golden::{assert_command, principal, session};
+    use crate::tests::golden::{assert_command, attempt, principal, session};
 
     #[test]
     fn the_stored_form_never_changes() {
@@ -109,7 +161,19 @@ mod tests {
             stall_limit: Ttl::from_ms(60_000).ok(),
             principal: Some(principal("p")),
             holder_key: Some([7; 32]),
+            attempt: None,
         };
+        let retry = Open {
+            holder_key: None,
+            attempt: Some(attempt("t", 2)),
+            ..command.clone()
+        };
+        assert_eq!(retry.format(), Format::FOURTH);
+        assert_command(
+            retry,
+            "222f0a2d0a100000000000000000000000000000000712056167656e7418904e20e0d4032a01703a\
+             080a0174100218e807",
+        );
         assert_command(
             command,
             "22470a450a100000000000000000000000000000000712056167656e7418904e20e0d4032a017032\

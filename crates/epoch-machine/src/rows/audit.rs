@@ -76,6 +76,7 @@ audit_actions! {
     17 IdentityPut "identity-put",
     18 IdentityRemove "identity-remove",
     19 IssuerKeys "issuer-keys",
+    20 TaskClear "task-clear",
 }
 
 /// What an action acted on, as text of at most 600 bytes.
@@ -151,7 +152,8 @@ impl RowKind for AuditRecord {
 
     fn format(&self) -> Format {
         let of_action = Format::THIRD.if_used(self.action >= AuditAction::IdentityPut);
-        of_action.max(Format::FOURTH.if_used(self.by_tenant))
+        of_action
+            .max(Format::FOURTH.if_used(self.by_tenant || self.action >= AuditAction::TaskClear))
     }
 }
 

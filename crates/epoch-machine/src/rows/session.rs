@@ -1,12 +1,17 @@
 //! Sessions, keyed by the log position of their open. One that has ended keeps its row until all that it
 //! owns is swept.
 
-use epoch_core::{GrantsDigest, Holder, OpenId, Principal, RequestId, SessionHash, SessionId};
+use std::sync::Arc;
+
+use epoch_core::{
+    AttemptNumber, GrantsDigest, Holder, OpenId, Principal, RequestId, SessionHash, SessionId,
+};
 
 use crate::map::{Direct, MapKey, OrdMap, OrdSet};
 use crate::{
-    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored, TEST_BOUND,
-    TableIndex, Ttl, Usage, field, proto, required, stored_struct, stored_value,
+    AttemptTerms, DecodeError, Format, LoadError, Loader, RowHasher, RowKind, SessionAttempt,
+    State, Stored, TEST_BOUND, TableIndex, TaskKey, Ttl, Usage, field, proto, required,
+    stored_struct, stored_value,
 };
 
 /// Most live sessions. It bounds memory.
@@ -99,6 +104,8 @@ pub struct SessionState {
     pub principal: Option<Principal>,
     /// The SHA-256 thumbprint (RFC 7638) of the holder's key.
     pub holder_key: Option<[u8; 32]>,
+    /// Behind a pointer, because most sessions have none.
+    pub attempt: Option<Arc<SessionAttempt>>,
     /// The highest forgotten request id, or 0.
     pub forgotten: u64,
     /// `None` while it is live.
@@ -108,6 +115,21 @@ pub struct SessionState {
 }
 
 impl SessionState {
+    /// The attempt that it belongs to.
+    #[must_use]
+    pub fn attempt_terms(&self) -> Option<&AttemptTerms> {
+        Some(&self.attempt.as_ref()?.terms)
+    }
+
+    /// The task that it belongs to.
+    #[must_use]
+    pub fn task(&self) -> Option<TaskKey> {
+        Some(TaskKey::new(
+            self.principal.as_ref(),
+            &self.attempt_terms()?.task,
+        ))
+    }
+
     /// Whether its holder has closed it, and so has stopped working.
     #[must_use]
     pub fn is_closed(&self) -> bool {
@@ -150,6 +172,7 @@ impl RowKind for SessionState {
             principal: self.principal.store(),
             holder_key: self.holder_key.store(),
             ending: self.ending.store(),
+            attempt: self.attempt.store(),
         }
     }
 
@@ -162,6 +185,7 @@ impl RowKind for SessionState {
             stall_limit: field!(row.stall_limit_ms),
             principal: field!(row.principal),
             holder_key: field!(row.holder_key),
+            attempt: field!(row.attempt),
             forgotten: forgotten.map_or(0, RequestId::get),
             ending: field!(row.ending),
             owned: SessionTotals::default(),
@@ -184,12 +208,25 @@ impl RowKind for SessionState {
         hasher.flag(self.holder_key.is_some());
         hasher.bytes(self.holder_key.as_ref().map_or(&[], |key| key));
         // No flag, so that the rows of earlier formats keep their hash.
-        if self.ending.is_some() {
+        if self.format() >= Format::FOURTH {
             hasher.u32(self.ending.store());
+        }
+        if let Some(attempt) = &self.attempt {
+            attempt.hash(hasher);
         }
     }
 
     fn load(self, key: SessionKey, loader: &mut Loader) -> Result<(), LoadError> {
+        if let Some(attempt) = self.attempt.as_ref().filter(|_| self.ending.is_none()) {
+            let other = self
+                .task()
+                .and_then(|task| loader.state.highest_attempt(&task));
+            let is_alone = other.is_none_or(|other| other == attempt.terms.number);
+            LoadError::unless(
+                is_alone && attempt.replaced_by.is_none(),
+                "a replaced attempt has a live session",
+            )?;
+        }
         let sessions = &mut loader.state.rows.sessions;
         let opened = (self.principal.clone(), self.open_id);
         if self.ending.is_none() && sessions.index.open_ids.contains_key(&opened) {
@@ -199,7 +236,7 @@ impl RowKind for SessionState {
     }
 
     fn format(&self) -> Format {
-        Format::FOURTH.if_used(self.ending.is_some())
+        Format::FOURTH.if_used(self.ending.is_some() || self.attempt.is_some())
     }
 }
 
@@ -211,11 +248,21 @@ pub(crate) struct SessionIndex {
     hashes: OrdSet<(u64, SessionKey)>,
     /// The others, by how many grants and waits they have left.
     ending: OrdSet<(u32, SessionKey)>,
+    /// Sessions that have a task, by that and by whether they have ended.
+    by_task: OrdSet<(TaskKey, bool, SessionKey)>,
     /// No entry for a principal without sessions.
     pub(crate) usage: OrdMap<Principal, Usage>,
 }
 
 impl SessionIndex {
+    fn of_task(&self, task: &TaskKey, has_ended: bool) -> impl Iterator<Item = SessionKey> {
+        let wanted = (task, has_ended);
+        self.by_task
+            .iter_from(move |(task, has_ended, _)| (task, *has_ended) >= wanted)
+            .take_while(move |(task, has_ended, _)| (task, *has_ended) == wanted)
+            .map(|(.., session)| *session)
+    }
+
     /// Adds a session to its principal's usage, or subtracts it. No count comes near 2^32.
     fn count(&mut self, session: &SessionState, operation: fn(u32, u32) -> u32) {
         let Some(principal) = &session.principal else {
@@ -235,6 +282,9 @@ impl SessionIndex {
 impl TableIndex<SessionState> for SessionIndex {
     fn add(&mut self, key: &SessionKey, row: &SessionState) {
         self.count(row, u32::saturating_add);
+        if let Some(task) = row.task() {
+            self.by_task.insert((task, row.ending.is_some(), *key));
+        }
         if row.ending.is_some() {
             return self.ending.insert((row.owned.size(), *key));
         }
@@ -246,6 +296,9 @@ impl TableIndex<SessionState> for SessionIndex {
 
     fn remove(&mut self, key: &SessionKey, row: &SessionState) {
         self.count(row, u32::saturating_sub);
+        if let Some(task) = row.task() {
+            self.by_task.remove(&(task, row.ending.is_some(), *key));
+        }
         if row.ending.is_some() {
             return self.ending.remove(&(row.owned.size(), *key));
         }
@@ -273,6 +326,28 @@ impl State {
     ) -> impl Iterator<Item = (SessionKey, &SessionState)> {
         let later = self.rows.sessions.iter_from(move |key| Some(*key) > after);
         later.map(|(key, session)| (*key, session))
+    }
+
+    /// The live sessions of a task.
+    pub fn sessions_of_task(&self, task: &TaskKey) -> impl Iterator<Item = SessionKey> {
+        self.rows.sessions.index.of_task(task, false)
+    }
+
+    /// Whether a session of this task has ended, and still has grants.
+    #[must_use]
+    pub fn is_freeing_scopes_of(&self, task: &TaskKey) -> bool {
+        let mut ended = self.rows.sessions.index.of_task(task, true);
+        ended.any(|session| self.owned_by(session).grants > 0)
+    }
+
+    /// The attempt that has ended this session, while it is being swept.
+    pub(crate) fn replaced_by(&self, session: SessionKey) -> Option<AttemptNumber> {
+        self.rows
+            .sessions
+            .get(&session)?
+            .attempt
+            .as_ref()?
+            .replaced_by
     }
 
     /// Whether a session that has ended still owns rows.
@@ -366,7 +441,7 @@ impl State {
 pub(crate) mod tests {
     use super::*;
     use crate::AnyRow;
-    use crate::tests::golden::{assert_invalid, assert_row, key, principal};
+    use crate::tests::golden::{assert_invalid, assert_row, attempt, key, principal};
     use uuid::Uuid;
 
     pub(crate) fn sample() -> AnyRow {
@@ -377,6 +452,7 @@ pub(crate) mod tests {
             stall_limit: Ttl::from_ms(60_000).ok(),
             principal: Some(principal("agent")),
             holder_key: Some([0x33; 32]),
+            attempt: None,
             forgotten: 4,
             ending: None,
             owned: SessionTotals::default(),
@@ -414,6 +490,27 @@ pub(crate) mod tests {
             AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
         }
         assert_invalid::<Option<Ending>, u32>([5]);
+    }
+
+    #[test]
+    fn an_attempt_keeps_its_stored_form_and_needs_format_4() {
+        let AnyRow::Session(key, mut session) = sample() else {
+            unreachable!()
+        };
+        session.holder_key = None;
+        session.attempt = Some(Arc::new(SessionAttempt {
+            terms: attempt("t", 2),
+            replaced_by: AttemptNumber::new(3).ok(),
+        }));
+        let row = AnyRow::Session(key, session);
+        AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
+        assert_row(
+            &row,
+            "0a400a040803100112100102030405060708090a0b0c0d0e0f101a086167656e742fc3a920904e28\
+             0430e0d4033a056167656e74520c0a080a0174100218e8071003",
+            "01000000000000000300000001",
+            "33322cb1887c0403e80f259d47bfa3df",
+        );
     }
 
     #[test]

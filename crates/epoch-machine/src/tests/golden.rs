@@ -54,6 +54,15 @@ pub(crate) fn scope(name: &str) -> Scope {
     Scope::parse(name).unwrap()
 }
 
+/// An attempt that is remembered for a second.
+pub(crate) fn attempt(task: &str, number: u64) -> crate::AttemptTerms {
+    crate::AttemptTerms {
+        task: task.parse().unwrap(),
+        number: number.try_into().unwrap(),
+        retention: crate::TaskRetention::from_ms(1_000).unwrap(),
+    }
+}
+
 pub(crate) fn principal(name: &str) -> Principal {
     Principal::parse(name).unwrap()
 }

@@ -90,6 +90,7 @@ impl TestMachine {
             stall_limit: None,
             principal: None,
             holder_key: None,
+            attempt: None,
         });
         match self.one(open) {
             Outcome::Opened { session, .. } => session,

@@ -247,3 +247,13 @@ fn drops_or_repeats_an_event() {
         });
     }
 }
+
+#[test]
+fn a_finished_attempt_is_forgotten_at_once() {
+    assert_found((Workload::ATTEMPTS, 0), &["tasks"], |step| {
+        step.apply();
+        for task in Vec::from_iter(step.state.rows.tasks.keys().cloned()) {
+            step.state.rows.tasks.remove(&task);
+        }
+    });
+}

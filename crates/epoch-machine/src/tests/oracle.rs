@@ -4,6 +4,7 @@
 mod events;
 mod permissions;
 mod records;
+mod tasks;
 mod trust;
 
 use super::keys::check_chain;
@@ -61,6 +62,7 @@ impl Oracle {
         if after.bundle() != before.bundle() {
             named("trust", check_chain(after))?;
         }
+        named("tasks", tasks::check_attempts(step))?;
         named("events", self.events.follow(step))?;
         named("permissions", self.permissions.follow(step))?;
         let newest = |state: &State| {

@@ -7,6 +7,7 @@ use std::num::NonZeroU64;
 use epoch_core::{Epoch, Holder, IntentId, OpenId, Principal, RequestId, Scope, SessionId};
 use uuid::Uuid;
 
+use super::golden::attempt;
 use crate::commands::{
     Acquire, AcquireMany, AddToken, CancelWait, Close, EndDelay, EndWait, Expire, GrantPermission,
     Open, Release, RemoveToken, Revoke, RevokePermission, SetLimits, Transfer, TransferLeader,
@@ -59,6 +60,8 @@ pub(super) struct Workload {
     trust: Option<u64>,
     /// Whether it runs at format 4, where sessions end in pieces.
     pub(super) sweeps: bool,
+    /// Whether sessions name tasks. That needs format 4.
+    attempts: bool,
 }
 
 impl Workload {
@@ -69,12 +72,18 @@ impl Workload {
     };
     pub(super) const PRINCIPALS: Self = Self::new(Some(12), None);
     pub(super) const OPERATORS: Self = Self::new(Some(2), Some(3));
+    pub(super) const ATTEMPTS: Self = Self {
+        sweeps: true,
+        attempts: true,
+        ..Self::CLIENTS
+    };
 
     const fn new(access: Option<u64>, trust: Option<u64>) -> Self {
         Self {
             access,
             trust,
             sweeps: false,
+            attempts: false,
         }
     }
 
@@ -82,6 +91,7 @@ impl Workload {
         let every = |nth| seed.is_multiple_of(nth).then_some(12);
         Self {
             sweeps: seed % 2 == 1,
+            attempts: seed % 4 == 3,
             ..Self::new(every(3), every(2))
         }
     }
@@ -395,6 +405,8 @@ impl CommandSource {
             stall_limit: random.one_in(30).then(|| Ttl::from_ms(60_000).unwrap()),
             principal: principal.map(|name| Principal::parse(name).unwrap()),
             holder_key: random.one_in(30).then_some([7; 32]),
+            attempt: (self.workload.attempts && random.one_in(2))
+                .then(|| attempt(&format!("task-{}", random.below(6)), 1 + random.below(4))),
         })
     }
 }

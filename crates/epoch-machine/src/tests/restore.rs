@@ -125,3 +125,20 @@ fn a_restored_record_keeps_its_owner_and_expires_on_time() {
         None
     );
 }
+
+#[test]
+fn finished_and_running_attempts_are_remembered() {
+    let scenario = Scenario::after(&[
+        "at 1000",
+        "put-bundle keys=1:1 signed=root",
+        "repeat 2..4 raise-format {n}",
+        "repeat 1..3 open s{n} task=t{n} attempt={n}",
+        "close s2",
+    ]);
+    let state = restored(&scenario.machine.state, 9, ROOT, 0).unwrap();
+    let highest = |name: &str| {
+        let task = crate::TaskKey::new(None, &name.parse().unwrap());
+        state.highest_attempt(&task).map(u64::from)
+    };
+    assert_eq!(["t1", "t2", "t3"].map(highest), [None, Some(2), Some(3)]);
+}

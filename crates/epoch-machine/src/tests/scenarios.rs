@@ -13,7 +13,7 @@ use crate::{CommandError, Outcome};
 pub(super) use script::Scenario;
 
 /// The scripts use at least this many kinds of command.
-const COMMAND_KINDS: usize = 28;
+const COMMAND_KINDS: usize = 29;
 
 /// The names of all variants. A variant that is missing from the list does not compile.
 macro_rules! variant_names {
@@ -27,6 +27,7 @@ macro_rules! variant_names {
 
 fn all_refusals() -> BTreeSet<String> {
     variant_names! { CommandError:
+        AttemptReplaced TaskRunning TaskSessionLimit
         AlreadyHeld AlreadyWaiting BundleInvalid BundleLimit ClockPoisoned ClockUntrusted
         EpochExhausted EpochUnknown FirstOperator FormatNotNext GrantLimit IntentReused KeyLimit
         KeyUnknown LastKey LastOperator LimitsLimit LockDelayed NodeLimit NodeUnknown NotTheHolder

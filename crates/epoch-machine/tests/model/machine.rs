@@ -56,6 +56,7 @@ pub(crate) fn open(open_id: OpenId) -> Command {
         stall_limit: None,
         principal: None,
         holder_key: None,
+        attempt: None,
     })
 }
 

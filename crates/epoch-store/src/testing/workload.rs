@@ -62,6 +62,7 @@ impl RandomBatches {
                 stall_limit: None,
                 principal: None,
                 holder_key: None,
+                attempt: None,
             }),
             (4, _) => Command::Close(Close {
                 session: sessions.swap_remove(index_below(random, sessions.len())),

@@ -5,7 +5,7 @@
 use std::ops::ControlFlow;
 
 use epoch_core::{Reason, Scope};
-use epoch_history::{EndedGrant, LoggedGrant, Query, Scopes, start_ms};
+use epoch_history::{Cause, EndedGrant, LoggedGrant, Query, Scopes, start_ms};
 use epoch_machine::Format;
 use epoch_proto::v1;
 use epoch_store::history::{SegmentError, View};
@@ -298,10 +298,12 @@ fn held_message(grant: &LoggedGrant<'_>, now_ms: u64) -> v1::HistoryGrant {
 }
 
 fn ended_message(ended: &EndedGrant<'_>) -> v1::HistoryGrant {
+    let is_replaced = ended.cause == Cause::Replaced;
     v1::HistoryGrant {
         end_ms: Some(ended.time_ms),
         cause: Some(ended.cause.as_str().to_owned()),
-        revoked_by: unless_empty(&ended.by),
+        revoked_by: unless_empty(&ended.by).filter(|_| !is_replaced),
+        replaced_by: ended.by.parse().ok().filter(|_| is_replaced),
         ..held_message(&ended.grant, ended.time_ms)
     }
 }

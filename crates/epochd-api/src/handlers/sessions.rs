@@ -5,7 +5,9 @@ use std::time::Duration;
 use epoch_consensus::clock;
 use epoch_core::{Holder, OpenId, Reason, SessionId, Thumbprint};
 use epoch_machine::commands::{Close, Open};
-use epoch_machine::{CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, Ttl};
+use epoch_machine::{
+    CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, TaskKey, Ttl,
+};
 use epoch_proto::{duration, v1};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -37,7 +39,11 @@ impl Api {
         let open_id = parse::optional("open_id", request.open_id.as_deref())?;
         let open_id = open_id.unwrap_or_else(|| OpenId(Uuid::new_v4()));
         request.open_id = Some(open_id.to_string());
+        let attempt = self.parse_attempt(&request)?;
         let arrived = clock::boot();
+        if attempt.is_some() {
+            self.require_tasks(rpcs::OPEN, Some(&holder)).await?;
+        }
         forward_unless_leader!(self, request);
         // A caller with a credential owns its session even while the cluster has no permissions, so
         // that it keeps the session when the first one is granted.
@@ -47,6 +53,12 @@ impl Api {
                 let principal = self.principal(&self.node.state.read());
                 principal.filter(|principal| principal.owns(&holder))
             });
+        let task = attempt.as_ref().map(|attempt| {
+            (
+                TaskKey::new(principal.as_ref(), &attempt.task),
+                attempt.number,
+            )
+        });
         let open = Open {
             open_id,
             principal,
@@ -54,6 +66,7 @@ impl Api {
             ttl,
             stall_limit,
             holder_key: holder_key.map(|key| *key.as_bytes()),
+            attempt,
         };
         let opened = self.propose(open).await?;
         let Outcome::Opened {
@@ -75,6 +88,9 @@ impl Api {
             leases.opened(SessionKey::from(&session), arrived);
             renew(&state, &mut leases, leadership, &session, None, arrived)
         };
+        if let Some((task, number)) = task {
+            Box::pin(self.await_replacement(&task, number)).await?;
+        }
         renewed.ok_or(CommandError::SessionExpired)??;
         if !new {
             let renewed = vec![(SessionKey::from(&session), arrived)];
@@ -87,8 +103,8 @@ impl Api {
             session: session.hash().to_string(),
             stall_limit: stall_limit.map(duration_of),
             holder_key: holder_key.map(|key| key.to_string()),
-            task: None,
-            attempt: None,
+            task: request.task,
+            attempt: request.attempt,
         })
     }
 
@@ -163,8 +179,8 @@ impl Api {
             grants: Vec::new(),
             waits: Vec::new(),
             next_page: items.next.as_ref().map(page::encode),
-            task: None,
-            attempt: None,
+            task: session.attempt_terms().map(|terms| terms.task.to_string()),
+            attempt: session.attempt_terms().map(|terms| terms.number.get()),
         };
         for item in items.items {
             match item {
@@ -233,8 +249,8 @@ impl Api {
             stall_limit: session.stall_limit.map(duration_of),
             grants: session.owned.grants,
             waits: session.owned.waits,
-            task: None,
-            attempt: None,
+            task: session.attempt_terms().map(|terms| terms.task.to_string()),
+            attempt: session.attempt_terms().map(|terms| terms.number.get()),
         }
     }
 

@@ -179,6 +179,6 @@ fn message(event: &WatchEvent) -> v1::Event {
         cursor: event.cursor.to_string(),
         time_ms: event.time_ms,
         cause: event.cause.map(|cause| cause.as_str().to_owned()),
-        replaced_by: None,
+        replaced_by: event.replaced_by.map(u64::from),
     }
 }

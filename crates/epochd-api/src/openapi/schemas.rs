@@ -130,6 +130,7 @@ fn beyond_the_proto() -> Value {
                 "field": {"type": "string", "description": "The field of the request that is at fault."},
                 "scope": {"type": "string", "description": "The scope that AcquireMany could not get."},
                 "epoch": {"type": "integer", "format": "int64", "description": "The epoch in question."},
+                "attempt": {"type": "integer", "format": "int64", "description": "The task's highest attempt."},
             },
         },
         "WatchError": {

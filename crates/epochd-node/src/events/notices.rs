@@ -143,7 +143,9 @@ impl Notices {
                 | StateEvent::WaitEnded { .. }
                 | StateEvent::Logged(_)
                 | StateEvent::DelayBegun { .. }
-                | StateEvent::DelayEnded { .. } => {}
+                | StateEvent::DelayEnded { .. }
+                | StateEvent::AttemptReplaced
+                | StateEvent::TaskEvicted => {}
             }
         }
     }

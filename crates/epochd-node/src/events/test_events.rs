@@ -14,6 +14,7 @@ pub fn grant_event(scope: &str, index: u64, offset: u32) -> GrantEvent {
         epoch: Epoch::new(index).unwrap(),
         ended: None,
         cause: None,
+        replaced_by: None,
         request_id: None,
         who: None,
         from: None,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_consensus::clock;
-use epoch_core::{Cursor, Epoch, Holder, Scope, SessionId};
+use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, Scope, SessionId};
 use epoch_history::Cause;
 use epoch_machine::{GrantEvent, GrantEventKind};
 use parking_lot::{Mutex, MutexGuard};
@@ -49,6 +49,8 @@ pub struct WatchEvent {
     pub ended: Option<Epoch>,
     /// Why that grant ended.
     pub cause: Option<Cause>,
+    /// The attempt that replaced its holder.
+    pub replaced_by: Option<AttemptNumber>,
     /// As [`GrantEvent::who`].
     pub who: Option<Arc<(Holder, SessionId)>>,
 }
@@ -65,6 +67,7 @@ impl WatchEvent {
             epoch: event.epoch,
             ended: event.ended,
             cause: event.cause,
+            replaced_by: event.replaced_by,
             who: event.who.map(|who| match previous {
                 Some(same) if same.1 == who.1 => Arc::clone(same),
                 _ => Arc::new(who),

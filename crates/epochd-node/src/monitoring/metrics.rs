@@ -80,6 +80,7 @@ metrics_table! {
         applied_index "epochd_applied_index" "The log index this node has applied";
         grants_held "epochd_grants_held" "Current grants";
         sessions "epochd_sessions" "Live sessions";
+        tasks "epochd_tasks_remembered" "Tasks without a session whose highest attempt is remembered";
         waits "epochd_waits" "Acquires that wait in a queue";
         scope_rows "epochd_scope_rows" "Rows of scopes, held or not yet forgotten";
         records "epochd_records" "Records, with the deleted ones that still remember intents";
@@ -123,6 +124,8 @@ metrics_table! {
     Counter by counter, describe_counter {
         grants "epochd_grants_total" "New grants applied";
         sessions_expired "epochd_sessions_expired_total" "Sessions that expired";
+        attempts_replaced "epochd_attempts_replaced_total" "Attempts whose sessions a higher one has ended";
+        tasks_evicted "epochd_tasks_evicted_total" "Tasks that were forgotten early, to make room";
         backups_failed "epochd_backups_failed_total" "Attempts at a scheduled backup that failed";
         certificates "epochd_certificates_total" "Certificates signed";
         batched_calls "epochd_batched_calls_total" "Calls that arrived on a stream of batches";
@@ -253,6 +256,7 @@ impl Metrics {
     pub(crate) fn set_consensus(&self, consensus: &Consensus) {
         let (counts, applied) = {
             let state = consensus.state.read();
+            self.tasks.set(state.remembered_tasks() as f64);
             (state.counts(), state.index())
         };
         let figures = consensus.figures();

@@ -125,6 +125,7 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
         stall_limit: None,
         principal: None,
         holder_key: None,
+        attempt: None,
     });
     let Outcome::Opened { session, .. } = apply(leader, open).await? else {
         bail!("no session was opened");

@@ -51,6 +51,8 @@ pub enum SettingsError {
     BackupIntervalMalformed(String, ParseError),
     #[error("the backup interval is {0:?}; it must be from 1s to 366d, in whole seconds")]
     BackupIntervalOutOfBounds(String),
+    #[error("the task retention is {0:?}; give from 1s to 366d, such as 7d")]
+    TaskRetention(String),
     #[error("the history's {name} is {value:?}; give {wanted}")]
     History {
         name: &'static str,

@@ -304,6 +304,7 @@ fn commands_of_sessions() -> Vec<Command> {
             stall_limit: Some(Ttl::from_ms(60_000).unwrap()),
             principal: Some(Principal::parse("agent-a").unwrap()),
             holder_key: Some([7; 32]),
+            attempt: None,
         }),
         Command::Acquire(Acquire {
             scope: scope(),

@@ -70,7 +70,7 @@ async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
         "principal": "owner", "label": "test", "kid": kid, "node": 1,
 
         "request_id": 7, "ttl": "10s", "value": "AA", "verbs": ["read"], "hash": kid, "format": 2,
-        "name": "rule", "issuer": "issuer", "subject": "subject",
+        "task": "job", "attempt": 1, "name": "rule", "issuer": "issuer", "subject": "subject",
         "bundle": foreign_bundle()?, "statement": "a.b.c",
         "client": node["client"], "peer": node["peer"], "admin": node["admin"],
     });

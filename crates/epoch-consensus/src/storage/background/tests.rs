@@ -122,6 +122,7 @@ fn open(id: u64) -> Command {
         stall_limit: None,
         principal: None,
         holder_key: None,
+        attempt: None,
     })
 }
 

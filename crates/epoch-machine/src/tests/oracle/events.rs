@@ -81,6 +81,7 @@ impl EventModel {
             StateEvent::SessionEnded { session, .. } => {
                 ensure!(self.sessions.remove(session), "no such session");
             }
+            StateEvent::AttemptReplaced | StateEvent::TaskEvicted => {}
             StateEvent::Logged(_) => {
                 ensure!(next.is_none(), "it is not the last event");
             }

@@ -38,6 +38,7 @@ impl PermissionModel {
 
     pub(super) fn follow(&mut self, step: &Transition<'_>) -> CheckResult {
         let mut limits_changed = false;
+        let mut attempts = super::tasks::RunningAttempts::of(step.before);
         for (command, outcome) in step.results() {
             let denied = *outcome == Outcome::Refused(CommandError::PermissionDenied);
             let as_predicted = denied != self.allows(command);
@@ -49,10 +50,13 @@ impl PermissionModel {
             }
             limits_changed |= matches!(command, Command::SetLimits(_));
             self.learn(command, outcome);
+            for replaced in attempts.learn(command, outcome) {
+                self.sessions.remove(&replaced);
+            }
         }
         ensure!(*self == Self::of(step.after), "expected {self:?}");
         if !limits_changed {
-            self.stays_within_limits(step.before, step.after)?;
+            self.stays_within_limits(step)?;
         }
         Ok(())
     }
@@ -155,14 +159,17 @@ impl PermissionModel {
     }
 
     /// Usage may exceed a lowered limit, but may not grow beyond one.
-    fn stays_within_limits(&self, before: &State, after: &State) -> CheckResult {
+    fn stays_within_limits(&self, step: &Transition<'_>) -> CheckResult {
+        let Transition { before, after, .. } = step;
+        // A retry does not wait until the session that it replaces is swept.
+        let spare = u32::from(step.events.contains(&crate::StateEvent::AttemptReplaced));
         for principal in self.sessions.values().filter_map(|(_, who)| who.as_ref()) {
             let limits = after.limits(principal);
             let had = before.usage(principal);
             let has = after.usage(principal);
             let total = |usage: Usage| usage.grants + usage.waits;
             for (had, has, limit) in [
-                (had.sessions, has.sessions, limits.sessions),
+                (had.sessions, has.sessions - spare, limits.sessions),
                 (total(had), total(has), limits.grants),
                 (had.waits, has.waits, limits.waits),
             ] {
@@ -189,6 +196,7 @@ pub(super) fn operator(command: &Command) -> Option<&Option<Principal>> {
         | Command::PutStatement(PutStatement { by, .. })
         | Command::ChangeNode(ChangeNode { by, .. })
         | Command::TransferLeader(TransferLeader { by, .. })
+        | Command::ClearTask(crate::commands::ClearTask { by, .. })
         | Command::RaiseFormat(RaiseFormat { by, .. }) => Some(by),
         _ => None,
     }

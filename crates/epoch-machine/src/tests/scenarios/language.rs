@@ -8,11 +8,12 @@ use uuid::Uuid;
 
 use super::trust;
 use crate::commands::{
-    Acquire, AcquireMany, AddToken, CancelWait, Close, EndDelay, EndWait, Expire, GrantPermission,
-    Open, RaiseFormat, Release, RemoveToken, Revoke, RevokePermission, SetLimits, Transfer,
-    TransferLeader, WriteRecord,
+    Acquire, AcquireMany, AddToken, CancelWait, ClearTask, Close, EndDelay, EndWait, Expire,
+    GrantPermission, Open, RaiseFormat, Release, RemoveToken, Revoke, RevokePermission, SetLimits,
+    Transfer, TransferLeader, WriteRecord,
 };
 use crate::tests::CheckResult;
+use crate::tests::golden::attempt;
 use crate::{
     Command, Format, GrantTerms, IntentDigest, Limits, LockDelay, Metadata, Permission, Prefix,
     RecordTtl, Scopes, SessionKey, State, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs, Wait,
@@ -217,6 +218,7 @@ impl SessionNames {
             "permit" | "forbid" | "add-token" | "remove-token" | "set-limits" => {
                 operator_command(&mut line)?
             }
+            "clear-task" => clear_task(&mut line)?,
             "sweep" => crate::commands::Sweep.into(),
             "begin-history" => crate::commands::BeginHistory.into(),
             "raise-format" => Command::RaiseFormat(RaiseFormat {
@@ -246,6 +248,10 @@ impl SessionNames {
             stall_limit: stall.map(Ttl::from_ms).transpose().map_err(text)?,
             principal: line.optional("principal").map(principal).transpose()?,
             holder_key: holder_key.map(|byte| [byte; 32]),
+            attempt: match line.optional("task") {
+                Some(task) => Some(attempt(task, number(line.required("attempt")?)?)),
+                None => None,
+            },
         }))
     }
 
@@ -271,6 +277,14 @@ impl SessionNames {
             expected_revision: expected.transpose()?,
         }))
     }
+}
+
+fn clear_task(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
+    Ok(Command::ClearTask(ClearTask {
+        by: line.by()?,
+        task: line.word("a task")?.parse().map_err(text)?,
+        principal: line.optional("principal").map(principal).transpose()?,
+    }))
 }
 
 fn operator_command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {

@@ -123,6 +123,8 @@ impl SessionNames {
                 let how = if *expired { "expired" } else { "closed" };
                 format!("{} {how}", self.name(*session))
             }
+            StateEvent::AttemptReplaced => "an attempt is replaced".to_owned(),
+            StateEvent::TaskEvicted => "a task is evicted".to_owned(),
             StateEvent::Grant(event) => self.grant_event(event),
             StateEvent::Logged(blocks) => {
                 let leaves = blocks.iter().flat_map(|block| block.leaves());

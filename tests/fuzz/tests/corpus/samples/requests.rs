@@ -60,17 +60,18 @@ fn of_sessions() -> Vec<Sample> {
     let id = session().to_string();
     let thumbprint = holder().thumbprint().to_string();
     let mut all = requests! {
-            "SessionService/Open" "POST sessions" OpenRequest {
-                "holder": "agent-a", "ttl": "60s", "open_id": session().open_id.to_string(),
-                "stall_limit": "3600s", "holder_key": thumbprint
-    task: None, attempt: None,
-            };
-            "SessionService/Get" "GET sessions/{id}?limit=10" GetSessionRequest
-                {"session_id": id, "limit": 10};
-            "SessionService/List" "GET sessions?holder=agent-a&limit=10" ListSessionsRequest
-                {"holder": "agent-a", "limit": 10};
-            "SessionService/Close" "DELETE sessions/{id}" CloseRequest {"session_id": id};
+        "SessionService/Open" "POST sessions" OpenRequest {
+            "holder": "agent-a", "ttl": "60s", "open_id": session().open_id.to_string(),
+            "stall_limit": "3600s", "holder_key": thumbprint, "task": "job", "attempt": 2
         };
+        "TaskService/Get" "GET task?task=job" GetTaskRequest {"task": "job"};
+        "TaskService/Clear" "POST task/clear" ClearTaskRequest {"task": "job"};
+        "SessionService/Get" "GET sessions/{id}?limit=10" GetSessionRequest
+            {"session_id": id, "limit": 10};
+        "SessionService/List" "GET sessions?holder=agent-a&limit=10" ListSessionsRequest
+            {"holder": "agent-a", "limit": 10};
+        "SessionService/Close" "DELETE sessions/{id}" CloseRequest {"session_id": id};
+    };
     // Over HTTP, a keepalive has its session in the path only.
     let fields = json!({"session_id": id, "progress": 7});
     let [mut http, grpc] = both::<v1::KeepAliveRequest>("SessionService/KeepAlive", "", fields);

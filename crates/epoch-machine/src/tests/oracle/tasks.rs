@@ -1,0 +1,102 @@
+//! Which attempts may open a session, and whose sessions that ends.
+
+use std::collections::BTreeMap;
+
+use epoch_core::AttemptNumber;
+
+use super::{CheckResult, Transition};
+use crate::{Command, CommandError, Outcome, SessionKey, State, StateEvent, TaskKey};
+
+/// The live sessions that have a task.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct RunningAttempts(BTreeMap<SessionKey, (TaskKey, AttemptNumber)>);
+
+impl RunningAttempts {
+    pub(super) fn of(state: &State) -> Self {
+        let sessions = state.sessions();
+        Self(
+            sessions
+                .filter_map(|(key, row)| Some((key, (row.task()?, row.attempt_terms()?.number))))
+                .collect(),
+        )
+    }
+
+    /// Follows a command, and returns the sessions that it has replaced.
+    pub(super) fn learn(&mut self, command: &Command, outcome: &Outcome) -> Vec<SessionKey> {
+        match (command, outcome, attempt_of(command)) {
+            (_, Outcome::Opened { session, .. }, Some((task, number))) => {
+                self.0.insert(session.into(), (task.clone(), number));
+                let lower = self
+                    .0
+                    .extract_if(.., |_, other| other.0 == task && other.1 < number);
+                return lower.map(|(session, _)| session).collect();
+            }
+            (Command::Close(close), Outcome::Closed { closed: true, .. }, _) => {
+                self.0.remove(&(&close.session).into());
+            }
+            (Command::Expire(expire), ..) => drop(self.0.remove(&expire.session)),
+            _ => {}
+        }
+        Vec::new()
+    }
+}
+
+fn attempt_of(command: &Command) -> Option<(TaskKey, AttemptNumber)> {
+    let Command::Open(open) = command else {
+        return None;
+    };
+    let attempt = open.attempt.as_ref()?;
+    Some((
+        TaskKey::new(open.principal.as_ref(), &attempt.task),
+        attempt.number,
+    ))
+}
+
+/// Exactly the lower attempts are refused and ended, and no number above 1 is forgotten unannounced.
+pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
+    let mut running = RunningAttempts::of(step.before);
+    let rows = step.before.rows.tasks.iter();
+    let kept = rows.filter(|(_, row)| row.kept_until_ms > step.after.now_ms());
+    let mut highest = BTreeMap::from_iter(kept.map(|(task, row)| (task.clone(), row.highest)));
+    highest.extend(running.0.values().cloned());
+    let has_evicted = step.events.contains(&StateEvent::TaskEvicted);
+    for (command, outcome) in step.results() {
+        running.learn(command, outcome);
+        match (command, outcome, attempt_of(command)) {
+            (_, Outcome::Opened { .. }, Some((task, number))) => {
+                let before = highest.insert(task, number);
+                ensure!(
+                    before <= Some(number) || has_evicted,
+                    "{command:?} opened after {before:?}"
+                );
+            }
+            (
+                _,
+                Outcome::Refused(CommandError::AttemptReplaced { highest: by }),
+                Some((task, number)),
+            ) => {
+                ensure!(
+                    *by > number && highest.get(&task) == Some(by),
+                    "{command:?} got {outcome:?}"
+                );
+            }
+            (Command::ClearTask(clear), Outcome::Done { .. }, _) => {
+                highest.remove(&TaskKey::new(clear.principal.as_ref(), &clear.task));
+            }
+            _ => {}
+        }
+    }
+    ensure!(
+        running == RunningAttempts::of(step.after),
+        "expected {running:?}"
+    );
+    for (task, number) in highest {
+        let may_forget = number == AttemptNumber::FIRST || has_evicted;
+        let known = step.after.highest_attempt(&task);
+        ensure!(
+            known.map_or(may_forget, |known| known == number),
+            "{task:?} is at {known:?}, not {number}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Tasks: what an attempt adds to the opening of a session, and reading and clearing a task.
+
+use std::time::Duration;
+
+use epoch_core::{AttemptNumber, Holder, Principal, Reason, Task};
+use epoch_machine::commands::ClearTask;
+use epoch_machine::{AttemptTerms, CommandError, Format, State, TaskKey, Verb};
+use epoch_proto::v1;
+use tokio::time::Instant;
+
+use crate::auth::access::AccessTarget;
+use crate::auth::needs::{Needs, Rpc};
+use crate::context::Api;
+use crate::error::{ApiError, Result};
+use crate::fields::parse::{self, InField as _};
+use crate::rpcs;
+use crate::transport::forward::forward_unless_leader;
+
+/// How often an Open looks whether the lower attempt's scopes are free.
+const FREED_POLL: Duration = Duration::from_millis(10);
+/// How long it waits for that. Nobody renews the new session meanwhile, so this is below every TTL.
+const FREED_WITHIN: Duration = Duration::from_millis(500);
+
+impl Api {
+    /// The attempt that an Open names.
+    pub(super) fn parse_attempt(&self, request: &v1::OpenRequest) -> Result<Option<AttemptTerms>> {
+        match (&request.task, request.attempt) {
+            (None, None) => Ok(None),
+            (Some(_), None) => Err(ApiError::field(
+                "attempt",
+                "a task needs the number of its attempt, from 1",
+            )),
+            (None, Some(_)) => Err(ApiError::field(
+                "task",
+                "an attempt needs the name of its task",
+            )),
+            (Some(task), Some(number)) => Ok(Some(AttemptTerms {
+                task: Task::parse(task).in_field("task")?,
+                number: AttemptNumber::new(number).in_field("attempt")?,
+                retention: self.node.task_retention,
+            })),
+        }
+    }
+
+    /// Refuses a task before format 4. A follower checks that itself, because an older leader would drop
+    /// the fields and open a plain session.
+    pub(super) async fn require_tasks(&self, rpc: Rpc, holder: Option<&Holder>) -> Result<()> {
+        if self.node.state.read().format() < Format::FOURTH {
+            // This node may only be behind.
+            let target = holder.map_or(AccessTarget::Nothing, AccessTarget::Holder);
+            Box::pin(self.admit_current(rpc, target, false)).await?;
+        }
+        self.require_format(Format::FOURTH, "task", "a task")
+    }
+
+    /// Waits until the scopes of lower attempts are free, so that the caller's acquire finds them so. That
+    /// takes further log entries only if they held many.
+    pub(super) async fn await_replacement(&self, task: &TaskKey, own: AttemptNumber) -> Result<()> {
+        let until = Instant::now() + FREED_WITHIN;
+        while self.node.state.read().is_freeing_scopes_of(task) {
+            if Instant::now() >= until {
+                let why = "the scopes of this task's earlier sessions are still being freed; to wait for \
+                           that, open again with the same open_id";
+                return Err(ApiError::verbatim(Reason::NoQuorum, why.to_owned()));
+            }
+            tokio::time::sleep(FREED_POLL).await;
+        }
+        match self.node.state.read().highest_attempt(task) {
+            Some(highest) if highest > own => Err(CommandError::AttemptReplaced { highest }.into()),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    pub(crate) async fn get_task(&self, request: v1::GetTaskRequest) -> Result<v1::TaskState> {
+        let task = Task::parse(&request.task).in_field("task")?;
+        let named = parse::optional("principal", request.principal.as_deref())?;
+        self.require_tasks(rpcs::GET_TASK, None).await?;
+        forward_unless_leader!(self, request);
+        let mut rpc = rpcs::GET_TASK;
+        if named.is_some() && named != self.principal(&self.node.state.read()) {
+            rpc.needs = Needs::Verb(Verb::Operate);
+        }
+        self.admit(rpc, AccessTarget::Nothing)?;
+        self.confirm_read(rpc, AccessTarget::Nothing).await?;
+        let state = self.node.state.read();
+        let owner = named.or_else(|| self.callers_name_for(&state, &task));
+        let key = TaskKey::new(owner.as_ref(), &task);
+        Ok(v1::TaskState {
+            task: request.task,
+            attempt: state.highest_attempt(&key).map_or(0, AttemptNumber::get),
+            sessions: u32::try_from(state.sessions_of_task(&key).count()).unwrap_or(u32::MAX),
+            kept_until_ms: state.task_kept_until_ms(&key),
+        })
+    }
+
+    pub(crate) async fn clear_task(
+        &self,
+        request: v1::ClearTaskRequest,
+    ) -> Result<v1::ClearTaskResponse> {
+        let task = Task::parse(&request.task).in_field("task")?;
+        let named = parse::optional("principal", request.principal.as_deref())?;
+        self.require_tasks(rpcs::CLEAR_TASK, None).await?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::CLEAR_TASK, AccessTarget::Nothing)?;
+        let principal = named.or_else(|| self.callers_name_for(&self.node.state.read(), &task));
+        let cleared = self
+            .operate(ClearTask {
+                by,
+                principal,
+                task,
+            })
+            .await?;
+        Ok(v1::ClearTaskResponse { cleared })
+    }
+
+    /// The principal under which the caller has opened this task's sessions. While the cluster has no
+    /// permissions, that is nobody if it named a holder that is not its own.
+    fn callers_name_for(&self, state: &State, task: &Task) -> Option<Principal> {
+        let has_task = |who: &Principal| {
+            state
+                .highest_attempt(&TaskKey::new(Some(who), task))
+                .is_some()
+        };
+        self.principal(state)
+            .filter(|who| !state.is_open() || has_task(who))
+    }
+}
