@@ -2,7 +2,7 @@
 //!
 //! Their code is behind the feature `planted-bugs` of the node and the guard, which only the tests
 //! enable. A process of such a build has the bug that [`VARIABLE`] names at its start. Bugs without a
-//! name need exact timing, so only the simulation plants them.
+//! name are planted only by the simulation; most need its exact timing.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -36,6 +36,12 @@ bugs! {
     FenceNotRaised = "fence-not-raised",
     /// P6: a keepalive is acknowledged, but renews nothing.
     KeepaliveIgnored = "keepalive-ignored",
+    /// P7: an attempt below its task's highest is accepted.
+    LateAttemptAccepted = "late-attempt-accepted",
+    /// P7: a higher attempt does not end the lower ones.
+    StuckAttemptStays = "stuck-attempt-stays",
+    /// P6: an attempt's second session ends its first.
+    EqualAttemptReplaces,
     /// A restarted leader leads again without an election.
     LeaderWithoutElection = "leader-without-election",
     /// The leader answers acquires before it commits and applies them.

@@ -1,8 +1,11 @@
 //! The API's planted bugs: see [`epoch_lab::planted`]. Only test builds have this module.
 
-use epoch_core::RequestId;
-use epoch_machine::RequestStatus;
+use std::cmp::Ordering;
+
+use epoch_core::{AttemptNumber, Principal, RequestId};
+use epoch_lab::planted::Bug;
 use epoch_machine::commands::Acquire;
+use epoch_machine::{AttemptTerms, RequestStatus, TaskKey};
 use epochd_node::Node;
 
 /// `Bug::RetryReissues`.
@@ -24,4 +27,25 @@ pub(crate) fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
         acquire.reissue = true;
     }
     acquire
+}
+
+/// The bugs of attempts. Each proposes a wrong number, while the answer repeats the caller's.
+pub(crate) fn renumber(
+    attempt: AttemptTerms,
+    principal: Option<&Principal>,
+    node: &Node,
+) -> AttemptTerms {
+    let task = TaskKey::new(principal, &attempt.task);
+    let Some(highest) = node.state.read().highest_attempt(&task) else {
+        return attempt;
+    };
+    let number = match attempt.number.cmp(&highest) {
+        Ordering::Less if Bug::LateAttemptAccepted.is_planted() => highest,
+        Ordering::Greater if Bug::StuckAttemptStays.is_planted() => highest,
+        Ordering::Equal if Bug::EqualAttemptReplaces.is_planted() => {
+            AttemptNumber::new(highest.get() + 1).unwrap_or(highest)
+        }
+        _ => attempt.number,
+    };
+    AttemptTerms { number, ..attempt }
 }

@@ -45,6 +45,14 @@ fn idle<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     scenario
 }
 
+/// A job queue, whose leader is killed halfway.
+fn with_jobs() -> Scenario {
+    Scenario {
+        has_jobs: true,
+        ..idle(7_000, [Kill.of(Node(1), 4_000..NEVER)])
+    }
+}
+
 fn is_found(bug: Bug, scenario: &Scenario, broken: &str) {
     if let Err(why) = run(scenario, None) {
         panic!("without {bug:?}: {why}");
@@ -141,6 +149,10 @@ bugs! {
         Restore.of(Node(1), 4_100..6_000),
         ClockJump(3_000).of(All, 4_100..6_000),
     ]);
+
+    late_attempt_accepted: LateAttemptAccepted, "opened a session after attempt", with_jobs();
+    stuck_attempt_stays: StuckAttemptStays, "P7", with_jobs();
+    equal_attempt_replaces: EqualAttemptReplaces, EARLY_LOSS, with_jobs();
 
     keepalive_ignored: KeepaliveIgnored, EARLY_LOSS, idle(4_000, []);
     lease_counts_early: LeaseCountsEarly, EARLY_LOSS, idle(6_000, [Isolate.of(Worker(0), 3_500..NEVER)]);

@@ -53,6 +53,9 @@ impl Api {
                 let principal = self.principal(&self.node.state.read());
                 principal.filter(|principal| principal.owns(&holder))
             });
+        #[cfg(feature = "planted-bugs")]
+        let attempt =
+            attempt.map(|terms| crate::planted::renumber(terms, principal.as_ref(), &self.node));
         let task = attempt.as_ref().map(|attempt| {
             (
                 TaskKey::new(principal.as_ref(), &attempt.task),

@@ -75,6 +75,8 @@ bugs! {
     wrong_position,
     fence_not_raised,
     keepalive_ignored,
+    late_attempt_accepted,
+    stuck_attempt_stays,
     leader_without_election,
     grant_before_apply,
     woken_leader_expires,
