@@ -14,7 +14,8 @@ const atEach = (promise: string) => RESOURCES.map((resource) => `${promise} at $
 const CASES: [Bugs, string[]][] = [
   [{ worker: 'attempts left out' }, ['a retry gets the scope at once', ...atEach('no late write')]],
   [{ worker: 'number in the intent' }, atEach('one effect')],
-  [{ server: 'SERVERBUG' }, atEach('no late write')],
+  [{ server: 'late-attempt-accepted' }, atEach('no late write')],
+  [{ server: 'stuck-attempt-stays' }, ['a retry gets the scope at once']],
 ];
 
 for (const [bugs, broken] of CASES) {
