@@ -59,6 +59,7 @@ const OPTIONALS: &[&str] = &[
     "ListResponse.next_page",
     "ListResponse.delayed",
     "StatusResponse.leader",
+    "StatusResponse.tasks_percent",
     "Node.flush_us",
     "Node.formats",
     "Node.round_trip_us",

@@ -100,6 +100,7 @@ stored_value!(AttemptNumber as u64, |number| number.get(), |n| Self::new(
 stored_value!(TaskRetention as u64, |retention| retention.0, |ms| {
     Self::from_ms(ms)
 });
+stored_struct!(TaskKey as TaskKey { principal, digest });
 stored_struct!(AttemptTerms as AttemptTerms { task, number, retention as retention_ms });
 stored_struct!(SessionAttempt as SessionAttempt { terms, replaced_by });
 stored_value!(Arc<SessionAttempt> as proto::SessionAttempt, |attempt| SessionAttempt::store(attempt),

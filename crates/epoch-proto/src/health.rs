@@ -46,6 +46,7 @@ pub fn assess(status: &StatusResponse) -> Health {
     findings.extend(keys::findings(status));
     findings.extend(tls::findings(status));
     findings.extend(records::findings(status));
+    findings.extend(tasks_near_limit(status));
     findings.extend(
         status
             .nodes
@@ -112,5 +113,17 @@ fn rollback(status: &StatusResponse) -> Option<Finding> {
         "rolled_back",
         format!("the cluster's disks were rolled back: {evidence}"),
         "check recent sessions, records and permission changes, and find the cause",
+    ))
+}
+
+fn tasks_near_limit(status: &StatusResponse) -> Option<Finding> {
+    let percent = status.tasks_percent.filter(|percent| *percent >= 90)?;
+    Some(finding(
+        "tasks_near_limit",
+        format!(
+            "retried tasks take {percent} % of their limit; at the limit the oldest are forgotten \
+             early, and their lower attempts are no longer refused"
+        ),
+        "find out why so many jobs are retried, or lower `--task-retention` on every node",
     ))
 }

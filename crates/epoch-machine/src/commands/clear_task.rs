@@ -13,13 +13,13 @@ use crate::{
 pub struct ClearTask {
     /// The operator, if known.
     pub by: Option<Principal>,
-    /// The task's owner.
-    pub principal: Option<Principal>,
-    /// Its name.
-    pub task: Task,
+    /// The task.
+    pub task: TaskKey,
+    /// What the audit log calls it. The state has only the name's digest.
+    pub name: Task,
 }
 
-stored_struct!(ClearTask as ClearTask { by, principal, task });
+stored_struct!(ClearTask as ClearTask { by, task, name });
 
 impl CommandKind for ClearTask {
     fn format(&self) -> Format {
@@ -27,17 +27,16 @@ impl CommandKind for ClearTask {
     }
 
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let name = Quoted(self.task.as_str());
-        let target = match &self.principal {
+        let name = Quoted(self.name.as_str());
+        let target = match &self.task.principal {
             Some(principal) => format!("{principal}'s {name}"),
             None => name.to_string(),
         };
-        let task = TaskKey::new(self.principal.as_ref(), &self.task);
         cx.operate(&self.by, AuditAction::TaskClear, &target, |cx| {
-            if cx.state.sessions_of_task(&task).next().is_some() {
+            if cx.state.sessions_of_task(&self.task).next().is_some() {
                 return Err(CommandError::TaskRunning);
             }
-            let changed = cx.state.rows.tasks.remove(&task).is_some();
+            let changed = cx.state.rows.tasks.remove(&self.task).is_some();
             Ok(Outcome::Done { changed })
         })
     }
@@ -50,11 +49,15 @@ mod tests {
 
     #[test]
     fn the_stored_form_never_changes() {
+        let name = Task::parse("abc").unwrap();
         let command = ClearTask {
             by: Some(principal("o")),
-            principal: Some(principal("p")),
-            task: Task::parse("t").unwrap(),
+            task: TaskKey::new(Some(&principal("p")), &name),
+            name,
         };
-        assert_command(command, "220cfa01090a016f1201701a0174");
+        assert_command(
+            command,
+            "2222fa011f0a016f12150a01701210ba7816bf8f01cfea414140de5dae22231a03616263",
+        );
     }
 }

@@ -163,7 +163,12 @@ pub(crate) mod tests {
             ..Limits::default()
         };
         let row = AnyRow::Limits(principal("a"), limits);
-        assert_row(&row, "42050a01613801", "060361", "01e016acf93bba4ec94b94b6dfcbd5ca");
+        assert_row(
+            &row,
+            "42050a01613801",
+            "060361",
+            "01e016acf93bba4ec94b94b6dfcbd5ca",
+        );
         AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
     }
 

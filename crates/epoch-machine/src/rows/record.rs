@@ -361,9 +361,14 @@ pub(crate) mod tests {
     #[test]
     fn owner_expiry_and_call_ids_are_stored_only_from_the_fourth_format_on() {
         let row = AnyRow::Record(scope("a"), of_fourth_format(record(None, 1), "p"));
-        assert_row(&row, "2a5c0a0161108380808a978ca303208180808a978ca3032a330a240a100707070707070707070707\
+        assert_row(
+            &row,
+            "2a5c0a0161108380808a978ca303208180808a978ca3032a330a240a100707070707070707070707\
              0707070707121008080808080808080808080808080808108380808a978ca3031801200132017038\
-             8080808080404080808080808001", "0561", "149d32018d54ca514da68cf7962b0ee4");
+             8080808080404080808080808001",
+            "0561",
+            "149d32018d54ca514da68cf7962b0ee4",
+        );
         AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
     }
 

@@ -150,6 +150,11 @@ impl State {
         self.rows.tasks.len()
     }
 
+    /// Those tasks.
+    pub fn remembered_task_keys(&self) -> impl Iterator<Item = &TaskKey> {
+        self.rows.tasks.keys()
+    }
+
     /// Keeps the number of an attempt that has no session any more. Returns whether that has evicted
     /// another task before its time.
     pub(crate) fn remember_attempt(&mut self, task: TaskKey, attempt: &AttemptTerms) -> bool {

@@ -298,3 +298,14 @@ fn deleted_records_are_their_own_finding_only_where_they_make_room() {
         assert!(health.findings[0].problem.contains("1000 bytes of 1.1 KiB"));
     }
 }
+
+#[test]
+fn tasks_are_a_finding_before_any_is_evicted() {
+    for (percent, verdict) in [(89, HEALTHY), (90, DEGRADED)] {
+        let status = StatusResponse {
+            tasks_percent: Some(percent),
+            ..healthy()
+        };
+        assert_eq!(assess(&status).verdict, verdict);
+    }
+}

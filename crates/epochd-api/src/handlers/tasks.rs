@@ -103,13 +103,12 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::CLEAR_TASK, AccessTarget::Nothing)?;
         let principal = named.or_else(|| self.callers_name_for(&self.node.state.read(), &task));
-        let cleared = self
-            .operate(ClearTask {
-                by,
-                principal,
-                task,
-            })
-            .await?;
+        let clear = ClearTask {
+            by,
+            task: TaskKey::new(principal.as_ref(), &task),
+            name: task,
+        };
+        let cleared = self.operate(clear).await?;
         Ok(v1::ClearTaskResponse { cleared })
     }
 

@@ -57,6 +57,7 @@ impl Node {
         // Release the state's lock before `readiness` takes it again: with an apply queued between
         // two read locks, the node would deadlock.
         let format = self.state.read().format();
+        let tasks_percent = self.state.read().remembered_tasks() * 100 / epoch_machine::TASKS_MAX;
         let records_near_limit = record_room::near_limit(&self.state.read(), caller);
         // The evidence names a scope, which may be another tenant's.
         let rollback =
@@ -82,6 +83,9 @@ impl Node {
             history: self.history_status(),
             half_removed: self.half_removed(),
             records_near_limit,
+            tasks_percent: u32::try_from(tasks_percent)
+                .ok()
+                .filter(|percent| *percent > 0),
         };
         status.health = Some(health::assess(&status));
         status

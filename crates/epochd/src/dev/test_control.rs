@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 
 use anyhow::{Context as _, Result, bail};
 use epoch_core::{Epoch, Holder, OpenId, RequestId, Scope};
-use epoch_machine::commands::{Acquire, Close, EndDelay, Expire, Open, WriteRecord};
+use epoch_machine::commands::{Acquire, ClearTask, Close, EndDelay, Expire, Open, WriteRecord};
 use epoch_machine::{
     Command, GrantTerms, INTENTS_KEPT, IntentDigest, Outcome, TTL_MS_MAX, Ttl, Wait,
 };
@@ -25,7 +25,7 @@ use crate::server::Server;
 enum Request {
     /// Ends the session of this grant, as if its TTL had run out.
     Expire { scope: Scope, epoch: u64 },
-    /// Ends all sessions and lock delays, and erases all records.
+    /// Ends all sessions and lock delays, and erases all tasks and records.
     Reset {},
 }
 
@@ -97,6 +97,15 @@ impl TestControl {
         let delays = Vec::from_iter(leader.state.read().delays());
         for (scope, epoch, _) in delays {
             apply(leader, Command::EndDelay(EndDelay { scope, epoch })).await?;
+        }
+        let tasks = Vec::from_iter(leader.state.read().remembered_task_keys().cloned());
+        for task in tasks {
+            let clear = ClearTask {
+                by: None,
+                task,
+                name: "reset".parse()?,
+            };
+            apply(leader, clear.into()).await?;
         }
         for scope in self.written_records(leader) {
             let epoch = erase_record(leader, &scope).await?;

@@ -81,7 +81,7 @@ pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
                 );
             }
             (Command::ClearTask(clear), Outcome::Done { .. }, _) => {
-                highest.remove(&TaskKey::new(clear.principal.as_ref(), &clear.task));
+                highest.remove(&clear.task);
             }
             _ => {}
         }

@@ -280,10 +280,12 @@ impl SessionNames {
 }
 
 fn clear_task(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
+    let name = line.word("a task")?.parse().map_err(text)?;
+    let owner = line.optional("principal").map(principal).transpose()?;
     Ok(Command::ClearTask(ClearTask {
         by: line.by()?,
-        task: line.word("a task")?.parse().map_err(text)?,
-        principal: line.optional("principal").map(principal).transpose()?,
+        task: crate::TaskKey::new(owner.as_ref(), &name),
+        name,
     }))
 }
 
