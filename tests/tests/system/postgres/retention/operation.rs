@@ -40,7 +40,7 @@ async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
     let late = format!("advance --scope r/1 {}", grant(&shell, "r/1").await?);
     guard(&late).await?.exits(0, &[])?;
     wait::until("the scope is forgotten", async || {
-        let revoked = shell.json("revoke other").await?;
+        let revoked = shell.json("revoke other --free").await?;
         let certificate = revoked["certificate"].as_str().unwrap_or_default();
         guard(&format!("advance --scope other {certificate}"))
             .await?

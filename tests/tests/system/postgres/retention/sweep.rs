@@ -123,12 +123,12 @@ async fn a_batch_reads_only_its_own_pages() -> Result<()> {
         .await?;
     db.pass("31d").await?;
     db.run(&ADD_JOBS.replace("200", "5000")).await?;
-    let read = "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
+    let read = "SELECT max(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
         WHERE relnamespace = 'epoch_guard'::regnamespace AND relname !~ 'forget_rule'";
-    let before: u64 = db.read(&format!("BEGIN; {read}")).await.parse()?;
-    let after: u64 = db.read(&format!("SELECT sweep(); {read}")).await.parse()?;
-    // One scan of any table or index would add 5,000.
-    assert!(after - before < 8_000, "{before} {after}");
+    let sweep = format!("BEGIN; SELECT sweep(); {read}");
+    let most: u64 = db.read(&sweep).await.parse()?;
+    // A scan of any table or index would reach 5,000.
+    assert!((1..5_000).contains(&most), "{most}");
     let left: u64 = db.read("SELECT count(*) FROM fence").await.parse()?;
     assert!((4_500..4_900).contains(&left), "{left}");
     Ok(())
