@@ -102,6 +102,6 @@ pub(crate) async fn an_intent_ends_at_the_stored_age(
     site.report(shell, "retention --intent-age 1s").await?;
     eventually!(trim().await?["trimmed"] == 1);
     assert_eq!(trim().await?["trimmed"], 0);
-    assert_eq!(site.writes(&a, "the fence stays").await?, 3);
+    assert_eq!(site.writes(&a, "trimmed").await?, 3);
     Ok(())
 }
