@@ -36,7 +36,8 @@ export class Site {
 
   /** Everything stops when the test ends. */
   static async start(t: TestContext, variables: Variables = {}): Promise<Site> {
-    const nodes = await Nodes.start(3, [], variables.nodes);
+    // The run keeps every core busy, which must not cause elections.
+    const nodes = await Nodes.start(3, [], { EPOCHD_ELECTION_MS: '2000', ...variables.nodes });
     const pin = await nodes.epochctl('key', 'pin', `--root=${nodes.folder}/root-key.json`);
     const site = new Site(nodes, await Server.start(undefined, variables.guards), pin.trim(), variables);
     site.atEnd(() => nodes.stop());

@@ -67,7 +67,8 @@ export async function runJobs(t: TestContext, count: number, bugs: Bugs = {}): P
     // No upstream sees a barrier. The report comes after it, so whatever arrives later still is late.
     if (step === 'granted') upstream.push({ job, attempt, kind: 'barrier' });
   });
-  await pauseUntilDone(workers, count, () => queue.getJobCountByTypes('completed', 'failed'));
+  const countDone = () => queue.getJobCountByTypes('completed', 'failed');
+  await pauseUntilDone(workers, count, countDone).finally(() => console.log(workers.describe()));
 
   const completed = await queue.getCompleted();
   return {

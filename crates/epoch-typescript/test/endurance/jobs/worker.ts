@@ -16,7 +16,8 @@ const CONCURRENCY = 12;
 const NOTE = "INSERT INTO output SELECT $3, $4, 'note' FROM epoch_guard.admit($1, $2)";
 
 const settings = JSON.parse(process.argv[2] ?? '') as WorkerSettings;
-const client = connect({ ttl: '6s' });
+// Longer than any pause, so that only a higher attempt frees a scope.
+const client = connect({ ttl: '1m' });
 const gateway = new Gateway(settings.gatewayUrl);
 const pool = new pg.Pool({ connectionString: settings.databaseUrl, max: CONCURRENCY, idleTimeoutMillis: 0 });
 const wakings = new EventEmitter().setMaxListeners(CONCURRENCY);

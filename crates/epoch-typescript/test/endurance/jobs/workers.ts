@@ -10,7 +10,7 @@ import { type Attempt, keyOf, type Report, type WorkerSettings } from './message
 import { draw, type Fault, faultOf } from './plan.js';
 
 const PROCESSES = 4;
-/** The first pause is this long, which outlasts BullMQ's lock and the lease. Later ones may outlast neither. */
+/** The first pause is this long, which outlasts BullMQ's lock. Later ones may not. */
 const PAUSE_MS_MAX = 9000;
 
 interface Running extends Attempt {
@@ -42,6 +42,17 @@ export class Workers {
 
   get areIdle(): boolean {
     return this.#running.size === 0;
+  }
+
+  /** What the attempts have thrown, and the last step of each that still runs. */
+  describe(): string {
+    const errors: Record<string, number> = {};
+    const steps: Record<string, string> = {};
+    for (const report of [...this.reports.values()].flat()) {
+      if (report.step === 'threw') errors[report.error] = (errors[report.error] ?? 0) + 1;
+      if (this.#running.has(keyOf(report))) steps[keyOf(report)] = report.step;
+    }
+    return `thrown: ${JSON.stringify(errors)}; still running: ${JSON.stringify(steps)}`;
   }
 
   requireAlive(): void {
