@@ -8,7 +8,9 @@ use epoch_machine::{Command, Format, Outcome};
 use epochd_net::connections::{ConnectionHandle, LargeReply};
 use epochd_node::{Node, Urgency};
 
+use crate::auth::access::AccessTarget;
 use crate::auth::credential::Credential;
+use crate::auth::needs::Rpc;
 use crate::error::{ApiError, Result, unexpected};
 
 /// The handlers' context: this node, and the caller of one request.
@@ -71,6 +73,23 @@ impl Api {
              node, and run `epochctl version raise --to {needed}`"
         );
         Err(ApiError::field(field, why))
+    }
+
+    /// The same for a new field of an old call. Call it before forwarding, because an older leader would
+    /// drop the field and carry out the rest.
+    pub(crate) async fn require_format_here(
+        &self,
+        rpc: Rpc,
+        target: AccessTarget<'_>,
+        needed: Format,
+        field: &str,
+        what: &str,
+    ) -> Result<()> {
+        if self.node.state.read().format() < needed {
+            // This node may only be behind.
+            Box::pin(self.admit_current(rpc, target, false)).await?;
+        }
+        self.require_format(needed, field, what)
     }
 
     /// Replicates and applies a command. A refusal by the state machine becomes the error.

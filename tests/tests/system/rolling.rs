@@ -28,12 +28,37 @@ async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<
                 .transfer_leader(&json!({"node": next}))
                 .await?;
             load.wait_for_grants(200).await?;
+            check_new_options(cluster).await?;
         }
         for node in cluster.clients() {
             let status = node.cluster().await?;
             ensure!(
                 status["rollback"].is_null() && status["format"] == 3,
                 "{status}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// An older leader would drop these fields, so no node may forward them.
+async fn check_new_options(cluster: &Cluster) -> Result<()> {
+    let client = cluster.leader_client().await?;
+    let session = client.open("options", "10m").await?;
+    let put = json!({"session_id": session, "epoch": 1, "value": "", "ttl": "1h"});
+    let limits = json!({"principal": "options", "limits": {"record_bytes": 1}});
+    let open = json!({"holder": "options", "ttl": "10m", "task": "job", "attempt": 1});
+    for node in cluster.clients() {
+        for answer in [
+            node.raw("PUT", "/v1/record?scope=options", put.to_string())
+                .await?,
+            node.post("/v1/limits", &limits).await?,
+            node.post("/v1/sessions", &open).await?,
+        ] {
+            let text = answer.text;
+            ensure!(
+                text.contains("needs format 4") || text.contains("unknown field"),
+                text
             );
         }
     }

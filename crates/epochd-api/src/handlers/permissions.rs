@@ -126,13 +126,20 @@ impl Api {
         request: v1::SetLimitsRequest,
     ) -> Result<v1::SetLimitsResponse> {
         let principal = parse::principal(&request.principal)?;
+        let record_bytes = request.limits.and_then(|limits| limits.record_bytes);
+        if record_bytes.is_some() {
+            self.require_format_here(
+                rpcs::SET_LIMITS,
+                AccessTarget::Nothing,
+                Format::FOURTH,
+                "record_bytes",
+                "a limit on records",
+            )
+            .await?;
+        }
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::SET_LIMITS, AccessTarget::Nothing)?;
         let limits = limits_of(request.limits.as_ref(), self.node.state.read().format());
-        let record_bytes = limits.record_bytes;
-        if record_bytes.is_some() {
-            self.require_format(Format::FOURTH, "record_bytes", "a limit on records")?;
-        }
         let command = SetLimits {
             by,
             principal,

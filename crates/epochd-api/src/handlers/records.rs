@@ -39,6 +39,12 @@ impl Api {
             value: Some(value),
             ttl,
         };
+        if ttl.is_some() {
+            let target = AccessTarget::Scope(&write.scope);
+            let what = "a record's lifetime";
+            self.require_format_here(rpcs::PUT_RECORD, target, Format::FOURTH, "ttl", what)
+                .await?;
+        }
         forward_unless_leader!(self, request);
         match self.write_record(rpcs::PUT_RECORD, write).await? {
             Outcome::RecordWritten {
@@ -94,9 +100,6 @@ impl Api {
             ..
         } = &write;
         self.admit_in(session, rpc, AccessTarget::Scope(scope))?;
-        if write.ttl.is_some() {
-            self.require_format(Format::FOURTH, "ttl", "a record's lifetime")?;
-        }
         let current = self.node.state.read().current_grant(scope, session, *epoch);
         if let Ok(grant) = current {
             self.claim(&grant);

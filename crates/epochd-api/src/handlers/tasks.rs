@@ -42,15 +42,11 @@ impl Api {
         }
     }
 
-    /// Refuses a task before format 4. A follower checks that itself, because an older leader would drop
-    /// the fields and open a plain session.
+    /// Refuses a task before format 4.
     pub(super) async fn require_tasks(&self, rpc: Rpc, holder: Option<&Holder>) -> Result<()> {
-        if self.node.state.read().format() < Format::FOURTH {
-            // This node may only be behind.
-            let target = holder.map_or(AccessTarget::Nothing, AccessTarget::Holder);
-            Box::pin(self.admit_current(rpc, target, false)).await?;
-        }
-        self.require_format(Format::FOURTH, "task", "a task")
+        let target = holder.map_or(AccessTarget::Nothing, AccessTarget::Holder);
+        self.require_format_here(rpc, target, Format::FOURTH, "task", "a task")
+            .await
     }
 
     /// Waits until the scopes of lower attempts are free, so that the caller's acquire finds them so. That
