@@ -163,6 +163,22 @@ def test_a_replaced_job_neither_fails_nor_completes(
     ack.assert_called_once()
 
 
+@pytest.mark.parametrize("named_by", ["a plain thread's grant", "an earlier client"])
+def test_a_grant_that_names_the_attempt_counts_for_its_job(
+    client: epochd.Client, scope: str, task: str, named_by: str
+) -> None:
+    with (
+        epochd.connect(task=task, attempt=1) as earlier,
+        pytest.raises(epochd.AttemptReplaced),
+        epochd.attempt(task, 1),
+    ):
+        if named_by == "an earlier client":
+            epochd.fenced(scope, client=earlier)(lambda: None)()
+        else:
+            Context().run(epochd.fenced(scope, client=client, task=task, attempt=1)(lambda: None))
+        retry(client, scope, task)
+
+
 def test_only_a_job_that_requested_a_grant_needs_the_cluster(scope: str, task: str) -> None:
     with socket.socket() as unserved:
         unserved.bind(("127.0.0.1", 0))

@@ -21,6 +21,8 @@ _ASK_SECONDS = 3.0
 _NUMBER_MAX = 2**53 - 1
 
 _ambient: ContextVar[Attempt | None] = ContextVar("epochd.attempt", default=None)
+#: The attempts whose job runs in this process, in any context.
+_running: dict[tuple[str, int], Attempt] = {}
 
 
 class Attempt:
@@ -31,6 +33,7 @@ class Attempt:
         self.number = _number(number)
         with translated():
             _native.check_attempt(self.task, self.number)
+        self.key = (self.task, self.number)
         #: The higher attempt's number, once it is known.
         self.replaced_by: int | None = None
         #: Why the last `ask` could not rule a replacement out.
@@ -54,9 +57,12 @@ class Attempt:
         """Makes this the attempt of the grants that the caller takes."""
         outer = _ambient.get()
         _ambient.set(self)
+        is_first = _running.setdefault(self.key, self) is self
         try:
             yield
         finally:
+            if is_first:
+                del _running[self.key]
             self._has_ended = True
             # Not ContextVar.reset, which fails where a framework leaves the block in another task.
             _ambient.set(outer)
@@ -176,19 +182,18 @@ def attempt(task: str, attempt: int | str) -> AttemptBlock:
     return AttemptBlock(task, attempt)
 
 
-def ambient_attempt() -> Attempt | None:
-    return _ambient.get()
+def attempt_of_grant(given: Attempt | None) -> Attempt | None:
+    """A grant that names a running job's attempt counts for that job, also from a plain thread."""
+    ambient = _ambient.get()
+    if given is None or (ambient and ambient.key == given.key and not ambient._has_ended):
+        return ambient
+    return _running.get(given.key, given)
 
 
 def given_attempt(task: object, number: object) -> Attempt | None:
     """The attempt that the options `task` and `attempt` name."""
     require_both(task, number)
-    if task is None:
-        return None
-    given, ambient = Attempt(task, number), _ambient.get()
-    if ambient is None or ambient._has_ended:
-        return given
-    return ambient if (ambient.task, ambient.number) == (given.task, given.number) else given
+    return None if task is None else Attempt(task, number)
 
 
 def require_both(task: object, number: object) -> None:

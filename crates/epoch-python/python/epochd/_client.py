@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 
 from . import _native, _settings
-from ._attempt import Attempt, ambient_attempt, given_attempt
+from ._attempt import Attempt, attempt_of_grant, given_attempt
 from ._cluster import Cluster
 from ._errors import UsageError, translated
 from ._hold import Hold
@@ -129,7 +129,7 @@ class Client(ClientRecords):
         given = given_attempt(task, attempt) or self._attempt
 
         def new_lease() -> Lease:
-            return Lease(self._open_cluster(), arguments, given or ambient_attempt())
+            return Lease(self._open_cluster(), arguments, attempt_of_grant(given))
 
         return Hold(new_lease, _targets(barriers))
 
