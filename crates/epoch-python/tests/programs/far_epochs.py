@@ -27,7 +27,7 @@ def write_row(client: epochd.Client) -> None:
 
 statement, pin = sys.argv[1:]
 cases = [
-    (write, epochd.Client(pin=own)) for write in (put_object, write_row) for own in (None, pin)
+    (write, epochd.connect(pin=own)) for write in (put_object, write_row) for own in (None, pin)
 ]
 for write, client in cases:
     with pytest.raises(epochd.CertificateInvalid):
