@@ -183,6 +183,9 @@ pub enum CommandError {
         "this attempt has {TASK_SESSIONS_MAX} sessions already; let its grants share a session"
     )]
     TaskSessionLimit,
+    /// The log entry has replaced as many sessions as it may.
+    #[error("too many sessions of lower attempts are being ended at once")]
+    ReplacementLimit,
     /// The task has live sessions.
     #[error("the task has a live session, and can be cleared only once that has ended")]
     TaskRunning,
@@ -417,6 +420,7 @@ impl CommandError {
         match self {
             Self::SessionExpired => Reason::SessionExpired,
             Self::AttemptReplaced { .. } => Reason::AttemptReplaced,
+            Self::ReplacementLimit => Reason::Overloaded,
             Self::ScopeHeld { .. } => Reason::ScopeHeld,
             Self::AlreadyHeld { .. } => Reason::AlreadyHeld,
             Self::AlreadyWaiting => Reason::AlreadyWaiting,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use epoch_core::AttemptNumber;
 use epoch_history::Cause;
 
-use crate::{Applying, Ending, GrantEventKind, SessionKey, StateEvent, WaitEnd};
+use crate::{Applying, CommandError, Ending, GrantEventKind, SessionKey, StateEvent, WaitEnd};
 
 impl Applying<'_> {
     /// Ends a session. Returns how many grants it had, if it was live.
@@ -36,7 +36,14 @@ impl Applying<'_> {
 
     /// Ends the live sessions of a lower attempt. Their holders may still be working, so lock delays apply
     /// as after an expiry.
-    pub(crate) fn replace_sessions(&mut self, sessions: &[SessionKey], by: AttemptNumber) {
+    pub(crate) fn replace_sessions(
+        &mut self,
+        sessions: &[SessionKey],
+        by: AttemptNumber,
+    ) -> Result<(), CommandError> {
+        if !self.allowance.take_attempt(sessions.len()) {
+            return Err(CommandError::ReplacementLimit);
+        }
         let ending = Ending {
             expired: true,
             stalled: false,
@@ -54,6 +61,7 @@ impl Applying<'_> {
                 expired: false,
             });
         }
+        Ok(())
     }
 
     fn mark_ended(

@@ -108,7 +108,7 @@ impl Open {
         if highest < attempt.number && !running.is_empty() {
             // It takes their place. Otherwise stuck attempts could fill the quota, and keep out their retries.
             cx.state.check_session_quota(principal, 0)?;
-            cx.replace_sessions(&running, attempt.number);
+            cx.replace_sessions(&running, attempt.number)?;
         } else if running.len() < TASK_SESSIONS_MAX {
             cx.state.check_session_quota(principal, 1)?;
             cx.state.rows.tasks.remove(&task);

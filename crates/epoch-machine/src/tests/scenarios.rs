@@ -27,7 +27,7 @@ macro_rules! variant_names {
 
 fn all_refusals() -> BTreeSet<String> {
     variant_names! { CommandError:
-        AttemptReplaced TaskRunning TaskSessionLimit
+        AttemptReplaced ReplacementLimit TaskRunning TaskSessionLimit
         AlreadyHeld AlreadyWaiting BundleInvalid BundleLimit ClockPoisoned ClockUntrusted
         EpochExhausted EpochUnknown FirstOperator FormatNotNext GrantLimit IntentReused KeyLimit
         KeyUnknown LastKey LastOperator LimitsLimit LockDelayed NodeLimit NodeUnknown NotTheHolder
