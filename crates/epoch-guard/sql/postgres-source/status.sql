@@ -72,6 +72,10 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
         'run `epochctl guard install --set intents_per_scope=unlimited`'
     FROM epoch_guard.config WHERE intents_per_scope <> epoch_guard.unlimited()
     UNION ALL
+    SELECT format('intents are replayed for only %s, so a later retry takes effect twice', intent_age),
+        'give a lifetime with its unit, as in `epochctl guard install --set intent_age=7d`'
+    FROM epoch_guard.config WHERE intent_age < '2 minutes'
+    UNION ALL
     SELECT format('writes do not keep up with deleting expired rows from: %s', string_agg(target, ', ')),
         'as the guard''s owner, repeat SELECT epoch_guard.sweep() until it is false'
     FROM epoch_guard.swept_tables t LEFT JOIN epoch_guard.sweep_pass p USING (target), epoch_guard.migration m
