@@ -97,6 +97,10 @@ statements! {
 
     SET_RULE = "UPDATE main.epoch_prefix SET after_ms = :after WHERE prefix = :prefix";
 
+    FIND_COVERING_RULE = "SELECT prefix FROM main.epoch_prefix
+        WHERE after_ms IS NOT NULL AND substr(:prefix, 1, length(prefix)) = prefix
+        ORDER BY prefix DESC LIMIT 1";
+
     FIND_EARLY_RULE = "SELECT prefix, after_ms, intent_age_ms
         FROM main.epoch_prefix, main.epoch_retention
         WHERE after_ms < intent_age_ms AND prefix = coalesce(:prefix, prefix)";

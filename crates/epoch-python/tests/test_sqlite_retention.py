@@ -88,3 +88,14 @@ def test_a_bad_setting_is_refused_and_changes_nothing(db: sqlite3.Connection) ->
     with pytest.raises(epochd.UsageError, match="no rule"):
         epochd.sqlite.stop_forgetting(db, "runs")
     assert epochd.sqlite.retention(db) == Retention(7 * DAY, [Forgetting("runs/", 30 * DAY, None)])
+
+
+def test_ending_a_rule_does_not_hand_its_scopes_to_a_shorter_one(db: sqlite3.Connection) -> None:
+    epochd.sqlite.forget(db, "jobs/", "7d")
+    epochd.sqlite.forget(db, "jobs/kept/", "365d")
+    before = epochd.sqlite.retention(db)
+    with pytest.raises(epochd.UsageError, match="'jobs/' would go on"):
+        epochd.sqlite.stop_forgetting(db, "jobs/kept/")
+    assert epochd.sqlite.retention(db) == before
+    for prefix in ("jobs/", "jobs/kept/"):
+        epochd.sqlite.stop_forgetting(db, prefix)

@@ -58,6 +58,11 @@ pub enum RetentionError {
     /// The prefix has never had a rule.
     #[error("there is no rule for {0:?}; give the prefix exactly as it was set")]
     NoRule(String),
+    /// The rule of this shorter prefix would take the scopes over, and might forget them at once.
+    #[error(
+        "the rule for {0:?} would go on to forget these scopes; turn that rule off first, or give this one another age"
+    )]
+    Covered(String),
     /// The tables are not installed, the database is locked, or SQLite has failed.
     #[error(transparent)]
     Guard(#[from] GuardError),
@@ -101,14 +106,24 @@ impl SqliteGuard {
     /// Ends the rule for exactly this prefix. Its floor stays. Idempotent.
     ///
     /// # Errors
-    /// The prefix has never had a rule.
+    /// The prefix has never had a rule, or the rule of a shorter prefix covers it.
     pub fn stop_forgetting(connection: &Connection, prefix: &str) -> Result<(), RetentionError> {
         let transaction = schema::begin_checked(connection)?;
         let rule = named_params! {":prefix": prefix, ":after": None::<u64>};
         if execute(&transaction, CHANGE_STEP, sql::SET_RULE, rule)? == 0 {
             return Err(RetentionError::NoRule(prefix.to_owned()));
         }
-        Ok(schema::commit(transaction)?)
+        let read = |row: &Row<'_>| row.get::<_, String>(0);
+        match query_row(
+            &transaction,
+            CHANGE_STEP,
+            sql::FIND_COVERING_RULE,
+            [prefix],
+            read,
+        )? {
+            Some(covering) => Err(RetentionError::Covered(covering)),
+            None => Ok(schema::commit(transaction)?),
+        }
     }
 
     /// The lifetime of intents, the rules and the floors. It only reads.

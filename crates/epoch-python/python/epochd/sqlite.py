@@ -207,6 +207,11 @@ async def _stop_forgetting(driver: Driver, prefix: str) -> None:
     async with _locked(driver):
         if not await driver.run(SQL["SET_RULE"], {"prefix": prefix, "after": None}):
             raise UsageError(f"there is no rule for {prefix!r}; retention() lists the prefixes")
+        if covering := await driver.row(SQL["FIND_COVERING_RULE"], {"prefix": prefix}):
+            raise UsageError(
+                f"the rule for {covering[0]!r} would go on to forget these scopes; "
+                "turn that rule off first, or give this one another age"
+            )
 
 
 async def _retention(driver: Driver) -> Retention:

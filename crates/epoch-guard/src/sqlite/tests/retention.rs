@@ -138,14 +138,14 @@ fn one_clock_alone_forgets_no_scope() {
 #[test]
 fn the_longest_prefix_gives_the_age_also_to_earlier_scopes() {
     let mut jobs = Jobs::keeping();
-    let scopes = ["j_/1", "j_/ü/1", "j_/ü/2", "j_/off/1", "off/1", "jo/1"];
+    let scopes = ["j_/1", "j_/ü/1", "j_/ü/2", "off/on/1", "off/1", "jo/1"];
     for scope in scopes.iter().filter(|scope| scope.ends_with('1')) {
         jobs.job(scope);
     }
-    for (prefix, periods) in [("j_/ü/", 2), ("j_/", 1), ("j_/off/", 9), ("off/", 1)] {
+    for (prefix, periods) in [("j_/ü/", 2), ("j_/", 1), ("off/on/", 1), ("off/", 1)] {
         jobs.forget(prefix, periods);
     }
-    for prefix in ["j_/off/", "off/", "off/"] {
+    for prefix in ["off/", "off/"] {
         SqliteGuard::stop_forgetting(&jobs.db.connection, prefix).unwrap();
     }
     jobs.job("j_/ü/2");
@@ -220,6 +220,7 @@ fn plain_statements_pass_no_floor_and_delete_nothing_early() {
 #[test]
 fn a_bad_setting_is_refused_with_its_cause_and_changes_nothing() {
     let jobs = Jobs::forgetting();
+    jobs.forget("jobs/kept/", 9);
     let db = &jobs.db.connection;
     let before = SqliteGuard::retention(db).unwrap();
     for (result, cause) in [
@@ -236,6 +237,10 @@ fn a_bad_setting_is_refused_with_its_cause_and_changes_nothing() {
             "out of range",
         ),
         (SqliteGuard::stop_forgetting(db, "jobs"), "no rule"),
+        (
+            SqliteGuard::stop_forgetting(db, "jobs/kept/"),
+            "would go on",
+        ),
     ] {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
