@@ -99,3 +99,11 @@ def test_ending_a_rule_does_not_hand_its_scopes_to_a_shorter_one(db: sqlite3.Con
     assert epochd.sqlite.retention(db) == before
     for prefix in ("jobs/", "jobs/kept/"):
         epochd.sqlite.stop_forgetting(db, prefix)
+
+
+@pytest.mark.parametrize("days", [7, 40])
+def test_a_read_only_connection_shows_the_retention(db: sqlite3.Connection, days: int) -> None:
+    if days != 7:
+        epochd.sqlite.set_intent_age(db, days * DAY)
+    db.execute("PRAGMA query_only = ON")
+    assert epochd.sqlite.retention(db) == Retention(days * DAY, [])

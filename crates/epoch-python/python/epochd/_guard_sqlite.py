@@ -46,8 +46,17 @@ async def lock(driver: Driver) -> None:
 
     It also completes the tables of an older program.
     """
+    await check_tables(driver, takes_lock=True)
+    if not await driver.row(SQL["HAS_RETENTION"]):
+        await run_script(driver, SQL["RETENTION"])
+
+
+async def check_tables(driver: Driver, *, takes_lock: bool) -> None:
+    """Refuses a database whose guard tables are missing or of another version."""
     try:
-        await driver.run(_LOCK)
+        if takes_lock:
+            await driver.run(_LOCK)
+        found = await driver.row(SQL["READ_VERSION"])
     except Exception as error:
         if "no such table" not in str(error):
             raise
@@ -55,15 +64,12 @@ async def lock(driver: Driver) -> None:
             "the database has no guard tables; call epochd.sqlite.install(connection) once",
             {"reason": "NOT_READY"},
         ) from error
-    found = await driver.row(SQL["READ_VERSION"])
     if found != (_native.SQLITE_VERSION,):
         raise NotReady(
             f"the guard tables are of version {found and found[0]}, and this package knows "
             f"{_native.SQLITE_VERSION}; use a newer one",
             {"reason": "NOT_READY"},
         )
-    if not await driver.row(SQL["HAS_RETENTION"]):
-        await run_script(driver, SQL["RETENTION"])
 
 
 async def run_script(driver: Driver, script: str) -> None:

@@ -15,7 +15,7 @@ from typing import Any, overload
 from . import _native
 from ._drivers import AsyncConnection, Connection, Driver, driver_for
 from ._errors import UsageError, translated
-from ._guard_sqlite import SQL, lock, run_script
+from ._guard_sqlite import SQL, check_tables, lock, run_script
 from ._settings import Duration, seconds, text
 
 __all__ = [
@@ -122,7 +122,7 @@ def retention(connection: Connection) -> Retention: ...
 @overload
 def retention(connection: AsyncConnection) -> Coroutine[Any, Any, Retention]: ...
 def retention(connection: object) -> Any:
-    """The lifetime of intents, and each prefix's rule and floor."""
+    """The lifetime of intents, and each prefix's rule and floor. It only reads."""
     driver = _sqlite(connection)
     return driver.call(_retention(driver))
 
@@ -215,7 +215,11 @@ async def _stop_forgetting(driver: Driver, prefix: str) -> None:
 
 
 async def _retention(driver: Driver) -> Retention:
-    async with _locked(driver):
+    await _require_no_transaction(driver)
+    async with driver.transaction():
+        await check_tables(driver, takes_lock=False)
+        if not await driver.row(SQL["HAS_RETENTION"]):
+            return Retention(timedelta(milliseconds=_native.INTENT_AGE_MS_MAX), [])
         (age_ms,) = await driver.row(SQL["READ_INTENT_AGE"]) or (_native.INTENT_AGE_MS_MAX,)
         rules = []
         prefix = ""
