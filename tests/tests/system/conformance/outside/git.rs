@@ -73,14 +73,20 @@ impl ScopeRemote {
         let log = [
             "log",
             "--reverse",
-            "--format=%H %b",
+            "--format=%H %b%x00",
             "--ignore-missing",
             &fence,
         ];
         let log = self.server.bare().git(log).await?;
-        let pairs = log
-            .lines()
-            .filter_map(|line| line.trim_end().split_once(' '));
+        let pairs = log.split('\0').filter_map(|commit| {
+            let (id, body) = commit.trim().split_once(' ')?;
+            Some((
+                id,
+                body.lines()
+                    .next_back()
+                    .filter(|line| *line != "no fence yet")?,
+            ))
+        });
         pairs
             .map(|(id, json)| Ok((id.to_owned(), serde_json::from_str(json)?)))
             .collect()
