@@ -80,11 +80,19 @@ class Run:
             one.state == PendingActivityState.PENDING_ACTIVITY_STATE_STARTED for one in pending
         )
 
-    def time_out(self, next_queue: str) -> None:
-        """The server times the attempt out. The next one waits for `retry` or `reset`."""
+    def exceed_limit(self) -> None:
         self._update("start_to_close_timeout", start_to_close_timeout=_AT_ONCE)
         until(lambda: not self.is_attempt_running())
+
+    def lift_limit(self) -> None:
+        """After a time-out, any change of options also ends the back-off."""
         self._update("start_to_close_timeout", start_to_close_timeout=NEVER)
+
+    def time_out(self, next_queue: str) -> None:
+        """The server times the attempt out. The next one waits for `unpause` or `reset`."""
+        self.exceed_limit()
+        self.pause()
+        self.lift_limit()
         self._update("task_queue.name", task_queue={"name": next_queue})
 
     def retry(self) -> None:

@@ -63,7 +63,11 @@ def attempt_of(info: activity.Info) -> tuple[str, int] | None:
         return None
     run_id = info.workflow_run_id or info.activity_run_id or ""
     first_ms = _unix_ms(info.scheduled_time)
-    later_ms = max(_unix_ms(info.current_attempt_scheduled_time) - first_ms, 0)
+    later_ms = _unix_ms(info.current_attempt_scheduled_time) - first_ms
+    if later_ms < 0:
+        # If options change after a time-out, Temporal 1.31 schedules the retry in 1970. The start
+        # is on the server's clock too, and precedes the scheduling of the next attempt.
+        later_ms = max(_unix_ms(info.started_time) - first_ms, 0)
     task = f"temporal/{_part(info.namespace)}/{_part(run_id)}/{_part(info.activity_id)}/{first_ms}"
     return task, later_ms * _COUNTS + min(info.attempt, _COUNTS - 1)
 

@@ -112,7 +112,7 @@ class Job(ExitStack):
 
     def successor(self, *, reset: bool = False) -> Steered:
         self.run.time_out(self.team.new)
-        (self.run.reset if reset else self.run.retry)()
+        (self.run.reset if reset else self.run.unpause)()
         return self.attempt(1 if reset else 2)
 
     def take_over(self, new: Steered, case: str) -> None:
@@ -164,7 +164,6 @@ def test_a_reset_attempt_1_replaces_attempt_2(job: Job) -> None:
     first = job.attempt()
     job.run.time_out(job.team.old)
     first("fail")
-    job.run.pause()
     job.run.unpause()
     old = job.attempt(2)
     assert isinstance(old("hold"), float)

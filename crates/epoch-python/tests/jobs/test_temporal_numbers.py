@@ -90,6 +90,20 @@ def test_the_number_rises_whatever_an_operator_does(temporal: Temporal) -> None:
 
 
 @pytest.mark.slow
+def test_the_number_rises_if_options_change_after_a_time_out(temporal: Temporal) -> None:
+    run = Run(temporal, Plan(QUEUE))
+    attempts = [Started(temporal)]
+    run.time_out(QUEUE)
+    run.unpause()
+    attempts.append(Started(temporal))
+    run.exceed_limit()
+    run.lift_limit()
+    attempts.append(Started(temporal).fail())
+    run.reset()
+    require_rising([*attempts, Started(temporal).complete()], [1, 2, 3, 1])
+
+
+@pytest.mark.slow
 def test_a_standalone_activity_is_a_task(temporal: Temporal) -> None:
     temporal.wait(
         temporal.client.start_activity(
