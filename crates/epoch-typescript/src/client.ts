@@ -1,7 +1,7 @@
 // Connecting to a cluster, and asking it for scopes.
 
 import { acquire } from './acquire.js';
-import { ambientDelivery, deliveryOf, warnIfAttemptMayBeMissing } from './attempts/ambient.js';
+import { ambientDelivery, deliveryOf, refuseLeftoverWork } from './attempts/ambient.js';
 import { Cluster } from './cluster.js';
 import { UsageError } from './errors.js';
 import { Grant } from './grant.js';
@@ -93,7 +93,7 @@ export class Client {
     const delivery = ambient ?? (given && deliveryOf(given));
     if (delivery?.state === 'failed') throw await delivery.refusal(cluster);
     if (delivery) delivery.use(cluster);
-    else warnIfAttemptMayBeMissing();
+    else refuseLeftoverWork();
     const hold = new Hold(cluster, request, delivery);
     await acquire(hold, options);
     if (!ambient || ambientDelivery()?.state === 'running') return hold;

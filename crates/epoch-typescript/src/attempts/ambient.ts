@@ -4,7 +4,7 @@
 // So the attempt applies only until its function, or the block that started the work, has returned.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { warn } from '../warn.js';
+import { UsageError } from '../errors.js';
 import { Delivery } from './delivery.js';
 import { describeAttempt, type TaskAttempt } from './task.js';
 
@@ -26,7 +26,6 @@ const { frames, running } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY]
   frames: new AsyncLocalStorage(),
   running: new Map<string, Delivery>(),
 });
-let hasWarned = false;
 
 /** Runs the job's function. It never rejects. */
 export async function runAttempt<T>(
@@ -54,9 +53,8 @@ export function runWithoutAttempt<T>(work: () => T | PromiseLike<T>): Promise<T>
 
 /** Runs a grant's block. What it leaves running when it returns is no part of the attempt. */
 export async function runBlock<T>(work: () => Promise<T>): Promise<T> {
-  if (!frames.getStore()) return work();
   const delivery = ambientDelivery();
-  if (!delivery) return runWithoutAttempt(work);
+  if (!delivery) return work();
   const frame: Frame = { delivery };
   const result = await frames.run(frame, work);
   frame.hasBlockReturned = true;
@@ -75,14 +73,16 @@ export function deliveryOf(attempt: TaskAttempt): Delivery {
   return running.get(describeAttempt(attempt)) ?? new Delivery(attempt);
 }
 
-/** For a grant without an attempt. A shared queue starts one job's work in the context of the job before it. */
-export function warnIfAttemptMayBeMissing(): void {
+/**
+ * For a grant without an attempt. Work that an attempt has left running may have been given up, and
+ * with a plain grant it could overwrite a later result. Or it is another job, and must not share the intents.
+ */
+export function refuseLeftoverWork(): void {
   const ended = frames.getStore()?.delivery;
-  if (hasWarned || !ended || [...running.values()].every((other) => other === ended)) return;
-  hasWarned = true;
-  warn(
-    `a grant has no attempt, because ${describeAttempt(ended.attempt)} left its work running, beside other attempts. ` +
-      "Behind a shared queue, pool or limiter, read currentAttempt() before the queue, and add it to the grant's " +
-      'options; if the work belongs to no attempt, run it in withAttempt(undefined, ...)',
+  if (!ended) return;
+  throw new UsageError(
+    `this work has outlived ${describeAttempt(ended.attempt)}, or the block that started it, so it gets no grant. ` +
+      "Await it there. Behind a shared queue or limiter, read currentAttempt() first, and add it to the grant's " +
+      'options. If the work belongs to no attempt, run it in withAttempt(undefined, ...)',
   );
 }

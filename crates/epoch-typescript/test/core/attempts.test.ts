@@ -10,10 +10,10 @@ import PQueue from 'p-queue';
 import { type Lease, RAISE_BARRIER } from '../../src/lease.js';
 import { IS_LONG, run, until } from '../support/cluster.js';
 import { Proxy } from '../support/proxy.js';
-import { warningsWith } from '../support/warnings.js';
 import { client, endpoints, lossOf, nodes, program, queued, sessionsOf, stateOf } from './stage.js';
 
 const REPLACED = { name: 'AttemptReplaced', reason: 'ATTEMPT_REPLACED', replacedBy: 3, retryable: false };
+const OUTLIVED = { name: 'UsageError', message: /has outlived attempt 1/ };
 let task = '';
 let scope = '';
 beforeEach(() => {
@@ -129,16 +129,20 @@ describe('withAttempt', () => {
     await assert.rejects(first(() => cannotAsk.withGrant(scope, () => 'done')), /403/);
   });
 
-  test('does not pass to a job that a block starts, before or after the attempt ends', async () => {
-    const { later } = await first(async () => {
+  test('refuses grants to work that outlives its block or its attempt, unless it opts out', async () => {
+    const { later, unrelated } = await first(async () => {
       const next = await client.withGrant(scope, () => ({
-        atOnce: taskOfNewGrant(),
+        atOnce: assert.rejects(taskOfNewGrant, OUTLIVED),
         later: AsyncResource.bind(taskOfNewGrant),
       }));
-      assert.deepEqual([await next.atOnce, await next.later()], [undefined, undefined]);
-      return { later: AsyncResource.bind(taskOfNewGrant) };
+      await Promise.all([next.atOnce, assert.rejects(next.later, OUTLIVED)]);
+      return {
+        later: AsyncResource.bind(taskOfNewGrant),
+        unrelated: AsyncResource.bind(() => withAttempt(undefined, taskOfNewGrant)),
+      };
     });
-    assert.equal(await later(), undefined);
+    await assert.rejects(later, OUTLIVED);
+    assert.equal(await unrelated(), undefined);
   });
 
   test('refuses grants to the work that a failed attempt leaves running', async () => {
@@ -165,7 +169,7 @@ describe('withAttempt', () => {
     await assert.rejects(late, REPLACED);
   });
 
-  test('passes through a shared queue in the options, and warns without them', async () => {
+  test('passes through a shared queue in the options, and is refused without them', async () => {
     const queue = new PQueue({ concurrency: 1 });
     const both = (job: () => unknown) =>
       Promise.all(['a', 'b'].map((name) => withAttempt({ task: name, attempt: 1 }, job)));
@@ -174,9 +178,8 @@ describe('withAttempt', () => {
       const attempt = currentAttempt();
       return queue.add(() => client.withGrant(scope, { ...attempt }, work));
     });
-    assert.deepEqual([tasks, warningsWith('currentAttempt')], [['a', 'b'], 0]);
-    assert.deepEqual(await both(() => queue.add(taskOfNewGrant)), ['a', undefined]);
-    assert.equal(warningsWith('currentAttempt'), 1);
+    assert.deepEqual(tasks, ['a', 'b']);
+    await assert.rejects(both(() => queue.add(taskOfNewGrant)), OUTLIVED);
   });
 });
 
