@@ -39,7 +39,7 @@ class Attempt:
         #: Why the last `ask` could not rule a replacement out.
         self.doubt: BaseException | None = None
         self._clusters: list[Cluster] = []
-        self._intents: dict[str, TaskIntents] = {}
+        self._intents: dict[tuple[str, str], TaskIntents] = {}
         self._has_ended = False
 
     def __str__(self) -> str:
@@ -49,8 +49,8 @@ class Attempt:
         with translated():
             return _native.task_intent(self.task, _settings.text("step", step))
 
-    def tool_intents(self, scope: str) -> TaskIntents:
-        return self._intents.setdefault(scope, TaskIntents(self.intent("tool")))
+    def default_intents(self, kind: str, scope: str) -> TaskIntents:
+        return self._intents.setdefault((kind, scope), TaskIntents(self.intent(kind)))
 
     @contextmanager
     def applied(self) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""Which tool call is the retry of one that got no answer.
+"""Which call to a gateway is the retry of one that got no answer.
 
 A model repeats a call that timed out, and says nothing of that. With the first call's intent id,
 the tool runs only once. But after another write, the same call is a new wish: a replay of
@@ -9,6 +9,7 @@ The retry of a whole task repeats calls too. So under a task, a new call's inten
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import uuid
 from dataclasses import dataclass
@@ -45,7 +46,7 @@ class TaskIntents:
 
 
 class Guesses:
-    """The tool calls of one block."""
+    """The tool calls of one block, or its HTTP requests."""
 
     def __init__(self, of_task: TaskIntents | None) -> None:
         self._of_task = of_task
@@ -60,9 +61,11 @@ class Guesses:
     def begin(self, call: bytes | None, digest: str) -> Sending:
         now = next(self._ticks)
         earlier = self._unanswered.get(call) if call else None
-        if earlier and earlier[-1][0] > max([self._written_at, *self._running]):
-            unanswered_at, intent = earlier.pop()
-            return Sending(call, intent, now, unanswered_at)
+        # Another thread can take the last sending first.
+        with contextlib.suppress(IndexError):
+            if earlier and earlier[-1][0] > max([self._written_at, *self._running]):
+                unanswered_at, intent = earlier.pop()
+                return Sending(call, intent, now, unanswered_at)
         self._running.add(now)
         intent = self._of_task.take(digest) if call and self._of_task else uuid.uuid4().hex
         return Sending(call, intent, now)

@@ -320,3 +320,28 @@ def test_an_unknown_client_is_refused() -> None:
         epochd.Gateway("http://127.0.0.1").fence(requests)
     with pytest.raises(epochd.UsageError, match="MCPToolset"):
         epochd.fence_tools([])
+
+
+def test_a_tasks_retry_does_not_repeat_its_posts(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    api, job = stage.api(), new_job()
+    epochd.Gateway(url := stage.gateway(api.url)).fence(http.client)
+    stage.take_mails()
+    for number, names in enumerate([["ada", "ada", "bob"], ["bob", "ada", "eve", "ada", "ada"]], 1):
+        with client.grant(job, task=job, attempt=number):
+            for name in names:
+                http.post(f"{url}/mail", name)
+            http.wait(http.client.delete(f"{url}/draft"))
+            assert "Idempotency-Key" not in api.seen[-1]
+    assert stage.take_mails() == ["ada", "ada", "bob", "eve", "ada"]
+
+    with client.grant(new_job(), task=job, attempt=2):
+        http.post(f"{url}/mail")
+        assert api.seen[-1]["Idempotency-Key"] != api.seen[0]["Idempotency-Key"]
+        # A request that was not done must not count: the next attempt may succeed at once.
+        assert [http.post(f"{url}/digest").status_code for _ in range(2)] == [401, 401]
+        assert api.seen[-1]["Idempotency-Key"] == api.seen[-2]["Idempotency-Key"]
+        http.post(f"{url}/own", headers={"Idempotency-Key": "own"})
+        assert api.seen[-1]["Idempotency-Key"] == "own"
+    assert stage.take_mails() == ["ada"]

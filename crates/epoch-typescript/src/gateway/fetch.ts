@@ -7,14 +7,13 @@ import { nowMs, pause } from '../clock.js';
 import { CallInFlight } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { PAUSE_MS, refused, WAIT_MS } from './call.js';
+import { type Hop, sendWithIntent } from './request-intents.js';
 import { HAS_GRANT, headersFor, parseUrl, refusalOf, startOfBody } from './wire.js';
 
 const REDIRECTS_MAX = 20;
 const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
 const BODY_HEADER = /^content-(encoding|language|length|location|type)$/;
 const ORIGIN_HEADER = /^(authorization|cookie|host|proxy-authorization|epoch-.*)$/;
-
-type Hop = Omit<RequestInit, 'headers'> & { method: string; headers: Record<string, string> };
 
 export async function fetchUnder(
   lease: Lease | undefined,
@@ -32,7 +31,7 @@ export async function fetchUnder(
   for (let count = 0; count <= REDIRECTS_MAX; count++) {
     // From here on `send` follows, so no other site can lead back to the gateway under the grant.
     if (url.origin !== origin) return redirected(await send(url.href, without(ORIGIN_HEADER, hop)));
-    const response = withLocation(await sendHop(lease, send, url, hop));
+    const response = withLocation(await sendWithIntent(lease, url, hop, (keyed) => sendHop(lease, send, url, keyed)));
     const { status } = response;
     const location = response.headers.get('location');
     if (location === null || !REDIRECT_STATUSES.includes(status) || request.redirect === 'manual') {

@@ -12,7 +12,8 @@ export type Outcome = 'written' | 'read' | 'replayed' | 'refused' | 'failed' | '
 
 interface Intent {
   readonly id: string;
-  readonly server: object;
+  /** An MCP client, or a gateway's origin. */
+  readonly server: object | string;
   /** The hash of the tool and its arguments. A call with the caller's own intent id has none. */
   readonly digest: string | undefined;
   /** New calls that began after this one went unanswered, and may have written. */
@@ -35,7 +36,7 @@ export class UnansweredIntents {
   constructor(private readonly ids: IntentIds = RANDOM_IDS) {}
 
   /** The attempt has the intent of an equal call that got no answer, or else a new one. */
-  begin(server: object, digest: string | undefined): Attempt {
+  begin(server: object | string, digest: string | undefined): Attempt {
     const unanswered = [...this.#intents];
     const equal = unanswered.filter((other) => other.server === server && other.digest === digest);
     const retried = equal.find((other) => !other.isRunning && other.laterCalls.size === 0);

@@ -83,7 +83,7 @@ export class ToolFence {
   async #sendWithIntent(lease: Lease, message: Message, rest: unknown[]): Promise<unknown> {
     const { name = '', arguments: args, _meta } = message.params ?? {};
     const hasOwnIntent = _meta?.['epochd/intent'] !== undefined;
-    const unanswered = unansweredOf.get(lease) ?? new UnansweredIntents(intentIdsOf(lease));
+    const unanswered = unansweredOf.get(lease) ?? new UnansweredIntents(intentIdsOf(lease, 'tool'));
     unansweredOf.set(lease, unanswered);
     const attempt = unanswered.begin(this, hasOwnIntent ? undefined : digestOf(name, args));
     const named = hasOwnIntent ? message : withMeta(message, [['intent', attempt.intent.id]]);

@@ -242,3 +242,37 @@ test('a wrong address or option is named', async () => {
   for (const wrong of ['', 'localhost:1', undefined]) assert.throws(() => new Gateway(wrong as string), UsageError);
   assert.throws(() => new Gateway(url, { prefix: '' } as object), /no option "prefix"/);
 });
+
+test("a task's retry does not repeat its POSTs, and sets states again", async () => {
+  for (const [index, bodies] of ['aab', 'baeaa'].entries()) {
+    await client.withGrant(job, { task: job, attempt: index + 1 }, async (g) => {
+      for (const body of bodies) await mail.bind(g).fetch('/', post(body));
+      await mail.bind(g).fetch('/', { method: 'PUT', body: '.' });
+    });
+  }
+  assert.equal(seen.map(({ line }) => line.at(-1)).join(''), 'aab.ea.');
+});
+
+test("a task's default key differs by scope, and a request that was not done keeps it", async () => {
+  for (const scope of [job, newJob()]) {
+    await client.withGrant(scope, { task: job, attempt: 1 }, async (g) => {
+      for (const key of [undefined, undefined, 'own']) await mail.bind(g).fetch('/429', post('a', key));
+    });
+  }
+  const [first, again, own, ofOtherScope] = seen.map(({ headers }) => headers['idempotency-key']);
+  assert.deepEqual([again, own], [first, 'own']);
+  assert.notEqual(ofOtherScope, first);
+});
+
+test('under a task, a POST that is repeated after a time-out gets the replay', async () => {
+  await client.withGrant(job, { task: job, attempt: 1 }, async (g) => {
+    const bound = afterRefusal(url).bind(g);
+    const abort = new AbortController();
+    const sent = bound.fetch('/hang', { ...post('a'), signal: abort.signal });
+    await until(() => seen.length);
+    abort.abort();
+    await assert.rejects(sent);
+    assert.ok((await bound.fetch('/hang', post('a'))).headers.has('idempotent-replayed'));
+  });
+  assert.deepEqual(lines(), ['POST /hang a']);
+});

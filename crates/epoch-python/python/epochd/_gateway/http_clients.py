@@ -17,6 +17,7 @@ from .._drivers import kinds_of
 from .._errors import CallInFlight, UsageError
 from .._supported import require_parts
 from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, refused
+from .http_intent import RequestIntent
 from .http_wire import headers_for, origin_of, refusal_of
 from .source import Source, lease_from
 
@@ -125,17 +126,30 @@ def _view_class(kind: type) -> type:
 class _Hop:
     """One request to a gateway, which is sent again while its first attempt is in flight."""
 
-    def __init__(self, source: Source, request: Any, is_body_kept: bool) -> None:
+    def __init__(self, source: Source, request: Any, body: bytes | None) -> None:
+        """`body` is None if it is streamed, and so cannot be sent again."""
         self._lease, self._request, self._url = lease_from(source), request, str(request.url)
-        is_repeatable = is_body_kept and "idempotency-key" in request.headers
+        self._intent = RequestIntent(self._lease, request, body)
+        #: The answer to the latest sending.
+        self.response: Any = None
+        has_key = "idempotency-key" in request.headers or bool(self._intent.headers)
+        is_repeatable = body is not None and has_key
         self._deadline = time.monotonic() + (BARRIER_WAIT_SECONDS if is_repeatable else 0)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        self._intent.end(self.response)
 
     @contextlib.contextmanager
     def credentials(self) -> Iterator[None]:
+        self.response = None
         request, own = self._request, self._request.headers
         request.headers = own.copy()
         try:
             request.headers.update(headers_for(self._lease, request.method, self._url))
+            request.headers.update(self._intent.headers)
             yield
         finally:
             request.headers = own
@@ -154,20 +168,22 @@ def _httpx_hop(origins: Origins, request: Any) -> _Hop | None:
     if source is None or _FOREIGN in request.extensions:
         request.extensions = {**request.extensions, _FOREIGN: True}
         return None
-    return _Hop(source, request, type(request.stream).__name__ == "ByteStream")
+    is_kept = type(request.stream).__name__ == "ByteStream"
+    return _Hop(source, request, b"".join(request.stream) if is_kept else None)
 
 
 def _send_httpx(origins: Origins, send: Any, request: Any) -> Any:
     if (hop := _httpx_hop(origins, request)) is None:
         return send(request)
-    while True:
-        with hop.credentials():
-            response = send(request)
-        if "epoch-reason" not in response.headers:
-            return response
-        with contextlib.closing(response):
-            hop.raise_unless_repeated(response, response.read())
-        time.sleep(BARRIER_PAUSE_SECONDS)
+    with hop:
+        while True:
+            with hop.credentials():
+                response = hop.response = send(request)
+            if "epoch-reason" not in response.headers:
+                return response
+            with contextlib.closing(response):
+                hop.raise_unless_repeated(response, response.read())
+            time.sleep(BARRIER_PAUSE_SECONDS)
 
 
 async def _send_httpx_async(origins: Origins, send: Any, request: Any) -> Any:
@@ -175,16 +191,17 @@ async def _send_httpx_async(origins: Origins, send: Any, request: Any) -> Any:
 
     if (hop := _httpx_hop(origins, request)) is None:
         return await send(request)
-    while True:
-        with hop.credentials():
-            response = await send(request)
-        if "epoch-reason" not in response.headers:
-            return response
-        try:
-            hop.raise_unless_repeated(response, await response.aread())
-        finally:
-            await response.aclose()
-        await anyio.sleep(BARRIER_PAUSE_SECONDS)
+    with hop:
+        while True:
+            with hop.credentials():
+                response = hop.response = await send(request)
+            if "epoch-reason" not in response.headers:
+                return response
+            try:
+                hop.raise_unless_repeated(response, await response.aread())
+            finally:
+                await response.aclose()
+            await anyio.sleep(BARRIER_PAUSE_SECONDS)
 
 
 class _RequestsAdapter:
@@ -204,13 +221,16 @@ class _RequestsAdapter:
             request.hooks = {**request.hooks, _FOREIGN: []}
             return self._inner.send(request, **options)
         sent = request.copy()
-        hop = _Hop(source, sent, sent.body is None or isinstance(sent.body, (bytes, str)))
-        while True:
-            with hop.credentials():
-                response = self._inner.send(sent, **options)
-            # Digest auth answers a challenge through these two.
-            response.request, response.connection = request, self
-            if "epoch-reason" not in response.headers:
-                return response
-            hop.raise_unless_repeated(response, response.content)
-            time.sleep(BARRIER_PAUSE_SECONDS)
+        body = b"" if sent.body is None else sent.body
+        body = body.encode() if isinstance(body, str) else body
+        hop = _Hop(source, sent, body if isinstance(body, bytes) else None)
+        with hop:
+            while True:
+                with hop.credentials():
+                    response = hop.response = self._inner.send(sent, **options)
+                # Digest auth answers a challenge through these two.
+                response.request, response.connection = request, self
+                if "epoch-reason" not in response.headers:
+                    return response
+                hop.raise_unless_repeated(response, response.content)
+                time.sleep(BARRIER_PAUSE_SECONDS)
