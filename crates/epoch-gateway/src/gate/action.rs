@@ -75,6 +75,8 @@ pub(crate) enum Passed<A> {
         answer: A,
         /// The scope's revision. `None` if the ledger has not stored this outcome.
         revision: Option<u64>,
+        /// The answer says that the call had no effect, so its intent is still unused.
+        is_not_done: bool,
     },
     /// The intent was done before, so nothing was sent. `outcome` is the stored answer.
     Replay { outcome: Vec<u8>, revision: u64 },

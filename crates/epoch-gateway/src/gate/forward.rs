@@ -106,6 +106,7 @@ impl Gate {
             }
         };
         counter!("epoch_gateway_writes_total", "result" => result).increment(1);
+        let is_not_done = matches!(outcome, Outcome::NotDone);
         let finished = self.finish(call, outcome.clone()).await;
         let revision = finished.unwrap_or_else(|error| {
             let error = error_chain(&error);
@@ -119,6 +120,7 @@ impl Gate {
         Ok(Passed::Answered {
             answer: answer?,
             revision,
+            is_not_done,
         })
     }
 

@@ -62,7 +62,9 @@ pub(crate) fn refused(refusal: &Refusal) -> Answer {
 
 pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
     let (mut answer, revision) = match passed {
-        Passed::Answered { answer, revision } => (answer, revision),
+        Passed::Answered {
+            answer, revision, ..
+        } => (answer, revision),
         Passed::Replay { outcome, revision } => {
             let mut answer = decode(&outcome).unwrap_or_else(|| omitted(StatusCode::OK));
             set(answer.headers_mut(), "idempotent-replayed", true);

@@ -41,7 +41,8 @@ pub(super) async fn pass<T: Transport>(
         Ok(Passed::Answered {
             answer: Response::Message(response),
             revision,
-        }) => result::answered(&response, revision),
+            is_not_done,
+        }) => result::answered(&response, revision, is_not_done),
         Ok(Passed::Answered { answer, .. }) => return answer,
         Ok(Passed::Replay { outcome, revision }) => result::replayed(&outcome, revision),
         Ok(Passed::Barrier(receipt)) => result::receipt(&receipt),
@@ -155,7 +156,10 @@ mod tests {
                 panic!("{response} is rejected");
             };
             let expected = Some(text_at(response.as_bytes(), part).unwrap());
-            assert_eq!(text_at(&result::answered(&answer, None), part), expected);
+            assert_eq!(
+                text_at(&result::answered(&answer, None, !is_done), part),
+                expected
+            );
             match (outcome, is_done) {
                 (Outcome::Done(stored), true) => {
                     let replay = result::replayed(&stored, 1);

@@ -46,8 +46,12 @@ fn annotated(response: &[u8], keys: &[(&str, Value)]) -> Vec<u8> {
     annotate().unwrap_or_else(|| response.to_vec())
 }
 
-pub(super) fn answered(response: &[u8], revision: Option<u64>) -> Vec<u8> {
-    annotated(response, &[("revision", revision.into())])
+pub(super) fn answered(response: &[u8], revision: Option<u64>, is_not_done: bool) -> Vec<u8> {
+    let keys = [
+        ("revision", revision.into()),
+        ("not-done", is_not_done.then_some(true).into()),
+    ];
+    annotated(response, &keys)
 }
 
 pub(super) fn encode(response: &[u8]) -> Vec<u8> {
