@@ -85,7 +85,15 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
     let Transition { batch, events, .. } = *step;
     // A new wait has the same outcome as its retry, but comes with an event.
     let began_wait = step.outcomes.contains(&Outcome::Waiting) && !events.is_empty();
-    if began_wait || !step.outcomes.iter().all(is_no_op) {
+    // Even a repeated change of permissions cancels the forbidden waits that an earlier entry has left.
+    let is_leftover = |event: &StateEvent| match event {
+        StateEvent::WaitEnded { scope, session, .. } => {
+            !step.before.session_may_acquire(*session, scope)
+        }
+        _ => false,
+    };
+    let ended_leftovers = !events.is_empty() && events.iter().all(is_leftover);
+    if began_wait || ended_leftovers || !step.outcomes.iter().all(is_no_op) {
         return Ok(());
     }
     ensure!(events.is_empty(), "{batch:?} caused {events:?}");
