@@ -219,3 +219,17 @@ async def test_the_retry_of_a_task_repeats_no_tool_call(
         assert await mails_of(job, 1, "ada?", "ada", "bob", "ada") == ["ada", "bob", "ada"]
         assert await mails_of(job, 2, "bob", "ada", "ada", "eve", "ada") == ["eve", "ada"]
         assert await mails_of(f"{job}/next", 1, "ada") == ["ada"]
+
+
+@in_event_loop
+async def test_a_call_that_was_not_done_does_not_count_for_the_retry(
+    client: epochd.Client, stage: Stage
+) -> None:
+    job, server = new_job(), stage.tools("stdio", "--not-done=isError")
+    async with epochd.fence_tools(python_client("mcp", server)) as mail:
+        async with client.grant(job, task=job, attempt=1):
+            assert (await mail.call_tool("send", {"to": "busy"})).is_error
+            await mail.call_tool("send", {"to": "busy"})
+        async with client.grant(job, task=job, attempt=2):
+            await mail.call_tool("send", {"to": "busy"})
+    assert stage.take_mails() == ["busy"]

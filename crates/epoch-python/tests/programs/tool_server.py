@@ -13,6 +13,9 @@ library, outbox, *listener = sys.argv[1:]
 
 def send(to: str) -> str:
     """Sends a mail."""
+    if to == "busy" and not os.path.exists(f"{outbox}.tried"):
+        os.mkdir(f"{outbox}.tried")
+        raise RuntimeError("try again")
     with open(outbox, "a") as file:
         print(to, file=file)
     if to == "crash":

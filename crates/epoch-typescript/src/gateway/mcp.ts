@@ -130,6 +130,7 @@ function outcomeOf(result: unknown): Outcome {
   const meta = membersOf(membersOf(result)._meta);
   if (meta['epochd/reason'] !== undefined) return 'refused';
   if (meta['epochd/replayed']) return 'replayed';
+  if (meta['epochd/not-done']) return 'read';
   if (meta['epochd/revision'] !== undefined) return 'written';
   return taskIdOf(result) === undefined ? 'read' : 'unanswered';
 }

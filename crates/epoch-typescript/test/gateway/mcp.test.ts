@@ -47,6 +47,7 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
   if (to === 'ask' && !params.inputResponses) {
     return { resultType: 'input_required', inputRequests: { ok: { method: 'elicitation/create', params: QUESTION } } };
   }
+  if (to === 'busy' && !mayAnswer) return { content: [], isError: true };
   if (to && to !== 'invalid') outbox.push(to);
   if (to === 'slow') await until(() => mayAnswer);
   return params.task ? { task: { ...task, status: 'working' } } : { content: SENT, structuredContent: { to } };
@@ -337,6 +338,17 @@ test("a task's retry gets replays for its tool calls, and equal calls of one att
   await send(job, 2, ['bob', 'ada', 'eve', 'ada', 'ada']);
   await send(newJob(), 1, ['bob']);
   assert.deepEqual(outbox, ['ada', 'ada', 'bob', 'eve', 'ada', 'bob']);
+});
+
+test("a tool call that was not done does not count for the task's retry", async (t) => {
+  const { send } = await newClient(t, `${await startGateway(`${server}/mcp`, '--mcp', '--not-done=isError')}/mcp`);
+  await client.withGrant(job, { task: job, attempt: 1 }, async () => {
+    assert.equal((await send({ to: 'busy' })).isError, true);
+    mayAnswer = true;
+    await send({ to: 'busy' });
+  });
+  await client.withGrant(job, { task: job, attempt: 2 }, () => send({ to: 'busy' }));
+  assert.deepEqual(outbox, ['busy']);
 });
 
 test('a retry that meets the call of a replaced attempt in flight gets its result', async (t) => {

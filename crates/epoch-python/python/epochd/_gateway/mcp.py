@@ -124,7 +124,8 @@ async def _send_with_intent(
         else:
             guesses.answered(sending, has_written=True)
         raise
-    is_write = _meta_of(result).get("epochd/revision") is not None
+    marks = _meta_of(result)
+    is_write = marks.get("epochd/revision") is not None and not marks.get("epochd/not-done")
     if _refusal_of(result) is not None:
         guesses.refused(sending)
     elif is_write or is_replay(result) or getattr(result, "task_id", None):
