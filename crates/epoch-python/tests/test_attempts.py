@@ -137,8 +137,10 @@ async def test_every_way_to_take_a_grant_has_its_attempt(client: epochd.Client, 
     async with epochd.attempt(task, " 2\n"):
         assert plain(task) == await asyncio.to_thread(plain, task) == (task, 2)
         assert named(task, 7) == (f"named/{task}", 7)
-        with epochd.connect(task=f"client/{task}", attempt=4):
-            assert plain(task) == (f"client/{task}", 4)
+    with epochd.connect(task=f"client/{task}", attempt=4):
+        assert plain(task) == (f"client/{task}", 4)
+        async with epochd.attempt(task, 2):
+            assert plain(task) == (task, 2)
     assert plain(task) == (None, None)
 
 
@@ -202,6 +204,39 @@ def test_a_context_that_outlives_its_job_lends_the_attempt_to_nobody(
     with pytest.raises(epochd.UsageError, match="which has ended"):
         consumer.run(epochd.fenced(scope)(lambda: None))
     consumer.run(epochd.fenced(scope, task=task, attempt=1)(lambda: None))
+
+
+@pytest.mark.parametrize("place", ["before", "inside"])
+def test_a_transaction_that_outlives_its_job_stores_nothing(
+    client: epochd.Client, database_url: str, scope: str, task: str, place: str
+) -> None:
+    with psycopg.connect(database_url) as db:
+        with pytest.raises(epochd.GrantLost, match="has outlived"), ExitStack() as leftover:
+            with epochd.attempt(task, 1):
+                write = leftover.enter_context(client.grant(scope)).transaction(db, intent="save")
+                if place == "inside":
+                    leftover.enter_context(write)
+            if place == "before":
+                leftover.enter_context(write)
+        with client.grant(scope) as g, g.transaction(db, intent="save") as admission:
+            assert not admission.replayed
+
+
+@in_event_loop
+async def test_an_async_block_that_outlives_its_job_is_stopped(
+    client: epochd.Client, scope: str, task: str
+) -> None:
+    async def hang() -> None:
+        async with client.grant(scope):
+            holds.set()
+            await asyncio.Event().wait()
+
+    holds = asyncio.Event()
+    async with epochd.attempt(task, 1):
+        leftover = asyncio.create_task(hang())
+        await holds.wait()
+    with pytest.raises(epochd.GrantLost, match="has outlived"):
+        await asyncio.wait_for(leftover, PATIENCE)
 
 
 def test_only_its_own_attempt_continues_with_a_kept_grant(

@@ -53,7 +53,7 @@ def test_the_scope_is_kept_until_the_admitted_transaction_ends(
         g.check()
     getattr(db, ending)()
     until(lambda: holder_of(scope) is None)
-    assert g._lease.loss_while_kept() is None
+    assert g._lease.commit_veto() is None
 
 
 def test_workers_that_commit_after_their_block_lose_no_update(
@@ -121,10 +121,10 @@ def test_a_loss_while_the_scope_is_kept_is_reported(
     client: epochd.Client, scope: str, db: Connection, caplog: pytest.LogCaptureFixture
 ) -> None:
     g = admitted(client, scope, db)
-    assert g._lease.loss_while_kept() is None
+    assert g._lease.commit_veto() is None
     revoke(g)
     until(lambda: "lost before its transaction ended" in caplog.text)
-    assert "revoked" in str(g._lease.loss_while_kept())
+    assert "revoked" in str(g._lease.commit_veto())
 
 
 @pytest.mark.skipif(not IS_LONG, reason="takes a minute")

@@ -101,7 +101,7 @@ def test_a_session_does_not_commit_if_the_scope_was_lost_while_it_was_kept(
                 g.admit(session)
                 session.execute(sqlalchemy.text(insert("report", report_id, "lost")))
             revoke(g)
-            until(g._lease.loss_while_kept)
+            until(g._lease.commit_veto)
             with pytest.raises(epochd.GrantLost):
                 session.commit()
         connection.rollback()

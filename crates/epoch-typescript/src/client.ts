@@ -92,11 +92,11 @@ export class Client {
     const given = request.attempt ?? this.#settings.attempt;
     const delivery = ambient ?? (given && deliveryOf(given));
     if (delivery?.state === 'failed') throw await delivery.refusal(cluster);
-    if (delivery) delivery.use(cluster);
-    else refuseLeftoverWork();
+    if (!request.attempt && !ambient) refuseLeftoverWork();
+    delivery?.use(cluster);
     const hold = new Hold(cluster, request, delivery);
     await acquire(hold, options);
-    if (!ambient || ambientDelivery()?.state === 'running') return hold;
+    if (!ambient || ambientDelivery()?.state === 'running') return hold.handOut();
     // The attempt did not wait for this grant. It is for the next job, or for work that was given up.
     await hold.end('before it was handed out');
     return this.#take(scope, options);

@@ -22,6 +22,7 @@ export class Hold implements Lease {
   readonly signal: AbortSignal;
   callInDoubt: CallInDoubt | undefined;
   isUnaware = false;
+  abandonment: GrantLost | undefined;
   /** Whether a call has thrown what the block's end would. Throwing it twice gives a `SuppressedError`. */
   hasThrown = false;
   /** Settles when the scope is free, or is left to its TTL. */
@@ -96,13 +97,27 @@ export class Hold implements Lease {
   }
 
   realLoss(): GrantLost | undefined {
-    return this.#refusal ?? (this.isUnaware ? undefined : this.#session.loss());
+    return this.#refusal ?? this.abandonment ?? (this.isUnaware ? undefined : this.#session.loss());
   }
 
   lose(cause: GrantLost): void {
     if (cause !== this.#release) this.#refusal ??= cause;
     // An SDK may swallow a gateway's refusal.
     this.hasThrown ||= !('gateway' in cause.detail);
+    this.#review();
+  }
+
+  /** From now on, the attempt's end is a loss. */
+  handOut(): this {
+    this.#delivery?.holds.add(this);
+    if (this.#delivery && this.#delivery.state !== 'running') this.abandon();
+    return this;
+  }
+
+  /** The scope stays held until the block ends, since its work still runs. */
+  abandon(): void {
+    const message = `the grant of ${JSON.stringify(this.scope)} has outlived its attempt; await its work in the job`;
+    this.abandonment = this.realLoss() ?? new GrantLost(message, { scope: this.scope, epoch: this.epoch });
     this.#review();
   }
 
@@ -134,6 +149,7 @@ export class Hold implements Lease {
   /** Returns when the scope is free, or is kept for a transaction. */
   async end(when: string): Promise<void> {
     const scope = JSON.stringify(this.scope);
+    this.#delivery?.holds.delete(this);
     if (!this.#release) {
       const detail = { scope: this.scope, epoch: this.epoch };
       this.#release = new GrantLost(`the grant of ${scope} was released ${when}; take a new grant`, detail);

@@ -19,6 +19,8 @@ export interface Lease {
   callInDoubt: CallInDoubt | undefined;
   /** For tests of a late writer: only a guard's refusal and the block's end count as a loss. */
   isUnaware: boolean;
+  /** The loss of a grant that has outlived its attempt. Even an admitted transaction must not commit then. */
+  readonly abandonment?: GrantLost | undefined;
 
   /** The newest certificate, also after a loss. */
   certificate(): string;

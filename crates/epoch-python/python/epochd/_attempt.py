@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Callable
 
 from . import _native, _settings
 from ._calls import awaitable, can_wait
@@ -41,6 +42,9 @@ class Attempt:
         self._clusters: list[Cluster] = []
         self._intents: dict[tuple[str, str], TaskIntents] = {}
         self._has_ended = False
+        #: Whether the grants that outlast the job are lost, and what tells each held one so.
+        self._is_abandoned = False
+        self._held: set[Callable[[], None]] = set()
 
     def __str__(self) -> str:
         return f"attempt {self.number} of the task {self.task!r}"
@@ -66,6 +70,20 @@ class Attempt:
             self._has_ended = True
             # Not ContextVar.reset, which fails where a framework leaves the block in another task.
             _ambient.set(outer)
+
+    def abandon_grants(self) -> None:
+        """The job system is about to get an outcome, which a later write would contradict."""
+        self._is_abandoned = True
+        for abandon in self._held.copy():
+            abandon()
+
+    def watch(self, abandon: Callable[[], None]) -> None:
+        self._held.add(abandon)
+        if self._is_abandoned:
+            abandon()
+
+    def unwatch(self, abandon: Callable[[], None]) -> None:
+        self._held.discard(abandon)
 
     def begin_grant(self, cluster: Cluster) -> None:
         """Raises if the attempt may take no more grants. `ask` includes `cluster` from now on."""
@@ -146,6 +164,7 @@ class AttemptBlock:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         self._applied.__exit__(None, None, None)
+        self._attempt.abandon_grants()
         if _is_outcome(error):
             self._attempt.ask()
             self._raise_verdict(error)
@@ -157,6 +176,7 @@ class AttemptBlock:
         self, _kind: object, error: BaseException | None, _traceback: object
     ) -> None:
         self._applied.__exit__(None, None, None)
+        self._attempt.abandon_grants()
         if _is_outcome(error):
             await self._attempt.ask_async()
             self._raise_verdict(error)
@@ -182,9 +202,10 @@ def attempt(task: str, attempt: int | str) -> AttemptBlock:
     return AttemptBlock(task, attempt)
 
 
-def attempt_of_grant(given: Attempt | None) -> Attempt | None:
+def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt | None:
     """A grant that names a running job's attempt counts for that job, also from a plain thread."""
     ambient = _ambient.get()
+    given = own if ambient else own or of_client
     if given is None or (ambient and ambient.key == given.key and not ambient._has_ended):
         return ambient
     return _running.get(given.key, given)

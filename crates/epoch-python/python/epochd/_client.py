@@ -49,7 +49,7 @@ def connect(
     `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each
     call to the cluster, retries included. With a `pin`, SQLite writes and bundle imports accept
     only that cluster's keys. `guard_schema` is where the PostgreSQL guard is installed.
-    `task` and `attempt` apply to all its grants, for a process that runs one job.
+    `task` and `attempt` are the default of its grants, for a process that runs one job.
     """
     if token is not None and token_file is not None:
         raise UsageError("give token= or token_file=, not both")
@@ -110,7 +110,7 @@ class Client(ClientRecords):
 
         With `task` and `attempt`, the grants of that task's lower attempts end at once. If a higher
         attempt has come, or takes this grant, the block raises `AttemptReplaced`. They default to
-        the client's, else to those of the enclosing `epochd.attempt`.
+        those of the enclosing `epochd.attempt` or activity, else to the client's.
 
         If a transaction that the block admitted is open at its end, the scope stays held until
         that transaction ends. Meanwhile the same thread or task gets the same grant again.
@@ -126,10 +126,10 @@ class Client(ClientRecords):
             signatures=_settings.whole("signatures", signatures, 1, _SIGNATURES_MAX),
             proof=bool(proof),
         )
-        given = given_attempt(task, attempt) or self._attempt
+        given = given_attempt(task, attempt)
 
         def new_lease() -> Lease:
-            return Lease(self._open_cluster(), arguments, attempt_of_grant(given))
+            return Lease(self._open_cluster(), arguments, attempt_of_grant(given, self._attempt))
 
         return Hold(new_lease, _targets(barriers))
 

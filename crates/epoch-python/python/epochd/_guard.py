@@ -67,6 +67,8 @@ class Guard(ABC):
                 if not self.driver.is_rollback_requested():
                     self._require_unmarked()
                     has_ended_early = not await self._is_intact()
+                    if self.lease.outlived is not None and not has_ended_early:
+                        raise self.lease.outlived
                     commits = True
         if has_ended_early:
             await self._require_committed()
@@ -99,7 +101,7 @@ class Guard(ABC):
         """A successor that got the scope before the commit could read what is about to change."""
         self.lease.transactions.add(admitted)
         await self.driver.notify_end(self.lease.on_transaction_end)
-        await self.driver.veto_commit(self.lease.loss_while_kept)
+        await self.driver.veto_commit(self.lease.commit_veto)
 
     async def finish(self, intent: str, outcome: bytes) -> None:
         await self._require_transaction()

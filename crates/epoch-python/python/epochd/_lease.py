@@ -77,6 +77,8 @@ class Lease:
         )
         #: How many blocks of `Grant.transaction` have committed.
         self.commits = 0
+        #: The loss of a grant whose block has outlived its attempt.
+        self.outlived: GrantLost | None = None
         self.granted = Reply()
         #: The cluster has taken the grant, or the lease has ended.
         self.lost = Reply()
@@ -139,6 +141,19 @@ class Lease:
                 # It ends a daemon thread without a traceback.
                 raise SystemExit from None
             raise
+        if self.attempt is not None:
+            self.attempt.watch(self._outlive)
+
+    def _outlive(self) -> None:
+        """The scope stays held until the block ends, since its work still runs."""
+        if self._is_ended or self.is_inherited:
+            return
+        self.outlived = self.real_loss() or GrantLost(
+            f"the grant of {self.arguments.scope!r} has outlived {self.attempt}; wait for its "
+            "thread or asyncio task in the job"
+        )
+        self.lose(self.outlived)
+        self.lost.settle()
 
     @property
     def barriers(self) -> list[object]:
@@ -249,9 +264,9 @@ class Lease:
         """As `loss`, but a release does not count."""
         return self._session.loss()
 
-    def loss_while_kept(self) -> GrantLost | None:
-        """Why the grant was lost after the block's end, while it was kept for a transaction."""
-        return self.real_loss() if self._was_kept and not self.is_inherited else None
+    def commit_veto(self) -> GrantLost | None:
+        """A loss that stops an admitted transaction: after the block's end, or the attempt's."""
+        return self.real_loss() if self._was_kept and not self.is_inherited else self.outlived
 
     def check(self) -> None:
         loss = self.loss()
@@ -327,6 +342,8 @@ class Lease:
         if self._has_left:
             return
         self._has_left = True
+        if self.attempt is not None:
+            self.attempt.unwatch(self._outlive)
         self._announce_loss()
         if not self._has_session:
             self._finish()

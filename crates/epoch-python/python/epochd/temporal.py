@@ -92,7 +92,8 @@ class _Inbound(worker.ActivityInboundInterceptor):
             return await self.next.execute_activity(dataclasses.replace(input, fn=run))
         with _silent_if_replaced(attempt, started), attempt.applied():
             try:
-                return await self.next.execute_activity(input)
+                with _abandoning_grants(attempt):
+                    return await self.next.execute_activity(input)
             finally:
                 await attempt.ask_async()
 
@@ -101,9 +102,29 @@ def _run_in_process(attempt: Attempt, started: float, run: Callable[..., Any], *
     """Temporal copies the context to a pool's threads, but not to its processes."""
     with _silent_if_replaced(attempt, started), attempt.applied():
         try:
-            return run(*args)
+            with _abandoning_grants(attempt):
+                return run(*args)
         finally:
             attempt.ask()
+
+
+@contextmanager
+def _abandoning_grants(attempt: Attempt) -> Iterator[None]:
+    try:
+        yield
+    except BaseException as error:
+        if not _completes_later(error):
+            attempt.abandon_grants()
+        raise
+    attempt.abandon_grants()
+
+
+def _completes_later(error: BaseException) -> bool:
+    """Such an activity goes on in the background. The SDK does not export the error's class."""
+    try:
+        activity.raise_complete_async()
+    except BaseException as sample:
+        return isinstance(error, type(sample))
 
 
 @contextmanager

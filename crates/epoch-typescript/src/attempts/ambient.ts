@@ -27,20 +27,21 @@ const { frames, running } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY]
   running: new Map<string, Delivery>(),
 });
 
-/** Runs the job's function. It never rejects. */
+/** Runs the job's function. It never rejects. After an error that `goesOn` accepts, the attempt has not ended. */
 export async function runAttempt<T>(
   delivery: Delivery,
   work: () => T | PromiseLike<T>,
+  goesOn?: (error: unknown) => boolean,
 ): Promise<PromiseSettledResult<T>> {
   const key = describeAttempt(delivery.attempt);
   if (!running.has(key)) running.set(key, delivery);
   try {
     // A query builder starts only when it is awaited, so that must happen in the context too.
     const value = await frames.run({ delivery }, async () => await work());
-    delivery.state = 'returned';
+    delivery.end('returned');
     return { status: 'fulfilled', value };
   } catch (reason) {
-    delivery.state = 'failed';
+    if (!goesOn?.(reason)) delivery.end('failed');
     return { status: 'rejected', reason };
   } finally {
     if (running.get(key) === delivery) running.delete(key);
@@ -74,7 +75,7 @@ export function deliveryOf(attempt: TaskAttempt): Delivery {
 }
 
 /**
- * For a grant without an attempt. Work that an attempt has left running may have been given up, and
+ * For a grant without its own attempt. Work that an attempt has left running may have been given up, and
  * with a plain grant it could overwrite a later result. Or it is another job, and must not share the intents.
  */
 export function refuseLeftoverWork(): void {

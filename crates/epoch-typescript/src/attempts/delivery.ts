@@ -12,8 +12,16 @@ export class Delivery {
   #replacedBy: number | undefined;
   /** Those that were asked for a grant. */
   readonly #clusters = new Set<Cluster>();
+  /** The grants that were handed out, and whose blocks have not ended. */
+  readonly holds = new Set<{ abandon(): void }>();
 
   constructor(readonly attempt: TaskAttempt) {}
+
+  /** The job system is about to get an outcome, which a later write would contradict. */
+  end(state: 'returned' | 'failed'): void {
+    this.state = state;
+    for (const hold of this.holds) hold.abandon();
+  }
 
   use(cluster: Cluster): void {
     this.#clusters.add(cluster);

@@ -43,6 +43,7 @@ export async function transaction<D extends Database, T>(
     watch.isConfirmed = true;
     const result = await runInside({ lease, db, place, watch }, () => driver.lend(loan, block));
     await requireNotAborted(driver.query, place);
+    if (lease.abandonment) throw lease.abandonment;
     return result;
   });
   // If the connection closes, postgres.js fails the transaction while the block still runs.

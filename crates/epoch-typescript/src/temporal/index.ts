@@ -8,11 +8,13 @@ import { runAttempt, runWithoutAttempt } from '../attempts/ambient.js';
 import { Delivery } from '../attempts/delivery.js';
 import { checkAttempt, type TaskAttempt, taskName } from '../attempts/task.js';
 import { nowMs, wallMs } from '../clock.js';
-import { UsageError } from '../errors.js';
+import { Unavailable, UsageError } from '../errors.js';
 import { keepThreadReady } from '../keepalive/index.js';
 
 /** A number's last three digits are Temporal's own count. */
 const COUNTS = 1000;
+/** An earlier time is a back-off that Temporal has added to 1970. */
+const SCHEDULED_MS_MIN = Date.UTC(2000, 0);
 
 // The worker first calls the interceptor when an activity has arrived, which is too late for this.
 keepThreadReady();
@@ -44,12 +46,10 @@ async function execute({ info, log }: Context, activity: () => Promise<unknown>)
   if (info.isLocal) return runWithoutAttempt(activity);
   const startMs = nowMs();
   const delivery = new Delivery(attemptOf(info));
-  const outcome = await runAttempt(delivery, activity);
   // Such an activity goes on in the background, and reports its outcome by itself.
-  if (outcome.status === 'rejected' && outcome.reason instanceof CompleteAsyncError) {
-    delivery.state = 'running';
-    throw outcome.reason;
-  }
+  const goesOn = (error: unknown) => error instanceof CompleteAsyncError;
+  const outcome = await runAttempt(delivery, activity, goesOn);
+  if (outcome.status === 'rejected' && goesOn(outcome.reason)) throw outcome.reason;
   let objection: string | undefined;
   try {
     await delivery.refresh();
@@ -72,6 +72,13 @@ function attemptOf(info: Info): TaskAttempt {
   if (!namespace || !runId || attemptMs === undefined) {
     throw new UsageError(
       "the activity's info lacks its namespace, its run id or its attempt's time; upgrade @temporalio/worker",
+    );
+  }
+  // Python uses the server's start time instead. This SDK hides that, and the worker's clock could outrank a retry.
+  if (attemptMs < SCHEDULED_MS_MIN) {
+    throw new Unavailable(
+      'Temporal has dated this attempt to 1970, so it cannot be ordered and was not run; the next retry will run. ' +
+        'To avoid this, pause an activity before you change its options',
     );
   }
   const firstMs = info.scheduledTimestampMs;

@@ -159,6 +159,13 @@ describe('withAttempt', () => {
     await assert.rejects(late, REPLACED);
   });
 
+  test("outranks the client's attempt, also for leftover work", async () => {
+    await using own = connect({ endpoints, task: scope, attempt: 1 });
+    const taskOfGrant = () => own.withGrant(scope, (g) => g.task);
+    assert.deepEqual([await first(taskOfGrant), await taskOfGrant()], [task, scope]);
+    await assert.rejects(await first(() => AsyncResource.bind(taskOfGrant)), OUTLIVED);
+  });
+
   test('refuses them too if a replaced attempt has returned', async () => {
     let late = taskOfNewGrant;
     const replaced = first(() => {
@@ -204,6 +211,11 @@ describe('fenceActivities', () => {
     assert.equal(await execute(currentAttempt, { isLocal: true }), undefined);
   });
 
+  test('does not run an attempt that is dated to 1970', async () => {
+    const undated = execute(() => assert.fail(), { currentAttemptScheduledTimestampMs: 1000, attempt: 2 });
+    await assert.rejects(undated, { message: /1970/, retryable: true });
+  });
+
   test('if it cannot ask, reports only before the first time-out', async () => {
     const activity = () => cannotAsk.withGrant(scope, () => 'done');
     assert.equal(await execute(activity), 'done');
@@ -213,8 +225,9 @@ describe('fenceActivities', () => {
 
   test('keeps the attempt for work that completes the activity later', async () => {
     let background = taskOfNewGrant;
-    const activity = () => {
-      background = AsyncResource.bind(background);
+    const activity = async () => {
+      const held = await client.grant(scope);
+      background = AsyncResource.bind(() => held.putRecord('').then(() => held.release()).then(taskOfNewGrant));
       throw new CompleteAsyncError();
     };
     await assert.rejects(execute(activity), CompleteAsyncError);

@@ -13,6 +13,8 @@ import { type JobSystem, WorkerProcess } from './stories.js';
 
 const HOUR_S = 3600;
 const SCHEDULE_ACTIVITY = 1;
+/** After a change of options, attempt 2 fails before its activity runs. */
+const SECOND_COUNTS = { reset: 1, 'time-out': 2, 'change of options': 3 };
 const namespace = 'default';
 const seconds = (count: number) => ({ seconds: Long.fromNumber(count) });
 
@@ -51,7 +53,7 @@ export async function scheduleReport(id: string, taskQueue: string, { timeoutS =
   return { pending, result };
 }
 
-export async function temporal(redelivery: 'time-out' | 'reset'): Promise<JobSystem> {
+export async function temporal(redelivery: keyof typeof SECOND_COUNTS): Promise<JobSystem> {
   const workers = await WorkerProcess.pair('temporal', { TEMPORAL_ADDRESS: address });
   const resets = redelivery === 'reset';
   const submit = async (id: string) => {
@@ -60,6 +62,8 @@ export async function temporal(redelivery: 'time-out' | 'reset'): Promise<JobSys
     const target = { namespace, execution: { workflowId: id }, id: '1' };
     const redeliver = async () => {
       await until(async () => (await pending())?.attempt === 2);
+      // Without the pause, the change of options ends the back-off, and dates the retry to 1970.
+      if (redelivery !== 'change of options') await service.pauseActivity(target);
       // B must not time out too, however slow this machine is.
       await service.updateActivityOptions({
         ...target,
@@ -67,8 +71,9 @@ export async function temporal(redelivery: 'time-out' | 'reset'): Promise<JobSys
         updateMask: { paths: ['start_to_close_timeout'] },
       });
       if (resets) await service.resetActivity(target);
+      if (redelivery === 'time-out') await service.unpauseActivity(target);
     };
     return { redeliver, result };
   };
-  return { ...workers, secondCount: resets ? 1 : 2, submit };
+  return { ...workers, secondCount: SECOND_COUNTS[redelivery], submit };
 }

@@ -25,6 +25,10 @@ for (const [name, open] of Object.entries(SYSTEMS)) {
   });
 }
 
+test('Temporal retries an attempt that it has dated to 1970', async (t) => {
+  await stuckAttempt(t, await temporal('change of options'));
+});
+
 test("the manual's BullMQ worker writes once, even if its job runs again", async () => {
   await start(process.execPath, ['examples/bullmq_worker.js'], { REDIS_URL });
   const { id, stored } = subject();
