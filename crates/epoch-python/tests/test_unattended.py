@@ -282,6 +282,10 @@ def test_a_stored_guard_of_step_6_upgrades_whole(servers: Servers) -> None:
     assert stored[0] and stored[1]
     for step in STEPS[6:]:
         server.sql(step.read_text(), "test")
+    # The one change: the old default of intents_per_scope becomes unlimited.
+    (config,) = stored[3]
+    at = config.index(10_000)
+    stored[3] = [(*config[:at], 2**63 - 1, *config[at + 1 :])]
     assert [server.sql(table, "test") for table in tables] == stored
     # A dump is a copy, whichever step it was made at.
     assert "may lack fences" in str(server.sql("SELECT epoch_guard.problems()", "test"))
