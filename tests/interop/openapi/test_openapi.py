@@ -108,8 +108,8 @@ def work(node):
     grant = node("EpochService_Acquire", {"metadata": "m"}, scope="7", request_id=1, **in_a)
     held = {"scope": "7", "epoch": grant["epoch"], **in_a}
     node("EpochService_Certify", **held)
-    node("RecordService_Put", value="-_8", ttl="1h", **held)
-    node("RecordListService_List", prefix="7")
+    node("RecordService_Put", {"ttl": "1h"}, value="-_8", **held)
+    node("RecordListService_List", {"prefix": "7"})
     node("RecordService_Get", scope="7")
     node("RecordService_Delete", **held)
     node("EpochService_Get", scope="7")
