@@ -72,6 +72,6 @@ export async function clusterSize(nodes: Nodes): Promise<Size> {
   rmSync(file);
   const { bytes, sessions, records } = JSON.parse(status) as Record<'bytes' | 'sessions' | 'records', number>;
   const metrics = await nodes.metrics();
-  const gauge = (name: string) => Number(new RegExp(`^${name} (.+)`, 'm').exec(metrics)?.[1] ?? assert.fail(name));
+  const gauge = (name: string) => Number(new RegExp(`^${name}\\S* (.+)`, 'm').exec(metrics)?.[1] ?? assert.fail(name));
   return { rows: sessions + records + gauge('epochd_scope_rows') + gauge('epochd_tasks_remembered'), bytes };
 }
