@@ -77,6 +77,16 @@ statements! {
             )
         )";
 
+    // The intent that is about to be looked up, and as many others as the next sweep deletes.
+    EXPIRE_EARLY = "UPDATE main.epoch_intent
+        SET recorded_at_ms = -(SELECT intent_age_ms FROM main.epoch_retention) WHERE rowid IN (
+            SELECT rowid FROM main.epoch_intent WHERE scope = :scope AND intent = :intent
+            UNION ALL SELECT * FROM (
+                SELECT rowid FROM main.epoch_intent WHERE scope = :scope ORDER BY revision LIMIT 64
+            )
+        ) AND +recorded_at_ms <= :cutoff
+        AND (SELECT chosen_intent_age_ms FROM main.epoch_retention) IS NULL";
+
     // Its triggers do the work.
     SWEEP = "UPDATE main.epoch_retention SET swept_at_ms = :now";
 
@@ -90,7 +100,7 @@ statements! {
     SET_INTENT_AGE = "UPDATE main.epoch_retention SET chosen_intent_age_ms = :age";
 
     DEMAND_INTENT_AGE = "UPDATE main.epoch_retention SET chosen_intent_age_ms = :age
-        WHERE coalesce(chosen_intent_age_ms, 0) < :age";
+        WHERE intent_age_ms < :age";
 
     ADD_PREFIX = "INSERT INTO main.epoch_prefix (prefix) SELECT :prefix
         WHERE NOT EXISTS (SELECT 1 FROM main.epoch_prefix WHERE prefix = :prefix)";

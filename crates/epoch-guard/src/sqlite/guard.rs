@@ -148,6 +148,7 @@ impl SqliteGuard {
         let row = fence::read(&transaction, scope)?;
         #[cfg(feature = "planted-bugs")]
         let row = early.unwrap_or(Ok(row))?;
+        intents::expire_early(&transaction, write, self.settings.intent_age_ms_max)?;
         let recorded = match write.intent {
             Some(intent) => intents::read(&transaction, scope, &intent.id, write.now_ms)?,
             None => None,

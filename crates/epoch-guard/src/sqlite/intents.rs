@@ -5,7 +5,7 @@ use rusqlite::{Connection, named_params};
 
 use super::error::GuardError;
 use super::request::{Admitted, Write};
-use super::settings::INTENTS_PER_SCOPE_MAX;
+use super::settings::{INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX};
 use super::statement::{execute, query_row, stored_ms};
 use crate::sqlite_format as sql;
 
@@ -58,4 +58,22 @@ pub(super) fn expire_excess(
     }
     let params = named_params! {":scope": scope.as_str(), ":kept": kept_max};
     execute(connection, "expire old intents", sql::EXPIRE_EXCESS, params).map(drop)
+}
+
+/// Applies a guard's own, shorter lifetime to the write's scope. Other scopes may belong to writers
+/// that rely on the default.
+pub(super) fn expire_early(
+    connection: &Connection,
+    write: &Write<'_>,
+    age_ms: u64,
+) -> Result<(), GuardError> {
+    if age_ms >= INTENT_AGE_MS_MAX {
+        return Ok(());
+    }
+    let params = named_params! {
+        ":scope": write.scope.as_str(),
+        ":intent": write.intent.map(|intent| intent.id.as_str()),
+        ":cutoff": stored_ms(write.now_ms.saturating_sub(age_ms)),
+    };
+    execute(connection, "expire old intents", sql::EXPIRE_EARLY, params).map(drop)
 }

@@ -185,7 +185,7 @@ fn commit_unless_early(
     }
 }
 
-/// Stores a guard's own lifetime, so that no other writer's sweep ends its intents early.
+/// Lengthens the file's lifetime to a guard's own, so that no other writer's sweep ends its intents early.
 pub(super) fn demand_intent_age(connection: &Connection, age_ms: u64) -> Result<(), GuardError> {
     if age_ms == INTENT_AGE_MS_MAX {
         return Ok(());

@@ -37,10 +37,24 @@ fn an_intent_is_replayed_for_exactly_its_lifetime() {
 }
 
 #[test]
-fn a_guards_own_lifetime_becomes_the_files_unless_a_longer_one_is_set() {
+fn a_guards_short_lifetime_spares_other_writers_scopes() {
+    let mut jobs = Jobs::keeping();
+    jobs.db = TestDatabase::with(|settings| settings.intent_age_ms_max = PERIOD_MS);
+    let (own, others) = (jobs.job("own"), jobs.job("others"));
+    jobs.write(&own, "also").unwrap();
+    assert!(jobs.write(&own, "done").unwrap().replayed);
+    jobs.wait(PERIOD_MS);
+    assert!(!jobs.write(&own, "done").unwrap().replayed);
+    assert_eq!(jobs.db.numbers("SELECT intents FROM epoch_fence"), [1, 1]);
+    jobs.db.guard = TestDatabase::new().guard;
+    assert!(jobs.write(&others, "done").unwrap().replayed);
+}
+
+#[test]
+fn a_guards_own_lifetime_only_lengthens_the_files() {
     let mut db = TestDatabase::with(|settings| settings.intent_age_ms_max = PERIOD_MS);
     for (set, expected) in [
-        (None, PERIOD),
+        (None, Duration::from_millis(sql::INTENT_AGE_MS_MAX)),
         (Some(PERIOD * 2), PERIOD * 2),
         (Some(PERIOD / 2), PERIOD),
     ] {
