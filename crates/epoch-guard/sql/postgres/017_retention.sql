@@ -249,11 +249,6 @@ BEGIN
     IF name = 'outcome_bytes' THEN
         value := pg_size_bytes(regexp_replace(value, '([km])i?b?$', E'\\1B', 'i'));
     ELSIF name = 'intent_age' THEN
-        -- The table's constraint allows 0, and a guard from before step 17 may have it.
-        IF value::interval < '1 second'
-            AND value::interval <> (SELECT c.intent_age FROM epoch_guard.config c) THEN
-            RAISE check_violation;
-        END IF;
         PERFORM epoch_guard.reschedule_sweep();
     ELSIF name = 'intents_per_scope' AND lower(value) = 'unlimited' THEN
         value := epoch_guard.unlimited();
@@ -1458,7 +1453,7 @@ CREATE OR REPLACE VIEW epoch_guard.settings AS
         ('signatures', signatures::text, 'a number from 1 to 9'),
         ('skew', skew::text, 'a duration of up to a day'),
         ('max_future', max_future::text, 'a duration of up to 366 days'),
-        ('intent_age', intent_age::text, 'a duration from 1 second to 100 years'),
+        ('intent_age', intent_age::text, 'a duration of up to 100 years'),
         ('intents_per_scope', coalesce(nullif(intents_per_scope, epoch_guard.unlimited())::text, 'unlimited'),
             'a number from 1, or unlimited'),
         ('outcome_bytes', outcome_bytes::text, 'a size, such as 65536 or 64kB'),

@@ -27,7 +27,7 @@ async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
         ("forget r/x --after 99d", 0, "r/x after 99d"),
         ("forget r/x --off", 2, "would go on"),
         ("install --set intents_per_scope=5", 0, "twice"),
-        ("install --set intent_age=0", 2, "from 1 second"),
+        ("install --set intent_age=0", 0, "for only 00:00:00"),
         ("install --set intent_age=30", 0, "for only 00:00:30"),
         ("install --set intent_age=1s", 0, "intent_age=00:00:01"),
         ("forget r/ --after 1s", 0, "r/ after 1s"),
