@@ -4,6 +4,7 @@
 import assert from 'node:assert/strict';
 import { cpSync, rmSync } from 'node:fs';
 import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { type Nodes, until } from '../support/cluster.js';
 import { ADMITTED } from './bare-writes.js';
 import { shiftableClock } from './growth/clock.js';
@@ -13,6 +14,8 @@ import { LONG_RUN, Site, wholeSetting } from './site.js';
 
 const SCOPE = 'jobs/late';
 const NODES = [1, 2, 3];
+/** A gateway asks the cluster about certificates from this soon after its start. That answer would hide the floor's. */
+const CLUSTER_ASKED_MS = 31_000;
 const periodSeconds = wholeSetting('EPOCHD_PERIOD_SECONDS', 24);
 const jobsPerSecond = wholeSetting('EPOCHD_JOBS_PER_SECOND', 20);
 const period = `${periodSeconds}s`;
@@ -26,6 +29,7 @@ test('one-time jobs through ten retention periods', LONG_RUN, async (t) => {
     await nodes.epochctl('guard', 'install', `--database=${store.address}`, `--set=intent_age=${period}`);
     await nodes.epochctl('guard', 'forget', `--database=${store.address}`, 'jobs/', `--after=${period}`);
   }
+  await sleep(CLUSTER_ASKED_MS);
   const old = await takeAndWrite(nodes, guards);
   const heldAtMs = Date.now();
   await copyDisks(nodes, 'node', 'saved');
