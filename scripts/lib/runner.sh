@@ -41,6 +41,9 @@ start_runner() {
     trap 'exit 143' TERM HUP
     # Many systems start with 1,024, and some tests open more connections.
     ulimit -Sn "$(ulimit -Hn)"
+    # Many container images set the first. Each Python process would then compile all its imports.
+    unset PYTHONDONTWRITEBYTECODE
+    export PYTHONPYCACHEPREFIX=$scratch/bytecode
 }
 
 runs_alone() {

@@ -177,7 +177,7 @@ def test_schemathesis_finds_nothing(node, tmp_path):
     variables = {
         "SCHEMATHESIS_HOOKS": "hooks",
         "PYTHONPATH": str(HERE),
-        "PYTHONDONTWRITEBYTECODE": "1",
+        "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
         "SESSION_ID": session,
     }
     subprocess.run(command, env=variables, cwd=tmp_path, check=True)

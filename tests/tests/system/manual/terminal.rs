@@ -130,7 +130,7 @@ fn shell(ports: &Ports) -> Result<Command> {
         .env("PIP_NO_INDEX", "1")
         // Most pages need no Python.
         .envs(installed("python/wheels").map(|wheels| ("PIP_FIND_LINKS", wheels)))
-        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .envs(std::env::var("PYTHONPYCACHEPREFIX").map(|cache| ("PYTHONPYCACHEPREFIX", cache)))
         .stdin(Stdio::null())
         .process_group(0);
     Ok(shell)
