@@ -38,6 +38,8 @@ class Api(ThreadingHTTPServer):
         self.outbox = outbox
         self.seen: list[Message] = []
         self.may_answer = threading.Event()
+        #: The statuses with which the next requests are turned away.
+        self.rejections: list[int] = []
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -47,6 +49,9 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         path, _, query = self.path.partition("?")
         self.server.seen.append(self.headers)
+        if self.server.rejections:
+            self.send_error(self.server.rejections.pop(0))
+            return
         if path == "/mail" and body:
             with self.server.outbox.open("a") as outbox:
                 outbox.write(f"{json.loads(body)['to']}\n")

@@ -14,7 +14,7 @@ from . import _native, _settings
 from ._calls import awaitable, can_wait
 from ._cluster import Cluster
 from ._errors import AttemptReplaced, GrantLost, Refused, Unavailable, UsageError, translated
-from ._guesses import TaskIntents
+from ._guesses import Guesses, TaskIntents
 from ._reply import Reply
 
 #: How long a block's end waits to learn whether it was replaced. It outlasts a leader election.
@@ -40,7 +40,7 @@ class Attempt:
         #: Why the last `ask` could not rule a replacement out.
         self.doubt: BaseException | None = None
         self._clusters: list[Cluster] = []
-        self._intents: dict[tuple[str, str], TaskIntents] = {}
+        self._guesses: dict[tuple[str, str], Guesses] = {}
         self._has_ended = False
         #: Whether the grants that outlast the job are lost, and what tells each held one so.
         self._is_abandoned = False
@@ -53,8 +53,8 @@ class Attempt:
         with translated():
             return _native.task_intent(self.task, _settings.text("step", step))
 
-    def default_intents(self, kind: str, scope: str) -> TaskIntents:
-        return self._intents.setdefault((kind, scope), TaskIntents(self.intent(kind)))
+    def guesses(self, kind: str, scope: str) -> Guesses:
+        return self._guesses.setdefault((kind, scope), Guesses(TaskIntents(self.intent(kind))))
 
     @contextmanager
     def applied(self) -> Iterator[None]:

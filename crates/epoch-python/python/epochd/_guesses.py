@@ -5,14 +5,22 @@ the tool runs only once. But after another write, the same call is a new wish: a
 `scale(3)` after `scale(0)` would report 3 and leave 0.
 
 The retry of a whole task repeats calls too. So under a task, a new call's intent id is not random.
+And no id may be skipped, or the task's retry would run the call under it. If it is unknown whether
+a call has used its id, the next equal call borrows it. A replay shows that it was used, and that
+call is then sent again with the next id.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import operator
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Literal
+
+#: The ends of a call that do not show whether it has used its intent id.
+UnclearEnd = Literal["failed", "unanswered"]
 
 
 @dataclass(frozen=True)
@@ -25,6 +33,12 @@ class Sending:
     begun_at: int
     #: For a retry, when the first sending went unanswered.
     unanswered_at: int | None = None
+    #: For a borrowed intent id, how the earlier call ended.
+    borrowed_from: UnclearEnd | None = None
+
+    def owns_replay(self, *, is_failure: bool) -> bool:
+        """If not, the replay is that of the call whose id it has borrowed."""
+        return self.borrowed_from is None or (self.borrowed_from == "failed" and not is_failure)
 
 
 class TaskIntents:
@@ -46,13 +60,15 @@ class TaskIntents:
 
 
 class Guesses:
-    """The tool calls of one block, or its HTTP requests."""
+    """The tool calls or the HTTP requests of one block, or of one attempt in one scope."""
 
     def __init__(self, of_task: TaskIntents | None) -> None:
         self._of_task = of_task
         self._ticks = itertools.count()
-        #: For each call, when its sendings went unanswered, and their intent ids.
-        self._unanswered: dict[bytes, list[tuple[int, str]]] = {}
+        #: For each call, its sendings without an answer, and since when.
+        self._unanswered: dict[bytes, list[tuple[int, Sending]]] = {}
+        #: For each call, the intent ids that it can borrow.
+        self._unclear: dict[bytes | None, dict[str, UnclearEnd]] = {}
         #: When the new calls began that are still running. Each may turn out to be a write.
         self._running: set[int] = set()
         #: When the latest call began that has written, or that may have.
@@ -61,12 +77,17 @@ class Guesses:
     def begin(self, call: bytes | None, digest: str) -> Sending:
         now = next(self._ticks)
         earlier = self._unanswered.get(call) if call else None
+        unclear = self._unclear.get(call, {})
         # Another thread can take the last sending first.
         with contextlib.suppress(IndexError):
             if earlier and earlier[-1][0] > max([self._written_at, *self._running]):
-                unanswered_at, intent = earlier.pop()
-                return Sending(call, intent, now, unanswered_at)
+                unanswered_at, first = earlier.pop()
+                unclear.pop(first.intent, None)
+                return replace(first, begun_at=now, unanswered_at=unanswered_at)
         self._running.add(now)
+        for intent in sorted(unclear):
+            if end := unclear.pop(intent, None):
+                return Sending(call, intent, now, borrowed_from=end)
         intent = self._of_task.take(digest) if call and self._of_task else uuid.uuid4().hex
         return Sending(call, intent, now)
 
@@ -74,6 +95,11 @@ class Guesses:
         if has_written:
             self._written_at = max(self._written_at, sending.begun_at)
         self._running.discard(sending.begun_at)
+
+    def ended_unclearly(self, sending: Sending, end: UnclearEnd, *, has_written: bool) -> None:
+        self.answered(sending, has_written=has_written)
+        if self._of_task and sending.call is not None:
+            self._unclear.setdefault(sending.call, {})[sending.intent] = end
 
     def had_no_effect(self, sending: Sending) -> None:
         """Such a call must not count, since another attempt of the task may not make it."""
@@ -83,15 +109,20 @@ class Guesses:
 
     def refused(self, sending: Sending) -> None:
         """The refusal of a retry is no answer to the first sending, which may still run."""
-        if sending.unanswered_at is None:
-            self.had_no_effect(sending)
-        else:
+        if sending.unanswered_at is not None:
             self.unanswered(sending)
+        elif sending.borrowed_from:
+            self.ended_unclearly(sending, sending.borrowed_from, has_written=False)
+        else:
+            self.had_no_effect(sending)
 
     def unanswered(self, sending: Sending) -> None:
         since = sending.unanswered_at
-        self.answered(sending, has_written=since is None)
+        self.ended_unclearly(sending, "unanswered", has_written=since is None)
+        if sending.borrowed_from == "failed":
+            # A replayed failure may now be its own.
+            sending = replace(sending, borrowed_from=None)
         if sending.call is not None:
             earlier = self._unanswered.setdefault(sending.call, [])
-            earlier.append((next(self._ticks) if since is None else since, sending.intent))
-            earlier.sort()
+            earlier.append((next(self._ticks) if since is None else since, sending))
+            earlier.sort(key=operator.itemgetter(0))

@@ -68,13 +68,9 @@ class Lease:
         self.earlier = Transactions()
         #: The call to a gateway that has ended this block's writes.
         self.call_in_doubt: CallInDoubt | None = None
-        self.guesses = Guesses(
-            attempt.default_intents("tool", arguments.scope) if attempt else None
-        )
+        self.guesses = attempt.guesses("tool", arguments.scope) if attempt else Guesses(None)
         #: HTTP requests get a default intent only under a task.
-        self.request_guesses = (
-            Guesses(attempt.default_intents("post", arguments.scope)) if attempt else None
-        )
+        self.request_guesses = attempt.guesses("post", arguments.scope) if attempt else None
         #: How many blocks of `Grant.transaction` have committed.
         self.commits = 0
         #: The loss of a grant whose block has outlived its attempt.

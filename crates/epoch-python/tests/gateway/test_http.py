@@ -12,7 +12,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 import httpx
@@ -345,3 +345,48 @@ def test_a_tasks_retry_does_not_repeat_its_posts(
         http.post(f"{url}/own", headers={"Idempotency-Key": "own"})
         assert api.seen[-1]["Idempotency-Key"] == "own"
     assert stage.take_mails() == ["ada"]
+
+
+def test_a_post_that_succeeded_after_an_error_is_not_repeated_by_the_retry(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    api = stage.api()
+    url = stage.gateway(api.url, "--proof", "--not-done=302,400,503")
+    epochd.Gateway(url).fence(http.client)
+    # The last two count as done.
+    for status in [503, 302, 400, 303, 409]:
+        job, api.rejections = new_job(), [status]
+        for number, mails in [(1, ["bob", "ada"]), (2, [])]:
+            with client.grant(job, proof=True, task=job, attempt=number):
+                if http.post(f"{url}/mail").status_code == status:
+                    http.post(f"{url}/mail", "bob")
+                    http.post(f"{url}/mail")
+            assert stage.take_mails() == mails, status
+
+
+@pytest.mark.parametrize(
+    ("calls", "mails"),
+    [("?a b a", "ba"), ("a? a", "a"), ("a? b a", "aba"), ("a? b ?a a", "aba")],
+)
+def test_an_unanswered_post_leaves_no_intent_for_the_retry_to_use(
+    client: epochd.Client, stage: Stage, calls: str, mails: str
+) -> None:
+    """Of `?a` the request is lost, and of `a?` the answer. Each call has a block of its own."""
+
+    class Lossy(httpx.HTTPTransport):
+        def handle_request(self, request: httpx.Request) -> httpx.Response:
+            if not call.startswith("?"):
+                response = super().handle_request(request)
+                if not call.endswith("?"):
+                    return response
+                response.read()
+            raise httpx.ReadTimeout("lost")
+
+    job, url = new_job(), stage.gateway(stage.api().url)
+    with epochd.Gateway(url).fence(httpx.Client(transport=Lossy(), timeout=PATIENCE)) as http:
+        for number, story in enumerate([calls, "a"], 1):
+            with epochd.attempt(job, number):
+                for call in story.split():
+                    with suppress(httpx.ReadTimeout), client.grant(job):
+                        http.post(f"{url}/mail", json={"to": call.strip("?")})
+    assert stage.take_mails() == list(mails)

@@ -233,3 +233,24 @@ async def test_a_call_that_was_not_done_does_not_count_for_the_retry(
         async with client.grant(job, task=job, attempt=2):
             await mail.call_tool("send", {"to": "busy"})
     assert stage.take_mails() == ["busy"]
+
+
+@in_event_loop
+async def test_a_call_that_succeeded_after_an_error_is_not_repeated_by_the_retry(
+    client: epochd.Client, stage: Stage
+) -> None:
+    from mcp import MCPError
+
+    server = stage.tools("stdio", "--proof", "--not-done=-32050,-32000")
+    async with epochd.fence_tools(python_client("mcp", server)) as mail:
+        # Listed; listed, and like a closed connection; not done by default; done.
+        for code in ["-32050", "-32000", "-32042", "-32603"]:
+            job = new_job()
+            for number, mails in [(1, ["bob", code]), (2, [])]:
+                async with client.grant(job, proof=True, task=job, attempt=number):
+                    try:
+                        await mail.call_tool("send", {"to": code})
+                    except MCPError:
+                        await mail.call_tool("send", {"to": "bob"})
+                        await mail.call_tool("send", {"to": code})
+                assert stage.take_mails() == mails

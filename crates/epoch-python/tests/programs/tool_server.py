@@ -7,6 +7,7 @@ import time
 from typing import Any
 
 import uvicorn
+from mcp import MCPError
 
 library, outbox, *listener = sys.argv[1:]
 
@@ -16,6 +17,9 @@ def send(to: str) -> str:
     if to == "busy" and not os.path.exists(f"{outbox}.tried"):
         os.mkdir(f"{outbox}.tried")
         raise RuntimeError("try again")
+    if to.startswith("-32") and not os.path.exists(f"{outbox}{to}"):
+        os.mkdir(f"{outbox}{to}")
+        raise MCPError(int(to), "try again")
     with open(outbox, "a") as file:
         print(to, file=file)
     if to == "crash":

@@ -1,8 +1,9 @@
 // The intent ids of calls for which the caller gives none.
 
 import { randomUUID } from 'node:crypto';
-import { type TaskAttempt, taskIntent } from '../attempts/task.js';
-import type { Lease } from '../lease.js';
+import { taskIntent } from '../attempts/task.js';
+
+export type CallKind = 'tool' | 'post';
 
 export interface IntentIds {
   /** `digest` is the hash of the tool and its arguments, or of the request. */
@@ -13,23 +14,17 @@ export interface IntentIds {
 
 export const RANDOM_IDS: IntentIds = { take: () => randomUUID(), giveBack: () => undefined };
 
-/** Each entry is a scope and an id. All grants of an attempt count together. */
-const takenBy = new WeakMap<TaskAttempt, Set<string>>();
-
 /** Under a task, the n-th equal write in a scope has the same id in each attempt. So a retry gets replays. */
-export function intentIdsOf({ attempt, scope }: Lease, kind: 'tool' | 'post'): IntentIds {
-  if (!attempt) return RANDOM_IDS;
-  const taken = takenBy.get(attempt) ?? new Set<string>();
-  takenBy.set(attempt, taken);
-  const entry = (id: string) => `${scope}\n${id}`;
+export function taskIds(task: string, kind: CallKind): IntentIds {
+  const taken = new Set<string>();
   return {
     take(digest) {
-      const stem = taskIntent(attempt.task, `${kind}:${digest}:`);
+      const stem = taskIntent(task, `${kind}:${digest}:`);
       let count = 1;
-      while (taken.has(entry(`${stem}${count}`))) count++;
-      taken.add(entry(`${stem}${count}`));
+      while (taken.has(`${stem}${count}`)) count++;
+      taken.add(`${stem}${count}`);
       return `${stem}${count}`;
     },
-    giveBack: (id) => void taken.delete(entry(id)),
+    giveBack: (id) => void taken.delete(id),
   };
 }

@@ -7,9 +7,8 @@ import { randomUUID } from 'node:crypto';
 import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { credentials, membersOf, refused, repeatBarrier, unreachable } from './call.js';
-import { intentIdsOf } from './intent-ids.js';
-import { digestOf, type Outcome, UnansweredIntents } from './intents.js';
-import { reportReplay } from './replays.js';
+import { digestOf, intentsOf, type Outcome, ownsReplay } from './intents.js';
+import { isReplayedError, reportReplay } from './replays.js';
 import { ANY_RESULT, isAnswer, methodsFor, outageOf, requestOf } from './sdks.js';
 import type { Message, SdkClient, Send } from './sdks.js';
 
@@ -17,8 +16,6 @@ import type { Message, SdkClient, Send } from './sdks.js';
 const PROOF_URL = 'https://mcp.invalid/';
 /** JSON-RPC's invalid request, unknown method and invalid parameters. */
 const NOT_RUN_CODES = [-32600, -32601, -32602];
-/** For all clients together, since two of them can reach one server. */
-const unansweredOf = new WeakMap<Lease, UnansweredIntents>();
 
 /** One for each client. All its views share it. */
 export class ToolFence {
@@ -41,7 +38,7 @@ export class ToolFence {
       if (message.method === 'tools/call') return this.#callTool(choose(), message, rest);
       const result = await this.#request(message, ...rest);
       const lease = endsTask(message, result) ? choose() : undefined;
-      if (lease) unansweredOf.get(lease)?.endTask(this, message.params?.taskId);
+      if (lease) intentsOf(lease, 'tool').endTask(this, message.params?.taskId);
       return result;
     }, this.#makeTools);
   }
@@ -83,18 +80,18 @@ export class ToolFence {
   async #sendWithIntent(lease: Lease, message: Message, rest: unknown[]): Promise<unknown> {
     const { name = '', arguments: args, _meta } = message.params ?? {};
     const hasOwnIntent = _meta?.['epochd/intent'] !== undefined;
-    const unanswered = unansweredOf.get(lease) ?? new UnansweredIntents(intentIdsOf(lease, 'tool'));
-    unansweredOf.set(lease, unanswered);
+    const unanswered = intentsOf(lease, 'tool');
     const attempt = unanswered.begin(this, hasOwnIntent ? undefined : digestOf(name, args));
     const named = hasOwnIntent ? message : withMeta(message, [['intent', attempt.intent.id]]);
     try {
       const result = await this.#send(lease, named, rest);
       unanswered.end(attempt, outcomeOf(result), taskIdOf(result));
-      return result;
+      if (outcomeOf(result) !== 'replayed' || ownsReplay(attempt, 'success')) return result;
     } catch (error) {
       unanswered.end(attempt, outcomeOfError(error));
-      throw error;
+      if (!isReplayedError(error) || ownsReplay(attempt, 'failure')) throw error;
     }
+    return this.#sendWithIntent(lease, message, rest);
   }
 
   async #send(lease: Lease, message: Message, rest: unknown[]): Promise<unknown> {
@@ -136,8 +133,9 @@ function outcomeOf(result: unknown): Outcome {
 }
 
 function outcomeOfError(error: unknown): Outcome {
+  if (isReplayedError(error)) return 'replayed';
   if (!isAnswer(error)) return 'unanswered';
-  return NOT_RUN_CODES.includes(Number(membersOf(error).code)) ? 'read' : 'failed';
+  return NOT_RUN_CODES.includes(Number(membersOf(error).code)) ? 'invalid' : 'failed';
 }
 
 function taskIdOf(result: unknown): unknown {

@@ -17,6 +17,11 @@ export interface VercelTool {
 
 const onReplay = new AsyncLocalStorage<() => void>();
 
+/** A JSON-RPC error has no `_meta`, so the notice is its only mark. */
+export function isReplayedError(error: unknown): boolean {
+  return error instanceof Error && error.message.endsWith(NOTICE);
+}
+
 /** Tells the tool whose `execute` made this request. */
 export function reportReplay(): void {
   onReplay.getStore()?.();

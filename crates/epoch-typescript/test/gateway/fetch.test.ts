@@ -3,6 +3,7 @@ import { AsyncResource } from 'node:async_hooks';
 import type { IncomingHttpHeaders } from 'node:http';
 import { beforeEach, test } from 'node:test';
 import { CallInDoubt, CallInFlight, CertificateInvalid, NotForwarded, Superseded, UsageError } from 'epochd';
+import { withAttempt } from 'epochd';
 import { Gateway } from 'epochd/gateway';
 import OpenAI from 'openai';
 import { until } from '../support/cluster.js';
@@ -12,6 +13,8 @@ import { runQueued } from './queue.js';
 import { client, cluster, newJob, serve, startGateway } from './stage.js';
 
 let seen: { line: string; headers: IncomingHttpHeaders }[] = [];
+/** The statuses with which the next requests are turned away. */
+let rejections: number[] = [];
 let mayAnswer = false;
 let job = '';
 const lines = () => seen.map(({ line }) => line);
@@ -19,6 +22,8 @@ const lines = () => seen.map(({ line }) => line);
 /** A mail API. It also has `/fail`, `/hang`, `/loop`, and `/307?URL` for each status of a redirect. */
 const startApi = () =>
   serve(async ({ method = '', url = '', headers }, body, response) => {
+    const rejection = rejections.shift();
+    if (rejection) return void response.writeHead(rejection).end();
     const [path = '', ...query] = url.split('?');
     seen.push({ line: `${method} ${path} ${body}`.trim(), headers });
     if (path === '/hang') await until(() => mayAnswer);
@@ -276,3 +281,38 @@ test('under a task, a POST that is repeated after a time-out gets the replay', a
   });
   assert.deepEqual(lines(), ['POST /hang a']);
 });
+
+test("a POST that succeeded after an error is not repeated by the task's retry", async () => {
+  const gateway = new Gateway(await startGateway(api, '--proof', '--not-done=302,400,503'));
+  // The last two count as done.
+  for (const status of [503, 302, 400, 303, 409]) {
+    [job, seen, rejections] = [newJob(), [], [status]];
+    for (const attempt of [1, 2]) {
+      await client.withGrant(job, { proof: true, task: job, attempt }, async (g) => {
+        const send = (body: string) => gateway.bind(g).fetch('/', post(body));
+        if (!(await send('a')).ok) await send('b').then(() => send('a'));
+      });
+      assert.deepEqual(lines(), ['POST / b', 'POST / a'], `${status}, attempt ${attempt}`);
+    }
+  }
+});
+
+// Of `?a` the request is lost, and of `a?` the answer. Each call has a block of its own.
+for (const [calls, effects] of Object.entries({ '?a b a': 'ba', 'a? a': 'a', 'a? b a': 'aba', 'a? b ?a a': 'aba' })) {
+  test(`the POSTs "${calls}" leave no intent for the task's retry to use`, async () => {
+    const send = (call: string) => {
+      const lose: typeof fetch = async (...args) => {
+        if (call.endsWith('?')) await fetch(...args);
+        throw new TypeError('lost');
+      };
+      const gateway = call.includes('?') ? new Gateway(url, { fetch: lose }) : mail;
+      const sent = client.withGrant(job, (g) => gateway.bind(g).fetch('/', post(call.replace('?', ''))));
+      return gateway === mail ? sent : assert.rejects(sent, /lost/);
+    };
+    await withAttempt({ task: job, attempt: 1 }, async () => {
+      for (const call of calls.split(' ')) await send(call);
+    });
+    await withAttempt({ task: job, attempt: 2 }, async () => send('a'));
+    assert.equal(seen.map(({ line }) => line.at(-1)).join(''), effects);
+  });
+}

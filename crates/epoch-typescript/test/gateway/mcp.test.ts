@@ -24,6 +24,8 @@ const REPLAYED = 'REPLAYED: this is the stored result of an earlier call. The to
 const TOOL = { name: 'send', inputSchema: { type: 'object' } };
 const QUESTION = { message: 'Send?', requestedSchema: { type: 'object', properties: {} } };
 let outbox: string[] = [];
+/** The JSON-RPC codes or HTTP statuses with which the next tool calls are turned away. */
+let rejections: number[] = [];
 let mayAnswer = false;
 let job = '';
 
@@ -56,6 +58,12 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
 const server = await serve(async (request, body, response) => {
   const call = JSON.parse(body || '{}') as Call;
   if (call.id === undefined) return void response.writeHead(body ? 202 : 405).end();
+  const rejection = call.method === 'tools/call' ? rejections.shift() : undefined;
+  if (rejection) {
+    const error = JSON.stringify({ jsonrpc: '2.0', id: call.id, error: { code: rejection, message: 'try again' } });
+    if (rejection > 0) return void response.writeHead(rejection).end();
+    return void response.writeHead(200, { 'content-type': 'application/json' }).end(error);
+  }
   const isModern = request.headers['mcp-protocol-version'] === '2026-07-28';
   const result = { ...(isModern && { resultType: 'complete' }), ...(await resultOf(call)) };
   const to = call.params?.arguments?.to;
@@ -349,6 +357,22 @@ test("a tool call that was not done does not count for the task's retry", async 
   });
   await client.withGrant(job, { task: job, attempt: 2 }, () => send({ to: 'busy' }));
   assert.deepEqual(outbox, ['busy']);
+});
+
+test("a tool call that succeeded after an error is not repeated by the task's retry", async (t) => {
+  const at = `${await startGateway(`${server}/mcp`, '--mcp', '--proof', '--not-done=503,-32050,-32000')}/mcp`;
+  for (const open of [oldClient, newClient, vercelClient]) {
+    const { send } = await open(t, at);
+    // Only the last counts as done.
+    for (const code of [-32050, -32000, -32042, 429, 503, -32603]) {
+      [job, outbox, rejections] = [newJob(), [], [code]];
+      const work = () => send({ to: 'ada' }).catch(() => send({ to: 'bob' }).then(() => send({ to: 'ada' })));
+      for (const attempt of [1, 2]) {
+        await client.withGrant(job, { ...proof, task: job, attempt }, work);
+        assert.deepEqual(outbox, ['bob', 'ada'], `${open.name}, ${code}, attempt ${attempt}`);
+      }
+    }
+  }
 });
 
 test('a retry that meets the call of a replaced attempt in flight gets its result', async (t) => {

@@ -154,13 +154,23 @@ class _Hop:
         finally:
             request.headers = own
 
-    def raise_unless_repeated(self, response: Any, body: bytes) -> None:
+    def is_answered_by(self, response: Any) -> bool:
+        is_refusal = "epoch-reason" in response.headers
+        return not is_refusal and not self._intent.is_for_earlier_request(response)
+
+    def prepare_repetition(self, response: Any, body: bytes) -> float:
+        """Returns the seconds until the next sending, or raises the refusal."""
+        if "epoch-reason" not in response.headers:
+            self._intent.take_next_key()
+            self.response = None
+            return 0
         origin = str(origin_of(self._url))
         refusal = refusal_of(origin, response.status_code, response.headers, body)
         error = refused(self._lease, refusal)
         # An SDK does not know our exception, and would give up a retry that is safe.
         if not isinstance(error, CallInFlight) or time.monotonic() >= self._deadline:
             raise error
+        return BARRIER_PAUSE_SECONDS
 
 
 def _httpx_hop(origins: Origins, request: Any) -> _Hop | None:
@@ -179,11 +189,11 @@ def _send_httpx(origins: Origins, send: Any, request: Any) -> Any:
         while True:
             with hop.credentials():
                 response = hop.response = send(request)
-            if "epoch-reason" not in response.headers:
+            if hop.is_answered_by(response):
                 return response
             with contextlib.closing(response):
-                hop.raise_unless_repeated(response, response.read())
-            time.sleep(BARRIER_PAUSE_SECONDS)
+                pause = hop.prepare_repetition(response, response.read())
+            time.sleep(pause)
 
 
 async def _send_httpx_async(origins: Origins, send: Any, request: Any) -> Any:
@@ -195,13 +205,13 @@ async def _send_httpx_async(origins: Origins, send: Any, request: Any) -> Any:
         while True:
             with hop.credentials():
                 response = hop.response = await send(request)
-            if "epoch-reason" not in response.headers:
+            if hop.is_answered_by(response):
                 return response
             try:
-                hop.raise_unless_repeated(response, await response.aread())
+                pause = hop.prepare_repetition(response, await response.aread())
             finally:
                 await response.aclose()
-            await anyio.sleep(BARRIER_PAUSE_SECONDS)
+            await anyio.sleep(pause)
 
 
 class _RequestsAdapter:
@@ -230,7 +240,7 @@ class _RequestsAdapter:
                     response = hop.response = self._inner.send(sent, **options)
                 # Digest auth answers a challenge through these two.
                 response.request, response.connection = request, self
-                if "epoch-reason" not in response.headers:
+                if hop.is_answered_by(response):
                     return response
-                hop.raise_unless_repeated(response, response.content)
-                time.sleep(BARRIER_PAUSE_SECONDS)
+                pause = hop.prepare_repetition(response, response.content)
+                time.sleep(pause)

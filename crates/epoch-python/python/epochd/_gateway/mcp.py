@@ -28,7 +28,7 @@ Result = TypeVar("Result")
 _BARRIER_TOOL = "epochd/barrier"
 #: A tool call has no URL of its own, so its proof names this one.
 _PROOF_URL = "https://mcp.invalid/"
-#: The text that the gateway appends to the `content` of a replayed result.
+#: The text that the gateway appends to a replayed result's `content`, or error's message.
 REPLAYED = "REPLAYED: this is the stored result of an earlier call. The tool was not run again."
 _UNANSWERED_CODES = (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
 #: After any other error, the tool may have acted.
@@ -64,7 +64,7 @@ def awaiting_tasks() -> Iterator[None]:
         except BaseException:
             for guesses, sending, result in answers:
                 if getattr(result, "task_id", None):
-                    guesses.unanswered(replace(sending, unanswered_at=None))
+                    guesses.unanswered(replace(sending, unanswered_at=None, borrowed_from=None))
             raise
 
 
@@ -87,10 +87,7 @@ async def call_fenced(
         # Middleware has swallowed the error. The model would repeat the call in other words.
         raise lease.call_in_doubt
     else:
-        digest = _digest_of(tool, arguments)
-        call = hashlib.sha256(f"{settings.server_id}{digest}".encode()).digest()
-        meta = {**(meta or {}), **_meta_for(lease, tool)}
-        result = await _send_with_intent(lease, call, digest, meta, send)
+        result = await _send_with_intent(settings, lease, tool, arguments, meta or {}, send)
     if refusal := _refusal_of(result):
         error = refused(lease, refusal)
         if isinstance(error, (GrantLost, CallInDoubt)):
@@ -106,35 +103,58 @@ def _digest_of(tool: str, arguments: object) -> str:
 
 
 async def _send_with_intent(
+    settings: ToolSettings,
     lease: Lease,
-    call: bytes,
-    digest: str,
+    tool: str,
+    arguments: object,
     meta: dict[str, Any],
     send: Callable[..., Awaitable[Result]],
 ) -> Result:
-    guesses = lease.guesses
-    sending = guesses.begin(None if "epochd/intent" in meta else call, digest)
-    try:
-        result = await send(meta={"epochd/intent": sending.intent, **meta})
-    except BaseException as error:
-        if not isinstance(error, MCPError) or error.code in _UNANSWERED_CODES:
-            guesses.unanswered(sending)
-        elif error.code in _NOT_RUN_CODES:
-            guesses.had_no_effect(sending)
-        else:
-            guesses.answered(sending, has_written=True)
-        raise
+    guesses, digest = lease.guesses, _digest_of(tool, arguments)
+    call = hashlib.sha256(f"{settings.server_id}{digest}".encode()).digest()
+    while True:
+        signed = {**meta, **_meta_for(lease, tool)}
+        sending = guesses.begin(None if "epochd/intent" in meta else call, digest)
+        try:
+            result = await send(meta={"epochd/intent": sending.intent, **signed})
+        except BaseException as error:
+            _note_error(guesses, sending, error)
+            if not _is_replayed_error(error) or sending.owns_replay(is_failure=True):
+                raise
+            continue
+        _note_result(guesses, sending, result)
+        if not is_replay(result) or sending.owns_replay(is_failure=False):
+            for answers in _collectors.get():
+                answers.append(Answer(guesses, sending, result))
+            return result
+
+
+def _is_replayed_error(error: BaseException) -> bool:
+    return isinstance(error, MCPError) and error.message.endswith(REPLAYED)
+
+
+def _note_error(guesses: Guesses, sending: Sending, error: BaseException) -> None:
+    if _is_replayed_error(error):
+        guesses.answered(sending, has_written=False)
+    elif not isinstance(error, MCPError) or error.code in _UNANSWERED_CODES:
+        guesses.unanswered(sending)
+    else:
+        # Only the gateway knows which codes count as done.
+        guesses.ended_unclearly(sending, "failed", has_written=error.code not in _NOT_RUN_CODES)
+
+
+def _note_result(guesses: Guesses, sending: Sending, result: object) -> None:
     marks = _meta_of(result)
     is_write = marks.get("epochd/revision") is not None and not marks.get("epochd/not-done")
     if _refusal_of(result) is not None:
         guesses.refused(sending)
-    elif is_write or is_replay(result) or getattr(result, "task_id", None):
-        guesses.answered(sending, has_written=is_write and not is_replay(result))
+    elif is_write or is_replay(result):
+        guesses.answered(sending, has_written=not is_replay(result))
+    elif getattr(result, "task_id", None):
+        # The task's result may count as not done.
+        guesses.ended_unclearly(sending, "unanswered", has_written=False)
     else:
         guesses.had_no_effect(sending)
-    for answers in _collectors.get():
-        answers.append(Answer(guesses, sending, result))
-    return result
 
 
 async def raise_barrier(
