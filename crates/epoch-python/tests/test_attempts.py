@@ -6,7 +6,8 @@ import asyncio
 import pickle
 import socket
 import uuid
-from contextlib import ExitStack, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 from contextvars import Context, copy_context
 from typing import Any
 from unittest import mock
@@ -203,7 +204,50 @@ def test_a_context_that_outlives_its_job_lends_the_attempt_to_nobody(
         consumer = copy_context()
     with pytest.raises(epochd.UsageError, match="which has ended"):
         consumer.run(epochd.fenced(scope)(lambda: None))
-    consumer.run(epochd.fenced(scope, task=task, attempt=1)(lambda: None))
+    with pytest.raises(epochd.UsageError, match="which has ended"):
+        consumer.run(epochd.fenced(scope, task=task, attempt=1)(lambda: None))
+    consumer.run(epochd.fenced(scope, task=f"{task}-next", attempt=1)(lambda: None))
+
+
+def test_a_wait_that_outlives_its_job_enters_no_block(
+    client: epochd.Client, scope: str, task: str
+) -> None:
+    @epochd.fenced(scope, wait=PATIENCE)
+    def work() -> None:
+        pytest.fail("it was entered")
+
+    with ThreadPoolExecutor() as pool, client.grant(scope), epochd.attempt(task, 1):
+        leftover = pool.submit(copy_context().run, work)
+        until(lambda: waiting_for(scope))
+    with pytest.raises(epochd.GrantLost, match="has outlived"):
+        leftover.result()
+
+
+@pytest.mark.parametrize("first", ["the commit", "the retry"])
+def test_a_commit_after_its_job_precedes_the_retrys_write_or_fails(
+    client: epochd.Client, database_url: str, scope: str, task: str, first: str
+) -> None:
+    with (
+        closing(psycopg.connect(database_url)) as late,
+        psycopg.connect(database_url) as db,
+        pytest.raises(epochd.AttemptReplaced),
+        ExitStack() as leftover,
+    ):
+        with epochd.attempt(task, 1):
+            leftover.enter_context(client.grant(scope)).admit(late, intent="save")
+
+        def write_again() -> None:
+            with client.grant(scope, task=task, attempt=2) as g:
+                if first == "the commit":
+                    late.commit()
+                with g.transaction(db, intent="save") as admission:
+                    assert admission.replayed == (first == "the commit")
+
+        with ThreadPoolExecutor() as other_worker:
+            other_worker.submit(write_again).result()
+        if first == "the retry":
+            with pytest.raises(psycopg.OperationalError):
+                late.commit()
 
 
 @pytest.mark.parametrize("place", ["before", "inside"])

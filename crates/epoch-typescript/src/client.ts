@@ -1,7 +1,7 @@
 // Connecting to a cluster, and asking it for scopes.
 
 import { acquire } from './acquire.js';
-import { ambientDelivery, deliveryOf, refuseLeftoverWork } from './attempts/ambient.js';
+import { ambientDelivery, deliveryOf, optionsFor, refuseLeftoverWork } from './attempts/ambient.js';
 import { Cluster } from './cluster.js';
 import { UsageError } from './errors.js';
 import { Grant } from './grant.js';
@@ -90,16 +90,17 @@ export class Client {
     const cluster = this.#open();
     const ambient = request.attempt ? undefined : ambientDelivery();
     const given = request.attempt ?? this.#settings.attempt;
-    const delivery = ambient ?? (given && deliveryOf(given));
+    const delivery = ambient ?? (given && deliveryOf(given, options));
     if (delivery?.state === 'failed') throw await delivery.refusal(cluster);
+    if (delivery?.state === 'returned') refuseLeftoverWork(delivery);
     if (!request.attempt && !ambient) refuseLeftoverWork();
     delivery?.use(cluster);
     const hold = new Hold(cluster, request, delivery);
     await acquire(hold, options);
-    if (!ambient || ambientDelivery()?.state === 'running') return hold.handOut();
+    if (!delivery || (ambient ? ambientDelivery() : delivery)?.state === 'running') return hold.handOut();
     // The attempt did not wait for this grant. It is for the next job, or for work that was given up.
     await hold.end('before it was handed out');
-    return this.#take(scope, options);
+    return this.#take(scope, ambient ? options : { ...options, ...optionsFor(delivery) });
   }
 
   #open(): Cluster {

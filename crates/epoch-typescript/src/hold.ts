@@ -110,7 +110,6 @@ export class Hold implements Lease {
   /** From now on, the attempt's end is a loss. */
   handOut(): this {
     this.#delivery?.holds.add(this);
-    if (this.#delivery && this.#delivery.state !== 'running') this.abandon();
     return this;
   }
 

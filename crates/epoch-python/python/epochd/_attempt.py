@@ -89,12 +89,13 @@ class Attempt:
         """Raises if the attempt may take no more grants. `ask` includes `cluster` from now on."""
         if self.replaced_by is not None:
             raise self.replacement(None)
-        if self._has_ended:
+        if self._has_ended or self._is_abandoned:
             # A queue's consumer keeps the context of the job that started it. Other jobs would get
             # that job's intents, and their writes would count as replays.
             raise UsageError(
-                f"this thread or asyncio task was started inside {self}, which has ended; start it "
-                "outside the job, or give this grant its own task= and attempt="
+                f"this thread or asyncio task was started inside {self}, which has ended; wait for "
+                "it in the job. If it serves other jobs, start it outside, or give this grant "
+                "their task= and attempt="
             )
         if not any(cluster.is_like(known) for known in self._clusters):
             self._clusters.append(cluster)
@@ -206,8 +207,14 @@ def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt 
     """A grant that names a running job's attempt counts for that job, also from a plain thread."""
     ambient = _ambient.get()
     given = own if ambient else own or of_client
-    if given is None or (ambient and ambient.key == given.key and not ambient._has_ended):
+    if given is None:
         return ambient
+    if ambient and ambient.key == given.key:
+        if not ambient._has_ended:
+            return ambient
+        # Only an activity that completes later goes on after its function has ended.
+        if ambient._is_abandoned:
+            given = ambient
     return _running.get(given.key, given)
 
 

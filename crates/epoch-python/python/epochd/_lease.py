@@ -139,6 +139,8 @@ class Lease:
             raise
         if self.attempt is not None:
             self.attempt.watch(self._outlive)
+            if self.outlived is not None:
+                raise self.outlived
 
     def _outlive(self) -> None:
         """The scope stays held until the block ends, since its work still runs."""

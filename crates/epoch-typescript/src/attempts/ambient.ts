@@ -22,6 +22,7 @@ interface Registry {
 
 /** All copies of the package in a process share it. Raise the number if `Delivery` changes. */
 const REGISTRY = Symbol.for('epochd.attempts.1');
+const ORIGIN = Symbol.for('epochd.attempts.1.origin');
 const { frames, running } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] ??= {
   frames: new AsyncLocalStorage(),
   running: new Map<string, Delivery>(),
@@ -69,17 +70,24 @@ export function ambientDelivery(): Delivery | undefined {
   return frame.delivery.state === 'returned' || frame.hasBlockReturned ? undefined : frame.delivery;
 }
 
-/** For an attempt that is given in options. If its function runs in this process, the grant counts for that. */
-export function deliveryOf(attempt: TaskAttempt): Delivery {
-  return running.get(describeAttempt(attempt)) ?? new Delivery(attempt);
+/** The attempt as options that still lead to it in another context, and after its end. */
+export function optionsFor(delivery: Delivery): TaskAttempt {
+  return Object.freeze({ ...delivery.attempt, [ORIGIN]: () => delivery });
+}
+
+/** For an attempt that `options` name. The grant counts for its function, if that runs here or has started the work. */
+export function deliveryOf(attempt: TaskAttempt, options: object): Delivery {
+  const key = describeAttempt(attempt);
+  const origins = [(options as { [ORIGIN]?: () => Delivery })[ORIGIN]?.(), frames.getStore()?.delivery];
+  const origin = origins.find((each) => each && describeAttempt(each.attempt) === key);
+  return origin?.state === 'running' ? origin : (running.get(key) ?? origin ?? new Delivery(attempt));
 }
 
 /**
- * For a grant without its own attempt. Work that an attempt has left running may have been given up, and
- * with a plain grant it could overwrite a later result. Or it is another job, and must not share the intents.
+ * Work that an attempt has left running may have been given up, and with a grant it could overwrite a
+ * later result. Or it is another job, and must not share the intents.
  */
-export function refuseLeftoverWork(): void {
-  const ended = frames.getStore()?.delivery;
+export function refuseLeftoverWork(ended = frames.getStore()?.delivery): void {
   if (!ended) return;
   throw new UsageError(
     `this work has outlived ${describeAttempt(ended.attempt)}, or the block that started it, so it gets no grant. ` +

@@ -2,7 +2,7 @@
 
 import { UsageError } from '../errors.js';
 import { checkOptions, isGenerator } from '../values.js';
-import { ambientDelivery, runAttempt, runWithoutAttempt } from './ambient.js';
+import { ambientDelivery, optionsFor, runAttempt, runWithoutAttempt } from './ambient.js';
 import { Delivery } from './delivery.js';
 import { checkAttempt, type TaskAttempt } from './task.js';
 
@@ -32,5 +32,6 @@ export async function withAttempt<T>(attempt: TaskAttempt | undefined, work: () 
 
 /** The attempt of the enclosing `withAttempt`, job or activity. It can be spread into a grant's options. */
 export function currentAttempt(): TaskAttempt | undefined {
-  return ambientDelivery()?.attempt;
+  const delivery = ambientDelivery();
+  return delivery && optionsFor(delivery);
 }

@@ -159,6 +159,23 @@ describe('withAttempt', () => {
     await assert.rejects(late, REPLACED);
   });
 
+  for (const [ending, refusal] of Object.entries({ returned: OUTLIVED, failed: /has failed/ })) {
+    test(`refuses leftover work that names the attempt which has ${ending}`, async () => {
+      const take = (options?: object) => client.withGrant(scope, { ...options }, (g) => g.task);
+      let [inContext, passed, waiting] = [take, currentAttempt(), Promise.resolve()];
+      const job = first(() => {
+        [inContext, passed] = [AsyncResource.bind(take), currentAttempt()];
+        waiting = assert.rejects(take({ task, attempt: 1 }), refusal);
+        if (ending === 'failed') throw new Error('timed out');
+      });
+      await Promise.all([job.catch(() => undefined), waiting]);
+      await assert.rejects(inContext({ task, attempt: 1 }), refusal);
+      // A shared queue runs it in another context.
+      await assert.rejects(take(passed), refusal);
+      assert.equal(await inContext({ ...passed, task: scope }), scope);
+    });
+  }
+
   test("outranks the client's attempt, also for leftover work", async () => {
     await using own = connect({ endpoints, task: scope, attempt: 1 });
     const taskOfGrant = () => own.withGrant(scope, (g) => g.task);
@@ -207,7 +224,8 @@ describe('fenceActivities', () => {
   test("has Python's task and number, and none for a local activity", async () => {
     const times = { scheduledTimestampMs: 1_700_000_000_000, currentAttemptScheduledTimestampMs: 1_700_000_031_250 };
     const expected = { task: 'temporal/default/r/1/1700000000000', attempt: 31_250_002 };
-    assert.deepEqual(await execute(currentAttempt, { ...times, activityId: '1', attempt: 2 }), expected);
+    const found = await execute(currentAttempt, { ...times, activityId: '1', attempt: 2 });
+    assert.deepEqual(structuredClone(found), expected);
     assert.equal(await execute(currentAttempt, { isLocal: true }), undefined);
   });
 

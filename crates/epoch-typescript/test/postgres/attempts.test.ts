@@ -3,9 +3,10 @@
 import assert from 'node:assert/strict';
 import { EventEmitter, once } from 'node:events';
 import { test } from 'node:test';
+import type { Grant } from 'epochd';
 import { fenceJobs } from 'epochd/bullmq';
 import pg from 'pg';
-import { client, server, subject } from './stage.js';
+import { client, opened, server, subject } from './stage.js';
 
 for (const place of ['before', 'inside']) {
   for (const ending of ['a fallback', 'a failure']) {
@@ -36,4 +37,43 @@ for (const place of ['before', 'inside']) {
       assert.deepEqual(await stored(), []);
     });
   }
+}
+
+for (const first of ['the commit', "the retry's write", "the retry's barrier"]) {
+  test(`a driver's commit after its attempt gives one effect, if ${first} comes first`, async (t) => {
+    const [late, db] = [await opened(t, 'pg'), await opened(t, 'pg')];
+    const { id, scope, insert, stored } = subject();
+    const job = { id, queueQualifiedName: 'bull:a', timestamp: 1 };
+    const steps = new EventEmitter();
+    let hasCommitted = false;
+    const hang = async (g: Grant) => {
+      await late.begin(async (tx) => {
+        (tx as pg.PoolClient).on('error', () => undefined);
+        await g.admit(tx, { intent: g.taskIntent() });
+        await late.run(tx, insert('late'));
+        steps.emit('time-out');
+        await once(steps, 'resume');
+      });
+      hasCommitted = true;
+    };
+    let work = Promise.resolve();
+    await fenceJobs(() => {
+      work = client.withGrant(scope, hang);
+      return Promise.race([work, once(steps, 'time-out')]);
+    })({ ...job, attemptsStarted: 1 });
+    const resume = () => {
+      steps.emit('resume');
+      return assert.rejects(work, { name: 'AttemptReplaced' });
+    };
+    const retry = async (g: Grant) => {
+      if (first === "the retry's barrier") await g.advance(db.root);
+      if (first !== "the retry's write") await resume();
+      await g.transaction(db.root, { intent: g.taskIntent() }, async (tx, { replayed }) => {
+        if (!replayed) await db.run(tx, insert('retry'));
+      });
+    };
+    await fenceJobs(() => client.withGrant(scope, retry))({ ...job, attemptsStarted: 2 });
+    await resume();
+    assert.deepEqual([hasCommitted, await stored()], first === 'the commit' ? [true, ['late']] : [false, ['retry']]);
+  });
 }
