@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{IntentId, Scope};
+use epoch_core::{IntentId, Refusal, Scope};
 use epoch_guard::document::{Denied, IntentLifetime};
 use epoch_guard::object::{Key, ObjectError, ObjectGuard, Write};
 use pyo3::prelude::*;
@@ -161,6 +161,9 @@ fn with_claims(certificate: epoch_core::Certificate, error: ObjectError) -> Erro
     match error {
         ObjectError::Denied(Denied::Refused(refusal)) => {
             NativeCertificate(certificate).refused(&refusal)
+        }
+        ObjectError::Denied(Denied::BelowFloor { presented, .. }) => {
+            NativeCertificate(certificate).refused(&Refusal::forgotten(presented))
         }
         error => error.into(),
     }

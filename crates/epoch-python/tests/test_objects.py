@@ -140,6 +140,18 @@ def test_a_former_grant_stores_nothing_and_learns_what_took_effect(
     assert store.reader(scope).get("k") == ObjectContent(b"first", 1)
 
 
+def test_a_grant_below_a_floor_is_superseded(
+    client: Client, scope: str, store: ObjectStore
+) -> None:
+    with client.grant(scope, barriers=[store]) as g:
+        former = g.objects(store)
+    store.intent_age("1s")
+    prune = "object", "prune", store.url, f"--prefix={scope}", "--after=1s", "--yes"
+    until(lambda: epochctl(*prune)["forgotten"])
+    with pytest.raises(epochd.Superseded, match="acquire"):
+        former.put("k", "late")
+
+
 def test_the_end_of_the_block_stops_an_upload(
     client: Client, scope: str, store: ObjectStore, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -54,7 +54,7 @@ fn a_guards_short_lifetime_spares_other_writers_scopes() {
 fn a_guards_own_lifetime_only_lengthens_the_files() {
     let mut db = TestDatabase::with(|settings| settings.intent_age_ms_max = PERIOD_MS);
     for (set, expected) in [
-        (None, Duration::from_millis(sql::INTENT_AGE_MS_MAX)),
+        (None, Duration::from_millis(INTENT_AGE_MS_MAX)),
         (Some(PERIOD * 2), PERIOD * 2),
         (Some(PERIOD / 2), PERIOD),
     ] {
