@@ -107,12 +107,18 @@ export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, val
   };
   hold.signal.throwIfAborted();
   const request = { method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body } as const;
-  const { ttl: confirmed, ...change } = await hold.session.callAsHolder<{ ttl?: string }>(request);
+  const answer = hold.session.callAsHolder<{ ttl?: string }>(request).catch((error: unknown) => {
+    const isOlderNode = error instanceof EpochError && error.message.includes('unknown field `ttl`');
+    throw isOlderNode ? needsUpgrade("a node is too old for a record's ttl") : error;
+  });
+  const { ttl: confirmed, ...change } = await answer;
   if (ttl !== undefined && confirmed === undefined) {
-    const message =
-      'an older node wrote the record without its ttl, so it will not expire; ' +
-      'upgrade every node, run `epochctl version raise --to 4`, and repeat this';
-    throw new EpochError(message, { reason: 'UNIMPLEMENTED' });
+    throw needsUpgrade('an older node wrote the record without its ttl, so it will not expire');
   }
   return change as T;
+}
+
+function needsUpgrade(cause: string): EpochError {
+  const message = `${cause}; upgrade every node, run \`epochctl version raise --to 4\`, and repeat this`;
+  return new EpochError(message, { reason: 'UNIMPLEMENTED' });
 }
