@@ -35,6 +35,7 @@ for period in {1..10}; do
         certificate=$(epochctl acquire "jobs/$RANDOM$RANDOM-$job" -o json | jq -r .certificate)
         curl -fsS --noproxy '*' -o /dev/null -H "Epoch-Certificate: $certificate" "http://$gateway/v1/scope?scope=a"
     done
-    echo "period $period: $(sizes)"
+    # The sizes follow the rate, which a busy machine may not reach.
+    echo "period $period, in $(((${EPOCHREALTIME/[.,]/} - began_us) / 1000000)) s: $(sizes)"
     epochctl session close >/dev/null
 done
