@@ -9,7 +9,7 @@ export_commit "$RELEASE_COMMIT"
 # What nodes exchange is internal, and the check skips what the baseline hides.
 sed -i 's/^pub mod raft {/#[doc(hidden)] &/' "$target/$RELEASE_COMMIT/crates/epoch-proto/src/lib.rs"
 # A new error reason is no break. A new variant of any other exhaustive enum is one.
-sed -i 's/^ *pub enum Reason {/#[non_exhaustive] &/' "$target/$RELEASE_COMMIT/crates/epoch-core/src/reason.rs"
+sed -i 's/^ *pub enum Reason {/#[cfg_attr(doc, non_exhaustive)] &/' "$target/$RELEASE_COMMIT/crates/epoch-core/src/reason.rs"
 cd "$checkout"
 # Otherwise the dependencies are built anew for each crate and each side.
 export CARGO_BUILD_BUILD_DIR=$target/semver-checks/build
