@@ -97,7 +97,8 @@ export class Client {
     delivery?.use(cluster);
     const hold = new Hold(cluster, request, delivery);
     await acquire(hold, options);
-    if (!delivery || (ambient ? ambientDelivery() : delivery)?.state === 'running') return hold.handOut();
+    const current = ambient ? ambientDelivery() : delivery;
+    if (!delivery || current?.state === 'running') return hold.handOut();
     // The attempt did not wait for this grant. It is for the next job, or for work that was given up.
     await hold.end('before it was handed out');
     return this.#take(scope, ambient ? options : { ...options, ...optionsFor(delivery) });

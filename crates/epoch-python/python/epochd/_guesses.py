@@ -37,7 +37,7 @@ class Sending:
     borrowed_from: UnclearEnd | None = None
 
     def owns_replay(self, *, is_failure: bool) -> bool:
-        """If not, the replay is that of the call whose id it has borrowed."""
+        """Whether a replay answers this call, and not the one whose id it has borrowed."""
         return self.borrowed_from is None or (self.borrowed_from == "failed" and not is_failure)
 
 

@@ -31,10 +31,10 @@ interface Intent {
   borrowedFrom: UnclearEnd | undefined;
 }
 
-export interface Attempt {
+export interface Sending {
   readonly intent: Intent;
   readonly isRetry: boolean;
-  /** The other intents that were unanswered when this attempt began. */
+  /** The other intents that were unanswered when this sending began. */
   readonly earlier: Intent[];
 }
 
@@ -43,15 +43,17 @@ const byOwner = new WeakMap<object, Map<string, UnansweredIntents>>();
 /** For all clients together, since two of them can reach one server. An attempt's grants of a scope share them. */
 export function intentsOf(lease: Lease, kind: CallKind): UnansweredIntents {
   const { attempt, scope } = lease;
-  const all = byOwner.get(attempt ?? lease) ?? new Map<string, UnansweredIntents>();
+  const owner = attempt ?? lease;
+  const all = byOwner.get(owner) ?? new Map<string, UnansweredIntents>();
+  byOwner.set(owner, all);
   const key = `${kind} ${scope}`;
   const intents = all.get(key) ?? new UnansweredIntents(attempt && taskIds(attempt.task, kind));
-  byOwner.set(attempt ?? lease, all.set(key, intents));
+  all.set(key, intents);
   return intents;
 }
 
-/** If not, the replay is that of the call whose id it has borrowed. */
-export function ownsReplay({ intent: { borrowedFrom } }: Attempt, replay: 'success' | 'failure'): boolean {
+/** Whether a replay answers this call, and not the one whose id it has borrowed. */
+export function ownsReplay({ intent: { borrowedFrom } }: Sending, replay: 'success' | 'failure'): boolean {
   return borrowedFrom === undefined || (borrowedFrom === 'failed' && replay === 'success');
 }
 
@@ -63,8 +65,8 @@ export class UnansweredIntents {
 
   constructor(private readonly ids: IntentIds = RANDOM_IDS) {}
 
-  /** The attempt has the intent of an equal call that got no answer, or else a new one. */
-  begin(server: object | string, digest: string | undefined): Attempt {
+  /** The sending has the intent of an equal call that got no answer, or else a new one. */
+  begin(server: object | string, digest: string | undefined): Sending {
     const unanswered = [...this.#intents];
     const isEqual = (other: Intent) => other.server === server && other.digest === digest;
     const retried = unanswered.find((other) => isEqual(other) && !other.isRunning && other.laterCalls.size === 0);
@@ -82,13 +84,13 @@ export class UnansweredIntents {
   }
 
   /** A call that has returned a task is unanswered until `endTask`. */
-  end({ intent, isRetry, earlier }: Attempt, outcome: Outcome, taskId?: unknown): void {
+  end({ intent, isRetry, earlier }: Sending, outcome: Outcome, taskId?: unknown): void {
     intent.isRunning = false;
     intent.taskId = taskId ?? intent.taskId;
     if (outcome === 'written' || (outcome === 'failed' && !isRetry)) {
       for (const other of earlier) this.#intents.delete(other);
     }
-    // A retry's refusal or replay does not clear its first attempt.
+    // A retry's refusal or replay does not clear its first sending.
     const wasNotForwarded = !isRetry && (outcome === 'refused' || outcome === 'replayed');
     if (outcome === 'read' || outcome === 'invalid' || wasNotForwarded) {
       for (const other of this.#intents) other.laterCalls.delete(intent);

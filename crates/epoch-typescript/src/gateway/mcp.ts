@@ -81,15 +81,15 @@ export class ToolFence {
     const { name = '', arguments: args, _meta } = message.params ?? {};
     const hasOwnIntent = _meta?.['epochd/intent'] !== undefined;
     const unanswered = intentsOf(lease, 'tool');
-    const attempt = unanswered.begin(this, hasOwnIntent ? undefined : digestOf(name, args));
-    const named = hasOwnIntent ? message : withMeta(message, [['intent', attempt.intent.id]]);
+    const sending = unanswered.begin(this, hasOwnIntent ? undefined : digestOf(name, args));
+    const named = hasOwnIntent ? message : withMeta(message, [['intent', sending.intent.id]]);
     try {
       const result = await this.#send(lease, named, rest);
-      unanswered.end(attempt, outcomeOf(result), taskIdOf(result));
-      if (outcomeOf(result) !== 'replayed' || ownsReplay(attempt, 'success')) return result;
+      unanswered.end(sending, outcomeOf(result), taskIdOf(result));
+      if (outcomeOf(result) !== 'replayed' || ownsReplay(sending, 'success')) return result;
     } catch (error) {
-      unanswered.end(attempt, outcomeOfError(error));
-      if (!isReplayedError(error) || ownsReplay(attempt, 'failure')) throw error;
+      unanswered.end(sending, outcomeOfError(error));
+      if (!isReplayedError(error) || ownsReplay(sending, 'failure')) throw error;
     }
     return this.#sendWithIntent(lease, message, rest);
   }

@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { type Attempt, intentsOf, type Outcome, ownsReplay } from './intents.js';
+import { type Sending, intentsOf, type Outcome, ownsReplay } from './intents.js';
 import { startOfBody } from './wire.js';
 
 const READS = ['GET', 'HEAD', 'OPTIONS'];
@@ -45,7 +45,7 @@ async function digestOf(scope: string, url: URL, { body }: Hop): Promise<string>
   return hash.digest('hex').slice(0, DIGEST_DIGITS);
 }
 
-function outcomeOf({ status, headers }: Response, { isRetry, intent }: Attempt): Outcome {
+function outcomeOf({ status, headers }: Response, { isRetry, intent }: Sending): Outcome {
   if (headers.has('idempotent-replayed')) return 'replayed';
   if (status < 300) return 'written';
   if (SEE_RESULT.includes(status)) return 'failed';

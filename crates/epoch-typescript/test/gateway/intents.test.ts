@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Attempt, type Outcome, UnansweredIntents } from '../../src/gateway/intents.js';
+import { type Sending, type Outcome, UnansweredIntents } from '../../src/gateway/intents.js';
 
 /** `b` begins a call of the tool b, and `b:read` ends it. The value says whether a further `a` retries the first. */
 const STORIES = {
@@ -26,7 +26,7 @@ for (const [story, isRetry] of Object.entries(STORIES)) {
   test(`after "${story}", an equal call is ${isRetry ? 'a retry' : 'new'}`, () => {
     const server = {};
     const intents = new UnansweredIntents();
-    const attempts = new Map<unknown, Attempt>();
+    const attempts = new Map<unknown, Sending>();
     for (const [tool, outcome] of story.split(' ').map((step) => step.split(':'))) {
       if (outcome) intents.end(attempts.get(tool) ?? assert.fail(), outcome as Outcome);
       else attempts.set(tool, intents.begin(server, tool));
