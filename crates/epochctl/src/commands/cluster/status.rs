@@ -104,7 +104,10 @@ fn facts(status: &v1::StatusResponse) -> String {
     // Without a leader, the findings need the screen.
     if status.leader.is_some() {
         rows.push(("versions", versions(&status.nodes)));
-        rows.push(("history", history(status.history.as_ref())));
+        // A node that has applied nothing does not know whether the cluster has a history.
+        if applied > 0 {
+            rows.push(("history", history(status.history.as_ref())));
+        }
     }
     if let Some(history) = status.leader.and(status.history) {
         rows.push((
@@ -169,6 +172,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_empty_node_advises_no_upgrade_for_the_history() {
+        for (applied, advises) in [(0, false), (9, true)] {
+            let status = v1::StatusResponse {
+                leader: Some(1),
+                applied,
+                ..v1::StatusResponse::default()
+            };
+            assert_eq!(facts(&status).contains("upgrade"), advises);
+        }
+    }
+
+    #[test]
     fn three_nodes_with_long_names_and_two_findings_fit_on_one_screen() {
         let node = |id| {
             let address = |port| format!("epochd-{id}.epochd.default.svc:{port}");
@@ -184,6 +199,7 @@ mod tests {
         };
         let status = v1::StatusResponse {
             leader: Some(1),
+            applied: 9,
             nodes: [1, 2, 3].map(node).into(),
             clock: Some(v1::Clock {
                 ahead_ms: 90_000,
