@@ -171,6 +171,11 @@ fn main() -> Result<(), Box<dyn Error>> {
             "#[serde(skip_serializing_if = \"Vec::is_empty\")]",
         );
     }
+    // This one is never empty.
+    builder = builder.field_attribute(
+        "epochd.v1.MembersResponse.peer_cas",
+        "#[serde(skip_serializing)]",
+    );
     for optional in OPTIONALS {
         builder = builder.field_attribute(
             format!("epochd.v1.{optional}"),

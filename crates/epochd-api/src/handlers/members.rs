@@ -58,6 +58,7 @@ impl Api {
         Ok(v1::MembersResponse {
             members: members.into_iter().map(member).collect(),
             last: progress.last,
+            peer_cas: Vec::new(),
         })
     }
 
