@@ -17,7 +17,8 @@ use epochd_offline::init::FirstPorts;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::server::{BoundSockets, Server};
+use crate::listeners::BoundSockets;
+use crate::server::Server;
 use crate::settings::{HistoryArgs, NodeArgs, TaskArgs, TraceArgs, Tuning};
 
 const READY_POLL: Duration = Duration::from_millis(50);

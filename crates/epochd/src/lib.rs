@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `main.rs` | The commands, signals and exit codes. |
 //! | `settings.rs`, `settings/` | Flags, variables and the settings file. |
-//! | `server.rs`, `listen_addresses.rs` | The three listeners and the shutdown; which addresses they may use. |
+//! | `server.rs` | What the three listeners serve, and the shutdown. |
+//! | `listeners.rs`, `listeners/` | Which addresses they use, and binding them. |
 //! | `dev.rs`, `dev/` | A cluster in one process; its ports; the test fixtures' requests on standard input. |
 //! | `log.rs`, `log/` | The log, which never waits for its reader. |
 //! | `fatal.rs` | Ending the process when continuing would break a promise. |
@@ -29,7 +30,7 @@
 pub mod dev;
 pub mod drills;
 pub mod fatal;
-pub mod listen_addresses;
+pub mod listeners;
 pub mod log;
 pub mod platform;
 pub mod server;

@@ -174,7 +174,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
         None => args.node,
     };
     let mut settings = given.settings()?;
-    epochd::listen_addresses::check(&mut settings)?;
+    epochd::listeners::check(&mut settings)?;
     let mut stopping = pin!(stop_signal()?);
     let hangup = signal(SignalKind::hangup())?;
     // A signal may end the start at any point, just as a crash may.

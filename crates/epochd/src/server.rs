@@ -1,11 +1,9 @@
 //! A running node: its three listeners, and its shutdown.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use axum::http::{Request, Response};
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
@@ -23,7 +21,8 @@ use epochd_net::tls::{self, ClientTls, ListenerTls, PeerTls};
 use epochd_node::bootstrap::BootstrapFile;
 use epochd_node::{Foundation, Node};
 
-use crate::settings::{Settings, SettingsError};
+use crate::listeners::{BoundSockets, Interfaces, ListenPlan, Listeners};
+use crate::settings::Settings;
 
 /// How long a stopping leader spends on transferring the leadership.
 const DRAIN_WITHIN: Duration = Duration::from_secs(4);
@@ -32,9 +31,6 @@ const SUCCESSOR_SERVES_WITHIN: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// How long a stop waits for connections to end by themselves.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
-
-/// Sockets that were bound before their node's start, by address.
-pub(crate) type BoundSockets = BTreeMap<String, TcpListener>;
 
 /// A node with its listeners open.
 #[derive(Debug)]
@@ -70,37 +66,26 @@ impl Server {
         let stop = CancellationToken::new();
         let own = BootstrapFile::read(&settings.data_dir)?.addresses();
         let tls = ClientTls::open(settings.tls.as_ref(), &settings.data_dir)?;
+        let mut plan = ListenPlan::new(settings, &own, Interfaces::OfOwnAddress);
         if tls.is_plaintext() {
-            let client = settings.client_listen.as_ref().unwrap_or(&own.client);
-            let admin = settings.admin_listen.as_ref().unwrap_or(&own.admin);
-            for address in [client, admin] {
-                check_plaintext(address, settings.allow_plaintext).await?;
-            }
+            plan.check_plaintext(settings.allow_plaintext).await?;
         }
         let (foundation, peer_tls) = Foundation::open(&settings.data_dir)?;
         let node = Node::start(foundation, settings.node_config(), &tasks, &stop).await?;
         // If the caller gives up on the start, the node's tasks must not outlive it.
         let unless_started = stop.clone().drop_guard();
-        let mut listen = async |given: &Option<String>, own: &str| {
-            let (address, source) = match given {
-                Some(address) => (address.as_str(), "its settings"),
-                None => (own, "its seed.json"),
-            };
-            if let Some(socket) = bound.remove(address) {
-                return Ok(socket);
-            }
-            let listening = TcpListener::bind(address).await;
-            let id = node.id;
-            listening
-                .with_context(|| format!("node {id} cannot listen on {address}, as {source} says"))
-        };
         let listeners = async {
-            let client = listen(&settings.client_listen, &own.client).await?;
-            let peer = listen(&settings.peer_listen, &own.peer).await?;
-            let admin = listen(&settings.admin_listen, &own.admin).await?;
-            anyhow::Ok((client, peer, admin))
+            let members = node.consensus.view_now().members;
+            if plan.open_to_members(&members).await? && tls.is_plaintext() {
+                plan.check_plaintext(settings.allow_plaintext).await?;
+            }
+            anyhow::Ok(plan.bind(bound).await?)
         };
-        let (client, peer, admin) = match listeners.await {
+        let Listeners {
+            client,
+            peer,
+            admin,
+        } = match listeners.await {
             Ok(listeners) => listeners,
             Err(error) => {
                 // The caller may remove the folder next, and a running node would die of that.
@@ -265,24 +250,6 @@ impl Server {
         self.tasks
             .spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
-}
-
-/// Allows plaintext on a loopback address, or if the operator asked for it.
-async fn check_plaintext(address: &str, allowed: bool) -> anyhow::Result<()> {
-    let resolved = tokio::net::lookup_host(address).await;
-    let mut resolved = resolved.with_context(|| format!("{address} cannot be listened on"))?;
-    if resolved.all(|address| address.ip().is_loopback()) {
-        return Ok(());
-    }
-    if allowed {
-        tracing::warn!(
-            address,
-            "serving in plaintext on an address that other hosts can reach: anyone on the network \
-             path can read and use session ids and certificates"
-        );
-        return Ok(());
-    }
-    anyhow::bail!(SettingsError::ExposedPlaintext(address.to_owned()))
 }
 
 /// Keeps the standard health service in step with `/readyz`. Never returns.

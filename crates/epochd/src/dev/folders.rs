@@ -8,7 +8,7 @@ use epochd_node::bootstrap::BootstrapFile;
 use epochd_offline::init::{FirstPorts, InitOptions, create_cluster};
 use tokio::net::TcpListener;
 
-use crate::server::BoundSockets;
+use crate::listeners::BoundSockets;
 
 const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";

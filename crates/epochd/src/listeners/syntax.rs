@@ -44,7 +44,7 @@ pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
 }
 
 /// Laxer than for an address that others dial: the resolver also takes `0:7600` and `::1:7600`.
-fn port_of(address: &str) -> Option<u16> {
+pub(super) fn port_of(address: &str) -> Option<u16> {
     let (host, port) = address.rsplit_once(':')?;
     let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.:[]%".contains(letter);
     let is_host = host == "*" || !host.is_empty() && host.chars().all(fits);

@@ -1,0 +1,297 @@
+//! Where a node listens: choosing its three addresses, and binding them.
+//!
+//! | File | Holds |
+//! | --- | --- |
+//! | `listeners/syntax.rs` | Refusing mistyped settings. |
+//! | `listeners/hosts.rs` | Whether an address is on this host, and whether the cluster is. |
+//! | `listeners/socket.rs` | One socket for all interfaces. |
+//!
+//! Invariant: a `*_listen` setting is bound as given, and so is an address that says "loopback".
+
+mod hosts;
+mod socket;
+mod syntax;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::{fmt, io};
+
+use epoch_consensus::{Addresses, Member};
+use epoch_core::NodeId;
+use tokio::net::{TcpListener, lookup_host};
+use tokio::sync::OnceCell;
+
+use self::hosts::Spread;
+pub use self::syntax::check;
+use self::syntax::port_of;
+use crate::settings::{Settings, SettingsError};
+
+/// Sockets that were bound before their node's start, by address.
+pub type BoundSockets = BTreeMap<String, TcpListener>;
+
+/// Which interfaces a listener without a setting uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Interfaces {
+    /// That of the address by which the cluster knows the node.
+    OfOwnAddress,
+    /// All, at that address's port. An address such as `127.0.0.1` or `localhost` stays as it is.
+    All,
+}
+
+/// A node's sockets.
+#[derive(Debug)]
+pub struct Listeners {
+    /// For clients.
+    pub client: TcpListener,
+    /// For the other nodes.
+    pub peer: TcpListener,
+    /// For metrics and the page.
+    pub admin: TcpListener,
+}
+
+/// Why a node cannot listen. Each cause may pass, so a supervisor should try again.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum ListenError {
+    #[error("the node cannot listen on {place} (the setting {setting} chooses the address)")]
+    Unavailable {
+        place: String,
+        setting: &'static str,
+        source: io::Error,
+    },
+    #[error(
+        "{0} is a loopback address on this host, and the other members' names do not resolve, so \
+         the node cannot tell whether other hosts must reach it. Check the name servers, or set \
+         client_listen, peer_listen and admin_listen"
+    )]
+    UnknownSpread(String),
+}
+
+/// The addresses that a node is going to listen on.
+#[derive(Debug)]
+pub struct ListenPlan {
+    client: Choice,
+    peer: Choice,
+    admin: Choice,
+}
+
+/// One listener's place, and the name of the setting that overrides it.
+#[derive(Debug)]
+struct Choice {
+    setting: &'static str,
+    place: Place,
+    /// Looked up once, so that the addresses that were checked are those that are bound.
+    resolved: OnceCell<Vec<SocketAddr>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Place {
+    /// The value of the setting.
+    Given(String),
+    /// The address by which the cluster knows the node.
+    Own(String),
+    AllInterfaces {
+        port: u16,
+    },
+}
+
+impl ListenPlan {
+    /// For a node that the cluster knows by the addresses `own`.
+    #[must_use]
+    pub fn new(settings: &Settings, own: &Addresses, interfaces: Interfaces) -> Self {
+        let defaults = epochd_net::addresses::all(own).map(|own| Place::of(own, interfaces));
+        Self::with_defaults(settings, defaults)
+    }
+
+    /// For a node that has no addresses yet. `ports` are the client, peer and admin port.
+    #[must_use]
+    pub fn all_interfaces(settings: &Settings, ports: [u16; 3]) -> Self {
+        Self::with_defaults(settings, ports.map(|port| Place::AllInterfaces { port }))
+    }
+
+    fn with_defaults(settings: &Settings, [client, peer, admin]: [Place; 3]) -> Self {
+        let choose = |setting, given: &Option<String>, default| Choice {
+            setting,
+            place: given.clone().map_or(default, Place::Given),
+            resolved: OnceCell::new(),
+        };
+        Self {
+            client: choose("client_listen", &settings.client_listen, client),
+            peer: choose("peer_listen", &settings.peer_listen, peer),
+            admin: choose("admin_listen", &settings.admin_listen, admin),
+        }
+    }
+
+    /// Lets members on other hosts reach a node whose name resolves to loopback on its own host,
+    /// as with Debian's line `127.0.1.1 hostname`. Returns whether the client or admin listener may
+    /// have moved, so that the plaintext check is due again.
+    ///
+    /// The peer listener admits only members, so it opens for any member elsewhere. The other two
+    /// open only if the node could not serve on loopback: where it can, its operator may rely on
+    /// no other host reaching it.
+    ///
+    /// # Errors
+    /// Too few of the members' names resolve to decide.
+    pub async fn open_to_members(
+        &mut self,
+        members: &BTreeMap<NodeId, Member>,
+    ) -> Result<bool, ListenError> {
+        // A slow name server delays all three only once.
+        let (client, peer, admin) = tokio::join!(
+            self.client.name_on_loopback(),
+            self.peer.name_on_loopback(),
+            self.admin.name_on_loopback()
+        );
+        let mut needs_other_hosts = false;
+        if let Some(name) = peer {
+            let spread = Spread::of(members).await;
+            match spread {
+                Spread::Unknown => return Err(ListenError::UnknownSpread(name)),
+                Spread::OneHost => self.peer.warn_of_loopback(&name),
+                Spread::QuorumHere | Spread::SeveralHosts => self.peer.open(&name),
+            }
+            needs_other_hosts = spread == Spread::SeveralHosts;
+        }
+        for (choice, name) in [(&mut self.client, client), (&mut self.admin, admin)] {
+            match name {
+                Some(name) if needs_other_hosts => choice.open(&name),
+                Some(name) => choice.warn_of_loopback(&name),
+                None => {}
+            }
+        }
+        Ok(needs_other_hosts)
+    }
+
+    /// Allows plaintext on loopback addresses, or if the operator asked for it.
+    ///
+    /// # Errors
+    /// A [`SettingsError`] if it is not allowed; a [`ListenError`] if a name does not resolve.
+    pub async fn check_plaintext(&self, is_allowed: bool) -> anyhow::Result<()> {
+        for choice in [&self.client, &self.admin] {
+            if !choice.is_exposed().await? {
+                continue;
+            }
+            let address = choice.place.to_string();
+            anyhow::ensure!(is_allowed, SettingsError::ExposedPlaintext(address));
+            tracing::warn!(
+                address,
+                "serving in plaintext on an address that other hosts can reach: anyone on the \
+                 network path can read and use session ids and certificates"
+            );
+        }
+        Ok(())
+    }
+
+    /// Opens the sockets, or takes them from `bound`.
+    ///
+    /// # Errors
+    /// An address is in use, is not this host's, or does not resolve.
+    pub async fn bind(&self, bound: &mut BoundSockets) -> Result<Listeners, ListenError> {
+        Ok(Listeners {
+            client: self.client.bind(bound).await?,
+            peer: self.peer.bind(bound).await?,
+            admin: self.admin.bind(bound).await?,
+        })
+    }
+}
+
+impl Choice {
+    /// The node's own address, if it resolves to loopback without saying so.
+    async fn name_on_loopback(&self) -> Option<String> {
+        let Place::Own(address) = &self.place else {
+            return None;
+        };
+        // Binding reports a name that does not resolve, and tries the first address first.
+        let first = self.resolve(address).await.ok()?.first()?;
+        (first.ip().is_loopback() && !hosts::says_loopback(address)).then(|| address.clone())
+    }
+
+    fn open(&mut self, address: &str) {
+        self.place = Place::of(address, Interfaces::All);
+        tracing::info!(
+            address,
+            "the name resolves to loopback here, and members are on other hosts: listening on all \
+             interfaces"
+        );
+    }
+
+    fn warn_of_loopback(&self, address: &str) {
+        tracing::warn!(
+            address,
+            "the name resolves to loopback here (see /etc/hosts), so other hosts cannot reach this \
+             port. If they should, set {}",
+            self.setting
+        );
+    }
+
+    async fn is_exposed(&self) -> Result<bool, ListenError> {
+        match &self.place {
+            Place::AllInterfaces { .. } => Ok(true),
+            Place::Given(address) | Place::Own(address) => {
+                let resolved = self.resolve(address).await?;
+                Ok(!resolved.iter().all(|socket| socket.ip().is_loopback()))
+            }
+        }
+    }
+
+    async fn bind(&self, bound: &mut BoundSockets) -> Result<TcpListener, ListenError> {
+        let listening = match &self.place {
+            Place::AllInterfaces { port } => socket::on_all_interfaces(*port),
+            Place::Given(address) | Place::Own(address) => match bound.remove(address) {
+                Some(socket) => Ok(socket),
+                None => TcpListener::bind(self.resolve(address).await?).await,
+            },
+        };
+        listening.map_err(|error| self.unavailable(error))
+    }
+
+    async fn resolve(&self, address: &str) -> Result<&[SocketAddr], ListenError> {
+        let look_up = || async { lookup_host(address).await.map(Vec::from_iter) };
+        let resolved = self.resolved.get_or_try_init(look_up).await;
+        Ok(resolved.map_err(|error| self.unavailable(error))?)
+    }
+
+    fn unavailable(&self, source: io::Error) -> ListenError {
+        ListenError::Unavailable {
+            place: self.place.to_string(),
+            setting: self.setting,
+            source,
+        }
+    }
+}
+
+impl Place {
+    fn of(own: &str, interfaces: Interfaces) -> Self {
+        match port_of(own) {
+            Some(port) if interfaces == Interfaces::All && !hosts::says_loopback(own) => {
+                Self::AllInterfaces { port }
+            }
+            Some(_) | None => Self::Own(own.to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Given(address) | Self::Own(address) => f.write_str(address),
+            Self::AllInterfaces { port } => write!(f, "port {port} of all interfaces"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_interfaces_leave_an_address_that_says_loopback_alone() {
+        let place = |host| Place::of(&format!("{host}:7"), Interfaces::All);
+        for host in ["node-a", "10.0.0.1", "[fd00::1]", "localhost-2.example"] {
+            assert_eq!(place(host), Place::AllInterfaces { port: 7 }, "{host}");
+        }
+        for host in ["127.0.1.1", "[::1]", "::1", "LocalHost.", "a.localhost"] {
+            assert_eq!(place(host), Place::Own(format!("{host}:7")));
+        }
+    }
+}
