@@ -19,7 +19,7 @@
 //! | | `quoted.rs`, `quoted/` | Quoting for the audit log, with a Unicode table that no compiler changes. |
 //! | The state | `state.rs`, `queries.rs` | [`State`]; reads and paged lists. |
 //! | | `signing_keys.rs` | Which keys sign, and when a bundle is due. |
-//! | | `load.rs`, `restore.rs` | Rebuilding a state from stored rows; what a restore keeps. |
+//! | | `load.rs`, `restore.rs`, `restore/operator.rs` | Rebuilding a state from stored rows; what a restore keeps; the operator that it can add. |
 //! | What all kinds share | `table.rs`, `command.rs` | The traits of a row and a command, and the macros that join the kinds. |
 //! | | `stored.rs`, `hash.rs` | Conversion to and from protobuf; the running hash of the state. |
 //! | | `map.rs`, `map/` | The ordered map of all tables and indexes: a B+ tree whose nodes are copied on write. |

@@ -1,10 +1,13 @@
 //! Starting a new incarnation of the cluster from a backup.
 
+mod operator;
+
 use std::sync::Arc;
 
 use epoch_core::{Incarnation, SignedBundle, TrustError};
 use epoch_history::{Appender, BackupEnd, Block, Cause, EndedGrant, Leaf, origin};
 
+pub use self::operator::{DroppedTokens, NewOperator, NewOperatorError};
 use crate::{AuditAction, LockDelay, ScopeRow, ScopeStatus, SessionState, State};
 
 /// What a new incarnation starts with.

@@ -109,7 +109,7 @@ impl TrustArgs {
         let mut trust = first_trust(&root, terms, folders)?;
         write_private(&out.join(ROOT_KEY_FILE), &root.to_json()?)?;
         if let Some(principal) = self.operator.clone() {
-            let token = format!("epochd_{}", URL_SAFE_NO_PAD.encode(random::<32>()?));
+            let token = new_token()?;
             write_private(&out.join(OPERATOR_TOKEN_FILE), &format!("{token}\n"))?;
             let token = hash_of_token(&token);
             trust.operator = Some(FirstOperator { principal, token });
@@ -137,6 +137,14 @@ pub(crate) fn first_trust(
         bundle: root.sign_first(terms, keys)?,
         operator: None,
     })
+}
+
+/// A new secret for an operator.
+pub(crate) fn new_token() -> anyhow::Result<String> {
+    Ok(format!(
+        "epochd_{}",
+        URL_SAFE_NO_PAD.encode(random::<32>()?)
+    ))
 }
 
 pub(crate) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {

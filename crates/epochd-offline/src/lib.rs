@@ -3,6 +3,7 @@
 //! | File | Holds |
 //! | --- | --- |
 //! | `init.rs`, `join.rs`, `restore.rs` | Creating the folders of a new cluster, of a new member, and of a new incarnation from a backup. |
+//! | `restore/access.rs`, `restore/operator.rs` | The report on who can use a restored cluster; giving it a new operator. |
 //! | `backup.rs` | A backup from a stopped node's folder. |
 //! | `inspect/` | Verifying a folder, and the report. |
 //! | `folders.rs`, `created.rs` | What the creating commands share: the first nodes' folders; what they print. |

@@ -3,6 +3,9 @@
 //! Architecture invariant: the root key's file records an incarnation before anything else of it is
 //! written. So none is begun twice, and each is higher than all earlier ones.
 
+mod access;
+mod operator;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,6 +24,7 @@ use epoch_store::{RealFs, read_bounded};
 use epochd_net::tls::PeerCa;
 use epochd_node::HistorySettings;
 
+use self::operator::OperatorArgs;
 use crate::created::CreatedFolders;
 use crate::first_trust::{first_trust, random};
 use crate::folders::{self, NewFolders};
@@ -45,6 +49,8 @@ pub struct RestoreArgs {
     node: Vec<(NodeId, Addresses)>,
     #[command(flatten)]
     ca: PeerCa,
+    #[command(flatten)]
+    operator: OperatorArgs,
     /// Also create certificates to try out client TLS.
     #[arg(long)]
     dev_certs: bool,
@@ -88,6 +94,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         args.root_key.display(),
         before.cluster
     );
+    let operator = args.operator.plan(&state, &args.out)?;
     let wall_ms = clock::wall_ms();
     let now_ms = now_ms(&state, wall_ms, args.min_epoch)?;
     let known_ms = [wall_ms, state.now_ms(), incarnation_ms(root.incarnation())];
@@ -118,12 +125,23 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         // No earlier position repeats, because no incarnation wrote an entry every millisecond.
         index: meta.index.saturating_add(1).max(begun_ms),
     };
-    let (restored, logged) = state.restored(&start)?;
+    let (mut restored, logged) = state.restored(&start)?;
+    let mut advice = advice_on_keys(args, &state, &root);
+    if let Some(operator) = &operator {
+        advice.extend(operator.add(&mut restored, start.index)?);
+    }
+    advice.extend(access::report(&restored, wall_ms, operator.is_some()));
     let folders = folders.write_bootstrap_files(&trust, |folder, bootstrap| {
         write_restored_folder(folder, &bootstrap.for_consensus(), &restored, start.index)?;
         write_history(folder, incarnation, &logged)
     })?;
+    Ok(CreatedFolders { folders, advice })
+}
 
+/// What was restored, and which keys the operator must store.
+fn advice_on_keys(args: &RestoreArgs, state: &State, root: &RootKey) -> Vec<String> {
+    let incarnation = root.incarnation();
+    let pin = root.pin();
     let as_of =
         humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(state.now_ms()));
     let mut advice = vec![format!(
@@ -140,7 +158,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
             "These nodes have a new peer CA. Its key is {key}: keep it offline."
         ));
     }
-    Ok(CreatedFolders { folders, advice })
+    advice
 }
 
 fn write_history(folder: &Path, incarnation: Incarnation, blocks: &[Block]) -> anyhow::Result<()> {

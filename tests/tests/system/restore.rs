@@ -1,5 +1,6 @@
 //! Backups and restores: epochs keep rising, and resources refuse earlier incarnations.
 
+mod access;
 mod current;
 mod files;
 mod schedule;

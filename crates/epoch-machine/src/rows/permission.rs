@@ -91,6 +91,8 @@ impl Verbs {
     pub const ALL: Self = Self(31);
     /// Each verb of the first format.
     pub const OF_FIRST_FORMAT: Self = Self(15);
+    /// What an incarnation's first operator gets: read, revoke and operate.
+    pub const OF_OPERATOR: Self = Self(14);
 
     /// A set of verbs.
     ///
@@ -116,6 +118,10 @@ impl Verbs {
     #[must_use]
     pub fn bits(self) -> u32 {
         u32::from(self.0)
+    }
+
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     /// Whether a verb is one of them.

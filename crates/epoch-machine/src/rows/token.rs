@@ -159,6 +159,12 @@ impl State {
         own.filter_map(|(_, hash)| self.rows.tokens.get(hash))
     }
 
+    /// All tokens, by principal and label.
+    pub fn all_tokens(&self) -> impl Iterator<Item = &Token> {
+        let hashes = self.rows.tokens.index.0.values();
+        hashes.filter_map(|hash| self.rows.tokens.get(hash))
+    }
+
     pub(crate) fn labelled(&self, principal: &Principal, label: &TokenLabel) -> Option<&Token> {
         self.tokens(principal).find(|token| token.label == *label)
     }

@@ -9,7 +9,11 @@ use super::load::reloaded;
 use super::machine::{TestMachine, empty_state, scope};
 use super::scenarios::Scenario;
 use super::{CheckResult, named};
-use crate::{AuditAction, NewIncarnation, RestoreError, State};
+use crate::{
+    AuditAction, DroppedTokens, NewIncarnation, NewOperator, NewOperatorError,
+    PERMISSIONS_OF_ONE_MAX, Permission, Prefix, RestoreError, State, TOKENS_OF_ONE_MAX, TokenHash,
+    Verb, Verbs,
+};
 
 /// Restores `state` as incarnation `number`, with new keys in a bundle that `signer` signs.
 fn restored(state: &State, number: u128, signer: u8, now_ms: u64) -> Result<State, RestoreError> {
@@ -141,4 +145,58 @@ fn finished_and_running_attempts_are_remembered() {
         state.highest_attempt(&task).map(u64::from)
     };
     assert_eq!(["t1", "t2", "t3"].map(highest), [None, Some(2), Some(3)]);
+}
+
+fn with_operator(
+    state: &State,
+    name: &str,
+    token: u8,
+    dropped: DroppedTokens,
+) -> Result<State, NewOperatorError> {
+    let operator = NewOperator {
+        principal: name.parse().unwrap(),
+        token: TokenHash([token; 32]),
+        dropped,
+    };
+    let (state, _) = state.with_operator(&operator, 1 << 40)?;
+    consistent(&state).unwrap();
+    assert!(reloaded(&state).unwrap() == state);
+    Ok(state)
+}
+
+#[test]
+fn operators_tokens_get_free_labels_up_to_the_limit_and_one_record_audits_their_removal() {
+    let mut state = TestMachine::with_bundle().state;
+    for token in (0..).take(TOKENS_OF_ONE_MAX) {
+        state = with_operator(&state, "ops", token, DroppedTokens::None).unwrap();
+    }
+    let refused = with_operator(&state, "ops", 99, DroppedTokens::None);
+    assert_eq!(refused.unwrap_err(), NewOperatorError::TokenLimit);
+    let after = with_operator(&state, "ops", 99, DroppedTokens::Operators).unwrap();
+    assert_eq!(after.all_tokens().count(), 1);
+    assert_eq!(after.last_audited(), state.last_audited() + 3);
+}
+
+#[test]
+fn a_new_operator_keeps_its_verbs_and_needs_room_for_its_permission() {
+    let open = TestMachine::with_bundle().state;
+    let mut state = with_operator(&open, "ops", 1, DroppedTokens::None).unwrap();
+    let mut permit = |name: &str, prefix: &str| {
+        let permission = Permission {
+            principal: name.parse().unwrap(),
+            prefix: Prefix::parse(prefix).unwrap(),
+            verbs: Verbs::new([Verb::Acquire]).unwrap(),
+        };
+        state.rows.permissions.put(permission.key(), permission);
+    };
+    permit("worker", "");
+    for prefix in 0..PERMISSIONS_OF_ONE_MAX {
+        permit("full", &prefix.to_string());
+    }
+    let refused = with_operator(&state, "full", 2, DroppedTokens::None);
+    assert_eq!(refused.unwrap_err(), NewOperatorError::PermissionLimit);
+    let state = with_operator(&state, "worker", 2, DroppedTokens::None).unwrap();
+    let worker = "worker".parse().unwrap();
+    let verbs = state.permissions_of(&worker).next().unwrap().verbs;
+    assert_eq!(verbs.to_string(), "acquire,read,revoke,operate");
 }

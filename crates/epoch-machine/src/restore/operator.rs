@@ -1,0 +1,139 @@
+//! The operator that the root key's holder adds during a restore.
+//!
+//! The change is part of the incarnation's first snapshot, and no command. So no node ever serves
+//! with the backup's access, and no operator of the backup has to agree. It uses only rows of the
+//! first format.
+
+use epoch_core::Principal;
+
+use crate::{
+    AuditAction, IdentityText, Permission, Prefix, State, TOKENS_OF_ONE_MAX, Token, TokenHash,
+    TokenLabel, Verbs,
+};
+
+/// The new token's label. If that is taken, a number follows.
+const LABEL: &str = "restore";
+/// Begins the targets of the audit records, which have no principal.
+const BY_ROOT: &str = "by the root key";
+
+/// Which of a backup's tokens a restore removes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DroppedTokens {
+    /// All stay.
+    None,
+    /// Those of every principal that may operate, the new operator included.
+    Operators,
+    /// Every token.
+    All,
+}
+
+/// An operator for a restored state.
+#[derive(Debug, Clone)]
+pub struct NewOperator {
+    /// Its name. It keeps the permissions that it has in the backup.
+    pub principal: Principal,
+    /// The hash of its new token.
+    pub token: TokenHash,
+    /// The tokens to remove.
+    pub dropped: DroppedTokens,
+}
+
+/// Why an operator cannot be added.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NewOperatorError {
+    /// Whoever controls a JWT's claims could choose the name.
+    #[error("the identity rule {:?} builds this name from claims, so it may not operate", .0.as_str())]
+    Reserved(IdentityText),
+    /// The principal or the cluster has too many permissions.
+    #[error("the backup has no room for another permission of this name")]
+    PermissionLimit,
+    /// The principal or the cluster has too many tokens.
+    #[error("the backup has no room for another token of this name")]
+    TokenLimit,
+}
+
+impl State {
+    /// This state with another operator, audited at the log index `index`. That closes an open
+    /// cluster. Also returns the tokens that were removed.
+    ///
+    /// # Errors
+    /// The name may not operate, or a limit is reached.
+    pub fn with_operator(
+        &self,
+        operator: &NewOperator,
+        index: u64,
+    ) -> Result<(Self, Vec<Token>), NewOperatorError> {
+        let mut state = self.clone();
+        // The permission comes first, so that an old token of this name counts as an operator's.
+        state.let_operate(&operator.principal, index)?;
+        let dropped = state.drop_tokens(operator.dropped, index);
+        state.add_token_of(operator, index)?;
+        Ok((state, dropped))
+    }
+
+    fn let_operate(&mut self, principal: &Principal, index: u64) -> Result<(), NewOperatorError> {
+        let known = self.identity();
+        if let Some(rule) = known.rules().find(|rule| rule.reserves(principal.as_str())) {
+            return Err(NewOperatorError::Reserved(rule.name.clone()));
+        }
+        let mut permission = Permission {
+            principal: principal.clone(),
+            prefix: Prefix::default(),
+            verbs: Verbs::OF_OPERATOR,
+        };
+        match self.rows.permissions.get(&permission.key()) {
+            Some(old) => permission.verbs = permission.verbs.union(old.verbs),
+            None if self.has_room_for_permission(principal) => {}
+            None => return Err(NewOperatorError::PermissionLimit),
+        }
+        let target = format!("{BY_ROOT}: {} for {principal} on \"\"", permission.verbs);
+        self.rows.permissions.put(permission.key(), permission);
+        self.add_audit(index, None, AuditAction::PermissionGrant, &target, None);
+        Ok(())
+    }
+
+    fn drop_tokens(&mut self, which: DroppedTokens, index: u64) -> Vec<Token> {
+        let kind = match which {
+            DroppedTokens::None => return Vec::new(),
+            DroppedTokens::Operators => "all operators' tokens",
+            DroppedTokens::All => "all tokens",
+        };
+        let is_dropped = |token: &&Token| {
+            which == DroppedTokens::All || self.may_operate(Some(&token.principal))
+        };
+        let dropped = Vec::from_iter(self.all_tokens().filter(is_dropped).cloned());
+        let mut names = Vec::new();
+        for token in &dropped {
+            self.rows.tokens.remove(&token.hash);
+            names.push(format!("{} of {}", token.label, token.principal));
+        }
+        // A record for each token could push the whole audit log out.
+        if !names.is_empty() {
+            let target = format!("{BY_ROOT}: {kind} ({}): {}", names.len(), names.join(", "));
+            self.add_audit(index, None, AuditAction::TokenRemove, &target, None);
+        }
+        dropped
+    }
+
+    fn add_token_of(&mut self, operator: &NewOperator, index: u64) -> Result<(), NewOperatorError> {
+        let principal = &operator.principal;
+        let numbered = (2..=TOKENS_OF_ONE_MAX).map(|number| format!("{LABEL}-{number}"));
+        let label = std::iter::once(LABEL.to_owned())
+            .chain(numbered)
+            .filter_map(|text| TokenLabel::parse(&text).ok())
+            .find(|label| self.labelled(principal, label).is_none())
+            .filter(|_| self.has_room_for_token(principal))
+            .ok_or(NewOperatorError::TokenLimit)?;
+        let target = format!("{BY_ROOT}: {label} of {principal}");
+        let token = Token {
+            hash: operator.token,
+            principal: principal.clone(),
+            label,
+            created_ms: self.now_ms,
+            expires_ms: None,
+        };
+        self.rows.tokens.put(operator.token, token);
+        self.add_audit(index, None, AuditAction::TokenAdd, &target, None);
+        Ok(())
+    }
+}
