@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use epoch_machine::{State, Unreadable};
 use epoch_store::recovery::{self, RecoverError, Recovered, Recovery};
-use epoch_store::{LogOptions, MarkSyncer};
+use epoch_store::{HOW_TO_REPLACE, LogOptions, MarkSyncer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openraft::SnapshotPolicy;
@@ -58,10 +58,13 @@ pub enum StartError {
     Recover(#[from] RecoverError),
     #[error(
         "the log begins after index {0}, no state on this disk reaches it, and there is no \
-         other node to fetch one from: put the files in snapshots back"
+         other node to fetch one from: put the files in snapshots back, or restore a backup: `epochd \
+         restore --help`"
     )]
     Alone(u64),
-    #[error("the newest state's log id and membership do not decode: replace the node")]
+    #[error(
+        "the newest state's log id and membership do not decode: replace the node. {HOW_TO_REPLACE}"
+    )]
     Meta(#[from] WireError),
     #[error(transparent)]
     Format(#[from] Unreadable),

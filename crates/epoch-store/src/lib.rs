@@ -15,9 +15,11 @@
 //! | Files | `fs.rs`, `real_fs.rs` | [`FileSystem`] and [`File`]: the few operations that a simulated disk must offer; [`RealFs`]. |
 //! | | `durable_file.rs` | Small files that are replaced atomically ([`write_durably`]), also with a hash that shows damage ([`write_sealed`]). |
 //! | | `folder_lock.rs` | [`FolderLock`]: one process at a time in a data folder. |
+//! | | `advice.rs` | [`HOW_TO_REPLACE`]: what every message about a lost disk advises. |
 //! | Tests | `sim_fs.rs`, `sim_fs/` | A disk in memory, which loses at a crash what a real one may lose. Feature `sim`. |
 //! | | `testing.rs`, `testing/` | States, random batches and damage for this crate's tests. |
 
+mod advice;
 mod backup_folder;
 mod durable_file;
 mod folder_lock;
@@ -36,6 +38,7 @@ pub mod state_cache;
 #[cfg(test)]
 mod testing;
 
+pub use advice::HOW_TO_REPLACE;
 pub use backup_folder::{AddBackupError, BackupFolder};
 pub use durable_file::{TEMP_SUFFIX, read_bounded, read_sealed, write_durably, write_sealed};
 pub use folder_lock::{FolderLock, LockError};

@@ -119,7 +119,8 @@ pub enum RecoverError {
     /// A snapshot belongs to another cluster.
     #[error(
         "{} belongs to another cluster, incarnation or group than this node: was the data folder \
-         mixed up with another one?", .0.display()
+         mixed up with another one? If its own data is gone, replace the node. {}",
+        .0.display(), crate::HOW_TO_REPLACE
     )]
     Foreign(PathBuf),
 }

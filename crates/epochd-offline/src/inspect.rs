@@ -13,7 +13,7 @@ use epoch_consensus::offline::{Replay, check_owner, has_been_served, remembered_
 use epoch_machine::{State, Unreadable};
 use epoch_store::snapshot::{self, SnapshotFile, SnapshotMeta};
 use epoch_store::state_cache::{self, StateCache, TableError, Unusable};
-use epoch_store::{FolderLock, LogReader, LogReport, RealFs, inspect_log};
+use epoch_store::{FolderLock, HOW_TO_REPLACE, LogReader, LogReport, RealFs, inspect_log};
 
 pub use self::report::InspectReport;
 use epochd_net::tls::PeerTls;
@@ -117,7 +117,7 @@ fn inspect_small_files(
     report.check(check_owner(folder, &bootstrap.for_consensus(), log_is_new));
     report.check(check_rollbacks_file(folder));
     if let Some(Some(why)) = report.check(remembered_loss(folder)) {
-        let remark = format!("it neither votes nor leads: {why}");
+        let remark = format!("it neither votes nor leads: {why}. {HOW_TO_REPLACE}");
         report.notes.push(remark);
     }
 }
@@ -275,7 +275,7 @@ fn replay(
         }
         report.damage.push(format!(
             "the log begins after index {purged}, and no state on this disk reaches it: the next \
-             start fetches a peer's snapshot"
+             start fetches a peer's snapshot. If it is the only node, restore a backup"
         ));
         return Ok(());
     }

@@ -65,3 +65,40 @@ async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -
     on_folder("inspect").await?.exits(1, &["is no folder"])?;
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_message_about_a_lost_disk_says_how_to_replace_the_node() -> Result<()> {
+    const ADVICE: [&str; 3] = [
+        "empty its folder",
+        "cluster form --replace",
+        "epochd restore",
+    ];
+    for (lost, remains) in [
+        ("log", None),
+        ("log/synced", None),
+        ("log/synced", Some("damaged")),
+        ("owner.json", None),
+        ("owner.json", Some("damaged")),
+        ("seed.json", None),
+    ] {
+        let mut cluster = Cluster::stored("format-3")?;
+        let folder = cluster.folder(1);
+        fs::rename(folder.join(lost), cluster.path().join("aside"))?;
+        if let Some(remains) = remains {
+            fs::write(folder.join(lost), remains)?;
+        }
+        let inspected = run(epochd(["inspect", "--data-dir"])?.arg(&folder)).await?;
+        let is_advised = ADVICE.iter().all(|part| inspected.stdout.contains(part));
+        ensure!(inspected.code == Some(1) && is_advised, "{inspected:?}");
+        // Another test may be running this sample on its stored addresses.
+        let listeners =
+            ["client", "peer", "admin"].map(|name| format!("--{name}-listen=127.0.0.1:0"));
+        let served = run(epochd(["serve", "--data-dir"])?
+            .arg(&folder)
+            .args(listeners))
+        .await?;
+        served.exits(1, &ADVICE)?;
+        cluster.unharmed()?;
+    }
+    Ok(())
+}

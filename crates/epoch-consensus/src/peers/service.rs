@@ -20,6 +20,7 @@ use epoch_proto::raft::{
     Envelope, HandOverRequest, HandOverResponse, PingRequest, PingResponse, Reply, SnapshotChunk,
     SnapshotPart, SnapshotProgress, snapshot_part,
 };
+use epoch_store::HOW_TO_REPLACE;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
@@ -141,7 +142,7 @@ impl PeerServer {
             self.0.host.stop(&format!(
                 "the leader, node {}, lacks entry {applied}, which this node has applied: the disks of a majority \
                  were rolled back, or lost it. Keep this folder: a backup of it (epochd backup) has what they \
-                 lost. Then either restore the cluster from that backup, or replace this node",
+                 lost. Then either restore the cluster from that backup, or replace this node. {HOW_TO_REPLACE}",
                 append.vote.leader_id().node_id
             ));
         }

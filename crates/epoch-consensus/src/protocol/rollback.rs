@@ -23,6 +23,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::NodeId;
+use epoch_store::HOW_TO_REPLACE;
 use serde::{Deserialize, Serialize};
 
 use self::peer::{HandshakeResult, PeerRecord};
@@ -39,7 +40,7 @@ const PEERS_MAX: usize = 1_024;
 pub(crate) enum UntrustedPeer {
     #[error("the process of node {0} is not verified yet")]
     Unverified(NodeId),
-    #[error("node {0} has lost what it had acknowledged: replace it under a new node id")]
+    #[error("node {0} has lost what it had acknowledged: replace it. {HOW_TO_REPLACE}")]
     Lost(NodeId),
 }
 
@@ -101,7 +102,12 @@ impl RollbackDetector {
         remembered: Remembered,
     ) -> Self {
         if let Some(why) = &remembered.own_loss {
-            tracing::error!(node = me, why, "this node neither votes nor leads");
+            tracing::error!(
+                node = me,
+                why,
+                advice = HOW_TO_REPLACE,
+                "this node neither votes nor leads"
+            );
         }
         Self {
             me,
@@ -292,10 +298,15 @@ impl RollbackDetector {
         let why = format!(
             "node {peer} remembers of this node: {remembered}; this process began with: {}. Its \
              disk was wiped or rolled back, or another process ran under its id on a copy of its \
-             folder: stop it and replace it under a new node id",
+             folder: stop it and replace it",
             self.start
         );
-        tracing::error!(node = self.me, why, "this node neither votes nor leads");
+        tracing::error!(
+            node = self.me,
+            why,
+            advice = HOW_TO_REPLACE,
+            "this node neither votes nor leads"
+        );
         self.remembered.own_loss = Some(why);
         self.on_verdict();
     }
@@ -341,8 +352,8 @@ fn report_loss(node: NodeId, peer: NodeId, remembered: &DiskPosition, has: &str)
         peer,
         %remembered,
         has,
+        advice = HOW_TO_REPLACE,
         "a peer has lost what it had acknowledged: its disk was wiped or rolled back, or another \
-         process ran under its id on a copy of its folder; stop it and replace it under a new \
-         node id"
+         process ran under its id on a copy of its folder; stop it and replace it"
     );
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use epoch_core::NodeId;
 use epoch_machine::StateHash;
+use epoch_store::HOW_TO_REPLACE;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::protocol::voters::Voters;
@@ -27,7 +28,7 @@ pub(crate) const HASHES_PER_PING_MAX: usize = 8;
 #[error(
     "the state of node {me} has diverged: its hash at index {index} is {own}, that of nodes \
      {holders:?}, a majority of the voters, is {theirs}. Keep the data folder for analysis, and \
-     replace the node under a new node id"
+     replace the node. {HOW_TO_REPLACE}"
 )]
 pub(crate) struct Divergence {
     me: NodeId,

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use epoch_core::{ClusterId, Incarnation, NodeId};
-use epoch_store::{FileSystem, RealFs, write_sealed};
+use epoch_store::{FileSystem, HOW_TO_REPLACE, RealFs, write_sealed};
 use serde::{Deserialize, Serialize};
 
 use crate::Bootstrap;
@@ -28,18 +28,19 @@ const OWNER_BYTES_MAX: usize = 4 << 10;
 pub enum OwnerError {
     #[error(
         "{} was written by node {found} of another cluster or incarnation than its seed says, or \
-         by another node: put the right seed.json back",
+         by another node: put the right seed.json back, or replace this node. {HOW_TO_REPLACE}",
         .folder.display()
     )]
     Foreign { folder: PathBuf, found: NodeId },
     #[error(
-        "{} has been a node's folder, but its log is gone: an emptied member must not vote again; \
-         put the log back, or leave the node off",
+        "{} has been a node's folder, but its log is gone: an emptied member must not vote again. \
+         If the log is on a disk that is not mounted, mount it. Otherwise replace this node. {HOW_TO_REPLACE}",
         .0.display()
     )]
     LogLost(PathBuf),
     #[error(
-        "{} has a log, but no {OWNER_FILE} that names its node: put the file back",
+        "{} has a log, but no {OWNER_FILE} that names its node: put the file back, or replace this \
+         node. {HOW_TO_REPLACE}",
         .0.display()
     )]
     Missing(PathBuf),

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use epoch_store::{FileSystem, read_sealed};
+use epoch_store::{FileSystem, HOW_TO_REPLACE, read_sealed};
 use serde::de::DeserializeOwned;
 
 /// Why such a file cannot be used.
@@ -15,9 +15,9 @@ use serde::de::DeserializeOwned;
 pub enum JsonFileError {
     #[error("{} cannot be read or written", .0.display())]
     Io(PathBuf, #[source] io::Error),
-    #[error("{} is damaged: put the file back{}", .0.display(), .1)]
+    #[error("{} is damaged: put the file back, or replace this node. {HOW_TO_REPLACE}{}", .0.display(), .1)]
     Damaged(PathBuf, &'static str),
-    #[error("{} was not written by epochd: put the right file back", .0.display())]
+    #[error("{} was not written by epochd: put the right file back, or replace this node. {HOW_TO_REPLACE}", .0.display())]
     Malformed(PathBuf, #[source] serde_json::Error),
 }
 

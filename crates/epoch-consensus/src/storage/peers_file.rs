@@ -21,7 +21,7 @@ pub(crate) const PEERS_FILE: &str = "peers.json";
 /// A peer takes about 300 bytes.
 pub(crate) const PEERS_BYTES_MAX: usize = 1 << 20;
 
-const IF_DAMAGED: &str = ". If you remove it instead, this node forgets what its peers have \
+const IF_DAMAGED: &str = ". If you remove only the file, this node forgets what its peers have \
                           acknowledged: do that only if no other disk was wiped or rolled back";
 
 /// Why `peers.json` cannot be read.

@@ -4,13 +4,17 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use crate::LockError;
+use crate::{HOW_TO_REPLACE, LockError};
 
 const POISONED: &str = "the log accepts no calls after a failed write: restart this process";
 
 /// The disk reported an error.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {step} {}: check the disk, then restart the node", .path.display())]
+#[error(
+    "cannot {step} {}: check the disk, then restart the node (on a new, empty disk, start it with \
+     the ticket, and run `epochctl cluster form --replace`; a one-node cluster needs a restore)",
+    .path.display()
+)]
 pub struct DiskError {
     step: &'static str,
     path: PathBuf,
@@ -53,8 +57,8 @@ pub enum OpenError {
     Io(#[from] DiskError),
     /// Bytes on the disk have changed or are gone.
     #[error(
-        "{} is damaged at byte {offset}: expected {expected}. Do not delete or edit it: replace \
-         this node",
+        "{} is damaged at byte {offset}: expected {expected}. Do not edit it: replace \
+         this node. {HOW_TO_REPLACE}",
         .file.display()
     )]
     Damaged {
@@ -66,12 +70,12 @@ pub enum OpenError {
         expected: String,
     },
     /// A file of the log is missing.
-    #[error("{} is missing: put the file back, or replace this node", .0.display())]
+    #[error("{} is missing: put the file back, or replace this node. {HOW_TO_REPLACE}", .0.display())]
     Missing(PathBuf),
     /// The log ends before an acknowledged frame: the disk was rolled back or lost a write.
     #[error(
         "{} ends at byte {offset} with frame {last}, but frame {synced} had been synced: \
-         acknowledged entries are gone. Replace this node",
+         acknowledged entries are gone. Replace this node. {HOW_TO_REPLACE}",
         .file.display()
     )]
     Short {
@@ -87,7 +91,7 @@ pub enum OpenError {
     /// Entries are missing that were neither purged nor truncated.
     #[error(
         "{} begins with entry {first}, expected entry {expected} or a lower one: an earlier \
-         segment is missing. Put it back, or replace this node",
+         segment is missing. Put it back, or replace this node. {HOW_TO_REPLACE}",
         .file.display()
     )]
     FirstEntry {
@@ -176,7 +180,7 @@ pub enum ReadError {
     /// An entry has changed on disk.
     #[error(
         "{} is damaged at byte {offset}: entry {index} does not match its checksum. Replace this \
-         node",
+         node. {HOW_TO_REPLACE}",
         .file.display()
     )]
     Damaged {

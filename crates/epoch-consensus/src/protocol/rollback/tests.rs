@@ -276,7 +276,7 @@ fn a_lost_node_knows_it_and_does_not_forget_it() {
     detector.mark_self_lost(3, &DiskPosition::default());
     let why = reopened(&detector).own_loss().unwrap().to_owned();
     let remembered = "vote T3-N1, log up to T3-N1-10";
-    for part in ["node 2", remembered, "no vote, no log", "new node id"] {
+    for part in ["node 2", remembered, "no vote, no log", "replace it"] {
         assert!(why.contains(part), "{why}");
     }
 }
