@@ -2,6 +2,7 @@
 //!
 //! - `peer.rs`: between nodes it is always mutual. Each presents a certificate of the peer CA whose
 //!   URI names its cluster and node (`name.rs`), and checks the other's (`verify.rs`).
+//!   `trust.rs` checks a new node's CA against the cluster's.
 //! - `client.rs`: on the client and admin listeners, a client certificate is optional.
 //! - `listener.rs` accepts connections, and `connector.rs` dials peers.
 //! - `files.rs` reads the certificates, and `reload.rs` picks up new ones without a restart.
@@ -17,6 +18,7 @@ mod name;
 mod peer;
 mod provision;
 mod reload;
+mod trust;
 mod validity;
 mod verify;
 
@@ -35,6 +37,7 @@ pub use name::PeerName;
 pub use peer::PeerTls;
 pub use provision::{DevCertificates, PeerCa, PeerCertificates, write_private};
 pub use reload::reload_on_change;
+pub use trust::{CaMismatch, PeerTrust};
 
 /// The folder of a node's certificates, in its data folder.
 pub const FOLDER: &str = "tls";

@@ -1,10 +1,11 @@
-//! A node's bootstrap file: its cluster, its id and the first voters. Also the join token, from
-//! which a new member's bootstrap file is made.
+//! A node's bootstrap file: its cluster, its id and the first voters.
 //!
 //! Only a folder with a bootstrap file may start a node, so that a mistyped path is an error and
 //! not a new, empty member.
 //!
 //! On disk it is `seed.json`, and messages and the command line call it a seed.
+
+mod join_token;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,15 +13,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_consensus::Addresses;
 use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
 use epoch_machine::commands::{AddToken, BeginHistory, GrantPermission, PutBundle, RaiseFormat};
-use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verb, Verbs};
-use epoch_store::{RealFs, read_bounded};
+use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verbs};
+use epoch_store::{HOW_TO_REPLACE, RealFs, read_bounded};
 use epochd_net::tls::PeerName;
 use serde::{Deserialize, Serialize};
+
+pub use self::join_token::JoinToken;
 
 const FILE_NAME: &str = "seed.json";
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -158,7 +159,6 @@ impl BootstrapFile {
         }
         if let Some(operator) = &self.operator {
             let principal = || operator.principal.clone();
-            let verbs = Verbs::new([Verb::Operate, Verb::Read, Verb::Revoke]).ok();
             // Add the token first: the first permission closes the cluster, and must leave a way
             // in.
             let label = TokenLabel::parse(FIRST_LABEL).ok();
@@ -171,15 +171,13 @@ impl BootstrapFile {
                     expires_ms: None,
                 })
             }));
-            commands.extend(verbs.map(|verbs| {
-                Command::GrantPermission(GrantPermission {
-                    by: None,
-                    permission: Permission {
-                        principal: principal(),
-                        prefix: Prefix::default(),
-                        verbs,
-                    },
-                })
+            commands.push(Command::GrantPermission(GrantPermission {
+                by: None,
+                permission: Permission {
+                    principal: principal(),
+                    prefix: Prefix::default(),
+                    verbs: Verbs::OF_OPERATOR,
+                },
             }));
         }
         commands
@@ -207,13 +205,13 @@ impl BootstrapFile {
                 return Err(error).context(format!("{file} cannot be read"));
             }
             Err(_) if epoch_consensus::offline::has_been_served(folder) => bail!(
-                "{dir} has been a node's folder, but its {FILE_NAME} is gone: put it back, {REPAIR}"
+                "{dir} has been a node's folder, but its {FILE_NAME} is gone: put it back, {REPAIR}. \
+                 If more is gone, replace the node. {HOW_TO_REPLACE}"
             ),
             Err(_) => bail!(
                 "{dir} has no {FILE_NAME}: it is not a node's data folder. Check the path, and that \
-                 its disk is mounted. If a member has lost its data, replace that member: `epochctl \
-                 member replace --help`. (`epochd init` would make another cluster: use it only if \
-                 you have none yet.)"
+                 its disk is mounted. If a member has lost its data, replace it. {HOW_TO_REPLACE}. \
+                 (`epochd init` would make another cluster: use it only if you have none yet.)"
             ),
         };
         // An operator's editor may have added a byte-order mark, or saved it as UTF-16.
@@ -271,62 +269,5 @@ impl BootstrapFile {
     /// This node's own addresses.
     pub fn addresses(&self) -> Addresses {
         self.nodes.get(&self.node).cloned().unwrap_or_default()
-    }
-}
-
-const JOIN_PREFIX: &str = "epochd-join-";
-
-/// What a new member needs to know of its cluster. It is no secret: a node is admitted by a
-/// certificate of the peer CA, and then by an operator who promotes it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct JoinToken {
-    /// The cluster to join.
-    pub cluster_id: ClusterId,
-    /// The cluster's incarnation. Each restore begins a new one.
-    pub incarnation: Incarnation,
-    /// The new member's id.
-    pub node: NodeId,
-    /// All members, the new one included.
-    pub nodes: BTreeMap<NodeId, Addresses>,
-}
-
-impl JoinToken {
-    /// As text without spaces.
-    pub fn to_text(&self) -> String {
-        // Strings and numbers always serialise. The fallback would not parse.
-        let json = serde_json::to_vec(self).unwrap_or_default();
-        format!("{JOIN_PREFIX}{}", URL_SAFE_NO_PAD.encode(json))
-    }
-
-    /// The inverse of [`to_text`](Self::to_text). Ignores white space around it.
-    pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let wrong = "the join token is incomplete: copy all of what `epochctl member add` printed";
-        let encoded = text.trim().strip_prefix(JOIN_PREFIX).context(wrong)?;
-        let json = URL_SAFE_NO_PAD.decode(encoded).context(wrong)?;
-        serde_json::from_slice(&json).context(wrong)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use uuid::Uuid;
-
-    use super::*;
-
-    #[test]
-    fn a_join_token_round_trips_and_a_partial_one_is_refused() {
-        let token = JoinToken {
-            cluster_id: ClusterId(Uuid::from_u128(1)),
-            incarnation: Incarnation(Uuid::from_u128(2)),
-            node: 4,
-            nodes: BTreeMap::from([(4, Addresses::default())]),
-        };
-        let text = token.to_text();
-        assert_eq!(JoinToken::parse(&format!(" {text}\n")).unwrap(), token);
-        for bad in ["", "x", JOIN_PREFIX, &text[..text.len() - 4]] {
-            let refused = JoinToken::parse(bad).unwrap_err().to_string();
-            assert!(refused.contains("incomplete"), "{refused}");
-        }
     }
 }

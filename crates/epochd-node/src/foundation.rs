@@ -27,6 +27,8 @@ pub struct Foundation {
     pub lock: FolderLock,
     /// When it got the lock. The previous process had ended by then.
     pub begun: Duration,
+    /// The node's side of TLS with its peers. The simulation has none.
+    pub peer_tls: Option<PeerTls>,
     /// Opens connections to peers.
     pub dialer: Arc<dyn Dialer>,
 }
@@ -50,6 +52,7 @@ impl Foundation {
             paths: StorePaths::real(folder),
             lock,
             begun,
+            peer_tls: Some(tls.clone()),
             dialer: Arc::new(tls.clone()),
         };
         Ok((foundation, tls))

@@ -4,7 +4,7 @@
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
 //! | Start | `node.rs`, `start.rs` | [`Node`], which all tasks and handlers share; building it and spawning its tasks. |
-//! | | `bootstrap.rs`, `foundation.rs` | The file that says which node of which cluster a folder is, and the join token; locking and reading the folder. |
+//! | | `bootstrap.rs`, `bootstrap/join_token.rs`, `foundation.rs` | The file that says which node of which cluster a folder is; the join token; locking and reading the folder. |
 //! | | `config.rs`, `program.rs` | The settings, and what else a node needs of its program. |
 //! | Writes | `leader.rs` | Starting and ending service as leader. |
 //! | | `proposer.rs` | Batching commands into log entries, and the limits of that. |

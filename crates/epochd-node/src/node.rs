@@ -12,6 +12,7 @@ use epoch_proto::raft::{NoteRequest, NoteResponse};
 use epoch_store::FolderLock;
 use epochd_login::{WorkloadToken, WorkloadTokens};
 use epochd_net::connections::WriteLoad;
+use epochd_net::tls::PeerTls;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -50,6 +51,8 @@ pub struct Node {
     pub state: SharedState,
     /// The node's private signing keys.
     pub keys: Keys,
+    /// The node's side of TLS with its peers. The simulation has none.
+    pub peer_tls: Option<PeerTls>,
     /// The latest denied calls.
     pub denials: Denials,
     /// Request rates by principal.

@@ -79,6 +79,7 @@ impl Node {
             state: consensus.state.clone(),
             consensus,
             keys: foundation.keys,
+            peer_tls: foundation.peer_tls,
             denials: Denials::default(),
             rates: Rates::default(),
             workload_tokens: WorkloadTokens::default(),

@@ -30,7 +30,8 @@ pub struct JoinArgs {
 /// Runs `epochd join`.
 ///
 /// # Errors
-/// The token is invalid, the folder is in use, or the CA cannot be used.
+/// The token is invalid, the folder is in use, or the CA is unusable or not the cluster's. Nothing is
+/// written then.
 pub fn run(args: &JoinArgs) -> anyhow::Result<CreatedFolders> {
     let token = JoinToken::parse(&args.token)?;
     let folder = &args.data_dir;
@@ -47,17 +48,40 @@ pub fn run(args: &JoinArgs) -> anyhow::Result<CreatedFolders> {
     let own = token.nodes.get(&token.node);
     let own = own.context("the join token does not have its own node")?;
     let peers = PeerCertificates::begin(folder, token.cluster_id, &args.ca)?;
-    peers.write(token.node, folder)?;
-    if let Some(ca) = &args.dev_certs {
-        DevCertificates::read(ca)?.write(own, folder)?;
+    let clients = args
+        .dev_certs
+        .as_deref()
+        .map(DevCertificates::read)
+        .transpose()?;
+    let node = token.node;
+    let mut advice = Vec::new();
+    if let Some(trust) = &token.peer_trust {
+        let written = peers.write_if_trusted(node, folder, trust);
+        let missing = written.context("no node was made with this --peer-ca-cert")?;
+        if missing > 0 {
+            advice.push(format!(
+                "--peer-ca-cert lacks {missing} of the CAs that the cluster trusts. If any node has or \
+                 gets a certificate from those, copy its tls/peer-ca.pem to the new node."
+            ));
+        }
+    } else {
+        peers.write(node, folder)?;
+        advice.push(
+            "The CA was not checked, because an older version made this token. Compare --peer-ca-cert \
+             with a node's tls/peer-ca.pem."
+                .to_owned(),
+        );
+    }
+    if let Some(clients) = clients {
+        clients.write(own, folder)?;
     }
     BootstrapFile::joining(&token).write(folder)?;
-    let node = token.node;
+    advice.push(format!(
+        "Start node {node} with `epochd serve`. Then `epochctl member promote {node}` or \
+         `epochctl member replace` makes it a voter."
+    ));
     Ok(CreatedFolders {
         folders: vec![folder.clone()],
-        advice: vec![format!(
-            "Start node {node} with `epochd serve`. Then `epochctl member promote {node}` or \
-             `epochctl member replace` makes it a voter."
-        )],
+        advice,
     })
 }

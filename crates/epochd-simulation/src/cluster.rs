@@ -189,6 +189,7 @@ impl NodeMachine {
             },
             lock: FolderLock::acquire(&self.disk, Path::new(FOLDER)).unwrap(),
             begun: clock::boot(),
+            peer_tls: None,
             dialer: Arc::new(SimDialer(network.clone(), self.bootstrap.node)),
         };
         let main = run(foundation, network.clone(), Arc::clone(&self.node));

@@ -35,7 +35,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 26] = [
+pub const TARGETS: [(&str, FuzzTarget); 27] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
@@ -52,6 +52,7 @@ pub const TARGETS: [(&str, FuzzTarget); 26] = [
     ("identity", |input| {
         str::from_utf8(input).is_ok_and(epochd_login::fuzz_identity)
     }),
+    ("join_token", stored::join_token),
     ("key_offer", signed::key_offer),
     ("key_set", stored::key_set),
     ("peer_message", epoch_consensus::fuzz_peer_message),

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{KeySet, RootKey, Trust, to_utf8};
 use epoch_guard::document;
 use epoch_guard::object::Listing;
@@ -10,6 +12,7 @@ use epoch_guard::proc_receive::Push;
 use epoch_machine::{Batch, Format};
 use epoch_proto::ClusterName;
 use epoch_store::{BackupFolder, RealFs, readable};
+use epochd_node::bootstrap::JoinToken;
 
 use crate::world::{incarnation, pin};
 
@@ -66,6 +69,16 @@ pub(crate) fn text_file(input: &[u8]) -> bool {
     // Nothing but a byte-order mark was dropped.
     let dropped = input.len() - 2 * text.encode_utf16().count();
     assert!(dropped == 0 || dropped == 2);
+    true
+}
+
+/// The JSON within a join token.
+pub(crate) fn join_token(input: &[u8]) -> bool {
+    let text = format!("epochd-join-{}", URL_SAFE_NO_PAD.encode(input));
+    let Ok(token) = JoinToken::parse(&text) else {
+        return false;
+    };
+    assert_eq!(JoinToken::parse(&token.to_text()).ok(), Some(token));
     true
 }
 

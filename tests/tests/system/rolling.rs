@@ -15,6 +15,13 @@ const BYSTANDERS: usize = 100;
 /// More sessions than fit one message between the nodes of this version.
 const IDLE_SESSIONS: u64 = 20_000;
 
+fn last_release() -> Result<PathBuf> {
+    let program = std::env::var_os("EPOCHD_RELEASE_BIN");
+    Ok(program
+        .context("scripts/test sets EPOCHD_RELEASE_BIN")?
+        .into())
+}
+
 /// Restarts each node with `program`. After each, every node leads once.
 async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<()> {
     program.clone_into(&mut cluster.epochd);
@@ -68,9 +75,8 @@ async fn check_new_options(cluster: &Cluster) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_session()
 -> Result<()> {
-    let old =
-        std::env::var_os("EPOCHD_RELEASE_BIN").context("scripts/test sets EPOCHD_RELEASE_BIN")?;
-    let (old, new) = (PathBuf::from(old), binary("epochd")?);
+    let old = last_release()?;
+    let new = binary("epochd")?;
     let mut cluster = Cluster::of(LocalCluster::init(&old, 3, &[])?)?
         .started()
         .await?;
@@ -117,4 +123,36 @@ async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_
         ensure!(cluster.metric(id, "epochd_sessions").await? >= IDLE_SESSIONS);
     }
     cluster.stop_and_compare().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_release_and_this_version_read_each_others_join_tokens() -> Result<()> {
+    let old = last_release()?;
+    let new = binary("epochd")?;
+    for (serves, joins) in [(&old, &new), (&new, &old)] {
+        let mut cluster = Cluster::of(LocalCluster::init(&old, 1, &[])?)?;
+        cluster.epochd.clone_from(serves);
+        cluster.start_all().await?;
+        cluster.epochd.clone_from(joins);
+        let node = cluster.join().await?;
+        cluster.start_node(node)?;
+        eventually!(
+            cluster
+                .epochctl(&["member", "promote", &node.to_string()])
+                .await?
+                .code
+                == Some(0)
+        );
+        if *serves == new {
+            let other = LocalCluster::init(&old, 1, &[])?;
+            for file in ["peer-ca.pem", "peer-ca-key.pem"] {
+                std::fs::copy(other.path().join(file), cluster.path().join(file))?;
+            }
+            cluster.epochd.clone_from(&new);
+            let refused = format!("{:#}", cluster.join().await.unwrap_err());
+            ensure!(refused.contains("does not trust this CA"), "{refused}");
+        }
+        cluster.unharmed()?;
+    }
+    Ok(())
 }

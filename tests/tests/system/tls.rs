@@ -1,5 +1,6 @@
 //! TLS: which certificates each listener accepts, and how they are replaced.
 
+mod joining;
 mod renewal;
 
 use std::fs;

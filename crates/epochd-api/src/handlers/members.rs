@@ -13,6 +13,7 @@ use epoch_machine::commands::ChangeNode;
 use epoch_machine::{NodeChange, NodeNeeded, Outcome, State};
 use epoch_proto::v1;
 use epochd_net::addresses::check_wildcards;
+use epochd_net::tls::PeerTls;
 use epochd_node::bootstrap::JoinToken;
 use epochd_node::role;
 
@@ -58,7 +59,7 @@ impl Api {
         Ok(v1::MembersResponse {
             members: members.into_iter().map(member).collect(),
             last: progress.last,
-            peer_cas: Vec::new(),
+            peer_cas: self.node.peer_tls.iter().flat_map(PeerTls::cas).collect(),
         })
     }
 
@@ -187,6 +188,7 @@ impl Api {
             incarnation: self.node.bootstrap.incarnation,
             node,
             nodes: nodes.collect(),
+            peer_trust: self.node.peer_tls.as_ref().map(PeerTls::trust),
         };
         Ok(v1::AddMemberResponse {
             node,
@@ -491,8 +493,8 @@ fn voters(members: &BTreeMap<NodeId, Member>) -> BTreeSet<NodeId> {
 
 fn lost_log(node: NodeId) -> ApiError {
     let why = format!(
-        "node {node} has lost its log: remove it with epochctl member remove {node}, and add it \
-         as a new node"
+        "node {node} has lost its log: empty its folder, start it with the ticket, and run `epochctl \
+         cluster form --replace`. Or remove it with epochctl member remove {node}, and add it as a new node"
     );
     ApiError::invalid(why)
 }

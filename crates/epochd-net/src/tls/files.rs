@@ -94,7 +94,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
         .into_owned())
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) | Err(_) => Err(TlsError::NoCertificate(path.into())),
@@ -103,8 +103,16 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 
 /// Trusts every CA in the file equally, so that a new CA can overlap with the old one.
 pub(super) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
+    roots_of(path, certificates(path)?)
+}
+
+/// As [`roots`], for certificates that were read from `path`.
+pub(super) fn roots_of(
+    path: &Path,
+    cas: Vec<CertificateDer<'_>>,
+) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
+    for certificate in cas {
         let added = roots.add(certificate);
         added.map_err(|source| TlsError::Root(path.into(), source))?;
     }

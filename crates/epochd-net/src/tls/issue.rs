@@ -13,6 +13,7 @@ use rcgen::{
 
 use super::files;
 use super::name::PeerName;
+use super::trust::ca_with_key;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
@@ -53,7 +54,10 @@ impl CertificateAuthority {
         };
         let pem = text(certificate)?;
         let key = text(key)?;
-        let issuer = KeyPair::from_pem(&key).and_then(|key| Issuer::from_ca_cert_pem(&pem, key));
+        let issuer = KeyPair::from_pem(&key).and_then(|key| {
+            let own = ca_with_key(&pem, key.public_key_raw());
+            Issuer::from_ca_cert_pem(own.as_ref().unwrap_or(&pem), key)
+        });
         let issuer = issuer.with_context(|| {
             format!(
                 "{} and its key cannot sign certificates: give a CA's certificate and the key that \

@@ -11,6 +11,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use super::listener::ListenerTls;
 use super::reload::{Reload, Reloading};
+use super::trust::{PeerTrust, to_pem};
 use super::verify::{CallerVerifier, PeerVerifier, describe, dial_name};
 use super::{
     ALPN_H2, FOLDER, KeyedChain, PeerName, TlsError, TlsFiles, files, provider, server_config,
@@ -28,6 +29,8 @@ pub struct PeerTls(Arc<Reloading<PeerConfigs>>);
 struct PeerConfigs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    cas: Vec<CertificateDer<'static>>,
+    trust: PeerTrust,
 }
 
 impl PeerTls {
@@ -51,6 +54,16 @@ impl PeerTls {
 
     pub(super) fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.0.current().client)
+    }
+
+    /// The CAs that this node trusts now, each as PEM.
+    pub fn cas(&self) -> Vec<String> {
+        self.0.current().cas.iter().map(to_pem).collect()
+    }
+
+    /// The same CAs, as a join token names them.
+    pub fn trust(&self) -> PeerTrust {
+        self.0.current().trust.clone()
     }
 
     /// What [`reload_on_change`](super::reload_on_change) watches.
@@ -84,7 +97,8 @@ fn configs(
     ca: &Path,
 ) -> Result<PeerConfigs, TlsError> {
     // Each file is read once, so that both sides use exactly what is checked here.
-    let roots = files::roots(ca)?;
+    let cas = files::certificates(ca)?;
+    let roots = files::roots_of(ca, cas.clone())?;
     let peers = PeerVerifier::new(name.cluster_id, roots.clone());
     would_be_accepted(name, &chain, &peers).map_err(|error| TlsError::Refused {
         path: files.cert.clone(),
@@ -102,6 +116,8 @@ fn configs(
     client.enable_sni = false;
     let callers = Arc::new(CallerVerifier::new(ca, roots, Some(name.cluster_id))?);
     Ok(PeerConfigs {
+        trust: PeerTrust::of(name, &chain, &cas),
+        cas,
         server: Arc::new(server_config(files, (chain, key), callers, &[ALPN_H2])?),
         client: Arc::new(client),
     })
@@ -121,7 +137,7 @@ pub(super) fn check(name: PeerName, certificate: &str, ca: &str) -> anyhow::Resu
 
 /// Verifies this node's certificate as its peers will, so that the error appears here, with the
 /// file's name.
-fn would_be_accepted(
+pub(super) fn would_be_accepted(
     name: PeerName,
     chain: &[CertificateDer<'_>],
     others: &PeerVerifier,

@@ -8,7 +8,7 @@ use epoch_core::{ClusterId, NodeId};
 use epoch_store::{RealFs, write_durably};
 
 use super::issue::{CertificateAuthority, IssuedCertificate};
-use super::{FOLDER, PeerName, client, peer};
+use super::{FOLDER, PeerName, PeerTrust, client, peer};
 
 // These files are written beside the nodes' folders.
 const PEER_CA_FILE: &str = peer::FILES[2];
@@ -81,6 +81,23 @@ impl PeerCertificates {
         let cluster_id = self.cluster_id;
         let issued = self.ca.peer(PeerName { cluster_id, node })?;
         install(data_dir, peer::FILES, &issued, &self.ca)
+    }
+
+    /// As [`write`](Self::write), but writes nothing unless the node and a cluster with `trust` would
+    /// accept each other. Returns how many of the cluster's CAs the node does not trust.
+    pub fn write_if_trusted(
+        &self,
+        node: NodeId,
+        data_dir: &Path,
+        trust: &PeerTrust,
+    ) -> Result<usize> {
+        let cluster_id = self.cluster_id;
+        let name = PeerName { cluster_id, node };
+        let mut issued = self.ca.peer(name)?;
+        let accepted = trust.admit(name, &issued.certificate, &self.ca.certificate)?;
+        issued.certificate = accepted.pem;
+        install(data_dir, peer::FILES, &issued, &self.ca)?;
+        Ok(accepted.missing_cas)
     }
 }
 

@@ -24,6 +24,11 @@ use epoch_machine::{
 use serde_json::json;
 use uuid::Uuid;
 
+const JOIN_TOKEN: &str = r#"{"cluster_id":"0199c82c-c000-4000-8000-000000000001",
+"incarnation":"0199c82c-c000-7000-8000-000000000002","node":4,"nodes":{
+"4":{"client":"peer-cas","peer":"old new","admin":"old"},
+"4":{"client":"a:1","peer":"a:2","admin":"a:3"}}}"#;
+
 /// A target, the name of the file, and its content.
 type Sample = (&'static str, String, Vec<u8>);
 
@@ -48,6 +53,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend([
         sample("backup_name", "valid-noon", backup("20260131T120000Z")),
         sample("backup_name", "refused-leap", backup("20261231T235960Z")),
+        sample("join_token", "valid-with-cas", JOIN_TOKEN),
         sample("cluster_name", "valid-header", name.to_string()),
         sample("cluster_name", "refused-half", cluster.to_string()),
         sample(
