@@ -28,7 +28,8 @@ repeat_full-size() {
     local -x EPOCHD_LONG=1
     # It starts 16 Python processes at once, and each writes 20 times a second.
     local also_alone=system::python::workers_go_on_unattended_after_failovers_restores_and_upgrades
-    repeat full-size 'system::@(python|typescript|proxies|openapi)::*' 'system::conformance::*' \
+    repeat full-size 'system::python::!(a_holder_goes_on_*)' 'system::@(typescript|proxies|openapi)::*' \
+        script::browser 'system::conformance::*' \
         'system::git::late::*' 'system::objects::*late_write*' 'system::gateway::load::*' 'system::drills::check::*' \
         'system::identity::leases::*' 'system::audit::witness::*' 'system::drills::lock::a_second_*'
 }

@@ -16,6 +16,13 @@ const PAGE_BYTES_MAX = 200_000;
 const MEASURED_UPDATES = 30;
 const DESKTOP = { width: 1280, height: 800 };
 const PHONE = { width: 360, height: 740 };
+/** The last two have each size and each colour scheme once. Only the tier `full-size` takes all. */
+const VIEWS = [
+  ['phone', PHONE, 'light'],
+  ['dark', DESKTOP, 'dark'],
+  ['phone-dark', PHONE, 'dark'],
+  ['desktop', DESKTOP, 'light'],
+] as const;
 
 // The handler for `exit` stops the nodes, and a signal would bypass it.
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
@@ -73,12 +80,7 @@ async function orderOnPhone(page: Page): Promise<string> {
 
 /** Saves screenshots, and looks for flaws: on a phone and a desktop, in both colour schemes. */
 async function inspect(page: Page, name: string): Promise<void> {
-  for (const [view, viewport, colorScheme] of [
-    ['phone', PHONE, 'light'],
-    ['phone-dark', PHONE, 'dark'],
-    ['dark', DESKTOP, 'dark'],
-    ['desktop', DESKTOP, 'light'],
-  ] as const) {
+  for (const [view, viewport, colorScheme] of VIEWS.slice(process.env.EPOCHD_LONG === '1' ? 0 : -2)) {
     await page.setViewportSize(viewport);
     await page.emulateMedia({ colorScheme });
     const path = `${setting('UI_OUTPUT')}/${name}-${view}.png`;

@@ -162,15 +162,25 @@ async fn guards_in_the_process_honour_a_max_future_statement() -> Result<()> {
 }
 
 /// These tests start, copy and stop PostgreSQL servers of their own.
-#[tokio::test]
-async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
+async fn run_unattended(tests: &str) -> Result<()> {
     let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
     let mut cluster = cluster.await?;
     let mut python = Python::of(&cluster)?;
     let pin = cluster.pin()?.to_string();
     python.command.env("EPOCHD_TEST_PIN", pin);
-    python.run(&["-m", "pytest", "-q", UNATTENDED]).await?;
+    python.run(&["-m", "pytest", "-q", tests]).await?;
     cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_holder_goes_on_after_its_database_fails_over() -> Result<()> {
+    let test = "test_holders_go_on_and_replaced_workers_are_refused[standby]";
+    run_unattended(&format!("{UNATTENDED}::{test}")).await
+}
+
+#[tokio::test]
+async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
+    run_unattended(UNATTENDED).await
 }
 
 /// In a process of its own: a program that uses a gateway reports each loss as `Superseded`.

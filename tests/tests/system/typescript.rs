@@ -10,10 +10,11 @@ use tokio::process::Command;
 
 pub(crate) const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-typescript");
 
-/// Runs the tests whose paths begin with `prefix`, with further environment variables.
-pub(crate) async fn run_tests(prefix: &str, variables: &[(&str, &str)]) -> Result<()> {
+/// Runs the tests whose paths begin with a word of `prefixes`, with further environment variables.
+pub(crate) async fn run_tests(prefixes: &str, variables: &[(&str, &str)]) -> Result<()> {
     let status = Command::new("node")
-        .args(["scripts/test.js", prefix])
+        .arg("scripts/test.js")
+        .args(prefixes.split(' '))
         .current_dir(PACKAGE)
         .env("EPOCHD_BIN", binary("epochd")?)
         .env("EPOCHCTL_BIN", binary("epochctl")?)
@@ -25,7 +26,7 @@ pub(crate) async fn run_tests(prefix: &str, variables: &[(&str, &str)]) -> Resul
         .kill_on_drop(true)
         .status();
     let status = status.await.context("starting Node.js")?;
-    ensure!(status.success(), "{prefix} ended with {status}");
+    ensure!(status.success(), "{prefixes} ended with {status}");
     Ok(())
 }
 
@@ -43,7 +44,9 @@ macro_rules! suites {
 suites! {
     grants_are_kept_and_every_kind_of_loss_is_noticed: "test/core";
     the_packed_file_works_in_an_empty_folder: "test/packed";
-    postgresql_refuses_late_writes_on_each_driver: "test/postgres";
+    postgresql_refuses_late_writes_on_each_driver:
+        "test/postgres/attempts test/postgres/blocks test/postgres/drivers test/postgres/guard";
+    paused_workers_are_refused_by_postgresql: "test/postgres/story";
     langgraph_checkpoints_are_fenced: "test/langgraph";
     requests_and_tool_calls_are_fenced_by_a_gateway: "test/gateway";
     users_tests_get_a_private_cluster: "test/testing";
@@ -57,8 +60,10 @@ fn every_test_file_is_in_a_suite() -> Result<()> {
     ensure!(!files.is_empty(), "{PACKAGE} has no tests");
     for file in files {
         let path = file.strip_prefix(PACKAGE)?.to_string_lossy();
-        let mut suites = SUITES.iter().chain(&crate::endurance::SUITES);
-        let is_run = suites.any(|prefix| path.starts_with(prefix));
+        let suites = SUITES.iter().chain(&crate::endurance::SUITES);
+        let is_run = suites
+            .flat_map(|suite| suite.split(' '))
+            .any(|prefix| path.starts_with(prefix));
         ensure!(is_run || !path.ends_with(".test.ts"), "no suite has {path}");
     }
     Ok(())
