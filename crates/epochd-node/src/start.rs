@@ -46,18 +46,16 @@ impl Node {
         let paths = foundation.paths;
         let metrics = Metrics::new(bootstrap.node, &config.timed_calls);
         let traces = Traces::start(config.collector.as_ref(), &bootstrap, &metrics).await?;
-        let watches = Watches::default();
-        let notices = Notices::default();
         let history = Arc::new(NodeHistory::new(&paths, &bootstrap, &config.history));
         let (timers, events) = mpsc::unbounded_channel();
-        let host = NodeHost {
+        let host = Arc::new(NodeHost {
             timers,
-            watches: watches.clone(),
+            watches: Watches::default(),
             history: Arc::clone(&history),
-            notices: notices.clone(),
+            notices: Notices::default(),
             metrics: metrics.clone(),
             program: config.program,
-        };
+        });
         let place = format!("node {} in {}", bootstrap.node, paths.folder.display());
         let starting = Consensus::start(Config {
             bootstrap: bootstrap.for_consensus(),
@@ -65,7 +63,7 @@ impl Node {
             begun: foundation.begun,
             timing: config.timing,
             storage: config.storage,
-            host: Arc::new(host),
+            host: host.clone(),
             dialer: foundation.dialer,
         });
         let (consensus, consensus_tasks) = starting.await.context(place)?;
@@ -91,9 +89,9 @@ impl Node {
             commands: AtomicU64::new(0),
             reads,
             keepalives,
-            watches,
+            watches: host.watches.clone(),
             history,
-            notices,
+            notices: host.notices.clone(),
             quotas: Quotas::new(),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
