@@ -62,6 +62,7 @@ const OPTIONALS: &[&str] = &[
     "StatusResponse.tasks_percent",
     "Node.flush_us",
     "Node.formats",
+    "Node.recorded_addresses",
     "Node.round_trip_us",
     "OpenRequest.holder_key",
     "Session.holder_key",

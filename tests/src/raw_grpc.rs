@@ -112,6 +112,7 @@ requests! {
     "ClusterService.AddMember" => AddMemberRequest;
     "ClusterService.PromoteMember" => PromoteMemberRequest;
     "ClusterService.RemoveMember" => RemoveMemberRequest;
+    "MemberService.Update" => UpdateMemberRequest;
     "ClusterService.TransferLeader" => TransferLeaderRequest;
     "ClusterService.RaiseFormat" => RaiseFormatRequest;
 }

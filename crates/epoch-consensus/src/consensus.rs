@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::addresses::file::AddressFile;
 use crate::peers::identity::NodeIdentity;
 use crate::peers::network::{Peers, Traffic};
 use crate::peers::snapshot_inbox::SnapshotInbox;
@@ -59,6 +60,8 @@ pub struct Consensus {
     pub(crate) identity: NodeIdentity,
     /// Each running write holds this shared. A leader transfer holds it exclusively.
     pub(crate) writes: Arc<RwLock<()>>,
+    /// Locked while it is written.
+    pub(crate) address_file: Arc<tokio::sync::Mutex<AddressFile>>,
     pub(crate) inbox: SnapshotInbox,
     /// A permit for each heartbeat that waits for openraft's core.
     pub(crate) waiting_heartbeats: Arc<Semaphore>,
@@ -159,6 +162,8 @@ impl Consensus {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not stop cleanly");
         }
+        // `epochd move` may be next, and must see the records that it is to override.
+        self.store_addresses().await;
     }
 }
 

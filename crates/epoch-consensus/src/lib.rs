@@ -37,6 +37,7 @@
 //! | Rolled-back disks | `protocol/rollback.rs`, `storage/peers_file.rs` | Detecting lost peers; storing what they have acknowledged. |
 //! | Raft's messages | `peers/client.rs`, `peers/link.rs`, `peers/service.rs`, `peers/identity.rs`, `peers/grpc_status.rs` | openraft's network interface; sending; receiving; checking the sender; errors for the peer. |
 //! | Connections | `peers/network.rs`, `peers/streams.rs`, `peers/attempts.rs`, `peers/reconnect.rs` | One for each kind of traffic; reusing streams; detecting a failure to connect; retrying. |
+//! | Addresses | `addresses.rs`, `addresses/book.rs`, `addresses/directory.rs`, `addresses/news.rs`, `addresses/file.rs` | Finding peers that have moved; records and moves; which address is called; what pings say of them; storing them. |
 //! | Pings | `peers/ping.rs`, `peers/gossip.rs`, `peers/reports.rs`, `peers/outages.rs` | Sending and answering; handshakes and state hashes; status reports; logging failures. |
 //! | Followers | `peers/progress.rs`, `peers/stalled.rs` | Their last progress; reporting those that make none. |
 //! | Snapshot transfer | `peers/snapshot_send.rs`, `peers/snapshot_receive.rs`, `peers/snapshot_inbox.rs`, `peers/snapshot_fetch.rs` | Sending; receiving; the partial one; fetching one before Raft starts. |
@@ -59,6 +60,7 @@
 //! - A leader without a quorum for [`timing::SILENCE_AFTER`] falls silent (`protocol/leading.rs`).
 //! - A peer's messages count only after its process is verified (`protocol/rollback.rs`).
 //! - A message's sender is the node in the connection's TLS certificate (`peers/identity.rs`).
+//! - A wrong address reaches nobody (`addresses.rs`), and an old one never wins (`addresses/book.rs`).
 //! - Heartbeats, pings and reads wait for no disk (`openraft_09/heartbeat_worker.rs`).
 //! - Persist, then answer. A failure to persist ends the process (`storage/log.rs`).
 //! - A commit index is a flushed entry of the present leader (`storage/log_status.rs`).
@@ -66,6 +68,7 @@
 //! - [`Host::saving`] can flush the history before a state is stored (`storage/background.rs`).
 #![expect(clippy::result_large_err, reason = "openraft's own error types")]
 
+mod addresses;
 pub mod clock;
 mod config;
 mod consensus;
@@ -123,6 +126,7 @@ pub use wire::{WireError, fuzz_peer_message};
 
 /// Data folders on which no node runs.
 pub mod offline {
+    pub use crate::addresses::file::{AddressFileError, StoredAddresses};
     pub use crate::storage::folder_owner::{OwnerError, check_owner, has_been_served};
     pub use crate::storage::json_file::JsonFileError;
     pub use crate::storage::peers_file::{PeersFileError, remembered_loss};

@@ -77,6 +77,17 @@ impl Consensus {
         self.change(ChangeMembers::AddNodes(nodes)).await
     }
 
+    /// Records new addresses of members, unless `planned_on` is outdated. `addresses.rs` says why a
+    /// wrong one is safe.
+    pub async fn set_addresses(
+        &self,
+        planned_on: &ClusterView,
+        nodes: BTreeMap<NodeId, Addresses>,
+    ) -> Result<(), ChangeError> {
+        self.check_current(planned_on)?;
+        self.change(ChangeMembers::SetNodes(nodes)).await
+    }
+
     /// Makes exactly these nodes the voters, unless `planned_on` is outdated. Other voters are
     /// removed from the cluster.
     pub async fn set_voters(

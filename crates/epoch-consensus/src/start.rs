@@ -16,6 +16,8 @@ use openraft::SnapshotPolicy;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::addresses::directory::SharedDirectory;
+use crate::addresses::file::{AddressFile, AddressFileError};
 use crate::openraft_09::heartbeat_worker::WAITING_HEARTBEATS_MAX;
 use crate::peers::gossip::Gossip;
 use crate::peers::identity::NodeIdentity;
@@ -41,7 +43,7 @@ use crate::timing::CALL_WITHIN;
 use crate::type_config::Raft;
 use crate::types::{self, ProcessId};
 use crate::wire::WireError;
-use crate::{Bootstrap, Config, Consensus, GROUP, SharedState, clock};
+use crate::{Bootstrap, Config, Consensus, GROUP, SharedState, Storage, clock};
 
 /// Entries in one append at most. Each append costs a flush, so a follower with a slow disk needs
 /// many to catch up. The log limits their bytes.
@@ -74,6 +76,8 @@ pub enum StartError {
     Owner(#[from] OwnerError),
     #[error("the record of the peers' votes and logs cannot be used")]
     RollbackDetector(#[from] PeersFileError),
+    #[error(transparent)]
+    Addresses(#[from] AddressFileError),
     #[error("Raft cannot start: {0}")]
     Core(String),
 }
@@ -104,7 +108,9 @@ impl Consensus {
 
         // Recover the folder.
         let owner = OwnerCheck::begin(Arc::clone(&paths.fs), &paths.folder, bootstrap)?;
-        let found = recover_or_fetch(&config, identity).await?;
+        let address_file = AddressFile::read(Arc::clone(&paths.fs), &paths.folder, bootstrap)?;
+        let directory = address_file.directory(me);
+        let found = recover_or_fetch(&config, identity, &directory).await?;
         let meta = found.meta.as_ref();
         let reader = found.log.reader();
         replay::check_formats(&reader, meta.map(|meta| meta.index))?;
@@ -114,6 +120,7 @@ impl Consensus {
         let mut log = LogStore::new(found.log, me, Arc::clone(host)).map_err(unusable)?;
         owner.finish(log.was_new(), applied.is_some())?;
         let applied = applied.unwrap_or_default();
+        directory.lock().on_recovered((&applied.membership).into());
         if let Some(state) = applied.last_log_id {
             log.continue_after(state).await.map_err(unusable)?;
         }
@@ -144,6 +151,7 @@ impl Consensus {
             hashes: gossip.hashes.clone(),
             background: background.clone(),
             host: Arc::clone(host),
+            directory: directory.clone(),
             replays_to: start.last.map(|last| last.index),
         };
         let peers = Peers {
@@ -158,6 +166,7 @@ impl Consensus {
             channels: Arc::default(),
             appends: Arc::default(),
             pings: Arc::default(),
+            directory,
             outages: Outages::new(me),
         };
         let raft = Raft::new(me, raft_config(&config)?, peers.clone(), log, machine).await;
@@ -173,21 +182,28 @@ impl Consensus {
             cached_index,
             identity,
             writes: Arc::default(),
+            address_file: Arc::new(address_file.into()),
             inbox: SnapshotInbox::default(),
             waiting_heartbeats: Arc::new(Semaphore::new(WAITING_HEARTBEATS_MAX)),
             stopped: CancellationToken::new(),
         };
         consensus.refresh_protocol();
-        let retention = Retention {
-            consensus: consensus.clone(),
-            storage: config.storage,
-            background,
-        };
-        let tasks = consensus.tasks(peers_file, mark, retention);
+        let tasks = consensus.tasks(peers_file, mark, config.storage, background);
         Ok((consensus, tasks))
     }
 
-    fn tasks(&self, peers_file: PeersFile, mark: MarkSyncer, retention: Retention) -> Tasks {
+    fn tasks(
+        &self,
+        peers_file: PeersFile,
+        mark: MarkSyncer,
+        storage: Storage,
+        background: BackgroundWriter,
+    ) -> Tasks {
+        let retention = Retention {
+            consensus: self.clone(),
+            storage,
+            background,
+        };
         vec![
             ("pings", self.clone().watch_peers(peers_file).boxed()),
             ("disk probes", self.clone().probe_idle_disk(mark).boxed()),
@@ -203,6 +219,8 @@ impl Consensus {
             self.resign_when_due(),
             self.watch_followers(),
             self.reconnect(),
+            self.search_peers(),
+            self.keep_addresses_stored(),
             peers_file.persist(&self.peers.protocol, &*self.host)
         );
     }
@@ -223,8 +241,9 @@ fn new_identity(bootstrap: &Bootstrap) -> NodeIdentity {
 async fn recover_or_fetch(
     config: &Config,
     identity: NodeIdentity,
+    directory: &SharedDirectory,
 ) -> Result<Recovered, StartError> {
-    let nodes = &config.bootstrap.nodes;
+    let peers = directory.lock().all_candidates();
     let options = LogOptions {
         segment_bytes_max: config.storage.log_segment_bytes,
         ..LogOptions::default()
@@ -240,7 +259,7 @@ async fn recover_or_fetch(
             Recovery::Complete(recovered) => return Ok(*recovered),
             Recovery::Gap(gap) => gap,
         };
-        if nodes.len() == 1 {
+        if peers.is_empty() {
             return Err(StartError::Alone(gap.purged));
         }
         tracing::error!(
@@ -250,7 +269,7 @@ async fn recover_or_fetch(
             "no state on this disk reaches the log: fetching a peer's snapshot"
         );
         let snapshots = SnapshotStore::new(gap.snapshots);
-        fetch_snapshot(identity, &*config.dialer, nodes, &snapshots, gap.purged).await?;
+        fetch_snapshot(identity, &*config.dialer, &peers, &snapshots, gap.purged).await?;
     }
 }
 

@@ -277,6 +277,11 @@ const _: () = assert!(
 /// How often the log's growth and the followers' progress are checked, and the log's mark is
 /// synced.
 pub(crate) const UPKEEP_INTERVAL: Duration = ms(1_000);
+/// How often a peer is sought at its other addresses, and changes of addresses are stored.
+pub(crate) const SEARCH_INTERVAL: Duration = ms(200);
+/// How long one such attempt may take. Each silent name server costs 5 s.
+pub(crate) const SEARCH_WITHIN: Duration = ms(30_000);
+
 /// How often changes to `peers.json` are written. What a crash forgets matters only if a peer's
 /// disk is rolled back within the same second.
 pub(crate) const PEERS_WRITE_INTERVAL: Duration = ms(1_000);

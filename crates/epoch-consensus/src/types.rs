@@ -35,6 +35,13 @@ pub struct Addresses {
     pub admin: String,
 }
 
+/// As command lines take them.
+impl fmt::Display for Addresses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{},{},{}", self.client, self.peer, self.admin)
+    }
+}
+
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {

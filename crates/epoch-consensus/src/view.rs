@@ -29,7 +29,8 @@ pub struct ClusterView {
     pub leader: Option<NodeId>,
     /// The last applied log index.
     pub applied: u64,
-    /// Voters and learners. Before the first log entry, the nodes of the bootstrap file.
+    /// Voters and learners, with the addresses that they use now. Before the first log entry, the
+    /// nodes of the bootstrap file.
     pub members: BTreeMap<NodeId, Member>,
     /// The members that vote.
     pub voters: Voters,
@@ -52,7 +53,7 @@ impl Consensus {
             nodes.extend(&self.bootstrap.nodes);
         }
         let members = nodes.into_iter().map(|(id, addresses)| {
-            let addresses = addresses.clone();
+            let addresses = self.peers.directory.lock().locate(*id, addresses);
             let voter = voters.contains(*id);
             (*id, Member { addresses, voter })
         });
@@ -94,7 +95,7 @@ impl Consensus {
         let metrics = metrics.borrow();
         let leader = self.named_leader(&metrics)?;
         let node = metrics.membership_config.membership().get_node(&leader)?;
-        Some((leader, node.clone()))
+        Some((leader, self.peers.directory.lock().locate(leader, node)))
     }
 
     fn named_leader(&self, metrics: &RaftMetrics) -> Option<NodeId> {

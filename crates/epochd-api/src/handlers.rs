@@ -1,6 +1,7 @@
 //! The handlers of the RPCs, by subject. The crate's first page lists the steps that each takes.
 
 pub(crate) mod acquire;
+pub(crate) mod addresses;
 pub(crate) mod certify;
 pub(crate) mod cluster;
 pub(crate) mod grants;

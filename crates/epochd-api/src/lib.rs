@@ -24,6 +24,7 @@
 //! | | `handlers/records.rs`, `handlers/watches.rs`, `handlers/history.rs` | Records; watches; the history of grants. |
 //! | | `handlers/rollback.rs` | The alarm when a caller's certificate proves a rollback. |
 //! | Operators' calls | `handlers/cluster.rs`, `handlers/members.rs` | Status, leader transfer, format, audit and backup; membership. |
+//! | | `handlers/addresses.rs` | Changing a member's addresses. |
 //! | | `handlers/permissions.rs`, `handlers/identity.rs`, `handlers/lockout.rs` | Permissions, tokens and limits; rules for outside JWTs; refusing to lock everyone out. |
 //! | | `handlers/trust.rs` | Trust bundles, signing keys and statements. |
 //! | Callers | `auth/credential.rs`, `auth/login.rs`, `auth/needs.rs`, `auth/access.rs` | A token or certificate; its principal; what a call requires; the permission check. |

@@ -271,6 +271,13 @@ rpcs! {
         RAISE_FORMAT "RaiseFormat" raise_format(RaiseFormatRequest) -> RaiseFormatResponse
             => raise_format, Verb(Operate), post "/v1/format/raise" body;
     }
+
+    MemberService in member_service_server::MemberServiceServer,
+        member_service_client::MemberServiceClient<_>
+    {
+        UPDATE_MEMBER "Update" update(UpdateMemberRequest) -> UpdateMemberResponse
+            => update_member, Verb(Operate), post "/v1/members/update" body;
+    }
 }
 
 /// gRPC has no such method: its keepalive stream carries the notices.

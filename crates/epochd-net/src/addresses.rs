@@ -1,10 +1,15 @@
 //! Parsing and checking a node's addresses.
 
+mod change;
+
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 
 use epoch_consensus::Addresses;
+use epoch_core::NodeId;
+
+pub use self::change::{AddressChange, check_free};
 
 const IN_BRACKETS: &str = "put an IPv6 address in brackets, as in [::1]:7600";
 /// Longest host name, as in DNS.
@@ -25,6 +30,15 @@ pub enum AddressError {
          interface, start it with --peer-listen {0}"
     )]
     Wildcard(String),
+    /// One address was given for several listeners.
+    #[error("{0} cannot serve both clients and peers: give the host alone, or CLIENT,PEER,ADMIN")]
+    OnePort(String),
+    /// Another member has it.
+    #[error(
+        "{0} is an address of node {1}: give another one. To swap addresses, name both nodes in one \
+         `epochd move`"
+    )]
+    Taken(String, NodeId),
     /// It names no single host and port.
     #[error("{address:?} cannot be dialled: {advice}")]
     Undialable {

@@ -7,7 +7,7 @@
 //! | `connections/serve.rs`, `connections/coalesce.rs` | HTTP on each connection; one write for the replies that are ready together. |
 //! | `connections/` | The limits: open files, idle strangers, a connection's tasks, floods of batched calls, large replies. [`connections`] lists its files. |
 //! | `quotas.rs` | Fair shares of a resource that all callers use. |
-//! | `addresses.rs` | Parsing and checking a node's three addresses. |
+//! | `addresses.rs`, `addresses/change.rs` | Parsing and checking a node's three addresses; new ones for a member. |
 //!
 //! **Invariant: nodes never exchange plaintext.** A message's sender is the node in the connection's
 //! certificate (`tls/peer.rs`).

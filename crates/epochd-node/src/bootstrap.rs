@@ -9,11 +9,12 @@ mod join_token;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use epoch_consensus::Addresses;
+use epoch_consensus::offline::StoredAddresses;
 use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
 use epoch_machine::commands::{AddToken, BeginHistory, GrantPermission, PutBundle, RaiseFormat};
 use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verbs};
@@ -183,6 +184,11 @@ impl BootstrapFile {
         commands
     }
 
+    /// Where the bootstrap file of `folder` is.
+    pub fn path(folder: &Path) -> PathBuf {
+        folder.join(FILE_NAME)
+    }
+
     /// Whether `folder` has a bootstrap file.
     pub fn exists(folder: &Path) -> bool {
         folder.join(FILE_NAME).exists()
@@ -266,7 +272,14 @@ impl BootstrapFile {
         )
     }
 
-    /// This node's own addresses.
+    /// The addresses of the node in `folder`, as it last stored them. Its start may learn newer ones.
+    pub fn stored_addresses(folder: &Path) -> anyhow::Result<Addresses> {
+        let bootstrap = Self::read(folder)?.for_consensus();
+        let mut members = StoredAddresses::read(folder, &bootstrap, None)?.members();
+        Ok(members.remove(&bootstrap.node).unwrap_or_default())
+    }
+
+    /// This node's first addresses.
     pub fn addresses(&self) -> Addresses {
         self.nodes.get(&self.node).cloned().unwrap_or_default()
     }

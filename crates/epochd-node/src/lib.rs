@@ -22,6 +22,7 @@
 //! | Operation | `monitoring/status.rs`, `monitoring/readiness.rs`, `monitoring/clock_status.rs` | The node's view of the cluster; the readiness check; the state of the clocks. |
 //! | | `monitoring/metrics.rs`, `monitoring/traces.rs` | The table of metrics; OTLP traces. |
 //! | | `monitoring/record_room.rs` | How full the limits on records are. |
+//! | | `moves.rs` | Recording the addresses of nodes that were moved while stopped. |
 //! | | `backup_schedule.rs` | Scheduled backups. |
 //! | Tests | `planted.rs`, `bounds.rs` | The planted bugs of test builds; bounds that are tiny in tests. |
 //!
@@ -50,6 +51,7 @@ mod host;
 mod leader;
 mod leases;
 pub mod monitoring;
+mod moves;
 mod node;
 mod pacer;
 #[cfg(feature = "planted-bugs")]

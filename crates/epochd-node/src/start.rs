@@ -32,7 +32,7 @@ use crate::node::Node;
 use crate::proposer::{self, Proposer};
 use crate::reads::leadership_checks::{self, LeadershipChecks};
 use crate::signing::trust;
-use crate::{history, leader};
+use crate::{history, leader, moves};
 
 impl Node {
     /// Recovers the data folder, and starts everything but the listeners.
@@ -140,6 +140,7 @@ impl Node {
             ("clock status", clock_status::run(Arc::clone(self)).boxed()),
             ("trust", trust::run(Arc::clone(self)).boxed()),
             ("history", history::run(Arc::clone(self)).boxed()),
+            ("moves", moves::run(Arc::clone(self)).boxed()),
         ]
     }
 }

@@ -55,6 +55,11 @@ fn read(folder: &Path, index: Option<u64>) -> anyhow::Result<InspectReport> {
         bail!("{} is no folder", folder.display());
     }
     let _lock = lock(folder)?;
+    read_locked(folder, index)
+}
+
+/// Reads a folder whose [`lock`] the caller holds.
+pub(crate) fn read_locked(folder: &Path, index: Option<u64>) -> anyhow::Result<InspectReport> {
     let mut report = InspectReport::default();
     let Some(bootstrap) = report.check(BootstrapFile::read(folder)) else {
         return Ok(report);
@@ -87,7 +92,7 @@ fn read(folder: &Path, index: Option<u64>) -> anyhow::Result<InspectReport> {
 }
 
 /// Keeps a node from starting meanwhile. A folder that has never been served has no lock to take.
-fn lock(folder: &Path) -> anyhow::Result<Option<FolderLock>> {
+pub(crate) fn lock(folder: &Path) -> anyhow::Result<Option<FolderLock>> {
     if !folder.join("LOCK").exists() {
         return Ok(None);
     }
@@ -116,6 +121,7 @@ fn inspect_small_files(
     report.check(PeerTls::open(folder, bootstrap.peer_name()));
     report.check(check_owner(folder, &bootstrap.for_consensus(), log_is_new));
     report.check(check_rollbacks_file(folder));
+    report.check(BootstrapFile::stored_addresses(folder));
     if let Some(Some(why)) = report.check(remembered_loss(folder)) {
         let remark = format!("it neither votes nor leads: {why}. {HOW_TO_REPLACE}");
         report.notes.push(remark);

@@ -5,6 +5,7 @@
 //! | `init.rs`, `join.rs`, `restore.rs` | Creating the folders of a new cluster, of a new member, and of a new incarnation from a backup. |
 //! | `restore/access.rs`, `restore/operator.rs` | The report on who can use a restored cluster; giving it a new operator. |
 //! | `backup.rs` | A backup from a stopped node's folder. |
+//! | `moving.rs` | New addresses for a stopped node and its peers. |
 //! | `inspect/` | Verifying a folder, and the report. |
 //! | `folders.rs`, `created.rs` | What the creating commands share: the first nodes' folders; what they print. |
 //! | `first_trust.rs` | An incarnation's root key, signing keys, first bundle and first operator. |
@@ -17,6 +18,7 @@ mod folders;
 pub mod init;
 pub mod inspect;
 pub mod join;
+pub mod moving;
 pub mod restore;
 mod rewrite;
 

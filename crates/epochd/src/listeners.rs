@@ -53,7 +53,10 @@ pub struct Listeners {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum ListenError {
-    #[error("the node cannot listen on {place} (the setting {setting} chooses the address)")]
+    #[error(
+        "the node cannot listen on {place} (the setting {setting} chooses the address; `epochd move` \
+         changes the node's own)"
+    )]
     Unavailable {
         place: String,
         setting: &'static str,
@@ -123,8 +126,7 @@ impl ListenPlan {
     }
 
     /// Lets members on other hosts reach a node whose name resolves to loopback on its own host,
-    /// as with Debian's line `127.0.1.1 hostname`. Returns whether the client or admin listener may
-    /// have moved, so that the plaintext check is due again.
+    /// as with Debian's line `127.0.1.1 hostname`. Call it before the plaintext check.
     ///
     /// The peer listener admits only members, so it opens for any member elsewhere. The other two
     /// open only if the node could not serve on loopback: where it can, its operator may rely on
@@ -135,7 +137,7 @@ impl ListenPlan {
     pub async fn open_to_members(
         &mut self,
         members: &BTreeMap<NodeId, Member>,
-    ) -> Result<bool, ListenError> {
+    ) -> Result<(), ListenError> {
         // A slow name server delays all three only once.
         let (client, peer, admin) = tokio::join!(
             self.client.name_on_loopback(),
@@ -159,7 +161,7 @@ impl ListenPlan {
                 None => {}
             }
         }
-        Ok(needs_other_hosts)
+        Ok(())
     }
 
     /// Allows plaintext on loopback addresses, or if the operator asked for it.

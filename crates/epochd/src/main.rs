@@ -13,7 +13,7 @@ use epochd::dev::{self, DevArgs};
 use epochd::drills::DrillArgs;
 use epochd::server::Server;
 use epochd::settings::{NodeArgs, SettingsError};
-use epochd_offline::{CreatedFolders, backup, init, inspect, join, restore};
+use epochd_offline::{CreatedFolders, backup, init, inspect, join, moving, restore};
 use mimalloc::MiMalloc;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
@@ -58,6 +58,9 @@ enum EpochdCommand {
     /// Write a backup from the data folder of a node that is not running, as after the loss of a
     /// majority. (`epochctl backup save` backs up a running cluster.)
     Backup(backup::BackupArgs),
+    /// Tell a node that is not running its own new addresses, and those of other members. It needs no
+    /// quorum, so all nodes can move at once: run it on each, with the same flags, and start them.
+    Move(moving::MoveArgs),
     /// Report what is in the data folder of a node that is not running, and verify every checksum.
     /// Changes nothing. Exits with 1 if anything is damaged.
     Inspect(inspect::InspectArgs),
@@ -133,6 +136,7 @@ async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
         EpochdCommand::Join(args) => print_created(&join::run(&args)?)?,
         EpochdCommand::Restore(args) => print_created(&restore::run(&args)?)?,
         EpochdCommand::Backup(args) => print(&backup::run(&args)?)?,
+        EpochdCommand::Move(args) => print(&moving::run(&args)?)?,
         EpochdCommand::Inspect(args) => {
             epochd::fatal::stop_on_panic();
             let report = inspect::inspect(&args.data_dir, args.index)?;

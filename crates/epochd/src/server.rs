@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{Request, Response};
+use epoch_consensus::Addresses;
+use epoch_consensus::offline::has_been_served;
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
 use tokio::time::Instant;
@@ -64,19 +66,26 @@ impl Server {
     ) -> anyhow::Result<Self> {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
-        let own = BootstrapFile::read(&settings.data_dir)?.addresses();
+        let own = BootstrapFile::stored_addresses(&settings.data_dir)?;
         let tls = ClientTls::open(settings.tls.as_ref(), &settings.data_dir)?;
-        let mut plan = ListenPlan::new(settings, &own, Interfaces::OfOwnAddress);
-        if tls.is_plaintext() {
-            plan.check_plaintext(settings.allow_plaintext).await?;
+        let plan_for = |own: &Addresses| ListenPlan::new(settings, own, Interfaces::OfOwnAddress);
+        // A new folder stays untouched. One that has served may have other addresses by now.
+        if tls.is_plaintext() && !settings.allow_plaintext && !has_been_served(&settings.data_dir) {
+            plan_for(&own).check_plaintext(false).await?;
         }
         let (foundation, peer_tls) = Foundation::open(&settings.data_dir)?;
         let node = Node::start(foundation, settings.node_config(), &tasks, &stop).await?;
         // If the caller gives up on the start, the node's tasks must not outlive it.
         let unless_started = stop.clone().drop_guard();
         let listeners = async {
+            // Sockets that were bound beforehand are of a new cluster, and would not answer yet.
+            if bound.is_empty() {
+                node.consensus.ask_for_addresses().await;
+            }
+            let mut plan = plan_for(&node.consensus.take_own_addresses());
             let members = node.consensus.view_now().members;
-            if plan.open_to_members(&members).await? && tls.is_plaintext() {
+            plan.open_to_members(&members).await?;
+            if tls.is_plaintext() {
                 plan.check_plaintext(settings.allow_plaintext).await?;
             }
             anyhow::Ok(plan.bind(bound).await?)

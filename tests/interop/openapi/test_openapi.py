@@ -148,6 +148,13 @@ def operate(node):
         added = node(
             "ClusterService_AddMember", client="c.invalid:1", peer=peer, admin="a.invalid:1"
         )
+        node(
+            "MemberService_Update",
+            node=added["node"],
+            client="d.invalid",
+            peer=peer,
+            admin="b.invalid",
+        )
         node("ClusterService_Members")
         node("ClusterService_RemoveMember", node=added["node"])
 

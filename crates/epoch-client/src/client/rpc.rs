@@ -7,6 +7,7 @@ use epoch_proto::v1::cluster_service_client::ClusterServiceClient as Cluster;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient as Epochs;
 use epoch_proto::v1::history_service_client::HistoryServiceClient as History;
 use epoch_proto::v1::identity_service_client::IdentityServiceClient as Identity;
+use epoch_proto::v1::member_service_client::MemberServiceClient as Members;
 use epoch_proto::v1::permission_service_client::PermissionServiceClient as Permissions;
 use epoch_proto::v1::record_list_service_client::RecordListServiceClient as RecordLists;
 use epoch_proto::v1::record_service_client::RecordServiceClient as Records;
@@ -434,6 +435,18 @@ impl Client {
     ) -> Result<v1::RemoveMemberResponse, Error> {
         let request = |_left| request;
         call!(self, CallEffect::Repeatable, Cluster.remove_member, request, wait: MEMBERSHIP_WAIT)
+    }
+
+    /// Records new addresses for a member, which takes them at its next start.
+    ///
+    /// # Errors
+    /// `NOT_READY` if too few of the other nodes are reachable, or one runs an older version.
+    pub async fn update_member(
+        &self,
+        request: v1::UpdateMemberRequest,
+    ) -> Result<v1::UpdateMemberResponse, Error> {
+        let request = |_left| request.clone();
+        call!(self, CallEffect::Repeatable, Members.update, request, wait: MEMBERSHIP_WAIT)
     }
 
     /// Streams a backup with everything that was acknowledged before the call. Without a quorum it

@@ -71,6 +71,7 @@ fn client_on(channel: Channel) -> PeerServiceClient<Channel> {
 pub(crate) struct PeerLink {
     pub(crate) peers: Peers,
     pub(crate) target: NodeId,
+    /// As of this link's creation. openraft keeps a link while its peer moves.
     address: String,
 }
 
@@ -98,8 +99,15 @@ impl PeerLink {
         Ok(client_on(self.route(traffic)?.channel))
     }
 
+    fn current_address(&self) -> String {
+        let directory = self.peers.directory.lock();
+        directory.route(self.target, &self.address)
+    }
+
     fn route(&self, traffic: Traffic) -> Result<Route, PeerCallError> {
-        let route = self.peers.route(self.target, &self.address, traffic);
+        let route = self
+            .peers
+            .route(self.target, &self.current_address(), traffic);
         route.map_err(PeerCallError::Address)
     }
 
@@ -158,7 +166,7 @@ impl PeerLink {
                 return Ok(Box::pin(client.append(envelope)).await?.into_inner());
             }
             let sending = self.peers.appends.send(
-                (self.target, &self.address),
+                (self.target, &route.address),
                 client,
                 envelope,
                 async |mut client, all| client.append_stream(all).await,

@@ -13,6 +13,7 @@ use epoch_proto::raft::{Envelope, PingRequest, PingResponse, Reply};
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::addresses::directory::SharedDirectory;
 use crate::peers::gossip::Gossip;
 use crate::peers::identity::NodeIdentity;
 use crate::peers::outages::Outages;
@@ -103,6 +104,7 @@ fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a 
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) channel: Channel,
+    pub(crate) address: String,
     /// The channel is another kind's. A stream that was opened on it would stay there.
     pub(crate) is_detour: bool,
 }
@@ -121,6 +123,7 @@ pub(crate) struct Peers {
     pub(crate) channels: Arc<Mutex<Channels>>,
     pub(crate) appends: Arc<PeerStreams<Envelope, Reply>>,
     pub(crate) pings: Arc<PeerStreams<PingRequest, PingResponse>>,
+    pub(crate) directory: SharedDirectory,
     pub(crate) outages: Outages,
 }
 
@@ -140,6 +143,7 @@ impl Peers {
             let detour = detour(&channels, node, own);
             return Ok(Route {
                 channel: detour.unwrap_or(&own.channel).clone(),
+                address: address.to_owned(),
                 is_detour: detour.is_some(),
             });
         }
@@ -153,6 +157,7 @@ impl Peers {
         channels.insert((node, traffic), own);
         Ok(Route {
             channel,
+            address: address.to_owned(),
             is_detour: false,
         })
     }

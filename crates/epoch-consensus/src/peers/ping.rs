@@ -70,6 +70,18 @@ impl Consensus {
         self.peers.outages.record_ping(node, address, result);
     }
 
+    pub(crate) fn ping_request(
+        &self,
+        to: NodeId,
+        introduction: Option<Introduction>,
+    ) -> PingRequest {
+        PingRequest {
+            envelope: Some(self.envelope(to)),
+            introduction,
+            addresses: Some(self.address_news_for(to)),
+        }
+    }
+
     async fn call_ping(
         &self,
         node: NodeId,
@@ -79,10 +91,7 @@ impl Consensus {
         let route = self.peers.route(node, address, Traffic::Peer);
         let route = route.map_err(PingFailure::Address)?;
         let mut client = PeerServiceClient::new(route.channel);
-        let request = PingRequest {
-            envelope: Some(self.envelope(node)),
-            introduction,
-        };
+        let request = self.ping_request(node, introduction);
         let sent = clock::boot();
         let pinging = async {
             if route.is_detour {
@@ -106,6 +115,8 @@ impl Consensus {
         if answer.node != node {
             return Err(PingFailure::WrongNode(answer.node));
         }
+        self.record_address_news(node, answer.addresses.as_ref());
+        self.peers.directory.lock().on_answer(node, address);
         self.record_ping_answer(answer, sent);
         Ok(())
     }
@@ -177,6 +188,7 @@ impl Consensus {
             version: Some(crate::status::VERSION.to_owned()),
             history_findings: reports.history_findings.clone(),
             lost_periods: reports.lost_periods.clone(),
+            addresses: Some(self.address_news_for(from)),
             last_log_id: last_log_id.map_err(internal)?,
         })
     }

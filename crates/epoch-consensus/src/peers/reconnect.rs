@@ -4,7 +4,6 @@
 //! gets no calls. Without these pings, a detour would never end.
 
 use epoch_core::NodeId;
-use epoch_proto::raft::PingRequest;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -26,10 +25,7 @@ impl Consensus {
 
     async fn try_to_connect(&self, peer: NodeId, channel: Channel) {
         let mut client = PeerServiceClient::new(channel);
-        let ping = client.ping(PingRequest {
-            envelope: Some(self.envelope(peer)),
-            introduction: None,
-        });
+        let ping = client.ping(self.ping_request(peer, None));
         // The channel records whether it has connected.
         drop(timeout(CONNECT_WITHIN + HANDSHAKE_WITHIN, ping).await);
     }

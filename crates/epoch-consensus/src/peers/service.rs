@@ -187,6 +187,8 @@ impl PeerServer {
 
     fn handle_ping(&self, call: &Request<()>, ping: &PingRequest) -> Result<PingResponse, Status> {
         let envelope = self.0.identity.check_from(call, &ping.envelope)?;
+        self.0
+            .record_address_news(envelope.from, ping.addresses.as_ref());
         self.0.answer_ping(envelope, ping.introduction.as_ref())
     }
 

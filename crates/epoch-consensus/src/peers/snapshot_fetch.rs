@@ -18,7 +18,7 @@ use crate::peers::snapshot_receive::{ReceiveError, receive};
 use crate::storage::snapshots::SnapshotStore;
 use crate::storage::stored_snapshot::StoredSnapshot;
 use crate::timing::{FETCH_PAUSE_MAX, FETCH_PAUSE_MIN};
-use crate::types::{Addresses, RaftSnapshotMeta};
+use crate::types::RaftSnapshotMeta;
 use crate::wire::{self, WireError, decode};
 
 /// Unchanged failures are logged again after this many rounds: about every half minute.
@@ -41,16 +41,16 @@ enum SnapshotFetchError {
     Behind(u64),
 }
 
-/// Fetches a snapshot that reaches index `at_least`, verifies it and stores it. Tries the members
+/// Fetches a snapshot that reaches index `at_least`, verifies it and stores it. Tries the addresses
 /// in turn until one has it. Gives up only if this version cannot read the cluster's format.
 pub(crate) async fn fetch_snapshot(
     identity: NodeIdentity,
     dialer: &dyn Dialer,
-    members: &BTreeMap<NodeId, Addresses>,
+    peers: &[(NodeId, String)],
     snapshots: &SnapshotStore,
     at_least: u64,
 ) -> Result<StoredSnapshot, Unreadable> {
-    let mut reported: BTreeMap<NodeId, String> = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     let mut pause = FETCH_PAUSE_MIN;
     let mut round = 0_u32;
     loop {
@@ -58,9 +58,7 @@ pub(crate) async fn fetch_snapshot(
         if round.is_multiple_of(ROUNDS_BETWEEN_REPORTS) {
             reported.clear();
         }
-        let peers = members.iter().filter(|(peer, _)| **peer != identity.me);
-        for (peer, addresses) in peers {
-            let address = &addresses.peer;
+        for (peer, address) in peers {
             let why = match fetch_from(identity, dialer, *peer, address, snapshots, at_least).await
             {
                 Ok(stored) => {
@@ -70,15 +68,16 @@ pub(crate) async fn fetch_snapshot(
                 Err(SnapshotFetchError::Format(unreadable)) => return Err(unreadable),
                 Err(error) => error.to_string(),
             };
-            if reported.get(peer) != Some(&why) {
+            if reported.get(&(peer, address)) != Some(&why) {
                 tracing::warn!(
                     node = identity.me,
                     peer,
+                    address,
                     why,
                     "no snapshot that reaches index {at_least} from this peer: retrying. A peer that \
                      has no state itself accepts no connections"
                 );
-                reported.insert(*peer, why);
+                reported.insert((peer, address), why);
             }
         }
         tokio::time::sleep(pause).await;
@@ -147,8 +146,8 @@ mod tests {
     async fn peers_are_tried_in_turn_until_one_has_a_snapshot() {
         let none = TestNode::start(1).await;
         let later = TestNode::start(2).await;
-        let mut members = BTreeMap::from([(0, Addresses::default()), (ME, Addresses::default())]);
-        members.extend([&none, &later].map(|peer| (peer.id, peer.addresses.clone())));
+        let mut members = vec![(0, String::new())];
+        members.extend([&none, &later].map(|peer| (peer.id, peer.addresses.peer.clone())));
         let folder = tempfile::tempdir().unwrap();
         let dialer = TestDialer(ME);
         let snapshots = open(&folder);

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use epoch_machine::Unreadable;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
-    AnyError, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError,
+    AnyError, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder,
+    StorageIOError,
 };
 use tokio::sync::oneshot;
 
+use crate::addresses::directory::SharedDirectory;
 use crate::state::apply::Replicated;
 use crate::state::hashes::StateHashes;
 use crate::state::shared::SharedState;
@@ -33,6 +35,7 @@ pub(crate) struct StateMachine {
     pub(crate) snapshots: SnapshotStore,
     pub(crate) hashes: StateHashes,
     pub(crate) background: BackgroundWriter,
+    pub(crate) directory: SharedDirectory,
     pub(crate) host: Arc<dyn Host>,
     /// The log's last index at this process's start.
     pub(crate) replays_to: Option<u64>,
@@ -54,6 +57,10 @@ impl StateMachine {
         })?;
         #[cfg(feature = "test-util")]
         crate::AppliedEntry::record(entry);
+        if let EntryPayload::Membership(_) = entry.payload {
+            let membership = &into.applied.membership;
+            self.directory.lock().on_applied(membership.into());
+        }
         let index = entry.log_id.index;
         let outcomes = result.map(|result| {
             let applied = result?;
@@ -144,6 +151,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state =
             plant!(SnapshotWithoutQueue, state => crate::planted::without_queues(state, index));
         self.hashes.clear();
+        let membership = &applied.membership;
+        self.directory.lock().on_applied(membership.into());
         let replaced = self
             .state
             .install(state, applied, |new| self.host.skipped_to(index, new));

@@ -94,6 +94,7 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
     others
         .filter_map(of_node)
         .chain(connections)
+        .chain(status.nodes.iter().filter_map(moving))
         .chain(removals)
         .collect()
 }
@@ -104,6 +105,20 @@ fn half_removed(id: u64) -> Finding {
         format!("node {id} is no longer a member, but its keys are still trusted"),
         format!("finish its removal: `epochctl member remove {id}`"),
     )
+}
+
+fn moving(node: &Node) -> Option<Finding> {
+    let recorded = node.recorded_addresses.as_ref()?;
+    let id = node.id;
+    let in_use = format!("{},{},{}", node.client, node.peer, node.admin);
+    Some(finding(
+        "node_moving",
+        format!("node {id} does not run with its recorded addresses, {recorded}"),
+        format!(
+            "after `member update`, restart it, or undo that: `epochctl member update {id} \
+             {in_use}`; after `epochd move`, start the other nodes, and check that they reach it"
+        ),
+    ))
 }
 
 fn connections_of(node: &Node) -> Option<Finding> {

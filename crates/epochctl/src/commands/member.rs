@@ -31,6 +31,15 @@ pub(crate) enum MemberCommand {
         /// The node's id.
         node: NodeId,
     },
+    /// Change a node's addresses. It keeps serving at the old ones until you restart it. Without a quorum,
+    /// use `epochd move`.
+    Update {
+        /// The node's id.
+        node: NodeId,
+        /// Its new host, which keeps the ports, or its three addresses, each as host:port.
+        #[arg(value_name = "HOST|CLIENT,PEER,ADMIN", value_parser = host_or_addresses)]
+        addresses: v1::AddMemberRequest,
+    },
     /// Remove a node permanently. What it has signed stays valid until it expires.
     Remove {
         /// The node's id.
@@ -59,6 +68,13 @@ fn addresses(text: &str) -> Result<v1::AddMemberRequest, &'static str> {
     })
 }
 
+fn host_or_addresses(text: &str) -> Result<v1::AddMemberRequest, &'static str> {
+    match text.contains(',') {
+        true => addresses(text),
+        false => addresses(&[text; 3].join(",")),
+    }
+}
+
 impl MemberCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let client = &cli.client()?;
@@ -68,6 +84,7 @@ impl MemberCommand {
                 return cli.printer.result(&answer, || members_table(&answer));
             }
             Self::Add { addresses } => return add(cli, client, addresses).await.map(drop),
+            Self::Update { node, addresses } => return update(cli, client, node, addresses).await,
             Self::Promote { node } => {
                 let answer = promote(client, node, None).await?;
                 cli.printer
@@ -133,6 +150,26 @@ async fn add(cli: &Globals, client: &Client, request: v1::AddMemberRequest) -> C
          FILE --peer-ca-key FILE. Then copy DIR to the new host, and run there: epochd serve --data-dir DIR",
     );
     Ok(added.node)
+}
+
+async fn update(
+    cli: &Globals,
+    client: &Client,
+    node: NodeId,
+    new: v1::AddMemberRequest,
+) -> CliResult {
+    let request = v1::UpdateMemberRequest {
+        node,
+        client: new.client,
+        peer: new.peer,
+        admin: new.admin,
+    };
+    let answer = client.update_member(request).await?;
+    let addresses = format!("{},{},{}", answer.client, answer.peer, answer.admin);
+    cli.printer.result(&answer, || match answer.restart_needed {
+        true => format!("node {node} takes {addresses} at its next start: restart it"),
+        false => format!("node {node} runs at {addresses}"),
+    })
 }
 
 async fn promote(

@@ -117,6 +117,8 @@ impl Api {
         let changed = tokio::spawn(async move {
             let _exclusive = node.members.lock().await;
             node.consensus.finish_change().await?;
+            // A join token must not name addresses that a member has just left.
+            node.record_moves().await;
             let view = api.settled_view().await?;
             api.readmit(rpc, AccessTarget::Nothing)?;
             change(api, view).await
@@ -153,7 +155,7 @@ impl Api {
         by: Option<Principal>,
         addresses: Addresses,
     ) -> Result<v1::AddMemberResponse> {
-        let mut members = view.members.clone();
+        let mut members = self.node.state.read().members();
         let all = members.values().map(|member| &member.addresses);
         check_wildcards(all.chain([&addresses])).map_err(ApiError::invalid)?;
         let node = match added_before(&members, &addresses)? {

@@ -31,6 +31,10 @@ impl Node {
             client: member.addresses.client.clone(),
             peer: member.addresses.peer.clone(),
             admin: member.addresses.admin.clone(),
+            recorded_addresses: consensus
+                .unused_record(*id)
+                .as_ref()
+                .map(ToString::to_string),
             role: role(view.leader == Some(*id), member.voter),
             stalled: consensus.is_stalled(*id),
             state: consensus.state_of(*id).to_owned(),

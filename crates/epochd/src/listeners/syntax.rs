@@ -11,7 +11,7 @@ use crate::settings::{Settings, SettingsError};
 /// An address is not `host:port`, or two listeners have the same one.
 pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
     // The start reports a bootstrap file that cannot be read.
-    let own = BootstrapFile::read(&settings.data_dir).map(|bootstrap| bootstrap.addresses());
+    let own = BootstrapFile::stored_addresses(&settings.data_dir);
     let own = own.unwrap_or_default();
     let mut taken = Vec::new();
     for (name, given, own) in [

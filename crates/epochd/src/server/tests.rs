@@ -193,7 +193,7 @@ async fn both_ends_of_a_peer_connection_are_the_nodes_in_their_certificates() {
         let channel = two.consensus.channel(dialled, &address, Traffic::Waits);
         let ping = PingRequest {
             envelope: Some(sender.consensus.envelope(dialled)),
-            introduction: None,
+            ..PingRequest::default()
         };
         PeerServiceClient::new(channel.unwrap()).ping(ping).await
     };

@@ -85,7 +85,7 @@ async fn a_message_from_another_node_than_its_certificate_names_is_refused() {
         .unwrap();
         let ping = PingRequest {
             envelope: Some(identity(2).envelope(1, Bytes::new())),
-            introduction: None,
+            ..PingRequest::default()
         };
         PeerServiceClient::new(channel).ping(ping).await
     };

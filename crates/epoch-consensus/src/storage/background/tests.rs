@@ -47,6 +47,7 @@ impl StoredNode {
             ),
             hashes: StateHashes::new(1),
             host: Arc::new(TestHost),
+            directory: Default::default(),
             replays_to: None,
         };
         let source = found.source;

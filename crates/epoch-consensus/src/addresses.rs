@@ -1,0 +1,129 @@
+//! Where the members are, while their addresses change.
+//!
+//! The membership *records* each member's addresses. A process keeps those that it started with, and
+//! announces them in its pings. Its peers call it wherever it answers, so recording new addresses
+//! cuts nobody off. A *move* goes the other way: an operator gives a stopped node new addresses, and
+//! the leader records them once the node answers there.
+//!
+//! Invariant: no address is trusted. A connection accepts only the certificate of the node that was
+//! dialled, and a node accepts only envelopes with its own id. So a wrong address reaches nobody. That
+//! rules out the split brain of which openraft warns at `SetNodes`, where one node votes as another.
+
+mod book;
+pub(crate) mod directory;
+pub(crate) mod file;
+mod news;
+
+use std::collections::BTreeMap;
+
+use epoch_core::NodeId;
+use epoch_proto::raft::peer_service_client::PeerServiceClient;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::timeout;
+
+use crate::peers::network::{Traffic, connect};
+use crate::timing::{SEARCH_INTERVAL, SEARCH_WITHIN};
+use crate::{Addresses, Attempts, Consensus, clock};
+
+impl Consensus {
+    /// Asks the peers whether addresses have changed while this node was down. Returns at the first
+    /// answer, or once one ping to each has failed.
+    pub async fn ask_for_addresses(&self) {
+        let members = self.other_members();
+        let mut asking = FuturesUnordered::new();
+        for (peer, member) in &members {
+            asking.push(self.request_status(*peer, &member.addresses.peer));
+        }
+        while asking.next().await.is_some() && !self.peers.directory.lock().has_news() {}
+    }
+
+    /// The addresses that this process is to listen on. The first call fixes them.
+    pub fn take_own_addresses(&self) -> Addresses {
+        self.peers.directory.lock().take_own()
+    }
+
+    /// The addresses with which this node or a reachable peer runs. Older nodes announce none.
+    pub fn addresses_in_use(&self, node: NodeId) -> Option<Addresses> {
+        let is_current = node == self.identity.me || self.is_reachable(node);
+        let directory = self.peers.directory.lock();
+        directory.in_use(node).filter(|_| is_current).cloned()
+    }
+
+    /// A member's recorded addresses, if it runs with others.
+    pub fn unused_record(&self, node: NodeId) -> Option<Addresses> {
+        let in_use = self.addresses_in_use(node)?;
+        let directory = self.peers.directory.lock();
+        let recorded = directory.book.recorded(node)?;
+        (*recorded != in_use).then(|| recorded.clone())
+    }
+
+    /// Whether a peer, by its last message, is too old to follow a change of addresses.
+    pub fn ignores_moves(&self, peer: NodeId) -> bool {
+        self.peers.directory.lock().is_older(peer)
+    }
+
+    /// The moves that the leader may record: each node is reached at its new peer address.
+    pub fn proven_moves(&self) -> BTreeMap<NodeId, Addresses> {
+        let me = self.identity.me;
+        let is_alone = self.view_now().voters.has_majority(|voter| voter == me);
+        let mut moves = self.peers.directory.lock().proven_moves(is_alone);
+        moves.retain(|node, _| *node == me || self.is_reachable(*node));
+        moves
+    }
+
+    /// Looks for unreachable peers at their other addresses. Never returns.
+    pub(crate) async fn search_peers(&self) {
+        let mut searches = FuturesUnordered::new();
+        // Each address is tried on its own: one that drops packets must not delay the others.
+        let mut running = Vec::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(ended) = searches.next() => running.retain(|place| *place != ended),
+                () = clock::next_tick(SEARCH_INTERVAL) => {
+                    for place in self.places_to_search() {
+                        if !running.contains(&place) {
+                            running.push(place.clone());
+                            searches.push(async move {
+                                self.search(place.0, &place.1).await;
+                                place
+                            });
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// A peer that answers is sought only at the address that it announces.
+    fn places_to_search(&self) -> Vec<(NodeId, String)> {
+        let mut places = Vec::new();
+        for (peer, member) in self.other_members() {
+            let mut addresses = match self.addresses_in_use(peer) {
+                Some(in_use) => vec![in_use.peer],
+                None if self.is_reachable(peer) => continue,
+                None => Vec::from_iter(self.peers.directory.lock().candidates(peer).cloned()),
+            };
+            addresses.retain(|address| *address != member.addresses.peer);
+            places.extend(addresses.into_iter().map(|address| (peer, address)));
+        }
+        places
+    }
+
+    /// Uses a connection of its own, so that a failure disturbs neither traffic nor elections.
+    async fn search(&self, peer: NodeId, address: &str) {
+        let dialer = &*self.peers.dialer;
+        let Ok(channel) = connect(dialer, peer, address, Traffic::Peer, Attempts::default()) else {
+            return;
+        };
+        let mut client = PeerServiceClient::new(channel);
+        let ping = Box::pin(client.ping(self.ping_request(peer, None)));
+        if let Ok(Ok(answer)) = timeout(SEARCH_WITHIN, ping).await {
+            self.record_address_news(peer, answer.get_ref().addresses.as_ref());
+            self.peers.directory.lock().on_found(peer, address);
+            let node = self.identity.me;
+            tracing::info!(node, peer, address, "a peer answers at another address");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! What a node remembers of the members' addresses: the newest record of each, and the moves that are
+//! not recorded yet. No I/O.
+//!
+//! Invariant: records and moves carry log indexes, and the later one wins. So an old file, an old log
+//! entry or a peer that lags never moves a node back.
+
+use std::collections::BTreeMap;
+
+use epoch_core::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::Addresses;
+use crate::types::StoredMembership;
+
+/// The addresses in the membership at one log index.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Roster {
+    pub(super) index: u64,
+    pub(super) nodes: BTreeMap<NodeId, Addresses>,
+}
+
+impl From<&StoredMembership> for Roster {
+    fn from(membership: &StoredMembership) -> Self {
+        let nodes = membership.nodes();
+        Self {
+            index: membership.log_id().map_or(0, |id| id.index),
+            nodes: nodes.map(|(id, node)| (*id, node.clone())).collect(),
+        }
+    }
+}
+
+/// A member's addresses in a committed membership.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) addresses: Addresses,
+    /// The log index at which they were first seen changed; 0 if they never were.
+    pub(super) since: u64,
+}
+
+/// Addresses that an operator gave while this node was stopped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Move {
+    pub(super) addresses: Addresses,
+    /// It overrides the records up to this log index.
+    pub(super) after: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AddressBook {
+    pub(super) records: BTreeMap<NodeId, Record>,
+    pub(super) moves: BTreeMap<NodeId, Move>,
+}
+
+impl AddressBook {
+    /// Adds those of `nodes` that have no record.
+    pub(super) fn introduce(&mut self, nodes: &BTreeMap<NodeId, Addresses>) {
+        for (node, addresses) in nodes {
+            self.records.entry(*node).or_insert_with(|| Record {
+                addresses: addresses.clone(),
+                since: 0,
+            });
+        }
+    }
+
+    pub(super) fn recorded(&self, node: NodeId) -> Option<&Addresses> {
+        Some(&self.records.get(&node)?.addresses)
+    }
+
+    pub(super) fn moved(&self, node: NodeId) -> Option<&Addresses> {
+        Some(&self.moves.get(&node)?.addresses)
+    }
+
+    /// Where a node listens after its next start.
+    pub(super) fn expected(&self, node: NodeId) -> Option<&Addresses> {
+        self.moved(node).or(self.recorded(node))
+    }
+
+    /// Takes in a committed membership. It may be older than the records, as in a replay.
+    pub(super) fn on_committed(&mut self, roster: &Roster, me: NodeId) {
+        self.introduce(&roster.nodes);
+        for (node, addresses) in &roster.nodes {
+            if self.recorded(*node) != Some(addresses) {
+                let record = Record {
+                    addresses: addresses.clone(),
+                    since: roster.index,
+                };
+                self.on_record(*node, record);
+            }
+        }
+        // Ids only rise, so a higher one may be of a member that was added later.
+        let highest = roster.nodes.keys().next_back();
+        let stays =
+            |node: &NodeId| *node == me || roster.nodes.contains_key(node) || Some(node) > highest;
+        self.records.retain(|node, _| stays(node));
+        self.moves.retain(|node, _| stays(node));
+        for pending in self.moves.values_mut() {
+            pending.after = pending.after.max(roster.index);
+        }
+    }
+
+    /// Takes in a record of a known node, unless it is outdated. It ends a move that it fulfils or
+    /// supersedes.
+    pub(super) fn on_record(&mut self, node: NodeId, record: Record) {
+        let known = self.records.get_mut(&node);
+        let Some(known) = known.filter(|known| record.since >= known.since && **known != record)
+        else {
+            return;
+        };
+        let is_over =
+            |pending: &Move| record.since > pending.after || record.addresses == pending.addresses;
+        if self.moves.get(&node).is_some_and(is_over) {
+            self.moves.remove(&node);
+        }
+        *known = record;
+    }
+
+    /// Drops the moves of a book that is older than the stored state, whose membership is at `index`.
+    /// Such a move may have been recorded and undone since, and the state would not show that.
+    pub(super) fn drop_moves_before(&mut self, index: u64) {
+        self.moves.retain(|_, pending| pending.after >= index);
+    }
+
+    /// A node's addresses by the later of its record and `logged`, which may be uncommitted.
+    pub(super) fn newest<'a>(&'a self, node: NodeId, logged: &'a Roster) -> Option<&'a Addresses> {
+        let record = self.records.get(&node)?;
+        let later = logged.nodes.get(&node);
+        let later = later.filter(|_| logged.index >= record.since);
+        Some(later.unwrap_or(&record.addresses))
+    }
+
+    /// Notes a move. `logged` is the last membership in this node's log.
+    pub(super) fn plan_move(&mut self, node: NodeId, addresses: Addresses, logged: &Roster) {
+        if [self.recorded(node), self.newest(node, logged)] == [Some(&addresses); 2] {
+            self.moves.remove(&node);
+            return;
+        }
+        let known = self.records.values().map(|record| record.since);
+        let after = known.fold(logged.index, u64::max);
+        self.moves.insert(node, Move { addresses, after });
+    }
+}

@@ -1,0 +1,201 @@
+//! A running node's address book, with what each peer announces and where it has answered. No I/O.
+//!
+//! Invariant: traffic stays at an address that has answered until another one does, or until neither
+//! the peer nor the book names it. So a mistyped record or move interrupts no working connection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use epoch_core::NodeId;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::book::{AddressBook, Roster};
+use super::news::News;
+use crate::Addresses;
+
+/// No other lock is taken while this one is held.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SharedDirectory(Arc<Mutex<Directory>>);
+
+impl SharedDirectory {
+    pub(crate) fn new(me: NodeId, book: AddressBook) -> Self {
+        Self(Arc::new(Mutex::new(Directory {
+            me,
+            given: book.moved(me).cloned(),
+            book,
+            ..Directory::default()
+        })))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Directory> {
+        self.0.lock()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Directory {
+    me: NodeId,
+    pub(super) book: AddressBook,
+    /// The membership that was applied last.
+    applied: Roster,
+    /// This node's own move, as the process found it.
+    given: Option<Addresses>,
+    /// The addresses of this process, once it has chosen them.
+    own: Option<Addresses>,
+    /// Each peer's last news; `None` for an older node.
+    news: BTreeMap<NodeId, Option<News>>,
+    /// The peer address at which each peer has answered.
+    reached: BTreeMap<NodeId, String>,
+}
+
+impl Directory {
+    /// Takes in the membership of the state that this process starts from.
+    pub(crate) fn on_recovered(&mut self, roster: Roster) {
+        self.book.drop_moves_before(roster.index);
+        self.on_applied(roster);
+    }
+
+    pub(crate) fn on_applied(&mut self, roster: Roster) {
+        self.book.on_committed(&roster, self.me);
+        self.applied = roster;
+    }
+
+    pub(super) fn on_news(&mut self, peer: NodeId, news: Option<News>) {
+        if news.is_none() && !self.is_older(peer) && self.book.moved(self.me).is_some() {
+            tracing::warn!(
+                node = self.me,
+                peer,
+                "a peer runs an older version, which cannot follow `epochd move`: upgrade it"
+            );
+        }
+        for (node, record) in news.iter().flat_map(|news| &news.records) {
+            if self.book.records.get(node) != Some(record) {
+                self.book.on_record(*node, record.clone());
+                // A snapshot may have skipped both that change and its reversal.
+                self.book.on_committed(&self.applied, self.me);
+            }
+        }
+        self.news.insert(peer, news);
+    }
+
+    pub(super) fn news_for(&self, peer: NodeId) -> News {
+        let records = self.book.records.iter();
+        let changed = records.filter(|(_, record)| record.since > 0);
+        News {
+            in_use: self.own.clone(),
+            moved_after: self.book.moves.get(&self.me).map(|own| own.after),
+            reached_you_at: self.reached.get(&peer).cloned(),
+            records: Vec::from_iter(changed.map(|(node, record)| (*node, record.clone()))),
+        }
+    }
+
+    /// A ping was answered. A late answer does not undo a search.
+    pub(crate) fn on_answer(&mut self, peer: NodeId, address: &str) {
+        if self.working(peer).is_none() {
+            self.on_found(peer, address);
+        }
+    }
+
+    pub(super) fn on_found(&mut self, peer: NodeId, address: &str) {
+        self.reached.insert(peer, address.to_owned());
+    }
+
+    pub(super) fn has_news(&self) -> bool {
+        !self.news.is_empty()
+    }
+
+    pub(super) fn is_older(&self, peer: NodeId) -> bool {
+        self.news.get(&peer).is_some_and(Option::is_none)
+    }
+
+    pub(super) fn take_own(&mut self) -> Addresses {
+        let expected = self.book.expected(self.me).cloned().unwrap_or_default();
+        if let Some(given) = self.given.take().filter(|given| *given != expected) {
+            tracing::warn!(
+                node = self.me,
+                %given,
+                recorded = %expected,
+                "a move is ignored, because the cluster's record is newer. If you do want it, stop \
+                 the node and run `epochd move` again"
+            );
+        }
+        self.own.get_or_insert(expected).clone()
+    }
+
+    /// The addresses of a node's last known process.
+    pub(super) fn in_use(&self, node: NodeId) -> Option<&Addresses> {
+        if node == self.me {
+            return self.own.as_ref();
+        }
+        self.news.get(&node)?.as_ref()?.in_use.as_ref()
+    }
+
+    /// The peer addresses at which a peer may be.
+    pub(super) fn candidates(&self, peer: NodeId) -> impl Iterator<Item = &String> {
+        let book = &self.book;
+        let all = [self.in_use(peer), book.moved(peer), book.recorded(peer)];
+        all.into_iter().flatten().map(|addresses| &addresses.peer)
+    }
+
+    /// The candidates of all peers.
+    pub(crate) fn all_candidates(&self) -> Vec<(NodeId, String)> {
+        let peers = self.book.records.keys().filter(|node| **node != self.me);
+        let of = |&peer| self.candidates(peer).map(move |at| (peer, at.clone()));
+        peers.flat_map(of).collect()
+    }
+
+    fn working(&self, peer: NodeId) -> Option<&String> {
+        let reached = self.reached.get(&peer)?;
+        self.candidates(peer).find(|address| *address == reached)
+    }
+
+    /// A node's addresses in the book, if they have ever changed.
+    fn changed(&self, node: NodeId) -> Option<&Addresses> {
+        let record = self.book.records.get(&node);
+        let record = record.filter(|record| record.since > 0);
+        let recorded = record.map(|record| &record.addresses);
+        self.book.moved(node).or(recorded)
+    }
+
+    /// The peer address to call, for a peer that has `logged` in this node's log.
+    pub(crate) fn route(&self, peer: NodeId, logged: &str) -> String {
+        let changed = || Some(&self.changed(peer)?.peer);
+        let known = self.working(peer).or_else(changed);
+        known.map_or(logged, String::as_str).to_owned()
+    }
+
+    /// Where a member that has `logged` in this node's log is now.
+    pub(crate) fn locate(&self, node: NodeId, logged: &Addresses) -> Addresses {
+        let likeliest = self.in_use(node).or(self.changed(node)).unwrap_or(logged);
+        if node == self.me {
+            return likeliest.clone();
+        }
+        Addresses {
+            client: likeliest.client.clone(),
+            peer: self.route(node, &logged.peer),
+            admin: likeliest.admin.clone(),
+        }
+    }
+
+    /// The nodes that run with an unrecorded move, and have been reached at its peer address. This
+    /// node needs no such proof if it `is_alone`.
+    pub(super) fn proven_moves(&self, is_alone: bool) -> BTreeMap<NodeId, Addresses> {
+        let proven = self.book.records.iter().filter_map(|(node, record)| {
+            let in_use = self.in_use(*node)?;
+            let address = Some(&in_use.peer);
+            let is_proven = if *node == self.me {
+                let mut news = self.news.values().flatten();
+                self.book.moved(self.me) == Some(in_use)
+                    && (is_alone || news.any(|news| news.reached_you_at.as_ref() == address))
+            } else {
+                self.news.get(node)?.as_ref()?.moved_after? >= record.since
+                    && self.reached.get(node) == address
+            };
+            (is_proven && *in_use != record.addresses).then(|| (*node, in_use.clone()))
+        });
+        proven.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;
