@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use epoch_consensus::offline::StoredAddresses;
 use epoch_consensus::timing::Timing;
 use epoch_consensus::{Addresses, Inspection, Simulated, Storage, clock};
 use epoch_core::{
@@ -50,6 +51,15 @@ pub(crate) fn addresses(node: NodeId) -> Addresses {
         peer: format!("127.0.0.{node}:7610"),
         admin: format!("127.0.0.{node}:7620"),
     }
+}
+
+/// Each node at the first peer address of the next, so that every old address reaches a wrong node.
+pub(crate) fn rotated_addresses(count: NodeId) -> BTreeMap<NodeId, Addresses> {
+    let rotated = |node| Addresses {
+        peer: addresses(node % count + 1).peer,
+        ..addresses(node)
+    };
+    (1..=count).map(|node| (node, rotated(node))).collect()
 }
 
 fn signing_key(node: NodeId) -> SigningKey {
@@ -205,6 +215,16 @@ impl NodeMachine {
         self.seen = Inspection::default();
     }
 
+    /// Ends the process, and does what `epochd move` does while the members are still the first.
+    pub(crate) fn stop_and_move(&mut self, moves: BTreeMap<NodeId, Addresses>) {
+        self.crash(self.disk.restart_process());
+        self.heal(self.flush);
+        let bootstrap = self.bootstrap.for_consensus();
+        let stored =
+            StoredAddresses::read_on(self.disk.shared(), Path::new(FOLDER), &bootstrap, None);
+        stored.unwrap().store_moves(moves).unwrap();
+    }
+
     /// Ends its faults.
     pub(crate) fn heal(&mut self, flush: Millis) {
         self.flush = flush;
@@ -262,7 +282,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
     let stop = CancellationToken::new();
     let node = Node::start(foundation, config, &tasks, &stop).await;
     let node = node.unwrap_or_else(|error| SimulatedProgram.stop(&format!("{error:#}")));
-    let own = addresses(node.id);
+    // It does not ask its peers first, so it often starts at an outdated address.
+    let own = node.consensus.take_own_addresses();
     let listen = |address| UnboundedReceiverStream::new(network.listen(node.id, address));
 
     let peers = PeerService::new(&node);

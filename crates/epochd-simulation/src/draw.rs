@@ -212,6 +212,15 @@ fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
             let at = random.u64(FAULTS.start + 2_000..FAULTS.end - 3_000);
             faults.push(FaultKind::Restore.of(Target::Node(1), at..at + random.u64(1..1_000)));
         }
+        7 => faults.push(FaultKind::Move.of(Target::All, during(random))),
+        8 => {
+            for port in 7611..=random.u16(7611..=7613) {
+                let target = Target::Node(random.u64(1..=nodes));
+                let during = during(random);
+                faults.push(FaultKind::Kill.of(target, during.end - 1..during.end));
+                faults.push(FaultKind::Update(port).of(target, during));
+            }
+        }
         _ => {}
     }
 }

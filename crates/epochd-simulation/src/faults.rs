@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use epoch_core::NodeId;
 
+use crate::cluster::rotated_addresses;
 use crate::constants::FIRST_WORKER;
 use crate::restore::{newest_snapshot, restore};
 use crate::scenario::{Fault, FaultKind, Moment, Target};
@@ -109,6 +110,15 @@ impl World<'_> {
                 self.removed = Some(first);
                 let joining = Arc::clone(&self.joining);
                 self.add_client(|caller| workers::replace(caller, first, joining));
+            }
+            FaultKind::Update(port) => {
+                self.add_client(|caller| workers::update(caller, first, port))
+            }
+            FaultKind::Move => {
+                let count = self.scenario.nodes;
+                for machine in self.nodes.values_mut() {
+                    machine.stop_and_move(rotated_addresses(count));
+                }
             }
             FaultKind::Remove => {
                 self.removed = Some(first);

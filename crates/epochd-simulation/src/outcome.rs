@@ -6,7 +6,7 @@ use std::sync::Arc;
 use epoch_core::NodeId;
 use epochd_node::Node;
 
-use crate::cluster::NodeMachine;
+use crate::cluster::{NodeMachine, rotated_addresses};
 use crate::scenario::FaultKind;
 use crate::world::World;
 use crate::{Millis, history, hoarder, probe, recording};
@@ -77,6 +77,17 @@ impl World<'_> {
     fn lack(&self) -> Option<String> {
         let scenario = self.scenario;
         let must_serve = self.must_serve();
+        let has_moved = |node: &Arc<Node>| {
+            let members = node.state.read().members().into_values();
+            let recorded = members.map(|member| member.addresses);
+            recorded.eq(rotated_addresses(scenario.nodes).into_values())
+        };
+        if scenario.has_move()
+            && self.active.is_empty()
+            && !self.most_advanced().is_some_and(has_moved)
+        {
+            return Some("the move is not recorded".to_owned());
+        }
         let is_hoarded = |node: &Arc<Node>| {
             let state = node.state.read();
             let mut delayed = state.delays().map(|(scope, ..)| scope);

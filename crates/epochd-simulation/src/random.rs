@@ -26,6 +26,7 @@ const RARE: &[&str] = &[
     "a restore",
     "a member that is replaced",
     "a member that is removed",
+    "a member that is updated",
     "a hoard that is closed",
     "an attempt with a grant",
     "an attempt that is ended",

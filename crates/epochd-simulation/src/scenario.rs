@@ -105,6 +105,11 @@ pub(crate) enum FaultKind {
     Replace,
     /// An operator removes it.
     Remove,
+    /// An operator gives it this peer port, which it takes at its next start. That may be refused.
+    Update(u16),
+    /// It restarts after `epochd move`, which gives each node the peer address of the next. Only for
+    /// all nodes, and once.
+    Move,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -217,6 +222,10 @@ impl Scenario {
 
     pub(crate) fn has_rollback(&self) -> bool {
         self.has(|kind| matches!(kind, FaultKind::Rollback | FaultKind::Restore))
+    }
+
+    pub(crate) fn has_move(&self) -> bool {
+        self.has(|kind| matches!(kind, FaultKind::Move))
     }
 
     pub(crate) fn change_of_members(&self) -> Option<Fault> {

@@ -18,6 +18,26 @@ fn a_node_that_lagged_and_one_that_joined_have_the_whole_history() {
     assert_eq!(compared, [recording.answered.len(); 3]);
 }
 
+#[test]
+fn no_session_is_lost_when_all_nodes_swap_addresses_or_one_is_updated() {
+    let mut scenario = Scenario::steady(Pace::default(), 7_000);
+    scenario.work.hold = 200;
+    for faults in [
+        vec![FaultKind::Move.of(Target::All, 2_000..2_001)],
+        vec![
+            FaultKind::Update(7611).of(Target::Node(3), 2_000..2_001),
+            FaultKind::Kill.of(Target::Node(3), 3_000..3_001),
+            // From here on the quorum needs node 3.
+            FaultKind::Kill.of(Target::Node(2), 5_000..Millis::MAX),
+        ],
+    ] {
+        scenario.faults = faults;
+        let recording = run(&scenario, None).unwrap();
+        assert!(scenario.has_move() || recording.reached.contains("a member that is updated"));
+        assert_eq!(recording.lost_sessions, 0);
+    }
+}
+
 /// Runs `faults` on three nodes that have a leader by `begun`, and expects no ill effect. The workers are
 /// idle for the last 2 s.
 fn is_undisturbed(pace: Pace, begun: Millis, faults: Vec<Fault>) {

@@ -217,6 +217,20 @@ pub(crate) async fn replace(
     recording::with(|recording| recording.reach("a member that is replaced"));
 }
 
+/// Asks once to change a node's peer port.
+pub(crate) async fn update(caller: Caller, node: NodeId, port: u16) {
+    let first = addresses(node);
+    let request = v1::UpdateMemberRequest {
+        node,
+        client: first.client,
+        peer: format!("127.0.0.{node}:{port}"),
+        admin: first.admin,
+    };
+    if connect(&caller).update_member(request).await.is_ok() {
+        recording::with(|recording| recording.reach("a member that is updated"));
+    }
+}
+
 /// Removes a voter, as soon as the cluster agrees.
 pub(crate) async fn remove(caller: Caller, node: NodeId) {
     let client = connect(&caller);
