@@ -83,6 +83,12 @@ impl LocalCluster {
         Ok(self.node(id)?.addresses.clone())
     }
 
+    /// Notes that a node has moved.
+    pub fn set_addresses(&mut self, id: u64, addresses: [String; 3]) -> Result<()> {
+        self.node_mut(id)?.addresses = addresses;
+        Ok(())
+    }
+
     fn node(&self, id: u64) -> Result<&LocalNode> {
         let node = self.nodes.iter().find(|node| node.id == id);
         node.with_context(|| format!("no node {id}"))

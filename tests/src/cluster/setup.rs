@@ -105,6 +105,15 @@ impl Cluster {
         Ok(id)
     }
 
+    /// Calls a node at other addresses from now on, in plaintext and without a token.
+    pub fn expect_at(&mut self, id: u64, addresses: [String; 3]) -> Result<()> {
+        self.local.set_addresses(id, addresses)?;
+        for node in self.nodes.iter_mut().filter(|node| node.id == id) {
+            *node = ClusterNode::of(&self.local, id)?;
+        }
+        Ok(())
+    }
+
     /// Stops a removed member, and drops it from this cluster.
     pub async fn forget(&mut self, id: u64) -> Result<()> {
         self.nodes.retain(|node| node.id != id);

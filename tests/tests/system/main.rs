@@ -1,6 +1,7 @@
 //! The whole system, by subject. One binary, since each further one costs a build as much again.
 
 mod access;
+mod addresses;
 mod alive;
 mod api_table;
 mod audit;

@@ -52,11 +52,24 @@ pages! {
     the_audit_page_runs_as_printed: "operate/audit.md" in Checkout;
     the_health_page_runs_as_printed: "operate/ui.md" in Checkout;
     the_deployment_page_runs_as_printed: "operate/deploy.md" in Empty;
+    the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
     the_upgrade_page_runs_as_printed: "operate/upgrade.md" in Checkout;
     the_tls_page_runs_as_printed: "operate/tls.md" in Empty;
     the_permissions_page_runs_as_printed: "operate/permissions.md" in Empty;
     the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;
     the_runbook_runs_as_printed: "operate/runbook.md" in Empty;
+}
+
+#[tokio::test]
+async fn the_addresses_page_grows_a_node_of_the_last_release() -> Result<()> {
+    let release = crate::addresses::release()?;
+    let mut text = ManualPage::named("operate/addresses.md")?.text;
+    for command in ["init", "serve"] {
+        let first = format!("\nepochd {command} ");
+        ensure!(text.contains(&first));
+        text = text.replacen(&first, &format!("\n{release:?} {command} "), 1);
+    }
+    run_page(&ManualPage::parse("released", &text), PageFolder::Empty).await
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 //! `tests/samples/format-N.tar.gz` holds what the first release of format N wrote: the folders of three
 //! nodes (snapshots, checkpoints and a log after them) that were stopped while a session waited, a
 //! backup, the root key, an operator's token, a guard's SQLite file, and the cluster's answers then.
-//! The nodes have their own loopback addresses (127.0.19.N), since a cluster keeps its addresses.
+//! The nodes have their own loopback addresses (127.0.19.N).
 //! Each later sample is the previous one's cluster, raised and written to.
 //! From format 3 on, it has an identity rule with a JWT for it, and a history.
 
