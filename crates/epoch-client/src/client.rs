@@ -82,6 +82,15 @@ impl Client {
         self.transport().pool().hint_checked().await;
     }
 
+    /// Waits until the name of one endpoint is resolved, or all lookups have failed. Calls do this
+    /// themselves. Use it before a time-out of your own that is too short for a slow name server.
+    ///
+    /// # Errors
+    /// No name server has answered within the deadline.
+    pub async fn look_up_endpoints(&self) -> Result<(), Error> {
+        self.transport().pool().look_up_endpoints().await
+    }
+
     pub(crate) fn transport(&self) -> &ClientTransport {
         &self.0.transport
     }

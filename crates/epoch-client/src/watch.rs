@@ -255,6 +255,8 @@ async fn open(
     node: Arc<RemoteNode>,
 ) -> Result<OpenWatchStream, Status> {
     let transport = client.transport();
+    let looked_up = client.look_up_endpoints().await;
+    looked_up.map_err(|error| Status::unavailable(error.to_string()))?;
     let channel = node.long_call_channel();
     let mut service = EpochServiceClient::new(Channel::clone(&channel));
     let response = within(transport.options.attempt_timeout, service.watch(request)).await?;

@@ -8,6 +8,7 @@
 // | Settings | Options (`options.ts`), and their checks (`settings.ts`, `values.ts`). |
 // | The holder | Its name (`holder-name.ts`), and its proofs of possession (`holder-key.ts`). |
 // | Calls | `transport/` picks nodes (`transport/pool.ts`) and retries (`transport/call.ts`). |
+// | Host names | `transport/resolver.ts` keeps a slow name server from delaying new connections. |
 // | Keepalives | `keepalive/` is the thread, which is built into a string. `clock.ts` is the lease clock. |
 // | A lease's end | `keepalive/cell.ts` keeps it in shared memory, so a check needs no event loop. |
 // | Taking a grant | `acquire.ts` opens a session (`session.ts`), on which a block has a hold (`hold.ts`). |

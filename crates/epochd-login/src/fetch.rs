@@ -19,8 +19,9 @@ use serde_json::Value;
 use crate::claims::shown;
 use crate::keys::{self, KeySetError};
 
-/// How long a call waits for both requests together.
-pub const FETCH_WITHIN: Duration = Duration::from_secs(5);
+/// How long a call waits for both requests together. They may go to two hosts, and a silent name
+/// server costs 5 s for each.
+pub const FETCH_WITHIN: Duration = Duration::from_secs(12);
 /// Holds the most keys, each with a chain of certificates.
 const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 

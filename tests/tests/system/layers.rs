@@ -9,6 +9,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 const LEVELS: &[(&str, u32)] = &[
     ("epoch-clock", 0),
     ("epoch-core", 0),
+    ("epoch-resolver", 0),
     ("epoch-history", 1),
     ("epoch-lab", 2),
     ("epoch-machine", 2),

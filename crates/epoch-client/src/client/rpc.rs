@@ -32,7 +32,7 @@ use crate::transport::status::{LEADER_KEY, to_error};
 /// How long a node may take to change the membership: a leader transfer and two log entries.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
 /// How long the leader may take to fetch an issuer's keys.
-const ISSUER_WAIT: Duration = Duration::from_secs(5);
+const ISSUER_WAIT: Duration = Duration::from_secs(12);
 /// How long a node may take to snapshot the largest state, before the first byte of a backup.
 const BACKUP_WAIT: Duration = Duration::from_secs(600);
 

@@ -146,6 +146,7 @@ impl Session {
             task: attempt.as_ref().map(|attempt| attempt.task.to_string()),
             attempt: attempt.as_ref().map(|attempt| attempt.number.get()),
         };
+        client.look_up_endpoints().await?;
         // The lease counts from the first attempt, which may be the one that opens the session.
         let sent_ms = client.transport().options.clock.now_ms();
         let opened = match resumed {

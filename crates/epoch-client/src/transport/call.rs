@@ -54,6 +54,7 @@ impl ClientTransport {
         let wait = wait.min(DURATION_MAX);
         let wait_end = Instant::now() + wait;
         let deadline = wait_end + self.options.deadline;
+        self.pool().look_up_endpoints().await?;
         let mut pauses = call_pauses();
         let mut attempts = Attempts::new(effect);
         let mut overdue = Vec::new();

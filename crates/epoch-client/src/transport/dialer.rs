@@ -1,8 +1,10 @@
 //! Connecting to one node: over TCP, over TLS, or in a test's memory.
 
 use std::error::Error as StdError;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use epoch_resolver::Resolver;
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -30,11 +32,16 @@ type Cause = Box<dyn StdError + Send + Sync>;
 pub(super) struct Dialer {
     pub(super) endpoint: Endpoint,
     pub(super) options: Options,
+    resolver: Arc<Resolver>,
     origin: Uri,
 }
 
 impl Dialer {
-    pub(super) fn new(endpoint: Endpoint, options: &Options) -> Result<Self, Error> {
+    pub(super) fn new(
+        endpoint: Endpoint,
+        options: &Options,
+        resolver: Arc<Resolver>,
+    ) -> Result<Self, Error> {
         if options.token.is_some() && !endpoint.is_tls() && !endpoint.is_loopback() {
             return Err(Error::usage(format!(
                 "a token is not sent in plaintext to another host: call {} over TLS (https://)",
@@ -47,12 +54,22 @@ impl Dialer {
             origin: origin.map_err(unusable)?,
             endpoint,
             options: options.clone(),
+            resolver,
         })
     }
 
     /// A new connection, which lives in the current runtime.
     pub(super) async fn dial(&self) -> Result<Connection, Status> {
-        match timeout(self.options.attempt_timeout, self.connect()).await {
+        // The time-out is the node's. The lookup has the host's own, which is longer.
+        let addresses = match self.options.connector {
+            Some(_) => Vec::new(),
+            None => self
+                .resolver
+                .resolve(self.endpoint.authority())
+                .await
+                .map_err(not_connected)?,
+        };
+        match timeout(self.options.attempt_timeout, self.connect(addresses)).await {
             Ok(Ok(sender)) => Ok(Connection {
                 sender,
                 origin: self.origin.clone(),
@@ -62,12 +79,12 @@ impl Dialer {
         }
     }
 
-    async fn connect(&self) -> Result<SendRequest<Body>, Cause> {
+    async fn connect(&self, addresses: Vec<SocketAddr>) -> Result<SendRequest<Body>, Cause> {
         if let Some(memory) = &self.options.connector {
             let stream = memory.connect(self.origin.clone()).await?;
             return self.speak_http2(stream).await;
         }
-        let stream = tcp::connect(self.endpoint.authority()).await?;
+        let stream = tcp::connect(addresses).await?;
         let Some(tls) = self.options.tls.as_ref().filter(|_| self.endpoint.is_tls()) else {
             return self.speak_http2(stream).await;
         };

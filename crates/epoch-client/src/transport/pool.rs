@@ -2,9 +2,12 @@
 
 mod deposed;
 mod hint;
+mod lookup;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
+use epoch_resolver::Resolver;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -65,13 +68,14 @@ struct NodeConnector {
     options: Options,
     has_one_endpoint: bool,
     home: Arc<HomeCluster>,
+    resolver: Arc<Resolver>,
     runtime: Handle,
 }
 
 impl NodeConnector {
     fn node(&self, endpoint: Endpoint, source: AddressSource) -> Result<Arc<RemoteNode>, Error> {
         let target = Arc::new(ChannelTarget {
-            dialer: Dialer::new(endpoint.clone(), &self.options)?,
+            dialer: Dialer::new(endpoint.clone(), &self.options, Arc::clone(&self.resolver))?,
             source,
             is_sole_endpoint: self.has_one_endpoint && matches!(source, AddressSource::Configured),
             home: Arc::clone(&self.home),
@@ -94,6 +98,8 @@ pub(crate) struct NodePool {
     configured: Vec<Arc<RemoteNode>>,
     connector: NodeConnector,
     route: Arc<Route>,
+    /// Whether a lookup has ever found an endpoint's address.
+    has_address: AtomicBool,
     /// Held by the call that asks the nodes for a silent leader's successor.
     asking: tokio::sync::Mutex<()>,
     /// Closed when the runtime that drives the connections shuts down.
@@ -152,6 +158,7 @@ impl NodePool {
             options,
             has_one_endpoint: endpoints.len() == 1,
             home: Arc::default(),
+            resolver: Arc::default(),
             runtime: Handle::current(),
         };
         let node = |endpoint| connector.node(endpoint, AddressSource::Configured);
@@ -159,6 +166,7 @@ impl NodePool {
             configured: endpoints.into_iter().map(node).collect::<Result<_, _>>()?,
             connector,
             route: Arc::default(),
+            has_address: AtomicBool::new(false),
             asking: tokio::sync::Mutex::default(),
             runtime: runtime_sentinel(),
         })
@@ -171,6 +179,7 @@ impl NodePool {
             options: self.connector.options.clone(),
             has_one_endpoint: self.connector.has_one_endpoint,
             home: Arc::clone(&self.connector.home),
+            resolver: Arc::clone(&self.connector.resolver),
             runtime: Handle::current(),
         };
         let again = |known: &Arc<RemoteNode>| {
@@ -191,6 +200,7 @@ impl NodePool {
                 choice,
                 leader_moved: Notify::new(),
             }),
+            has_address: AtomicBool::new(false),
             asking: tokio::sync::Mutex::default(),
             runtime: runtime_sentinel(),
         })

@@ -4,16 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// How long an address is tried alone, before the next one is tried too (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Connects to the first address of `host:port` that accepts.
-pub(super) async fn connect(authority: &str) -> io::Result<TcpStream> {
-    let stream = connect_any(lookup_host(authority).await?.collect()).await?;
+/// Connects to the first address that accepts.
+pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let stream = connect_any(addresses).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -78,6 +78,7 @@ pub(crate) async fn serve(flags: Settings, settings: Settings, stop: impl Future
     for result in ["done", "not_done", "in_doubt", "replayed"] {
         metrics::counter!("epoch_gateway_writes_total", "result" => result).increment(0);
     }
+    server.site.load_full().upstream.look_up().await;
     let listener = TcpListener::bind(address)
         .await
         .context(format!("cannot listen on {address}"))?;

@@ -8,6 +8,7 @@
 //!   caller's certificate, and its headers could pass for the gateway's refusals. The gateway adds
 //!   only its own `Epoch-Call`.
 
+mod addresses;
 mod pool;
 mod setup;
 
@@ -57,6 +58,13 @@ pub(crate) struct Upstream {
 }
 
 impl Upstream {
+    /// Looks the upstream's name up, so that the first write does not spend its permit on that.
+    pub(crate) async fn look_up(&self) {
+        if let Err(error) = self.pool.addresses.look_up().await {
+            tracing::warn!(%error, "the upstream's name does not resolve");
+        }
+    }
+
     /// The caller's request for the upstream: without the gateway's headers, and framed anew.
     pub(crate) fn request(&self, head: &Parts, body: Bytes) -> Outgoing {
         let mut head = head.clone();

@@ -22,6 +22,8 @@ use super::transport::S3Connector;
 /// It includes sending a part, so an upload needs about 1 Mbit/s. The library's own time-out covers
 /// a whole request, and would end every long download.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// It includes the name's lookup, where each silent name server costs 5 s.
+const CONNECT_WITHIN: Duration = Duration::from_secs(12);
 /// The library's ten retries then take less than a request's time-out, so their error is reported.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Above [`SILENCE_MAX`], so that a part that timed out is sent again. Below the 15 minutes for which
@@ -166,6 +168,7 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Bucket, Location
             endpoint.is_some_and(|endpoint| endpoint.to_ascii_lowercase().starts_with("http://")),
         )
         .with_timeout_disabled()
+        .with_connect_timeout(CONNECT_WITHIN)
         .with_read_timeout(SILENCE_MAX);
     let mut connector = S3Connector::default();
     if let Some(file) = settings.get("ca_bundle") {

@@ -8,6 +8,8 @@ import type { Call, Pool } from './pool.js';
 /** Beside these, a refusal with the status 503 is transient, unless it is `CLOCK_POISONED`. */
 const TRANSIENT = ['OVERLOADED', 'RATE_LIMITED', 'WRONG_CLUSTER'];
 
+export const NO_NAME_SERVER = 'no name server answered';
+
 export interface Answer<T> {
   body: T;
   /** No later than when the answered attempt was sent. */
@@ -69,6 +71,8 @@ export function unavailable(failures: Map<string, Failure>): Unavailable {
     step = 'check the endpoints; if you have replaced the cluster on purpose, restart this program';
   } else if (reason === 'RATE_LIMITED' || reason === 'OVERLOADED') {
     step = 'try again later';
+  } else if (!reason && causes.includes(NO_NAME_SERVER)) {
+    step = "check this host's name servers, or raise the deadline";
   } else if (!reason && causes.includes('EMFILE')) {
     step = 'this process has too many open files: close some, or raise its limit (ulimit -n)';
   } else if (!reason && causes.includes('altnames')) {

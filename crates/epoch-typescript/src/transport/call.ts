@@ -4,8 +4,9 @@
 // than the attempt's time-out still serves the call.
 
 import { nowMs, pause } from '../clock.js';
-import { type Answer, attempt, type Failure, type Outcome, unavailable } from './attempt.js';
+import { type Answer, attempt, type Failure, NO_NAME_SERVER, type Outcome, unavailable } from './attempt.js';
 import type { Call, Pool } from './pool.js';
+import { isLookingUp } from './resolver.js';
 
 export const ATTEMPT_MS = 2000;
 /**
@@ -88,13 +89,20 @@ class RunningCall<T> {
       if (this.#final && 'body' in this.#final) return this.#final;
       if (this.#final) throw this.#final.refusal;
       const isAstray = pool.route.origins.every((each) => this.#failures.get(each)?.reason === 'WRONG_CLUSTER');
-      if (isAstray || nowMs() >= this.#endMs) throw unavailable(this.#failures);
+      if (isAstray || nowMs() >= this.#endMs) throw this.#unavailable();
       origin = (pool.preferred === origin && !isBusy) || leftMs > 0 ? pool.next(origin) : pool.preferred;
     }
   }
 
   stop(): void {
     for (const open of this.#open) open.abort();
+  }
+
+  #unavailable(): Error {
+    for (const origin of this.#failures.keys()) {
+      if (isLookingUp(this.pool.route, origin)) this.#failures.set(origin, { cause: NO_NAME_SERVER });
+    }
+    return unavailable(this.#failures);
   }
 
   #start(origin: string, waitMs: number): AbortController {

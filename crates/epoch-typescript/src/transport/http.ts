@@ -4,6 +4,7 @@ import http from 'node:http';
 import https from 'node:https';
 import { nowMs } from '../clock.js';
 import type { Fetch } from '../options.js';
+import { lookupOption } from './resolver.js';
 import type { Route } from './route.js';
 import { checkAltNames, TlsFiles } from './tls.js';
 
@@ -40,7 +41,7 @@ export class Sockets implements Http {
   readonly #tls: TlsFiles;
 
   constructor(
-    route: Route,
+    private readonly route: Route,
     private readonly isBackground: boolean,
   ) {
     this.#tls = new TlsFiles(route);
@@ -107,7 +108,7 @@ export class Sockets implements Http {
   #agentOf(origin: string): http.Agent {
     let agent = this.#agents.get(origin);
     if (!agent) {
-      const options = { keepAlive: true, timeout: IDLE_MS };
+      const options = { keepAlive: true, timeout: IDLE_MS, ...lookupOption(this.route) };
       agent = origin.startsWith('https:')
         ? new https.Agent({ ...options, checkServerIdentity: checkAltNames })
         : new http.Agent(options);

@@ -11,6 +11,20 @@ export interface Route {
   key?: Credential;
   /** The `CLUSTER_ID/INCARNATION` that the client stays with, once it has reached one. */
   home?: string;
+  /** The last answer for each host's name. */
+  hosts?: Map<string, KnownHost>;
+}
+
+export interface HostAddress {
+  address: string;
+  family: number;
+}
+
+export interface KnownHost {
+  addresses: HostAddress[];
+  /** By the wall clock, which all threads share. */
+  atUnixMs: number;
+  tookMs: number;
 }
 
 /** `host:port`, or a URL without a path. */

@@ -2,11 +2,13 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
 use epoch_consensus::{Attempts, Dialer};
 use epoch_core::NodeId;
+use epoch_resolver::Resolver;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -23,6 +25,9 @@ use super::verify::{dial_name, refusal};
 use crate::connections::Coalescing;
 
 type PeerStream = TokioIo<Coalescing<TlsStream<TcpStream>>>;
+
+/// All channels share it, so that an election's new connections wait for no slow name server.
+static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
 
 impl Dialer for PeerTls {
     fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel {
@@ -63,7 +68,7 @@ impl PeerConnector {
 /// Tries each of a host's addresses in turn.
 async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     let mut failure = io::Error::other("the peer's host has no address");
-    for address in tokio::net::lookup_host(address).await? {
+    for address in RESOLVER.resolve(address).await? {
         match timeout(CONNECT_WITHIN, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => failure = error,

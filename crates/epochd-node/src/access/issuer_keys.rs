@@ -22,6 +22,8 @@ pub const COOL_DOWN: Duration = Duration::from_secs(5);
 const HOLDER_COOL_DOWN: Duration = Duration::from_secs(1);
 /// For how long after a fetch's start strangers wait for it. Later ones are told to retry.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
+/// The same for holders.
+const HOLDER_AWAITS_FOR: Duration = Duration::from_secs(5);
 /// Unknown key ids remembered for each fetch. Callers with further ones are told to retry.
 const UNKNOWN_IDS_MAX: usize = 1_024;
 /// Nobody waits for the whole of a background fetch, so it can outlast a lost DNS packet.
@@ -102,7 +104,7 @@ impl Node {
         if let Some((ended, begun)) = running {
             let patience = match asker {
                 KeyAsker::Stranger => AWAITED_FOR,
-                KeyAsker::Holder => fetch::FETCH_WITHIN,
+                KeyAsker::Holder => HOLDER_AWAITS_FOR,
             };
             let _late = timeout_at(begun + patience, ended.cancelled()).await;
         }

@@ -9,6 +9,7 @@
 //! connections that the upstream is about to close.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -29,6 +30,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 use tower::ServiceExt as _;
 
+use super::addresses::UpstreamAddresses;
 use crate::clock::uptime;
 use crate::gate::{Failure, Permit};
 
@@ -45,6 +47,7 @@ type Connection = SendRequest<Full<Bytes>>;
 
 pub(super) struct Pool {
     origin: Uri,
+    pub(super) addresses: UpstreamAddresses,
     tls: Option<Tls>,
     /// With the time since which each is idle, the oldest first.
     idle: Mutex<VecDeque<(Connection, Duration)>>,
@@ -53,6 +56,7 @@ pub(super) struct Pool {
 impl Pool {
     pub(super) fn new(origin: Uri, tls: Option<Tls>) -> Arc<Self> {
         Arc::new(Self {
+            addresses: UpstreamAddresses::of(&origin),
             origin,
             tls,
             idle: Mutex::default(),
@@ -73,8 +77,7 @@ impl Pool {
             let mut connection = match reused {
                 Some(connection) => connection,
                 None => {
-                    let connected = timeout(CONNECT_WITHIN, Box::pin(self.connect())).await;
-                    let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
+                    let connected = Box::pin(self.connect()).await;
                     connected.map_err(|error| {
                         Failure::NotSent(format!("the upstream is unreachable: {error:#}"))
                     })?
@@ -128,7 +131,14 @@ impl Pool {
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {
-        let mut tcp = HttpConnector::new();
+        let addresses = self.addresses.look_up().await?;
+        timeout(CONNECT_WITHIN, self.connect_to(addresses)).await?
+    }
+
+    async fn connect_to(&self, addresses: Vec<SocketAddr>) -> anyhow::Result<Connection> {
+        let resolved =
+            move |_name| std::future::ready(std::io::Result::Ok(addresses.clone().into_iter()));
+        let mut tcp = HttpConnector::new_with_resolver(tower::service_fn(resolved));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_keepalive(Some(IDLE_MAX));

@@ -51,6 +51,7 @@ async fn is_outdated(cli: &Globals, status: &Value) -> Option<bool> {
     let incarnation: Incarnation = serde_json::from_value(status["incarnation"].clone()).ok()?;
     let sequence = status["bundle"].as_u64()?;
     let client = cli.connect(cli.endpoints()).ok()?;
+    client.look_up_endpoints().await.ok()?;
     let fetched = tokio::time::timeout(CLUSTER_WAIT, SuppliedChain::fetch(&client, 0)).await;
     let trust = fetched.ok()?.ok()?.trust(&pin).ok()?;
     let newest = trust.bundle()?.rank();

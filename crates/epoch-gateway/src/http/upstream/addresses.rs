@@ -1,0 +1,50 @@
+//! The upstream's IP addresses, kept at hand.
+//!
+//! A write connects while its permit runs, and a silent name server takes as long as a permit lasts.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock, Once};
+use std::time::Duration;
+
+use epoch_resolver::Resolver;
+use hyper::Uri;
+
+/// While lookups are slow, a connection uses the previous answer. This bounds that answer's age.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// One for the process, so that the answers survive a reload.
+static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
+
+pub(super) struct UpstreamAddresses {
+    /// With port 0, which hyper replaces by the URL's.
+    authority: Arc<str>,
+    refreshing: Once,
+}
+
+impl UpstreamAddresses {
+    pub(super) fn of(origin: &Uri) -> Self {
+        Self {
+            authority: format!("{}:0", origin.host().unwrap_or_default()).into(),
+            refreshing: Once::new(),
+        }
+    }
+
+    /// The first call also starts the refreshes, which end when `self` is dropped.
+    pub(super) async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
+        self.refreshing.call_once(|| {
+            let authority = Arc::downgrade(&self.authority);
+            tokio::spawn(async move {
+                loop {
+                    tokio::time::sleep(REFRESH_INTERVAL).await;
+                    let Some(authority) = authority.upgrade() else {
+                        return;
+                    };
+                    // The lookup goes on without its future.
+                    drop(RESOLVER.resolve(&authority));
+                }
+            });
+        });
+        RESOLVER.resolve(&self.authority).await
+    }
+}

@@ -1,0 +1,68 @@
+// Name lookups that a slow name server delays only once.
+//
+// If a host's first name server is silent, each lookup takes 5 s, and Node.js runs only two at a time. That is
+// longer than many leases. So connections share a lookup, and while it is slow, they use the previous answer.
+
+import dns from 'node:dns';
+import { isIP, type LookupFunction } from 'node:net';
+import process from 'node:process';
+import { nowMs, pause } from '../clock.js';
+import type { HostAddress, KnownHost, Route } from './route.js';
+
+/** A lookup that takes longer is slow. It is well below the shortest lease. */
+const SLOW_MS = 100;
+/** As `net.connect` asks. */
+const HINTS = process.platform === 'win32' ? 0 : dns.ADDRCONFIG;
+
+/** The lookups that are under way in this thread, by host. */
+const running = new Map<string, { begunMs: number; answer: Promise<HostAddress[]> }>();
+
+/** The `lookup` option for a route's sockets. Bun and Deno keep their own resolvers. */
+export function lookupOption(route: Route): { lookup?: LookupFunction } {
+  if (process.versions.bun ?? process.versions.deno) return {};
+  const lookup: LookupFunction = (host, { all }, done) => {
+    resolve(route, host).then(
+      (found) => (all ? done(null, found) : done(null, found[0]?.address ?? '', found[0]?.family)),
+      (error: unknown) => done(error as Error, ''),
+    );
+    // A failover must not wait for a name server.
+    for (const other of route.origins.map(hostOf)) {
+      if (!isIP(other) && !route.hosts?.has(other)) resolve(route, other).catch(() => undefined);
+    }
+  };
+  return { lookup };
+}
+
+/** Whether a connection to `origin` still waits for a name server. */
+export function isLookingUp(route: Route, origin: string): boolean {
+  const host = hostOf(origin);
+  return running.has(host) && !route.hosts?.has(host);
+}
+
+function hostOf(origin: string): string {
+  return new URL(origin).hostname.replace(/^\[|\]$/g, '');
+}
+
+async function resolve(route: Route, host: string): Promise<HostAddress[]> {
+  const hosts = (route.hosts ??= new Map<string, KnownHost>());
+  const previous = hosts.get(host);
+  // A lookup delays the application's own, and the end of the process. So a slow one is not repeated at once.
+  if (previous && Math.abs(Date.now() - previous.atUnixMs) < previous.tookMs) return previous.addresses;
+  const { begunMs, answer } = running.get(host) ?? begin(host);
+  const event = answer.then(
+    (addresses) => void hosts.set(host, { addresses, atUnixMs: Date.now(), tookMs: nowMs() - begunMs }),
+    // The name may be gone, and its addresses another host's.
+    () => void hosts.delete(host),
+  );
+  if (previous) await pause(Math.max(0, begunMs + SLOW_MS - nowMs()), { event, isBackground: true });
+  return hosts.get(host)?.addresses ?? answer;
+}
+
+function begin(host: string) {
+  const asked = new Promise<HostAddress[]>((found, failed) => {
+    dns.lookup(host, { all: true, hints: HINTS }, (error, addresses) => (error ? failed(error) : found(addresses)));
+  });
+  const lookup = { begunMs: nowMs(), answer: asked.finally(() => running.delete(host)) };
+  running.set(host, lookup);
+  return lookup;
+}
