@@ -41,6 +41,7 @@ mod monitoring;
 mod objects;
 mod openapi;
 mod operators;
+mod ordinary_hosts;
 mod ordinary_input;
 mod packaging;
 mod postgres;
