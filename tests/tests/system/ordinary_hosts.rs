@@ -1,4 +1,4 @@
-//! Hosts as they come: with Debian's line `127.0.1.1 hostname`, or with a silent first name server.
+//! Hosts as they come: with Debian's line `127.0.1.1 hostname`, a silent first name server, or new addresses.
 //!
 //! The scripts in `ordinary_hosts/` build such hosts in namespaces, which have no route out.
 
@@ -48,4 +48,14 @@ async fn the_last_releases_clusters_serve_on_such_hosts() -> Result<()> {
     let release = std::env::var_os("EPOCHD_RELEASE_BIN").context("EPOCHD_RELEASE_BIN is unset")?;
     run_script("loopback_name", release.clone().into()).await?;
     run_script("silent_name_server", release.into()).await
+}
+
+#[tokio::test]
+async fn one_node_grows_to_three_hosts_which_are_then_renumbered() -> Result<()> {
+    run_script("renumbering", binary("epochd")?).await
+}
+
+#[tokio::test]
+async fn the_last_releases_node_grows_and_is_renumbered() -> Result<()> {
+    run_script("renumbering", crate::addresses::release()?).await
 }
