@@ -11,6 +11,7 @@ mod bench;
 mod cluster;
 mod drill;
 mod explain;
+mod form;
 mod git;
 mod grant;
 mod guard;
@@ -136,6 +137,9 @@ pub(crate) enum CtlCommand {
     Audit(audit::AuditArgs),
     /// Say whether the cluster is healthy, and what to do. Exits with 6 if nothing is granted.
     Status,
+    /// Form a cluster from waiting nodes, and add or replace nodes (for operators).
+    #[command(subcommand)]
+    Cluster(Box<form::ClusterCommand>),
     /// List, add and remove the cluster's nodes (for operators).
     #[command(subcommand)]
     Member(member::MemberCommand),
@@ -183,10 +187,10 @@ pub(crate) fn execute(args: CtlArgs) -> CliResult<ExitCode> {
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| CliError::local(format!("cannot start: {error}"), "try again"))?;
     let CtlArgs { globals, command } = args;
-    // `status` has looked already, and the other two may use clusters of their own.
+    // `status` has looked already, and the others need not use the cluster of --endpoints.
     let looks_for_removal = !matches!(
         command,
-        CtlCommand::Status | CtlCommand::Drill(_) | CtlCommand::Bench(_)
+        CtlCommand::Status | CtlCommand::Cluster(_) | CtlCommand::Drill(_) | CtlCommand::Bench(_)
     );
     let result = match runtime.block_on(Box::pin(dispatch(&globals, command))) {
         Err(error) if looks_for_removal => {
@@ -220,6 +224,7 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Whoami => whoami::run(cli).await?,
         CtlCommand::Audit(args) => args.run(cli).await?,
         CtlCommand::Status => cluster::status(cli).await?,
+        CtlCommand::Cluster(command) => Box::pin(command.run(cli)).await?,
         CtlCommand::Member(command) => command.run(cli).await?,
         CtlCommand::Backup(command) => command.run(cli).await?,
         CtlCommand::Drill(command) => return command.run(cli).await,

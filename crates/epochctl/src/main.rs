@@ -23,6 +23,7 @@
 //! | Access | `commands/permission.rs`, `commands/identity.rs` | `permission`; `identity` |
 //! | | `commands/whoami.rs`, `commands/audit.rs` | `whoami`; `audit` |
 //! | Cluster | `commands/cluster.rs` | `status`, `leader`, `version` |
+//! | | `commands/form.rs` | `cluster ticket` and `cluster form`, on top of [`epoch_forming`] |
 //! | | `commands/member.rs`, `commands/backup.rs` | `member`; `backup` |
 //! | | `commands/drill.rs`, `commands/bench.rs` | `drill`; `bench` |
 //!

@@ -7,14 +7,15 @@
 //! - `listener.rs` accepts connections, and `connector.rs` dials peers.
 //! - `files.rs` reads the certificates, and `reload.rs` picks up new ones without a restart.
 //!   `validity.rs` says when they expire.
-//! - `issue.rs` makes certificates, and `provision.rs` writes those of new nodes.
+//! - `provision.rs` writes the keys and certificates of new folders. `own_keys.rs` is for a node that
+//!   makes its keys itself, and is given only certificates.
 
 mod client;
 mod connector;
 mod files;
-mod issue;
 mod listener;
 mod name;
+pub mod own_keys;
 mod peer;
 mod provision;
 mod reload;

@@ -233,24 +233,29 @@ impl BootstrapFile {
 
     fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
         let bootstrap: Self = serde_json::from_slice(bytes)?;
-        let Self { format, node, .. } = bootstrap;
+        bootstrap.check()?;
+        Ok(bootstrap)
+    }
+
+    /// Checks that a node of this version could start from it.
+    pub fn check(&self) -> anyhow::Result<()> {
+        let Self { format, node, .. } = *self;
         ensure!(format == FORMAT, "format {format} is not {FORMAT}");
-        if let Some(format) = bootstrap.raise_to {
+        if let Some(format) = self.raise_to {
             epoch_store::readable().check(Format(format))?;
         }
-        let is_member = node != 0 && bootstrap.nodes.contains_key(&node);
+        let is_member = node != 0 && self.nodes.contains_key(&node);
         ensure!(is_member, "node {node} is not among the nodes");
-        for addresses in bootstrap.nodes.values() {
+        for addresses in self.nodes.values() {
             epochd_net::addresses::check_stored(addresses)?;
         }
-        if let Some(signed) = bootstrap.bundle()? {
+        if let Some(signed) = self.bundle()? {
             let terms = signed.bundle().terms();
-            let is_own =
-                (terms.cluster, terms.incarnation) == (bootstrap.cluster_id, bootstrap.incarnation);
+            let is_own = (terms.cluster, terms.incarnation) == (self.cluster_id, self.incarnation);
             ensure!(is_own, "its trust bundle is of another cluster");
             signed.check_first(&terms.root)?;
         }
-        Ok(bootstrap)
+        Ok(())
     }
 
     /// Fails if `folder` has a bootstrap file.

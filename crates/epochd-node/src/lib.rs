@@ -86,4 +86,4 @@ pub use self::program::Program;
 pub use self::proposer::{ProposeError, Proposer, Urgency};
 pub use self::reads::leadership_checks::{CheckError, LeadershipChecks};
 pub use self::signing::cosigning::{Cosigner, verified};
-pub use self::signing::keys::{Keys, make_first_key};
+pub use self::signing::keys::{Keys, make_first_key, store_first_key, waiting_key};

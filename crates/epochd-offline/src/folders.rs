@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use epoch_consensus::Addresses;
 use epoch_core::{ClusterId, NodeId};
+use epoch_enrolment::FIRST_NODES_MAX;
 use epochd_net::addresses::check_wildcards;
 use epochd_net::tls::{self, DevCertificates, PeerCa, PeerCertificates};
 use epochd_node::bootstrap::{BootstrapFile, FirstTrust};
 
-/// The most voters that a cluster can start with.
-const NODES_MAX: usize = 9;
 /// What a new peer CA and `--dev-certs` put beside the nodes' folders.
 const PEER_CA_FILES: [&str; 2] = ["peer-ca-key.pem", "peer-ca.pem"];
 const DEV_FILES: [&str; 4] = [
@@ -45,8 +44,8 @@ pub(crate) fn by_id(given: &[(NodeId, Addresses)]) -> Result<BTreeMap<NodeId, Ad
 
 pub(crate) fn check_count(count: usize) -> Result<()> {
     ensure!(
-        (1..=NODES_MAX).contains(&count),
-        "{count} nodes; from 1 to {NODES_MAX} can be made"
+        (1..=FIRST_NODES_MAX).contains(&count),
+        "{count} nodes; from 1 to {FIRST_NODES_MAX} can be made"
     );
     Ok(())
 }

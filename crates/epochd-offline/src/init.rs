@@ -222,7 +222,7 @@ mod tests {
         );
         let nodes = on_one_host("127.0.0.1", 3, FirstPorts::default()).unwrap();
         let mut options = InitOptions::default();
-        options.trust.key_max_age = options.trust.bundle_lifetime;
+        options.trust.times.key_max_age = options.trust.times.bundle_lifetime;
         assert!(create_cluster(out, &nodes, &options).is_err());
         options.trust = TrustArgs::default();
         options.trust.operator = "ops".parse().ok();

@@ -16,6 +16,7 @@ use epoch_consensus::offline::{voters_of, write_restored_folder};
 use epoch_consensus::{Addresses, clock};
 use epoch_core::epoch_time::{floor_at, ms_of};
 use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
+use epoch_enrolment::secrets::random;
 use epoch_history::Block;
 use epoch_machine::{AHEAD_MS_MAX, NewIncarnation, State};
 use epoch_store::history::History;
@@ -26,7 +27,7 @@ use epochd_node::HistorySettings;
 
 use self::operator::OperatorArgs;
 use crate::created::CreatedFolders;
-use crate::first_trust::{first_trust, random};
+use crate::first_trust::first_trust;
 use crate::folders::{self, NewFolders};
 use crate::rewrite::rewrite;
 

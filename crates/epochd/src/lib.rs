@@ -6,6 +6,7 @@
 //! | `settings.rs`, `settings/` | Flags, variables and the settings file. |
 //! | `server.rs` | What the three listeners serve, and the shutdown. |
 //! | `listeners.rs`, `listeners/` | Which addresses they use, and binding them. |
+//! | `enrolment.rs`, `enrolment/` | A node with a ticket: waiting for a cluster, and answering `epochctl cluster form`. |
 //! | `dev.rs`, `dev/` | A cluster in one process; its ports; the test fixtures' requests on standard input. |
 //! | `log.rs`, `log/` | The log, which never waits for its reader. |
 //! | `fatal.rs` | Ending the process when continuing would break a promise. |
@@ -29,6 +30,7 @@
 
 pub mod dev;
 pub mod drills;
+pub mod enrolment;
 pub mod fatal;
 pub mod listeners;
 pub mod log;

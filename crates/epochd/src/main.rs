@@ -181,9 +181,13 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     epochd::listeners::check(&mut settings)?;
     let mut stopping = pin!(stop_signal()?);
     let hangup = signal(SignalKind::hangup())?;
+    let starting = async {
+        epochd::enrolment::wait_if_empty(&settings).await?;
+        Server::start(&settings, Some(hangup)).await
+    };
     // A signal may end the start at any point, just as a crash may.
     let server = tokio::select! {
-        started = Server::start(&settings, Some(hangup)) => started?,
+        started = starting => started?,
         () = &mut stopping => return Ok(()),
     };
     tracing::info!(client = %server.client_address(), page = server.page_url(), "up");

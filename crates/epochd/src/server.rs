@@ -23,7 +23,8 @@ use epochd_net::tls::{self, ClientTls, ListenerTls, PeerTls};
 use epochd_node::bootstrap::BootstrapFile;
 use epochd_node::{Foundation, Node};
 
-use crate::listeners::{BoundSockets, Interfaces, ListenPlan, Listeners};
+use crate::enrolment::{self, Desk};
+use crate::listeners::{BoundSockets, ListenPlan, Listeners};
 use crate::settings::Settings;
 
 /// How long a stopping leader spends on transferring the leadership.
@@ -68,7 +69,9 @@ impl Server {
         let stop = CancellationToken::new();
         let own = BootstrapFile::stored_addresses(&settings.data_dir)?;
         let tls = ClientTls::open(settings.tls.as_ref(), &settings.data_dir)?;
-        let plan_for = |own: &Addresses| ListenPlan::new(settings, own, Interfaces::OfOwnAddress);
+        let desk = Desk::of_member(settings, &tls)?;
+        let plan_for =
+            |own: &Addresses| ListenPlan::new(settings, own, enrolment::interfaces(settings));
         // A new folder stays untouched. One that has served may have other addresses by now.
         if tls.is_plaintext() && !settings.allow_plaintext && !has_been_served(&settings.data_dir) {
             plan_for(&own).check_plaintext(false).await?;
@@ -120,7 +123,7 @@ impl Server {
         server.spawn(tls::reload_on_change(reloadable, hangup, report));
         server.serve_peers(peer, peer_tls, files.peer);
         let metrics = &server.node.metrics;
-        let clients = server.client_service()?;
+        let clients = server.client_service_with(desk)?;
         server.serve(
             Connections::new(metrics.client_connections.clone(), files.client),
             client,
@@ -227,6 +230,10 @@ impl Server {
     /// The descriptors for reflection are damaged.
     #[doc(hidden)]
     pub fn client_service(&self) -> anyhow::Result<ClientService> {
+        self.client_service_with(None)
+    }
+
+    fn client_service_with(&self, desk: Option<Arc<Desk>>) -> anyhow::Result<ClientService> {
         let reflection = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(epoch_proto::PUBLIC_DESCRIPTORS)
             .register_encoded_file_descriptor_set(epoch_proto::batch::DESCRIPTORS)
@@ -234,7 +241,8 @@ impl Server {
             .build_v1()?;
         let (reporter, health) = tonic_health::server::health_reporter();
         self.spawn(report_health(Arc::clone(&self.node), reporter));
-        let others = Routes::new(reflection).add_service(health);
+        let others = Routes::from(desk.map(Desk::router).unwrap_or_default());
+        let others = others.add_service(reflection).add_service(health);
         Ok(ClientService::new(&self.node, others))
     }
 

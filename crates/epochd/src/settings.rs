@@ -4,6 +4,7 @@ mod backups;
 mod error;
 mod history;
 mod tasks;
+mod ticket;
 
 use std::path::{Path, PathBuf};
 
@@ -16,6 +17,7 @@ use self::backups::BackupArgs;
 pub use self::error::SettingsError;
 pub(crate) use self::history::HistoryArgs;
 pub(crate) use self::tasks::TaskArgs;
+pub use self::ticket::TicketSource;
 use epoch_machine::TaskRetention;
 use epochd_login::fetch::IssuerCredentials;
 use epochd_net::tls::TlsFiles;
@@ -30,9 +32,17 @@ pub use epoch_consensus::timing::Timing;
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeArgs {
-    /// The node's data folder, made by `epochd init`.
+    /// The node's data folder. Without a ticket, `epochd init`, `join` or `restore` must have made it.
     #[arg(long, env = "EPOCHD_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// What `epochctl cluster ticket` prints. With it, a node with an empty folder waits for
+    /// `epochctl cluster form`. The node then listens on all interfaces, over TLS. Other users can
+    /// see a flag, so prefer the variable or the file.
+    #[arg(long, env = "EPOCHD_TICKET", hide_env_values = true)]
+    ticket: Option<String>,
+    /// A file with the ticket.
+    #[arg(long, env = "EPOCHD_TICKET_FILE", value_name = "FILE")]
+    ticket_file: Option<PathBuf>,
     /// Listen here for clients, instead of at the address that the cluster knows (host:port).
     #[arg(long, env = "EPOCHD_CLIENT_LISTEN", value_name = "ADDR")]
     client_listen: Option<String>,
@@ -135,6 +145,8 @@ pub(crate) struct Tuning {
 pub struct Settings {
     /// The node's data folder.
     pub data_dir: PathBuf,
+    /// Lets `epochctl cluster form` enrol the node, and certify its server key.
+    pub ticket: Option<TicketSource>,
     /// Where to listen for clients, if not at the address that the cluster knows.
     pub client_listen: Option<String>,
     /// Where to listen for peers.
@@ -199,8 +211,14 @@ impl NodeArgs {
     fn or(self, file: Self) -> Self {
         let tuning = self.tuning;
         let in_file = file.tuning;
+        let (ticket, ticket_file) = match (self.ticket, self.ticket_file) {
+            (None, None) => (file.ticket, file.ticket_file),
+            given => given,
+        };
         Self {
             data_dir: self.data_dir.or(file.data_dir),
+            ticket,
+            ticket_file,
             client_listen: self.client_listen.or(file.client_listen),
             peer_listen: self.peer_listen.or(file.peer_listen),
             admin_listen: self.admin_listen.or(file.admin_listen),
@@ -247,6 +265,7 @@ impl NodeArgs {
         };
         Ok(Settings {
             data_dir,
+            ticket: TicketSource::of(self.ticket, self.ticket_file)?,
             client_listen: self.client_listen,
             peer_listen: self.peer_listen,
             admin_listen: self.admin_listen,
@@ -360,6 +379,7 @@ mod tests {
             "tuning.log_segment_bytes = 1073741825",
             "tls.cert = '/c'",
             "tls.key = '/k'",
+            "ticket = 'epochd-ticket-cut'",
             "tls.client_ca = '/a'",
             "traces.otlp_endpoint = 'collector'",
             "backup.interval = '1h'",

@@ -10,7 +10,7 @@ use tonic::codegen::BoxFuture;
 use tonic::transport::Channel;
 
 use crate::context::Api;
-use crate::error::Result;
+use crate::error::{ApiError, Result};
 
 pub(crate) type Request = axum::http::Request<Body>;
 
@@ -36,4 +36,14 @@ pub(crate) trait Unary: DeserializeOwned + Send + 'static {
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE);
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+impl ApiError {
+    /// As the answer to a request with these headers: in gRPC, or in JSON.
+    pub fn answer_to(self, headers: &HeaderMap) -> axum::response::Response {
+        match is_grpc(headers) {
+            true => tonic::Status::from(self).into_http(),
+            false => axum::response::IntoResponse::into_response(self),
+        }
+    }
 }

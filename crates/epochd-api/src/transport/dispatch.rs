@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{HeaderName, HeaderValue};
-use axum::response::IntoResponse as _;
 use epoch_consensus::{PEER_MESSAGE_BYTES_MAX, PeerServer, Sender};
 use epoch_core::Reason;
 use epoch_proto::ClusterName;
@@ -20,12 +19,11 @@ use epochd_net::connections::{LargeReply, ReplyBody};
 use epochd_net::tls::{ClientIdentity, PeerName};
 use epochd_node::monitoring::traces;
 use epochd_node::{Cosigner, HistoryServer, Node, RenewalServer};
-use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service as _, ServiceExt as _};
 
-use super::call::{Request, Response, is_grpc};
+use super::call::{Request, Response};
 use super::deadline::Deadline;
 use super::{proxies, routers};
 use crate::auth::credential::Credential;
@@ -70,10 +68,7 @@ impl ClientService {
         } = self;
         if let Err(refusal) = cluster.check(&request) {
             // Without a leader hint, which would lead the client further into this cluster.
-            return match is_grpc(request.headers()) {
-                true => Status::from(refusal).into_http(),
-                false => refusal.into_response().map(Body::new),
-            };
+            return refusal.answer_to(request.headers()).map(Body::new);
         }
         let parent = node.traces.parent(request.headers());
         let grpc = rpcs::grpc_service(service_name(&request));

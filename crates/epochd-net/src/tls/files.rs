@@ -94,6 +94,10 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
         .into_owned())
 }
 
+pub(super) fn read_text(path: &Path) -> Result<String, TlsError> {
+    String::from_utf8(read(path)?).map_err(|_not_pem| TlsError::NoCertificate(path.into()))
+}
+
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),

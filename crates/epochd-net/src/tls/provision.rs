@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use epoch_consensus::Addresses;
 use epoch_core::{ClusterId, NodeId};
+use epoch_enrolment::{Authority, HostName, TlsKey};
 use epoch_store::{RealFs, write_durably};
 
-use super::issue::{CertificateAuthority, IssuedCertificate};
-use super::{FOLDER, PeerName, PeerTrust, client, peer};
+use super::{FOLDER, PeerName, PeerTrust, client, files, peer};
 
 // These files are written beside the nodes' folders.
 const PEER_CA_FILE: &str = peer::FILES[2];
@@ -43,19 +43,19 @@ impl PeerCa {
 #[derive(Debug)]
 pub struct PeerCertificates {
     cluster_id: ClusterId,
-    ca: CertificateAuthority,
+    ca: Authority,
 }
 
 impl PeerCertificates {
     /// Reads and checks the given CA, or else creates one in `out`.
     pub fn begin(out: &Path, cluster_id: ClusterId, given: &PeerCa) -> Result<Self> {
         if let (Some(certificate), Some(key)) = (&given.peer_ca_cert, &given.peer_ca_key) {
-            let ca = CertificateAuthority::read(certificate, key)?;
+            let ca = read_authority(certificate, key)?;
             let name = PeerName {
                 cluster_id,
                 node: 1,
             };
-            let trial = ca.peer(name)?.certificate;
+            let trial = ca.peer(cluster_id, name.node, &TlsKey::generate()?.public())?;
             peer::check(name, &trial, &ca.certificate).with_context(|| {
                 let certificate = certificate.display();
                 let key = key.display();
@@ -70,17 +70,20 @@ impl PeerCertificates {
              --peer-ca-key to sign with it",
             key.display()
         );
-        let ca = CertificateAuthority::generate(&format!("epochd peers of {cluster_id}"))?;
-        write_private(&key, &ca.key())?;
-        write_private(&out.join(PEER_CA_FILE), &ca.certificate)?;
+        let name = format!("epochd peers of {cluster_id}");
+        let ca = create_authority(&name, &out.join(PEER_CA_FILE), &key)?;
         Ok(Self { cluster_id, ca })
     }
 
     /// Issues one node's certificate into its data folder.
     pub fn write(&self, node: NodeId, data_dir: &Path) -> Result<()> {
-        let cluster_id = self.cluster_id;
-        let issued = self.ca.peer(PeerName { cluster_id, node })?;
-        install(data_dir, peer::FILES, &issued, &self.ca)
+        let key = TlsKey::generate()?;
+        let certificate = self.ca.peer(self.cluster_id, node, &key.public())?;
+        install(
+            data_dir,
+            peer::FILES,
+            [&certificate, &key.private(), &self.ca.certificate],
+        )
     }
 
     /// As [`write`](Self::write), but writes nothing unless the node and a cluster with `trust` would
@@ -93,58 +96,82 @@ impl PeerCertificates {
     ) -> Result<usize> {
         let cluster_id = self.cluster_id;
         let name = PeerName { cluster_id, node };
-        let mut issued = self.ca.peer(name)?;
-        let accepted = trust.admit(name, &issued.certificate, &self.ca.certificate)?;
-        issued.certificate = accepted.pem;
-        install(data_dir, peer::FILES, &issued, &self.ca)?;
+        let key = TlsKey::generate()?;
+        let certificate = self.ca.peer(cluster_id, node, &key.public())?;
+        let accepted = trust.admit(name, &certificate, &self.ca.certificate)?;
+        install(
+            data_dir,
+            peer::FILES,
+            [&accepted.pem, &key.private(), &self.ca.certificate],
+        )?;
         Ok(accepted.missing_cas)
     }
 }
 
 /// Issues the certificates of the client listeners, to try out TLS.
 #[derive(Debug)]
-pub struct DevCertificates(CertificateAuthority);
+pub struct DevCertificates(Authority);
 
 impl DevCertificates {
     /// Creates the CA and an operator's certificate in `out`.
     pub fn begin(out: &Path) -> Result<Self> {
-        let ca = CertificateAuthority::generate("epochd clients, for development")?;
-        write_private(&out.join(CLIENT_CA_KEY_FILE), &ca.key())?;
-        write_private(&out.join(CLIENT_CA_FILE), &ca.certificate)?;
-        let operator = ca.client("epochd-user:operator")?;
-        write_private(&out.join("operator-key.pem"), &operator.key)?;
-        write_private(&out.join("operator.pem"), &operator.certificate)?;
+        let name = "epochd clients, for development";
+        let ca = create_authority(
+            name,
+            &out.join(CLIENT_CA_FILE),
+            &out.join(CLIENT_CA_KEY_FILE),
+        )?;
+        let key = TlsKey::generate()?;
+        let certificate = ca.client("epochd-user:operator", &key)?;
+        write_private(&out.join("operator-key.pem"), &key.private())?;
+        write_private(&out.join("operator.pem"), &certificate)?;
         Ok(Self(ca))
     }
 
     /// Reads the CA that [`begin`](Self::begin) created in `out`.
     pub fn read(out: &Path) -> Result<Self> {
-        CertificateAuthority::read(&out.join(CLIENT_CA_FILE), &out.join(CLIENT_CA_KEY_FILE))
-            .map(Self)
+        read_authority(&out.join(CLIENT_CA_FILE), &out.join(CLIENT_CA_KEY_FILE)).map(Self)
     }
 
     /// Issues one node's certificate into its data folder.
     pub fn write(&self, addresses: &Addresses, data_dir: &Path) -> Result<()> {
-        let [client, admin] = [&addresses.client, &addresses.admin].map(|address| {
-            address
-                .rsplit_once(':')
-                .map_or(&**address, |(host, _)| host)
-        });
-        let hosts = [client, admin, "localhost", "127.0.0.1", "::1"];
-        install(data_dir, client::FILES, &self.0.server(&hosts)?, &self.0)
+        let names = HostName::of_server(&[&addresses.client, &addresses.admin])?;
+        let key = TlsKey::generate()?;
+        let certificate = self.0.server(&names, &key)?;
+        install(
+            data_dir,
+            client::FILES,
+            [&certificate, &key.private(), &self.0.certificate],
+        )
     }
 }
 
-fn install(
-    data_dir: &Path,
-    files: [&str; 3],
-    issued: &IssuedCertificate,
-    ca: &CertificateAuthority,
-) -> Result<()> {
-    let [cert_file, key_file, ca_file] = files.map(|file| data_dir.join(FOLDER).join(file));
-    write_private(&key_file, &issued.key)?;
-    write_private(&cert_file, &issued.certificate)?;
-    write_private(&ca_file, &ca.certificate)
+fn create_authority(name: &str, certificate_file: &Path, key_file: &Path) -> Result<Authority> {
+    let key = TlsKey::generate()?;
+    let certificate = key.as_authority(name)?;
+    write_private(key_file, &key.private())?;
+    write_private(certificate_file, &certificate)?;
+    Ok(Authority::new(certificate, key)?)
+}
+
+fn read_authority(certificate_file: &Path, key_file: &Path) -> Result<Authority> {
+    let certificate = files::read_text(certificate_file)?;
+    let key = TlsKey::parse(&files::read_text(key_file)?);
+    key.and_then(|key| Authority::new(certificate, key))
+        .with_context(|| {
+            format!(
+                "{} and its key cannot sign certificates: give a CA's certificate and the key that \
+             belongs to it",
+                certificate_file.display()
+            )
+        })
+}
+
+/// Writes a certificate, its key and the other end's CAs into a data folder.
+pub(super) fn install(data_dir: &Path, files: [&str; 3], texts: [&str; 3]) -> Result<()> {
+    let folder = data_dir.join(FOLDER);
+    std::iter::zip(files, texts)
+        .try_for_each(|(file, text)| write_private(&folder.join(file), text))
 }
 
 /// Durably writes a file that only its owner can read, and creates its folder if needed.

@@ -114,15 +114,6 @@ fn chains_to(name: PeerName, chain: &[CertificateDer<'_>], ca: &CertificateDer<'
         && would_be_accepted(name, chain, &PeerVerifier::new(name.cluster_id, roots)).is_ok()
 }
 
-/// The certificate in the PEM text `cas` that has this public key. During a rotation, it is not the first.
-pub(super) fn ca_with_key(cas: &str, public_key: &[u8]) -> Option<String> {
-    let has_key = |ca: &&CertificateDer<'_>| {
-        x509_parser::parse_x509_certificate(ca)
-            .is_ok_and(|(_, ca)| *ca.public_key().subject_public_key.data == *public_key)
-    };
-    from_pem(cas).iter().find(has_key).map(to_pem)
-}
-
 fn from_pem(text: &str) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(text.as_bytes())
         .map_while(Result::ok)

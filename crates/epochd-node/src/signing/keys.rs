@@ -169,6 +169,19 @@ pub fn make_first_key(data_dir: &Path) -> Result<SigningKey, KeysError> {
     make(&data_dir.join(FOLDER))
 }
 
+/// The key of a waiting node, in that node's own folder. It is generated if there is none.
+pub fn waiting_key(waiting_dir: &Path) -> Result<SigningKey, KeysError> {
+    match files(waiting_dir)?.first() {
+        Some(path) => read(path),
+        None => make(waiting_dir),
+    }
+}
+
+/// Makes a waiting node's key its first key as a member.
+pub fn store_first_key(data_dir: &Path, key: &SigningKey) -> Result<(), KeysError> {
+    store(&data_dir.join(FOLDER), key)
+}
+
 fn file(folder: &Path, kid: KeyId) -> PathBuf {
     folder.join(format!("{kid}.{EXTENSION}"))
 }
@@ -203,10 +216,15 @@ fn make(folder: &Path) -> Result<SigningKey, KeysError> {
     rand::fill(&mut secret).map_err(|_unspecified| KeysError::NoRandomness)?;
     let malformed = |source| KeysError::Malformed(folder.to_owned(), source);
     let key = SigningKey::from_seed(&secret).map_err(malformed)?;
+    store(folder, &key)?;
+    Ok(key)
+}
+
+fn store(folder: &Path, key: &SigningKey) -> Result<(), KeysError> {
+    let malformed = |source| KeysError::Malformed(folder.to_owned(), source);
     let path = file(folder, key.id());
     let document = key.to_pkcs8().map_err(malformed)?;
     std::fs::create_dir_all(folder)
         .and_then(|()| write_durably(&RealFs, &path, &document))
-        .map_err(|source| KeysError::Io(path, source))?;
-    Ok(key)
+        .map_err(|source| KeysError::Io(path, source))
 }

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{anyhow, ensure};
 use clap::{Args, ValueEnum};
 use epoch_core::Principal;
+use epoch_enrolment::secrets::new_token;
 use epoch_machine::{DroppedTokens, NewOperator, NewOperatorError, State};
 use epochd_login::token_hash::hash_of_token;
 use epochd_net::tls::write_private;
 
 use super::access::{list, quoted, token_name};
-use crate::first_trust::{OPERATOR_TOKEN_FILE, new_token};
+use crate::first_trust::OPERATOR_TOKEN_FILE;
 
 /// The flags that change the backup's access.
 #[derive(Debug, Clone, Args)]

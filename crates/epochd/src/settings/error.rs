@@ -34,6 +34,10 @@ pub enum SettingsError {
          and key under [tls] in the file)"
     )]
     CertOrKeyAlone,
+    #[error("the ticket is given twice: give either --ticket or --ticket-file")]
+    TwoTickets,
+    #[error(transparent)]
+    Ticket(#[from] epoch_enrolment::TicketError),
     #[error("otlp_endpoint: {0}")]
     Collector(CollectorError),
     #[error("log_segment_bytes is {given}; it must be from {min} to {max}")]

@@ -3,23 +3,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aws_lc_rs::digest;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_client::Client;
+use epoch_enrolment::secrets::{hash_of, new_token};
 use epoch_proto::{duration, v1};
 use serde_json::json;
 
 use super::principal::PrincipalArg;
 use crate::args::{Globals, positive, require};
-use crate::commands::proof::random_secret;
 use crate::escape::shell_word;
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
 use crate::output::remark;
 use crate::{beforehand, files, times};
 
-/// Makes a leaked token recognisable.
-const PREFIX: &str = "epochd_";
 /// The longest TTL that the API accepts.
 const TOKEN_TTL_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
@@ -84,7 +79,7 @@ impl TokenCommand {
 
 impl TokenAddArgs {
     async fn run(self, cli: &Globals, client: &Client) -> CliResult {
-        let token = new_token()?;
+        let token = new_token().map_err(|error| CliError::local(error, "try again"))?;
         let principal = self.of.principal.as_str();
         let label = &self.label;
         let to_file = self.out.as_os_str() != "-";
@@ -96,7 +91,7 @@ impl TokenAddArgs {
         let request = v1::AddTokenRequest {
             principal: principal.to_owned(),
             label: label.clone(),
-            hash: token_hash(&token),
+            hash: hash_of(&token),
             ttl: self.ttl.map(times::to_api),
         };
         if let Err(error) = client.add_token(request).await {
@@ -129,30 +124,5 @@ impl TokenAddArgs {
         json["file"] = json!(out.to_string());
         let text = format!("the token {label} of {principal} is in {out}; {expiry}");
         cli.printer.result(&json, || text)
-    }
-}
-
-fn new_token() -> CliResult<String> {
-    Ok(PREFIX.to_owned() + &URL_SAFE_NO_PAD.encode(random_secret()?))
-}
-
-/// What the cluster stores: the SHA-256 of the whole text.
-fn token_hash(token: &str) -> String {
-    URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, token.as_bytes()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_token_is_random_and_known_by_the_hash_of_its_whole_text() {
-        let token = new_token().unwrap();
-        assert_ne!(token, new_token().unwrap());
-        let random = token.strip_prefix(PREFIX).unwrap();
-        assert_eq!(URL_SAFE_NO_PAD.decode(random).unwrap().len(), 32);
-        // `printf epochd_abc | sha256sum`, in base64url.
-        let known = "bXTo4ErGH5iE71xQrHQS61Nn0I9KUmyvYIUA8YNayAM";
-        assert_eq!(token_hash("epochd_abc"), known);
     }
 }

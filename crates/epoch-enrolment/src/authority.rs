@@ -1,0 +1,199 @@
+//! Issuing TLS certificates. Keys and certificates are passed as PEM.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use epoch_core::{ClusterId, NodeId};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
+};
+
+use crate::secrets::{NoRandomness, random};
+use crate::{Certificate, HostName};
+
+const DAY: Duration = Duration::from_secs(86_400);
+const AUTHORITY_DAYS: u32 = 20 * 365;
+const CERTIFICATE_DAYS: u32 = 10 * 365;
+/// Clients show it when they refuse the certificate, so it names the next step.
+pub(crate) const PROVISIONAL_SUBJECT: &str = "epochd node that waits for epochctl cluster form";
+
+/// Why a key or a certificate cannot be read or made.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum IssueError {
+    #[error("there is no certificate in PEM (BEGIN CERTIFICATE), or a damaged one")]
+    NoCertificate,
+    #[error("the certificate and the key do not belong together")]
+    OtherKey,
+    #[error("{0:?} is no host name or IP address: write it without a scheme and a port")]
+    HostName(String),
+    #[error(transparent)]
+    Encoding(#[from] rcgen::Error),
+    #[error(transparent)]
+    Randomness(#[from] NoRandomness),
+}
+
+/// The name in a node's certificate for its peers.
+pub fn peer_uri(cluster_id: ClusterId, node: NodeId) -> String {
+    format!("epochd://{cluster_id}/node/{node}")
+}
+
+/// A private key.
+#[derive(Debug)]
+pub struct TlsKey(pub(crate) KeyPair);
+
+impl TlsKey {
+    /// A new key, on the curve P-256.
+    pub fn generate() -> Result<Self, IssueError> {
+        Ok(Self(KeyPair::generate()?))
+    }
+
+    /// Reads an unencrypted key.
+    pub fn parse(pem: &str) -> Result<Self, IssueError> {
+        Ok(Self(KeyPair::from_pem(pem)?))
+    }
+
+    /// The private key.
+    pub fn private(&self) -> String {
+        self.0.serialize_pem()
+    }
+
+    /// The public key.
+    pub fn public(&self) -> String {
+        self.0.public_key_pem()
+    }
+
+    /// A certificate that makes this key a CA's.
+    pub fn as_authority(&self, name: &str) -> Result<String, IssueError> {
+        let mut params = params(name, AUTHORITY_DAYS)?;
+        // It signs only leaf certificates.
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        Ok(params.self_signed(&self.0)?.pem())
+    }
+
+    /// A self-signed server certificate, which no client trusts.
+    pub fn provisional_certificate(&self) -> Result<String, IssueError> {
+        Ok(params(PROVISIONAL_SUBJECT, CERTIFICATE_DAYS)?
+            .self_signed(&self.0)?
+            .pem())
+    }
+}
+
+/// A CA with its private key.
+#[derive(Debug)]
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// Its certificate, and any others of the same file.
+    pub certificate: String,
+}
+
+impl Authority {
+    /// The CA that has `key`, among the certificates in a text. During a rotation, it is not the first.
+    pub fn new(certificate: String, key: TlsKey) -> Result<Self, IssueError> {
+        let own = Certificate::parse_all(&certificate).find(|ca| ca.is_for(&key));
+        let issuer = Issuer::from_ca_cert_pem(&own.ok_or(IssueError::OtherKey)?.to_pem(), key.0)?;
+        Ok(Self {
+            issuer,
+            certificate,
+        })
+    }
+
+    /// A node's certificate, for both ends of a connection to a peer.
+    pub fn peer(
+        &self,
+        cluster_id: ClusterId,
+        node: NodeId,
+        public_key: &str,
+    ) -> Result<String, IssueError> {
+        let mut params = params(&format!("epochd node {node}"), CERTIFICATE_DAYS)?;
+        params.subject_alt_names = vec![SanType::URI(peer_uri(cluster_id, node).try_into()?)];
+        params.extended_key_usages = vec![ServerAuth, ClientAuth];
+        self.sign(&params, &SubjectPublicKeyInfo::from_pem(public_key)?)
+    }
+
+    /// A server's certificate.
+    pub fn server(&self, names: &BTreeSet<HostName>, key: &TlsKey) -> Result<String, IssueError> {
+        self.sign(&server_params(names)?, &key.0)
+    }
+
+    /// A server's certificate, for the key of its current one.
+    pub fn next_server(
+        &self,
+        names: &BTreeSet<HostName>,
+        current: &Certificate,
+    ) -> Result<String, IssueError> {
+        self.sign(&server_params(names)?, &current.public_key()?)
+    }
+
+    /// A client's certificate for the principal `uri`.
+    pub fn client(&self, uri: &str, key: &TlsKey) -> Result<String, IssueError> {
+        let mut params = params(uri, CERTIFICATE_DAYS)?;
+        params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
+        params.extended_key_usages = vec![ClientAuth];
+        self.sign(&params, &key.0)
+    }
+
+    fn sign(
+        &self,
+        params: &CertificateParams,
+        key: &impl PublicKeyData,
+    ) -> Result<String, IssueError> {
+        Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+}
+
+fn server_params(names: &BTreeSet<HostName>) -> Result<CertificateParams, IssueError> {
+    let mut params = params("epochd", CERTIFICATE_DAYS)?;
+    params.extended_key_usages = vec![ServerAuth];
+    for name in names {
+        params.subject_alt_names.push(match name {
+            HostName::Dns(name) => SanType::DnsName(name.as_str().try_into()?),
+            HostName::Ip(address) => SanType::IpAddress(*address),
+        });
+    }
+    Ok(params)
+}
+
+fn params(name: &str, days: u32) -> Result<CertificateParams, IssueError> {
+    let mut params = CertificateParams::default();
+    // The default is derived from the key, and would repeat when a key is certified again.
+    params.serial_number = Some(SerialNumber::from_slice(&random::<16>()?));
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.use_authority_key_identifier_extension = true;
+    let now = SystemTime::now();
+    // Backdated, because the nodes' clocks may differ.
+    params.not_before = (now - DAY).into();
+    params.not_after = (now + DAY * days).into();
+    Ok(params)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn authority() -> Authority {
+        let key = TlsKey::generate().unwrap();
+        Authority::new(key.as_authority("one name").unwrap(), key).unwrap()
+    }
+
+    #[test]
+    fn the_successor_of_a_provisional_certificate_has_its_key_and_is_known_by_its_issuer() {
+        let read = |text: &str| Certificate::parse(text).unwrap();
+        let key = TlsKey::generate().unwrap();
+        let first = read(&key.provisional_certificate().unwrap());
+        let ca = authority();
+        let names = HostName::of_server(&["Node-A.:1", "[fd00::1]:1"]).unwrap();
+        let next = read(&ca.next_server(&names, &first).unwrap());
+        assert!(first.is_provisional() && !next.is_provisional());
+        assert!(next.is_for(&key) && !next.is_for(&TlsKey::generate().unwrap()));
+        assert!(next.is_issued_by(&read(&ca.certificate)));
+        assert!(!next.is_issued_by(&read(&authority().certificate)));
+        assert_eq!(next.names, names);
+        assert!(names.contains(&HostName::Dns("node-a".to_owned())));
+    }
+}

@@ -1,0 +1,175 @@
+//! Reading a TLS certificate, and the names in it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use rcgen::{PublicKeyData as _, SubjectPublicKeyInfo};
+use x509_parser::extensions::GeneralName;
+use x509_parser::pem::Pem;
+
+use crate::authority::PROVISIONAL_SUBJECT;
+use crate::{IssueError, TlsKey};
+
+/// As in DNS.
+const NAME_BYTES_MAX: usize = 253;
+
+/// The host in `host:port`.
+pub fn host_of(address: &str) -> &str {
+    address
+        .rsplit_once(':')
+        .map_or(address, |(host, _port)| host)
+}
+
+/// A name by which clients reach a server.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HostName {
+    /// In lower case, without a final dot. It may begin with `*.`.
+    Dns(String),
+    /// An address.
+    Ip(IpAddr),
+}
+
+impl HostName {
+    /// The hosts of `addresses`, and the names by which a host reaches itself.
+    pub fn of_server(addresses: &[&str]) -> Result<BTreeSet<Self>, IssueError> {
+        let hosts = addresses.iter().map(|address| host_of(address));
+        hosts
+            .chain(["localhost", "127.0.0.1", "::1"])
+            .map(str::parse)
+            .collect()
+    }
+
+    /// Whether it leads every host to that host itself.
+    pub fn is_local(&self) -> bool {
+        match self {
+            Self::Dns(name) => name == "localhost",
+            Self::Ip(address) => address.is_loopback() || address.is_unspecified(),
+        }
+    }
+}
+
+impl FromStr for HostName {
+    type Err = IssueError;
+
+    fn from_str(text: &str) -> Result<Self, IssueError> {
+        let text = text.trim();
+        let in_brackets = text
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'));
+        if let Ok(address) = in_brackets.unwrap_or(text).parse() {
+            return Ok(Self::Ip(address));
+        }
+        let name = text.strip_suffix('.').unwrap_or(text);
+        let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        let is_label = |label: &str| !label.is_empty() && label.bytes().all(fits);
+        let mut labels = name.strip_prefix("*.").unwrap_or(name).split('.');
+        match name.len() <= NAME_BYTES_MAX && labels.all(is_label) {
+            true => Ok(Self::Dns(name.to_ascii_lowercase())),
+            false => Err(IssueError::HostName(text.to_owned())),
+        }
+    }
+}
+
+/// A certificate that is well-formed. Nothing in it is verified.
+#[derive(Debug)]
+pub struct Certificate {
+    pem: Pem,
+    /// A `SubjectPublicKeyInfo`, as DER.
+    public_key: Vec<u8>,
+    subject: String,
+    /// The host names that it is for.
+    pub names: BTreeSet<HostName>,
+    /// When it expires, in seconds since 1970.
+    pub expires_s: u64,
+}
+
+impl Certificate {
+    /// Reads the first certificate of a PEM text.
+    pub fn parse(text: &str) -> Result<Self, IssueError> {
+        Self::parse_all(text)
+            .next()
+            .ok_or(IssueError::NoCertificate)
+    }
+
+    /// The certificates of a PEM text, up to the first damaged one.
+    pub fn parse_all(text: &str) -> impl Iterator<Item = Self> {
+        let blocks = Pem::iter_from_buffer(text.as_bytes()).map_while(Result::ok);
+        blocks
+            .filter(|block| block.label == "CERTIFICATE")
+            .map_while(Self::from_block)
+    }
+
+    fn from_block(pem: Pem) -> Option<Self> {
+        let parsed = pem.parse_x509().ok()?;
+        let extension = parsed.subject_alternative_name().ok()?;
+        let names = extension
+            .iter()
+            .flat_map(|names| &names.value.general_names);
+        Some(Self {
+            names: names.filter_map(host_name).collect(),
+            public_key: parsed.public_key().raw.to_vec(),
+            subject: parsed.subject().to_string(),
+            expires_s: parsed
+                .validity()
+                .not_after
+                .timestamp()
+                .try_into()
+                .unwrap_or(0),
+            pem,
+        })
+    }
+
+    /// As PEM.
+    pub fn to_pem(&self) -> String {
+        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+        pem::encode_config(&pem::Pem::new("CERTIFICATE", &*self.pem.contents), config)
+    }
+
+    /// As PEM, with those of `intermediates` that lead to one of the `trusted` CAs, if any do.
+    pub fn chain_to(self, trusted: &str, intermediates: &str) -> Option<String> {
+        let mut unused: Vec<_> = Self::parse_all(intermediates).collect();
+        let mut chain = self.to_pem();
+        let mut last = self;
+        while !Self::parse_all(trusted).any(|ca| last.is_issued_by(&ca)) {
+            last = unused.remove(unused.iter().position(|ca| last.is_issued_by(ca))?);
+            chain += &last.to_pem();
+        }
+        Some(chain)
+    }
+
+    /// Whether a node has made it for itself, to serve with until it gets a real one.
+    pub fn is_provisional(&self) -> bool {
+        self.subject.strip_prefix("CN=") == Some(PROVISIONAL_SUBJECT)
+    }
+
+    /// Whether the key of `ca` has signed it.
+    pub fn is_issued_by(&self, ca: &Self) -> bool {
+        let (Ok(own), Ok(ca)) = (self.pem.parse_x509(), ca.pem.parse_x509()) else {
+            return false;
+        };
+        own.issuer().as_raw() == ca.subject().as_raw()
+            && own.verify_signature(Some(ca.public_key())).is_ok()
+    }
+
+    /// Whether it certifies this key.
+    pub fn is_for(&self, key: &TlsKey) -> bool {
+        self.public_key == key.0.subject_public_key_info()
+    }
+
+    pub(crate) fn public_key(&self) -> Result<SubjectPublicKeyInfo, IssueError> {
+        Ok(SubjectPublicKeyInfo::from_der(&self.public_key)?)
+    }
+}
+
+fn host_name(name: &GeneralName<'_>) -> Option<HostName> {
+    match *name {
+        GeneralName::DNSName(name) => name.parse().ok(),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+            v4.or(v6).ok().map(HostName::Ip)
+        }
+        _ => None,
+    }
+}

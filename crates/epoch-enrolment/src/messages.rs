@@ -1,0 +1,229 @@
+//! What the command asks of a node, and what the node answers.
+
+use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
+use std::num::NonZeroU16;
+use std::str::FromStr;
+
+use epoch_core::{ClusterId, Incarnation, NodeId, Principal};
+use serde::{Deserialize, Serialize};
+
+use crate::HostName;
+
+/// Where on a node's client port requests are posted.
+pub const PATH: &str = "/enrol";
+/// The largest message. A delivery has about 4 KiB, and more with several peer CAs.
+pub const BYTES_MAX: usize = 256 << 10;
+/// The client, peer and admin ports of a node whose settings name none.
+pub const DEFAULT_PORTS: [u16; 3] = [7600, 7610, 7620];
+
+/// What the command asks.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Request {
+    /// What is this node? Changes nothing.
+    Describe(ListedNode),
+    /// Store something.
+    Deliver {
+        /// From the node's latest description, so that a recorded request is void.
+        challenge: String,
+        /// What to store.
+        delivery: Delivery,
+    },
+}
+
+/// What a node answers.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    /// To [`Request::Describe`].
+    Described(Box<Description>),
+    /// The delivery is on disk.
+    Done,
+    /// The node has changed since that description. Nothing was stored.
+    Stale,
+    /// Why the request cannot be met.
+    Refused(String),
+}
+
+/// A node as the operator has listed it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListedNode {
+    /// Its client address, as `host:port`.
+    pub client: String,
+    /// Its peer and admin addresses. The default is the same host, at the node's own ports.
+    pub others: Option<[String; 2]>,
+}
+
+/// A text names no node.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "write a node as HOST or HOST:PORT, with spaces between nodes. Or give one node's three \
+     addresses, as in node-a:7600,node-a:7610,node-a:7620"
+)]
+pub struct ListedNodeError;
+
+impl FromStr for ListedNode {
+    type Err = ListedNodeError;
+
+    fn from_str(text: &str) -> Result<Self, ListedNodeError> {
+        let [port, ..] = DEFAULT_PORTS;
+        let text = epoch_core::trimmed(text).trim_end_matches([',', '/']);
+        let text = text.strip_prefix("https://").unwrap_or(text);
+        let parts: Vec<_> = text.split(',').map(str::trim).collect();
+        let (client, others) = match parts[..] {
+            [host] if host.parse::<Ipv6Addr>().is_ok() => (format!("[{host}]:{port}"), None),
+            [host] if host.parse::<HostName>().is_ok() => (format!("{host}:{port}"), None),
+            [client] => (client.to_owned(), None),
+            [client, peer, admin] => (client.to_owned(), Some([peer, admin].map(str::to_owned))),
+            _ => return Err(ListedNodeError),
+        };
+        let all = others.iter().flatten().chain([&client]);
+        let ports: Option<Vec<_>> = all.map(|address| port_of(address)).collect();
+        match ports.ok_or(ListedNodeError)?[..] {
+            // Three nodes with commas between. Read as one, they would form a one-node cluster.
+            [peer, admin, client] if peer == client && admin == client => Err(ListedNodeError),
+            _ => Ok(Self { client, others }),
+        }
+    }
+}
+
+/// The port, if `address` is one host and a port.
+fn port_of(address: &str) -> Option<NonZeroU16> {
+    let (host, port) = address.rsplit_once(':')?;
+    let is_one_host = host.parse::<HostName>().is_ok() && !host.contains('*');
+    let is_clear = !host.contains(':') || host.starts_with('[');
+    port.parse().ok().filter(|_| is_one_host && is_clear)
+}
+
+/// A node's client, peer and admin addresses, each as `host:port`.
+pub type NodeAddresses = [String; 3];
+
+/// What a node says about itself.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Description {
+    /// Random, and new after each start and each delivery.
+    pub challenge: String,
+    /// The server certificate in its data folder, as PEM. `None` if its settings name another, or
+    /// it serves in plaintext.
+    pub server_certificate: Option<String>,
+    /// Whether it has a cluster.
+    pub standing: Standing,
+}
+
+/// Whether a node has a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Standing {
+    /// Its disk has never been a member's.
+    Waiting(Candidate),
+    /// It has a bootstrap file.
+    Enrolled(Identity),
+}
+
+/// Which node of which cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// Its cluster.
+    pub cluster_id: ClusterId,
+    /// Each restore begins a new one, in which node ids may be used again.
+    pub incarnation: Incarnation,
+    /// Its id.
+    pub node: NodeId,
+}
+
+/// A waiting node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidate {
+    /// The addresses that it would have as a member.
+    pub addresses: NodeAddresses,
+    /// They identify its disk.
+    pub keys: PublicKeys,
+    /// The newest format that it reads.
+    pub format: u8,
+}
+
+/// The public halves of the keys that a waiting node has made.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublicKeys {
+    /// For TLS between nodes, as PEM.
+    pub peer: String,
+    /// For epoch certificates, in base64url.
+    pub signing: String,
+}
+
+/// What a node is to store.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Delivery {
+    /// A certificate for its server key, as PEM.
+    ServerCertificate(String),
+    /// What turns a waiting node into a member.
+    Membership {
+        /// For its peer key, as PEM.
+        certificate: String,
+        /// The CAs of its peers, as PEM.
+        peer_cas: String,
+        /// What its bootstrap file is made from.
+        place: Place,
+    },
+}
+
+/// A node's place in its cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Place {
+    /// One of the first voters, by its id.
+    Founder(NodeId, Founding),
+    /// A later member, by its join token.
+    Joiner(String),
+}
+
+/// What a cluster begins with. All its first voters must get the same.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Founding {
+    /// The first voters.
+    pub nodes: BTreeMap<NodeId, NodeAddresses>,
+    /// The first trust bundle, signed by the root key.
+    pub bundle: String,
+    /// The first operator.
+    pub operator: Principal,
+    /// The SHA-256 of that operator's token, in base64url.
+    pub token_hash: String,
+    /// The format of the cluster's data.
+    pub format: u8,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_read_as_people_type_it() {
+        for (text, client) in [
+            ("node-a", "node-a:7600"),
+            ("node-a,", "node-a:7600"),
+            (" https://node-a:1/\r", "node-a:1"),
+            ("::1", "[::1]:7600"),
+            ("[::1]", "[::1]:7600"),
+            ("[::1]:2", "[::1]:2"),
+            ("a:1, a:2, a:3", "a:1"),
+        ] {
+            assert_eq!(text.parse::<ListedNode>().unwrap().client, client);
+        }
+        for text in [
+            "",
+            "a,b,c",
+            "a:1,b:1,c:1",
+            "a:1,a:2",
+            "a:0",
+            "u@a:1",
+            "a/b:1",
+            "*.a",
+        ] {
+            assert!(text.parse::<ListedNode>().is_err(), "{text}");
+        }
+    }
+}

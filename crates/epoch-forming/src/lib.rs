@@ -1,0 +1,44 @@
+//! `epochctl cluster form`: makes the listed nodes the voters of one cluster.
+//!
+//! A run looks at the nodes, the key store and the cluster, takes one step, and looks again. It
+//! remembers nothing in between. So it can be killed anywhere, or run beside another.
+//!
+//! Architecture invariants:
+//! - **One key store forms one cluster, once.** Its formation record names the first nodes' keys, and
+//!   only those disks ever get a bootstrap file that may begin a log.
+//! - **A node id is bound to one disk's keys** in the store, before a certificate is issued for it.
+//! - **Entries of the store are never changed.** Of two runs that create one, both go on with the
+//!   first one's.
+//! - **Unreachable never means empty.** A disk counts as lost when a waiting node answers in its place.
+//!
+//! | File | Holds |
+//! | --- | --- |
+//! | `run.rs`, `error.rs` | The loop, and the order of its steps; why it ends early. |
+//! | `nodes.rs`, `survey.rs` | The calls to one node; what all listed nodes turn out to be. |
+//! | `found.rs` | Forming a new cluster. |
+//! | `servers.rs` | The certificates that clients verify. |
+//! | `cluster.rs` | Reaching a running cluster, and noticing that its majority is lost. |
+//! | `decide.rs`, `decide/` | The next change of members, as a pure function. |
+//! | `members.rs` | Making that change, and retiring a lost disk's keys. |
+//! | `workers.rs` | Tokens and permissions for workers. |
+//! | `store.rs`, `store/` | The key store: a folder, or Kubernetes Secrets. |
+//! | `entries.rs`, `records.rs` | Its keys and tokens; its records of what was done. |
+
+mod cluster;
+mod decide;
+pub mod entries;
+mod error;
+mod found;
+mod members;
+mod nodes;
+mod records;
+mod run;
+mod servers;
+mod store;
+mod survey;
+mod workers;
+
+pub use self::error::{FormError, Refusal};
+pub use self::run::{Event, Formed, Goal, form};
+pub use self::store::{KeyStore, StoreError};
+pub use self::workers::{Worker, WorkerError};

@@ -1,0 +1,74 @@
+//! Where a cluster's keys are kept: named texts that are created once, and never changed.
+
+mod folder;
+mod kubernetes;
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use self::kubernetes::{Secrets, SecretsError};
+
+/// Why the key store cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum StoreError {
+    #[error("{} cannot be read or written", .0.display())]
+    File(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    Kubernetes(#[from] SecretsError),
+}
+
+/// A cluster's keys, and the records of its forming.
+#[derive(Debug)]
+pub enum KeyStore {
+    /// One file for each entry.
+    Folder(PathBuf),
+    /// Secrets in the namespace of this pod.
+    Kubernetes(Secrets),
+}
+
+impl KeyStore {
+    /// A folder, which need not exist yet, or `kubernetes:NAME`.
+    pub fn at(place: &Path) -> Result<Self, StoreError> {
+        match place
+            .to_str()
+            .and_then(|text| text.strip_prefix("kubernetes:"))
+        {
+            Some(name) => Ok(Self::Kubernetes(Secrets::in_pod(name)?)),
+            None => Ok(Self::Folder(place.to_owned())),
+        }
+    }
+
+    pub(crate) async fn read(&self, entry: &str) -> Result<Option<String>, StoreError> {
+        match self {
+            Self::Folder(path) => folder::read(path, entry),
+            Self::Kubernetes(secrets) => Ok(secrets.read(entry).await?),
+        }
+    }
+
+    pub(crate) async fn has(&self, entry: &str) -> Result<bool, StoreError> {
+        Ok(self.read(entry).await?.is_some())
+    }
+
+    /// Durably creates an entry, unless it exists. Returns the text that it has afterwards.
+    pub(crate) async fn create(&self, entry: &str, text: &str) -> Result<String, StoreError> {
+        // A run that changes nothing works on a store that is read-only.
+        if let Some(existing) = self.read(entry).await? {
+            return Ok(existing);
+        }
+        match self {
+            Self::Folder(path) => folder::create(path, entry, text),
+            Self::Kubernetes(secrets) => Ok(secrets.create(entry, text).await?),
+        }
+    }
+}
+
+impl fmt::Display for KeyStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Folder(path) => path.display().fmt(f),
+            Self::Kubernetes(secrets) => secrets.fmt(f),
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Keys in the Secrets of the pod's namespace.
+//!
+//! Kubernetes grants access by Secret, so entries with different readers have different Secrets.
+//! Within a Secret, an entry keeps its name. The Helm chart's Role lists the same Secrets.
+//!
+//! | Secret | Entries | Reader |
+//! | --- | --- | --- |
+//! | `NAME-ticket` | `ticket` | nodes |
+//! | `NAME-ca` | `client-ca.pem` | all clients |
+//! | `NAME-worker-W` | `worker-W.token`, if a Secret's name can contain `W` | that worker |
+//! | `NAME-operator` | `operator.token` | operators |
+//! | `NAME-root-key` | `root-key.json` | the operator who takes it offline |
+//! | `NAME-keys` | all others | this command |
+//!
+//! No Secret has an owner, so none is deleted with the Job or the release.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, fmt, fs, io};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Certificate, Client, RequestBuilder, StatusCode, redirect};
+use serde_json::{Value, json};
+
+/// Where the kubelet mounts the pod's credentials.
+const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Allows for an admission webhook, which may take 30 s.
+const REQUEST_WITHIN: Duration = Duration::from_secs(40);
+/// Each conflict is another command's successful write, and a command writes far fewer entries.
+const CONFLICTS_MAX: usize = 100;
+/// Kubernetes' limit for a DNS label, and for a label's value.
+const LABEL_BYTES_MAX: usize = 63;
+
+/// Why an entry could not be read or stored. After a failed request, a write's outcome is unknown.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretsError {
+    /// The text after `kubernetes:` is unusable.
+    #[error(
+        "{0:?} cannot name Secrets: use up to {LABEL_BYTES_MAX} lower-case letters, digits and \
+         inner hyphens, as in kubernetes:epochd"
+    )]
+    Name(String),
+    /// The environment names no API server.
+    #[error(
+        "keys in Kubernetes work only in a pod, and {0} is not set. Elsewhere, give --keys a folder"
+    )]
+    OutsidePod(&'static str),
+    /// A file of the service account is unreadable.
+    #[error("{} cannot be read: the pod needs automountServiceAccountToken", file.display())]
+    Account {
+        /// The file.
+        file: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The API server gave no usable answer.
+    #[error("the call to the Kubernetes API server failed; check that this pod can reach it")]
+    Request(#[from] reqwest::Error),
+    /// The API server refused.
+    #[error("Kubernetes answers {status} for the Secret {secret}: {message:?}. {}", advice(*status))]
+    Refused {
+        /// The Secret's name.
+        secret: String,
+        /// The answer's status.
+        status: StatusCode,
+        /// The API server's explanation.
+        message: String,
+    },
+    /// An entry has bytes that no command wrote.
+    #[error("{entry} in the Secret {secret} is not UTF-8 text: put the original back")]
+    NotText {
+        /// The Secret's name.
+        secret: String,
+        /// The entry's name.
+        entry: String,
+    },
+    /// Every write met a newer version.
+    #[error("the Secret {0} keeps changing: stop whatever else writes to it, and try again")]
+    Contended(String),
+}
+
+fn advice(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            "The pod's service account must be allowed to get, create and patch it"
+        }
+        _ => "It is safe to run the command again",
+    }
+}
+
+/// The Secrets of one cluster.
+#[derive(Debug)]
+pub struct Secrets {
+    name: String,
+    /// The URL of the namespace's Secrets.
+    collection: String,
+    token_file: PathBuf,
+    client: Client,
+}
+
+impl fmt::Display for Secrets {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "kubernetes:{}", self.name)
+    }
+}
+
+impl Secrets {
+    /// Uses the service account of the pod that this process runs in.
+    pub(super) fn in_pod(name: &str) -> Result<Self, SecretsError> {
+        if !is_dns_label(name) {
+            return Err(SecretsError::Name(name.to_owned()));
+        }
+        let variable = |name| env::var(name).ok().ok_or(SecretsError::OutsidePod(name));
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
+        let account = Path::new(ACCOUNT_FOLDER);
+        let namespace = read_account_file(&account.join("namespace"))?;
+        let ca = read_account_file(&account.join("ca.crt"))?;
+        let client = Client::builder()
+            .user_agent(concat!("epochctl/", env!("CARGO_PKG_VERSION")))
+            .tls_certs_only(Certificate::from_pem_bundle(ca.as_bytes())?)
+            .redirect(redirect::Policy::none())
+            .no_proxy()
+            .timeout(REQUEST_WITHIN)
+            .build()?;
+        Ok(Self {
+            name: name.to_owned(),
+            collection: collection_url(&host, &port, &namespace),
+            token_file: account.join("token"),
+            client,
+        })
+    }
+
+    /// The entry's text, or `None` if the API server confirms that there is none.
+    pub(super) async fn read(&self, entry: &str) -> Result<Option<String>, SecretsError> {
+        let secret = self.secret_of(entry);
+        match self.fetch(&secret).await? {
+            Some(object) => text_in(&object, &secret, entry),
+            None => Ok(None),
+        }
+    }
+
+    /// Stores the entry unless it exists. Returns the text that is stored afterwards.
+    pub(super) async fn create(&self, entry: &str, text: &str) -> Result<String, SecretsError> {
+        let secret = self.secret_of(entry);
+        let data = json!({ entry: STANDARD.encode(text) });
+        for _ in 0..CONFLICTS_MAX {
+            let write = match self.fetch(&secret).await? {
+                None => self.creation(&secret, &data),
+                Some(object) => match text_in(&object, &secret, entry)? {
+                    Some(stored) => return Ok(stored),
+                    None => self.addition(&secret, &object, &data),
+                },
+            };
+            match self.send(write).await? {
+                (status, _) if status.is_success() => return Ok(text.to_owned()),
+                (StatusCode::CONFLICT, _) => {}
+                (status, answer) => return Err(refusal(&secret, status, &answer)),
+            }
+        }
+        Err(SecretsError::Contended(secret))
+    }
+
+    fn secret_of(&self, entry: &str) -> String {
+        let suffix = match entry {
+            "ticket" => "ticket",
+            "client-ca.pem" => "ca",
+            "operator.token" => "operator",
+            "root-key.json" => "root-key",
+            _ => entry
+                .strip_suffix(".token")
+                .filter(|stem| stem.strip_prefix("worker-").is_some_and(is_dns_label))
+                .unwrap_or("keys"),
+        };
+        format!("{}-{suffix}", self.name)
+    }
+
+    /// A request that conflicts if the Secret exists.
+    fn creation(&self, secret: &str, data: &Value) -> RequestBuilder {
+        // Without app.kubernetes.io/instance: Argo CD prunes what has that label and no template.
+        let labels = json!({
+            "app.kubernetes.io/managed-by": "epochctl",
+            "app.kubernetes.io/part-of": self.name,
+        });
+        self.client.post(&self.collection).json(&json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": { "name": secret, "labels": labels },
+            "data": data,
+        }))
+    }
+
+    /// A request that conflicts if the Secret has changed since `object` was read.
+    fn addition(&self, secret: &str, object: &Value, data: &Value) -> RequestBuilder {
+        let version = &object["metadata"]["resourceVersion"];
+        let patch = json!({ "metadata": { "resourceVersion": version }, "data": data });
+        self.client
+            .patch(format!("{}/{secret}", self.collection))
+            .header(CONTENT_TYPE, "application/merge-patch+json")
+            .body(patch.to_string())
+    }
+
+    /// A missing record permits forming, so only the API server's own `NotFound` means `None`.
+    async fn fetch(&self, secret: &str) -> Result<Option<Value>, SecretsError> {
+        let request = self.client.get(format!("{}/{secret}", self.collection));
+        match self.send(request).await? {
+            (StatusCode::OK, object) if object["kind"] == "Secret" => Ok(Some(object)),
+            (StatusCode::NOT_FOUND, answer) if answer["details"]["name"] == secret => Ok(None),
+            (status, answer) => Err(refusal(secret, status, &answer)),
+        }
+    }
+
+    /// An answer that is not JSON, such as a proxy's error page, becomes `null`.
+    async fn send(&self, request: RequestBuilder) -> Result<(StatusCode, Value), SecretsError> {
+        // Read each time, because the kubelet replaces it.
+        let token = read_account_file(&self.token_file)?;
+        let response = request.bearer_auth(token).send().await?;
+        let status = response.status();
+        let body = response.bytes().await?;
+        Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
+    }
+}
+
+fn collection_url(host: &str, port: &str, namespace: &str) -> String {
+    let path = format!("api/v1/namespaces/{namespace}/secrets");
+    if host.contains(':') {
+        format!("https://[{host}]:{port}/{path}")
+    } else {
+        format!("https://{host}:{port}/{path}")
+    }
+}
+
+fn read_account_file(file: &Path) -> Result<String, SecretsError> {
+    let text = fs::read_to_string(file).map_err(|source| SecretsError::Account {
+        file: file.to_owned(),
+        source,
+    })?;
+    Ok(text.trim().to_owned())
+}
+
+fn text_in(object: &Value, secret: &str, entry: &str) -> Result<Option<String>, SecretsError> {
+    let Some(encoded) = object["data"][entry].as_str() else {
+        return Ok(None);
+    };
+    let bytes = STANDARD.decode(encoded).ok();
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    text.map(Some).ok_or_else(|| SecretsError::NotText {
+        secret: secret.to_owned(),
+        entry: entry.to_owned(),
+    })
+}
+
+fn refusal(secret: &str, status: StatusCode, answer: &Value) -> SecretsError {
+    let message = answer["message"].as_str().unwrap_or("no reason given");
+    SecretsError::Refused {
+        secret: secret.to_owned(),
+        status,
+        message: message.to_owned(),
+    }
+}
+
+fn is_dns_label(text: &str) -> bool {
+    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    (1..=LABEL_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(is_allowed)
+        && text.trim_matches('-') == text
+}

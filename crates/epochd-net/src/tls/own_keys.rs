@@ -1,0 +1,87 @@
+//! The TLS keys that a node makes itself, and the certificates that it is given for them. A
+//! certificate for any other key is refused.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_enrolment::{Certificate, TlsKey};
+
+use super::provision::install;
+use super::{FOLDER, PeerName, client, files, peer, write_private};
+
+/// Reads the key in a file, which is made if there is none.
+pub fn read_or_make(path: &Path) -> Result<TlsKey> {
+    if !path.try_exists()? {
+        write_private(path, &TlsKey::generate()?.private())?;
+    }
+    read(path)
+}
+
+fn read(path: &Path) -> Result<TlsKey> {
+    // The parser's error could reveal parts of the key.
+    let key = TlsKey::parse(&files::read_text(path)?);
+    Ok(key.map_err(|_not_a_key| files::TlsError::NoKey(path.into()))?)
+}
+
+/// Whether a data folder has been given a node's identity.
+pub fn has_peer_certificate(data_dir: &Path) -> bool {
+    let [certificate, ..] = peer::FILES;
+    data_dir.join(FOLDER).join(certificate).exists()
+}
+
+/// Stores a node's key with its certificate, if nodes that trust `cas` would accept that for `name`.
+pub fn install_peer(
+    data_dir: &Path,
+    name: PeerName,
+    key: &TlsKey,
+    certificate: &str,
+    cas: &str,
+) -> Result<()> {
+    ensure!(
+        Certificate::parse(certificate)?.is_for(key),
+        "the delivery was made for the keys of another disk"
+    );
+    peer::check(name, certificate, cas)
+        .context("its peer certificate is not valid; check both machines' clocks")?;
+    install(data_dir, peer::FILES, [certificate, &key.private(), cas])
+}
+
+/// The server certificate and its key in a data folder.
+#[derive(Debug)]
+pub struct ServerFiles {
+    certificate: PathBuf,
+    key: PathBuf,
+}
+
+impl ServerFiles {
+    /// They need not exist.
+    pub fn of(data_dir: &Path) -> Self {
+        let [certificate, key, _ca] = client::FILES.map(|file| data_dir.join(FOLDER).join(file));
+        Self { certificate, key }
+    }
+
+    /// Makes a key and a self-signed certificate, unless there is a certificate.
+    pub fn provide(&self) -> Result<()> {
+        if self.certificate.try_exists()? || self.certificate.is_symlink() {
+            return Ok(());
+        }
+        let key = read_or_make(&self.key)?;
+        write_private(&self.certificate, &key.provisional_certificate()?)
+    }
+
+    /// The first certificate in the file. Nothing else of the file: it may hold the key too.
+    pub fn certificate(&self) -> Result<Certificate> {
+        let parsed = Certificate::parse(&files::read_text(&self.certificate)?);
+        parsed.with_context(|| self.certificate.display().to_string())
+    }
+
+    /// Stores another certificate for the same key.
+    pub fn replace(&self, certificate: &str) -> Result<()> {
+        let is_own = Certificate::parse(certificate)?.is_for(&read(&self.key)?);
+        ensure!(
+            is_own,
+            "the certificate was made for the key of another disk"
+        );
+        write_private(&self.certificate, certificate)
+    }
+}

@@ -1,0 +1,70 @@
+//! A node with a ticket: it waits for a cluster if its folder is empty, and answers
+//! `epochctl cluster form` then and later.
+//!
+//! Architecture invariant: only a folder that has never been a member's may wait, and it takes only
+//! a delivery that was made for the keys in it. So no node comes back empty under a used id.
+//!
+//! | File | Holds |
+//! | --- | --- |
+//! | `enrolment/desk.rs` | The route of the command's requests. |
+//! | `enrolment/folder.rs` | A waiting node's keys, and how a delivery turns its folder into a member's. |
+//! | `enrolment/waiting.rs` | What a waiting node serves. |
+
+mod desk;
+mod folder;
+mod waiting;
+
+use epoch_store::{FolderLock, RealFs};
+use epochd_net::tls::own_keys::ServerFiles;
+use epochd_node::bootstrap::BootstrapFile;
+
+pub(crate) use self::desk::Desk;
+use self::folder::WaitingFolder;
+use crate::listeners::Interfaces;
+use crate::settings::Settings;
+
+/// Returns once the folder is ready for the node's start. Without a ticket, does nothing.
+///
+/// # Errors
+/// The ticket cannot be read, the folder is in use or cannot be written, or an address cannot be
+/// listened on.
+pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
+    let Some(ticket) = &settings.ticket else {
+        return Ok(());
+    };
+    let ticket = ticket.read()?;
+    let data_dir = &settings.data_dir;
+    let _lock = FolderLock::acquire(&RealFs, data_dir)?;
+
+    let changing = folder::lock_for_change(data_dir).await?;
+    if folder::may_wait(data_dir) {
+        let folder = WaitingFolder::open(data_dir)?;
+        provide_certificate(settings)?;
+        waiting::serve(settings, ticket, folder, changing).await?;
+    } else {
+        drop(changing);
+    }
+
+    // Without a bootstrap file, the start says what is wrong with the folder.
+    let _changing = folder::lock_for_change(data_dir).await?;
+    if BootstrapFile::exists(data_dir) {
+        folder::erase_waiting_keys(data_dir)?;
+        provide_certificate(settings)?;
+    }
+    Ok(())
+}
+
+/// With a ticket, all hosts have the same settings, and those cannot name an interface.
+pub(crate) fn interfaces(settings: &Settings) -> Interfaces {
+    match settings.ticket {
+        Some(_) => Interfaces::All,
+        None => Interfaces::OfOwnAddress,
+    }
+}
+
+fn provide_certificate(settings: &Settings) -> anyhow::Result<()> {
+    if settings.tls.is_some() || settings.allow_plaintext {
+        return Ok(());
+    }
+    ServerFiles::of(&settings.data_dir).provide()
+}

@@ -1,0 +1,215 @@
+//! Where `epochctl cluster form` asks what a node is, and delivers its certificates.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::routing::post;
+use epoch_core::Reason;
+use epoch_enrolment::messages::{
+    self, Answer, Candidate, Delivery, Description, Identity, ListedNode, NodeAddresses, Request,
+    Standing,
+};
+use epoch_enrolment::secrets::random_text;
+use epoch_enrolment::{MessageError, Ticket, host_of};
+use epoch_machine::Format;
+use epochd_api::ApiError;
+use epochd_net::tls::ClientTls;
+use epochd_net::tls::own_keys::ServerFiles;
+use epochd_node::bootstrap::BootstrapFile;
+use parking_lot::Mutex;
+
+use super::folder::{self, WaitingFolder};
+use crate::settings::Settings;
+
+/// A waiting node's listener.
+#[derive(Debug)]
+pub(super) struct OwnPort {
+    pub(super) number: u16,
+    /// Without a setting, a member listens at the port of its address, and so would move.
+    pub(super) is_set: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Stage {
+    /// With the client, peer and admin port.
+    Waiting(Box<WaitingFolder>, [OwnPort; 3]),
+    Enrolled(Identity),
+}
+
+/// Answers the requests that are signed with the ticket's secret.
+#[derive(Debug)]
+pub(crate) struct Desk {
+    ticket: Ticket,
+    data_dir: PathBuf,
+    stage: Stage,
+    tls: ClientTls,
+    /// `None` unless the node serves with the certificate in its folder.
+    server_files: Option<ServerFiles>,
+    /// Held during a request, so that one runs at a time.
+    challenge: Mutex<String>,
+}
+
+impl Desk {
+    /// `None` without a ticket.
+    pub(crate) fn of_member(settings: &Settings, tls: &ClientTls) -> Result<Option<Arc<Self>>> {
+        let Some(ticket) = &settings.ticket else {
+            return Ok(None);
+        };
+        let BootstrapFile {
+            cluster_id,
+            incarnation,
+            node,
+            ..
+        } = BootstrapFile::read(&settings.data_dir)?;
+        let stage = Stage::Enrolled(Identity {
+            cluster_id,
+            incarnation,
+            node,
+        });
+        let desk = Self::new(settings, ticket.read()?, tls, stage)?;
+        if let Some(files) = &desk.server_files
+            && files.certificate().is_ok_and(|own| own.is_provisional())
+        {
+            tracing::warn!(
+                "no client trusts this node until `epochctl cluster form` gives it a server certificate"
+            );
+        }
+        Ok(Some(desk))
+    }
+
+    pub(super) fn new(
+        settings: &Settings,
+        ticket: Ticket,
+        tls: &ClientTls,
+        stage: Stage,
+    ) -> Result<Arc<Self>> {
+        let is_in_folder = settings.tls.is_none() && !tls.is_plaintext();
+        Ok(Arc::new(Self {
+            ticket,
+            data_dir: settings.data_dir.clone(),
+            stage,
+            tls: tls.clone(),
+            server_files: is_in_folder.then(|| ServerFiles::of(&settings.data_dir)),
+            challenge: Mutex::new(random_text()?),
+        }))
+    }
+
+    pub(crate) fn router(self: Arc<Self>) -> Router {
+        let route = post(respond).layer(DefaultBodyLimit::max(messages::BYTES_MAX));
+        Router::new().route(messages::PATH, route).with_state(self)
+    }
+
+    /// A delivery is completed even if its caller disconnects.
+    async fn answer(self: Arc<Self>, request: Request) -> Result<Answer> {
+        let changing = folder::lock_for_change(&self.data_dir).await?;
+        let answering = tokio::task::spawn_blocking(move || {
+            let _changing = changing;
+            self.answer_alone(request)
+        });
+        answering.await?
+    }
+
+    fn answer_alone(&self, request: Request) -> Result<Answer> {
+        let mut current = self.challenge.lock();
+        let is_starting =
+            matches!(self.stage, Stage::Waiting(..)) && BootstrapFile::exists(&self.data_dir);
+        match request {
+            _ if is_starting => Ok(Answer::Stale),
+            Request::Describe(listed) => {
+                let certificate = self
+                    .server_files
+                    .as_ref()
+                    .map(ServerFiles::certificate)
+                    .transpose()?;
+                Ok(Answer::Described(Box::new(Description {
+                    challenge: current.clone(),
+                    server_certificate: certificate.map(|own| own.to_pem()),
+                    standing: self.standing(listed)?,
+                })))
+            }
+            Request::Deliver { challenge, .. } if challenge != *current => Ok(Answer::Stale),
+            Request::Deliver { delivery, .. } => {
+                *current = random_text()?;
+                self.store(delivery).map(|()| Answer::Done)
+            }
+        }
+    }
+
+    fn standing(&self, listed: ListedNode) -> Result<Standing> {
+        Ok(match &self.stage {
+            Stage::Enrolled(identity) => Standing::Enrolled(*identity),
+            Stage::Waiting(folder, ports) => Standing::Waiting(Candidate {
+                addresses: addresses(listed, ports)?,
+                keys: folder.public_keys(),
+                format: Format::NEWEST.0,
+            }),
+        })
+    }
+
+    fn store(&self, delivery: Delivery) -> Result<()> {
+        match (delivery, &self.stage) {
+            (Delivery::ServerCertificate(certificate), _) => {
+                let files = self.server_files.as_ref();
+                files
+                    .context("its settings choose its server certificate")?
+                    .replace(&certificate)?;
+                if let Some(tls) = self.tls.reloadable() {
+                    tls.reload(true);
+                }
+                Ok(())
+            }
+            (
+                Delivery::Membership {
+                    certificate,
+                    peer_cas,
+                    place,
+                },
+                Stage::Waiting(folder, _),
+            ) => folder.enrol(place, &certificate, &peer_cas),
+            (Delivery::Membership { .. }, Stage::Enrolled(_)) => bail!("it is a member already"),
+        }
+    }
+}
+
+async fn respond(State(desk): State<Arc<Desk>>, sealed: Bytes) -> epochd_api::Result<String> {
+    let answer = match desk.ticket.open_request(&sealed) {
+        Ok(request) => Arc::clone(&desk).answer(request).await,
+        Err(error @ MessageError::Unproven) => {
+            return Err(ApiError::verbatim(
+                Reason::PermissionDenied,
+                error.to_string(),
+            ));
+        }
+        Err(error) => Err(error.into()),
+    };
+    let answer = answer.unwrap_or_else(|why| Answer::Refused(format!("{why:#}")));
+    desk.ticket
+        .seal_answer(&sealed, &answer)
+        .map_err(|error| ApiError::new(Reason::Internal, error))
+}
+
+/// The addresses that a waiting node would have, if it could be reached there as a member.
+fn addresses(listed: ListedNode, ports: &[OwnPort; 3]) -> Result<NodeAddresses> {
+    let [_client, peer, admin] = ports;
+    let on_same_host =
+        [peer, admin].map(|port| format!("{}:{}", host_of(&listed.client), port.number));
+    let [peer, admin] = listed.others.unwrap_or(on_same_host);
+    let parsed = epochd_net::addresses::parse(&listed.client, &peer, &admin)?;
+    let addresses = [parsed.client, parsed.peer, parsed.admin];
+    for ((name, address), OwnPort { number, is_set }) in ["client", "peer", "admin"]
+        .iter()
+        .zip(&addresses)
+        .zip(ports)
+    {
+        ensure!(
+            *is_set || address.ends_with(&format!(":{number}")),
+            "its {name} port is {number}, and not that of {address}. If the port is forwarded, start \
+             the node with --{name}-listen"
+        );
+    }
+    Ok(addresses)
+}

@@ -1,0 +1,135 @@
+//! The data folder of a waiting node.
+//!
+//! Its keys are in `waiting/`. A delivery copies them to where a member has them, and writes the
+//! bootstrap file last. After a crash before that, the node waits again with the same keys.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_consensus::offline::has_been_served;
+use epoch_core::{NodeId, SignedBundle, SigningKey};
+use epoch_enrolment::TlsKey;
+use epoch_enrolment::messages::{Founding, Place, PublicKeys};
+use epoch_machine::Format;
+use epoch_store::{FileSystem as _, RealFs};
+use epochd_login::token_hash::decode_hash;
+use epochd_net::tls::own_keys;
+use epochd_node::bootstrap::{BootstrapFile, FirstOperator, FirstTrust, JoinToken};
+
+const WAITING: &str = "waiting";
+const PEER_KEY: &str = "peer-key.pem";
+
+/// Keeps `epochd-seed` out of the folder, until the file is closed.
+pub(super) async fn lock_for_change(data_dir: &Path) -> Result<File> {
+    let folder =
+        File::open(data_dir).with_context(|| format!("{} cannot be read", data_dir.display()))?;
+    let locking = tokio::task::spawn_blocking(move || {
+        // NFS cannot lock a folder. `epochd-seed` fails there for the same reason.
+        if let Err(error) = folder.lock() {
+            tracing::debug!(%error, "the data folder cannot be locked");
+        }
+        folder
+    });
+    Ok(locking.await?)
+}
+
+/// Whether the folder has never been a member's.
+pub(super) fn may_wait(data_dir: &Path) -> bool {
+    let has_lost_its_file =
+        own_keys::has_peer_certificate(data_dir) && !data_dir.join(WAITING).exists();
+    !BootstrapFile::exists(data_dir) && !has_been_served(data_dir) && !has_lost_its_file
+}
+
+/// Comes before the node's first vote. A copy of its signing key must not outlive a rotation either.
+pub(super) fn erase_waiting_keys(data_dir: &Path) -> Result<()> {
+    let waiting = data_dir.join(WAITING);
+    match std::fs::remove_dir_all(&waiting) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed
+            .and_then(|()| RealFs.sync_folder(data_dir))
+            .with_context(|| format!("{} cannot be removed", waiting.display())),
+    }
+}
+
+/// A folder with keys of its own, and no cluster.
+#[derive(Debug)]
+pub(super) struct WaitingFolder {
+    data_dir: PathBuf,
+    peer_key: TlsKey,
+    signing_key: SigningKey,
+}
+
+impl WaitingFolder {
+    /// Reads the keys, or makes them.
+    pub(super) fn open(data_dir: &Path) -> Result<Self> {
+        let waiting = data_dir.join(WAITING);
+        let folder = Self {
+            data_dir: data_dir.to_owned(),
+            peer_key: own_keys::read_or_make(&waiting.join(PEER_KEY))?,
+            signing_key: epochd_node::waiting_key(&waiting)?,
+        };
+        RealFs.sync_folder(data_dir)?;
+        Ok(folder)
+    }
+
+    /// False once the folder was emptied under the running node.
+    pub(super) fn has_its_keys(data_dir: &Path) -> bool {
+        data_dir.join(WAITING).join(PEER_KEY).exists()
+    }
+
+    pub(super) fn public_keys(&self) -> PublicKeys {
+        PublicKeys {
+            peer: self.peer_key.public(),
+            signing: self.signing_key.verifying_key().to_base64url(),
+        }
+    }
+
+    /// Makes the folder a member's. Nothing is written unless all of the delivery is valid.
+    pub(super) fn enrol(&self, place: Place, certificate: &str, peer_cas: &str) -> Result<()> {
+        let data_dir = &self.data_dir;
+        ensure!(may_wait(data_dir), "its folder has been a member's");
+        let bootstrap = match place {
+            Place::Founder(node, founding) => self.as_founder(node, founding)?,
+            Place::Joiner(token) => BootstrapFile::joining(&JoinToken::parse(&token)?),
+        };
+        bootstrap.check()?;
+        own_keys::install_peer(
+            data_dir,
+            bootstrap.peer_name(),
+            &self.peer_key,
+            certificate,
+            peer_cas,
+        )?;
+        epochd_node::store_first_key(data_dir, &self.signing_key)?;
+        RealFs.sync_folder(data_dir)?;
+        bootstrap.write(data_dir)?;
+        tracing::info!(node = bootstrap.node, cluster = %bootstrap.cluster_id, "enrolled");
+        Ok(())
+    }
+
+    fn as_founder(&self, node: NodeId, founding: Founding) -> Result<BootstrapFile> {
+        let bundle = SignedBundle::parse(&founding.bundle)?;
+        let own = self.signing_key.verifying_key();
+        ensure!(
+            bundle
+                .bundle()
+                .keys_of(node)
+                .any(|listed| listed.key == *own),
+            "the delivery was made for the keys of another disk"
+        );
+        let mut nodes = BTreeMap::new();
+        for (id, [client, peer, admin]) in founding.nodes {
+            nodes.insert(id, epochd_net::addresses::parse(&client, &peer, &admin)?);
+        }
+        let operator = Some(FirstOperator {
+            principal: founding.operator,
+            token: decode_hash(founding.token_hash).context("the token's hash is malformed")?,
+        });
+        let mut bootstrap = BootstrapFile::new(node, nodes, &FirstTrust { bundle, operator });
+        bootstrap.raise_to = (founding.format > Format::FIRST.0).then_some(founding.format);
+        Ok(bootstrap)
+    }
+}
