@@ -41,6 +41,12 @@ pub struct ClusterView {
 }
 
 impl Consensus {
+    /// Waits until the view has the log's members. Right after the start, it has the bootstrap file's.
+    pub async fn view_loaded(&self) {
+        // openraft reports its first metrics before it takes a request. If it has failed, so does the node.
+        drop(self.raft.with_raft_state(|_state| ()).await);
+    }
+
     /// The view as of now.
     pub fn view_now(&self) -> ClusterView {
         let metrics = self.raft.metrics();

@@ -81,6 +81,7 @@ impl Server {
         // If the caller gives up on the start, the node's tasks must not outlive it.
         let unless_started = stop.clone().drop_guard();
         let listeners = async {
+            node.consensus.view_loaded().await;
             // Sockets that were bound beforehand are of a new cluster, and would not answer yet.
             if bound.is_empty() {
                 node.consensus.ask_for_addresses().await;
