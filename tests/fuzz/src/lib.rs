@@ -35,13 +35,14 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 27] = [
+pub const TARGETS: [(&str, FuzzTarget); 28] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
     ("certificate", signed::certificate),
     ("cluster_name", stored::cluster_name),
     ("database_url", stored::database_url),
+    ("enrolment", signed::enrolment),
     ("gateway", epoch_gateway::fuzz::parse),
     ("grpc", requests::grpc),
     ("history_archive", history::archive),

@@ -7,6 +7,8 @@ use epoch_core::{
     CachedVerifier, Certificate, KeyOffer, Presented, ProofVerifier, SignedBundle, Statement,
     TextKind, Thumbprint, Trust, Verifier,
 };
+use epoch_enrolment::messages::{ListedNode, Request};
+use epoch_enrolment::{FormingSecret, Ticket};
 
 use crate::world::{self, METHOD, NOW_MS, ROOT, URL, cluster, pin, signed_by, trust};
 
@@ -189,4 +191,34 @@ pub(crate) fn proof(input: &[u8]) -> bool {
     let again = verifier.verify(&text, presented, NOW_MS);
     assert!(again.is_err(), "accepted twice: {text}");
     true
+}
+
+/// A ticket, a listed node, a TLS certificate, or the JSON of a request to a waiting node.
+pub(crate) fn enrolment(input: &[u8]) -> bool {
+    let secret = format!("epochd-forming-secret-{}", "A".repeat(43));
+    let secret: FormingSecret = secret.parse().expect("a secret of zeros");
+    assert!(
+        secret.ticket().open_request(input).is_err(),
+        "a forged request"
+    );
+    assert!(secret.open_answer(b"", input).is_err(), "a forged answer");
+    let text = String::from_utf8_lossy(input);
+    if let Ok(request) = serde_json::from_str::<Request>(&text) {
+        let sealed = secret.seal_request(request).expect("sealing");
+        secret
+            .ticket()
+            .open_request(sealed.as_bytes())
+            .expect("opening what was sealed");
+        return true;
+    }
+    if let Ok(ticket) = text.parse::<Ticket>() {
+        assert_eq!(ticket.to_text(), epoch_core::trimmed(&text));
+        return true;
+    }
+    if let Ok(node) = text.parse::<ListedNode>() {
+        // It becomes the authority of a URL.
+        assert!(!node.client.contains(['/', '@', '?', '#', '\\']));
+        return true;
+    }
+    epoch_enrolment::Certificate::parse(&text).is_ok()
 }

@@ -20,6 +20,7 @@ mod disk;
 mod drills;
 mod endurance;
 mod failover;
+mod forming;
 mod gateway;
 mod git;
 mod handover;

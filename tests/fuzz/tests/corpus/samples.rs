@@ -54,6 +54,18 @@ pub(crate) fn all() -> Vec<Sample> {
         sample("backup_name", "valid-noon", backup("20260131T120000Z")),
         sample("backup_name", "refused-leap", backup("20261231T235960Z")),
         sample("join_token", "valid-with-cas", JOIN_TOKEN),
+        sample("enrolment", "valid-node", "a:1,a:2,[::1]:3"),
+        sample(
+            "enrolment",
+            "valid-request",
+            r#"{"describe":{"client":"a:1","others":null}}"#,
+        ),
+        sample(
+            "enrolment",
+            "valid-ticket",
+            format!("epochd-ticket-{}", "A".repeat(86)),
+        ),
+        sample("enrolment", "refused-three-nodes", "a:1,b:1,c:1"),
         sample("cluster_name", "valid-header", name.to_string()),
         sample("cluster_name", "refused-half", cluster.to_string()),
         sample(
