@@ -52,6 +52,7 @@ pages! {
     the_audit_page_runs_as_printed: "operate/audit.md" in Checkout;
     the_health_page_runs_as_printed: "operate/ui.md" in Checkout;
     the_deployment_page_runs_as_printed: "operate/deploy.md" in Empty;
+    the_folders_page_runs_as_printed: "operate/folders.md" in Empty;
     the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
     the_upgrade_page_runs_as_printed: "operate/upgrade.md" in Checkout;
     the_tls_page_runs_as_printed: "operate/tls.md" in Empty;
