@@ -14,7 +14,7 @@ jobs:
       matrix:
         include:
           - runner: ubuntu-24.04
-            formats: archive deb image wheels npm
+            formats: archive deb image chart wheels npm
           - runner: ubuntu-24.04-arm
             formats: archive deb image wheels
           - runner: macos-15

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Installs, upgrades and removes the packages as install.md says, and logs in as identity.md says.
+# Installs, upgrades and removes the packages as the manual says, and logs in as identity.md says.
 # EPOCHD_PARTS chooses among the parts. EPOCHD_BIN chooses other programs: those in its folder.
 set -euo pipefail
 source "$(dirname "$0")/../../scripts/lib/common.sh"
@@ -9,7 +9,7 @@ source "$checkout/crates/epochd/packaging/toolchain.sh"
 
 # The oldest commit whose data an upgrade must keep.
 OLD_COMMIT=efe258c
-PARTS=(archive debian kubernetes identity)
+PARTS=(archive debian container kubernetes manifests identity)
 
 IFS=', ' read -ra parts <<<"${EPOCHD_PARTS:-${PARTS[*]}}"
 for part in "${parts[@]}"; do
@@ -17,10 +17,12 @@ for part in "${parts[@]}"; do
 done
 ((EUID == 0)) || fail "it boots a container and creates network namespaces: run it as root"
 makes_packages() { [[ ${parts[*]} != identity ]]; }
+upgrades() { is_among debian "${parts[@]}" || is_among manifests "${parts[@]}"; }
 need iproute2 jq openssl
-! makes_packages || need curl debootstrap runc systemd-container
+! makes_packages || need curl runc
+! is_among debian "${parts[@]}" || need debootstrap systemd-container
 
-if makes_packages; then
+if upgrades; then
     export_commit $OLD_COMMIT
     # Only its behaviour matters, so the build need not be optimised.
     (cd "$target/$OLD_COMMIT" && CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --target-dir target -p epochd -p epochctl)
@@ -51,7 +53,7 @@ clean_up() {
 trap clean_up EXIT
 mkdir "$cgroup"
 
-if makes_packages; then
+if upgrades; then
     # The old commit has no gateway, so it is packaged with the new one.
     mkdir "$work/old-binaries"
     cp "$old_binaries"/{epochd,epochctl} "$binaries/epoch-gateway" "$work/old-binaries"
@@ -64,16 +66,16 @@ isolated() {
     (
         echo $BASHPID >"$cgroup/$1/cgroup.procs"
         export checkout binaries old_binaries
-        exec timeout --foreground --signal=KILL 10m \
+        exec timeout --foreground --signal=KILL 20m \
             unshare --mount --net --pid --cgroup --ipc --uts --mount-proc --kill-child \
             bash "$checkout/tests/tests/system/packaging/$1.sh" </dev/null
     )
 }
 
-# The old and the new package of one format, in old/ and new/.
+# The old and the new package of these formats, in old/ and new/.
 package_both() {
-    "$checkout/scripts/package" --binaries "$old_binaries" --version "0.0.0-$OLD_COMMIT" --out old "$1"
-    "$checkout/scripts/package" --binaries "$binaries" --out new "$1"
+    "$checkout/scripts/package" --binaries "$old_binaries" --version "0.0.0-$OLD_COMMIT" --out old "$@"
+    "$checkout/scripts/package" --binaries "$binaries" --out new "$@"
 }
 
 for part in "${parts[@]}"; do
@@ -86,13 +88,10 @@ for part in "${parts[@]}"; do
         unshare --mount debootstrap --variant=minbase --include=systemd-sysv bookworm root >debootstrap.log ||
             fail "debootstrap failed: $(tail -n 5 debootstrap.log)"
         ;;
-    kubernetes)
-        package_both image
-        ;&
-    identity)
-        ln -s "$tools/kubernetes/env" tools
-        ;;
+    container | kubernetes) "$checkout/scripts/package" --binaries "$binaries" --out new image chart ;;
+    manifests) package_both image chart ;;
     esac
+    ln -s "$tools/kubernetes/env" tools
     isolated "$part" || fail "the part $part failed"
 done
 echo "passed: ${parts[*]}"

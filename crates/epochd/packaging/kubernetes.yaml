@@ -1,4 +1,4 @@
-# Three nodes. install.md says how to give them a certificate and their folders.
+# For clusters that were installed from this file. New ones use the Helm chart: see kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,7 @@
 //! What can be checked of the packages in seconds. `scripts/test packages` installs them for real,
 //! with the shell scripts in `packaging/`.
 
+mod chart;
 mod pods;
 mod start_failures;
 
@@ -179,6 +180,28 @@ async fn seeding_takes_one_whole_folder_and_never_overwrites_a_node() -> Result<
         .exits(1, &["never overwritten"])?;
     let compared = shell(folder, "diff -r -x lost+found cluster/node1 data").await?;
     compared.exits(0, &[])
+}
+
+#[tokio::test]
+async fn seeding_replaces_only_what_a_waiting_node_has_left() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let shell = async |line: &str| shell(folder.path(), line).await;
+    init(folder.path(), &Ports::claim()?, &[]).await?;
+    let seed = "tar -C cluster/node1 -c . | epochd-seed data";
+    for change in [
+        // Keys, but no waiting node.
+        "mkdir -p data/keys data/tls && touch data/LOCK data/keys/old data/tls/old",
+        // A node that has served, and lost its seed.
+        "mkdir data/waiting data/log",
+    ] {
+        shell(change).await?.exits(0, &[])?;
+        shell(seed).await?.exits(1, &["never overwritten"])?;
+    }
+    shell("rmdir data/log").await?.exits(0, &[])?;
+    shell(seed).await?.exits(0, &[])?;
+    shell(seed).await?.exits(1, &["never overwritten"])?;
+    let compare = "rm -r data/waiting data/LOCK && diff -r cluster/node1 data";
+    shell(compare).await?.exits(0, &[])
 }
 
 #[tokio::test]

@@ -1,90 +1,172 @@
 # shellcheck shell=bash
-# The image under runc, and the manifests on a real API server with its controllers.
-# shellcheck source=tests/tests/system/packaging/part.sh
-source "$(dirname "$0")/part.sh"
-# shellcheck source=tests/tests/system/packaging/kubelet.sh
-source "$(dirname "$0")/kubelet.sh"
-: "${binaries:?}" "${old_binaries:?}"
-trap '(($? == 0)) || tail -n 8 ./*.log' EXIT
-export KUBECONFIG=$PWD/kubeconfig KUBECACHEDIR=$PWD/cache
-path=$PWD/tools/bin:$PATH
-PATH=$path
+# The packaged chart, through every procedure of kubernetes.md.
+# shellcheck source=tests/tests/system/packaging/control-plane.sh
+source "$(dirname "$0")/control-plane.sh"
+cp new/*-chart.tgz .
+export REPOSITORY=epochd IMAGE=epochd:new
+HOLDERS=20
+NODE_PODS='[.items[] | select(.metadata.labels["app.kubernetes.io/name"] == "epochd")]'
 
-step "the image runs as its own user, and only on a seeded volume"
-for tag in old new; do
-    skopeo copy --quiet "docker-archive:$(echo $tag/*.tar)" oci:oci:$tag
-    umoci unpack --image oci:$tag bundles/$tag
-done
-mkdir plain
-jq --arg root "$PWD/bundles/new/rootfs" '.root.path = $root | .process.terminal = false' \
-    bundles/new/config.json >plain/config.json
-same "$(jq .process.user.uid plain/config.json)" 65532
-refused '/var/lib/epochd has no seed.json' runc run --bundle plain plain
-mkdir gateway
-jq '.process.args = ["epoch-gateway", "--version"]' plain/config.json >gateway/config.json
-same "$(runc run --bundle gateway gateway)" "$("$binaries/epoch-gateway" --version)"
-
-step "the API server and its controllers start"
-start_kubelet
-openssl genrsa -out accounts.key 2048
-echo "$ADMIN_TOKEN,admin,admin,system:masters" >tokens.csv
-etcd --data-dir etcd --unsafe-no-fsync &>etcd.log &
-kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certs --token-auth-file tokens.csv \
-    --bind-address 127.0.0.1 --advertise-address $NETWORK.1 --service-cluster-ip-range 10.77.0.0/24 \
-    --service-account-issuer test --service-account-key-file accounts.key \
-    --service-account-signing-key-file accounts.key &>apiserver.log &
-await test -s certs/apiserver.crt
-{
-    kubectl config set-cluster test --server $SERVER --certificate-authority certs/apiserver.crt
-    kubectl config set-credentials test --token $ADMIN_TOKEN
-    kubectl config set-context test --cluster test --user test
-    kubectl config use-context test
-} >/dev/null
-await kubectl get --raw /readyz
-kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
-    --controllers statefulset,disruption,endpoint,serviceaccount,pvc-protection &>controllers.log &
-kubectl version
-
-runs_binary_of() {
-    local ordinal
-    for ordinal in 0 1 2; do
-        cmp "/proc/$(runc state "epochd-$ordinal-epochd" | jq .pid)/exe" "$1/epochd" || return
-    done
-}
-budget_allows() {
-    same "$(kubectl get -n epochd pdb/epochd -o json | jq .status.disruptionsAllowed)" "$1"
+worker_gets_a_grant() {
+    kubectl delete -n epochd pod/worker --ignore-not-found
+    follow 'Connect a worker'
 }
 
-step "install.md forms a cluster of the old image"
-cp "$checkout/crates/epochd/packaging/kubernetes.yaml" .
-export IMAGE=epochd:old PATH=$old_binaries:$path
-eval "$(printed kubernetes 1)"
-for ordinal in 0 1 2; do await runc state "epochd-$ordinal-seed"; done
-# From here on, the API server refuses pods that break the strictest Pod Security Standard.
-kubectl label namespace epochd pod-security.kubernetes.io/enforce=restricted --warnings-as-errors
-eval "$(printed kubernetes 2)"
-runs_binary_of "$old_binaries"
-ctl permission grant ops --prefix kept --verbs acquire,read
+# Like the page's worker, but with many holders. It logs a line if one of them ends.
+start_holders() {
+    local script
+    script="for n in $(seq -s ' ' $HOLDERS); do
+        { epochctl run jobs/held/\$n --holder worker --ttl 10s -- sleep 1d; echo ended; } &
+    done; wait"
+    field pod/worker . | jq --arg script "$script" '.metadata = {name: "holders"}
+        | .spec.terminationGracePeriodSeconds = 1 | .spec.containers[0].command = ["sh", "-c", $script]' |
+        kubectl create -n epochd -f -
+    await all_hold
+    first_epochs=$(held_epochs)
+}
+held_epochs() { ctl list --prefix jobs/held/ -o json | jq '.. | .epoch? // empty'; }
+all_hold() { same "$(held_epochs | wc -l)" $HOLDERS; }
+no_holder_is_lost() {
+    same "$(held_epochs)" "$first_epochs"
+    same "$(grep -c '^ended' logs/holders-worker.log || true)" 0
+}
+
+lose_volumes() { kubectl delete -n epochd "${@/#/pvc/data-epochd-}" "${@/#/pod/epochd-}"; }
+is_waiting() { kubectl exec -n epochd "epochd-$1" -- sh -c 'cd /var/lib/epochd && [ -d waiting -a ! -e seed.json ]'; }
+secret_versions() { field secrets '.items[] | select(.type == "Opaque").metadata.resourceVersion'; }
+upgrade() { helm upgrade epochd ./epochd-*-chart.tgz -n epochd --reset-then-reuse-values "$@"; }
+may() { kubectl auth can-i -n epochd --as "system:serviceaccount:epochd:$1" "${@:2}" || true; }
+
+# The replacing Job fails without a second try, names the restore, and leaves these pods empty.
+nothing_is_formed() {
+    local ordinal before
+    before=$(secret_versions)
+    follow 'Replace a node'
+    await has "${JOB:?}" '.status.conditions[] | select(.type == "Failed").reason' PodFailurePolicy
+    kubectl logs -n epochd "$JOB" | grep 'epochd restore' >/dev/null
+    for ordinal; do await is_waiting "$ordinal"; done
+    same "$(secret_versions)" "$before"
+}
+
+restore() {
+    follow 'Restore a backup' 3
+    has "$JOB" .status.succeeded 1
+    same "$(ctl record get kept)" 'the record'
+    same "$(ctl key pin)" "$pin"
+    worker_gets_a_grant
+    rm last.backup
+}
+
+has_backup_after() {
+    local newest
+    newest=$(kubectl exec -n epochd epochd-0 -- ls /var/lib/epochd-backups | grep backup | tail -n 1)
+    [[ $newest > epochd-$1 ]]
+}
+
+step "helm install alone gives a cluster that grants, in three zones"
+await refused 'violates PodSecurity' kubectl run unrestricted --image $IMAGE
+follow Install
+kubectl get -n epochd secret/epochd-worker-worker
+worker_gets_a_grant
+has pods "$NODE_PODS | map(.spec.nodeName[:1]) | sort | add" abc
+follow 'Run epochctl'
+pin=$(ctl key pin)
+ctl permission grant ops --all --verbs acquire,read,operator
 write_data
 
-step "the StatefulSet rolls to the new image, and keeps the data"
-IMAGE=epochd:new PATH=$binaries:$path
-eval "$(printed kubernetes 1 operate/upgrade.md)"
-runs_binary_of "$binaries"
-check_data
-# Each node was stopped once, and exited with 0.
+step "nodes see only the ticket, Jobs only their Secrets, and logs no secret"
+has pods "$NODE_PODS | map(.spec.volumes[] | .secret.secretName // .projected // empty) | unique[]" epochd-ticket
+has secret/epochd-ticket '.data | keys[]' ticket
+same "$(may epochd get secret/epochd-keys)" no
+same "$(may epochd-form get secret/epochd-keys)" yes
+for verb in get list patch delete; do same "$(may epochd-form $verb secrets)" no; done
+same "$(cat logs/*.log | grep -cF -e "$(secret ticket ticket)" -e "$(secret operator operator.token)" || true)" 0
+
+step "the root key goes offline"
+follow 'Take the root key offline'
+
+step "helm upgrade restarts each node once, and loses no holder"
+start_holders
+before=$(secret_versions)
+"$checkout/scripts/package" --binaries "$binaries" --version 9.0.0 --out . chart
+rm "$(basename new/*-chart.tgz)"
+ln -s new bundles/9.0.0
+follow Upgrade
 same "$(grep -- '-epochd ' exits | paste -sd ,)" 'epochd-2-epochd 0,epochd-1-epochd 0,epochd-0-epochd 0'
+same "$(secret_versions)" "$before"
+no_holder_is_lost
+refused 'second cluster' upgrade --set fullnameOverride=other
 
-step "a pod that lost its volume waits, and the budget protects the other two"
-await budget_allows 1
-: >epochd-2-seed.log
-kubectl delete -n epochd pvc/data-epochd-2 pod/epochd-2
-await grep 'This volume has no node' epochd-2-seed.log
-await budget_allows 0
+step "one command heals a lost volume, and again right after"
+for ordinal in 2 0; do
+    lose_volumes $ordinal
+    follow 'Replace a node'
+    has "$JOB" .status.succeeded 1
+done
+same "$(member_ids)" 2,4,5
+no_holder_is_lost
 check_data
 
-step "install.md replaces its node"
-eval "$(printed kubernetes 3)"
-kubectl rollout status -n epochd statefulset/epochd
-ctl member list
+step "replacing stays off, and the budget protects the other two nodes"
+lose_volumes 1
+await is_waiting 1
+await has pdb/epochd .status.disruptionsAllowed 0
+has cronjob/epochd-replace .spec.suspend true
+refused --replace upgrade
+is_waiting 1
+
+step "with a schedule, nobody has to heal"
+upgrade --no-hooks --set 'forming.replaceSchedule=* * * * *' >/dev/null
+await has cronjob/epochd-replace '.status | .lastScheduleTime and .lastSuccessfulTime >= .lastScheduleTime' true
+upgrade --wait --set forming.replaceSchedule= >/dev/null
+same "$(member_ids)" 4,5,6
+
+step "the cluster grows to five, and shrinks only by removed members"
+follow 'Change the number of nodes' 1
+same "$(member_ids)" 4,5,6,7,8
+refused 'still votes' upgrade --set replicas=3
+follow 'Change the number of nodes' 2
+same "$(member_ids)" 4,5,6
+no_holder_is_lost
+kubectl delete -n epochd pod/holders
+
+step "the cluster outlasts an uninstall"
+follow Uninstall 1
+await has pods "$NODE_PODS | length" 0
+issuer=https://$GATEWAY:6443
+helm install epochd ./epochd-*-chart.tgz -n epochd --wait >/dev/null \
+    --set "image.repository=epochd,backups.interval=5s,serviceAccountIssuer=$issuer"
 check_data
+refused NotFound kubectl get -n epochd secret/epochd-root-key
+
+step "a service account logs in"
+ctl identity put pods --issuer "$issuer" --audience epochd --subject 'system:serviceaccount:epochd:*' --principal pod
+kubectl create token -n epochd default --audience epochd >pod.token
+ctl whoami --token-file pod.token | grep pod
+
+step "with two volumes lost, nothing is formed, and the survivor's state is restored"
+lose_volumes 1 2
+nothing_is_formed 1 2
+follow 'Restore a backup' 1
+restore
+
+step "with all volumes lost, nothing is formed, and a scheduled backup is restored"
+await has_backup_after "$(date -u +%Y%m%dT%H%M%SZ)"
+lose_volumes 0 1 2
+nothing_is_formed 0 1 2
+refused 'epochd restore' upgrade
+follow 'Restore a backup' 2
+restore
+
+step "the restored cluster heals too"
+lose_volumes 1
+follow 'Replace a node'
+has "$JOB" .status.succeeded 1
+upgrade --wait >/dev/null
+
+step "without its volumes and Secrets, the cluster is gone"
+follow Uninstall 1
+follow Uninstall 2
+follow Install
+test "$(ctl key pin)" != "$pin"
+worker_gets_a_grant

@@ -13,11 +13,13 @@ mount -t cgroup2 cgroup2 /sys/fs/cgroup
 step() { echo "== $*"; }
 
 # The code block number $2 among those marked `sh $1` on the page $3, by default install.md.
+# With $4, only the blocks under that heading count.
 printed() {
-    awk -v fence='```sh '"$1" -v wanted="$2" '
+    awk -v fence='```sh '"$1" -v wanted="$2" -v section="${4:-}" '
+        /^## / { heading = substr($0, 4) }
         $0 == "```" { inside = 0 }
         inside { print; found = 1 }
-        $0 == fence { inside = ++count == wanted }
+        $0 == fence && (section == "" || section == heading) { inside = ++count == wanted }
         END { if (!found) print "echo the page lacks this block >&2; false" }
     ' "$checkout/crates/epochd/docs/${3:-start/install.md}"
 }
@@ -44,7 +46,9 @@ refused() {
     fi
 }
 
-# These two use the part's own function `ctl`, which runs epochctl.
+# These use the part's own function `ctl`, which runs epochctl.
+member_ids() { ctl member list -o json | jq -r '[.members[].id] | sort | join(",")'; }
+
 write_data() {
     session=$(ctl session open --holder ops --ttl 1h -o json | jq -r .session_id)
     epoch=$(ctl acquire kept --session "$session" -o json | jq -r .epoch)

@@ -1,0 +1,11 @@
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "epochd.name" . }}
+  {{- include "epochd.metadata" . | nindent 2 }}
+spec:
+  # Also with five nodes, which then tolerate a failure during a drain.
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "epochd.selector" . | nindent 6 }}

@@ -1,0 +1,54 @@
+{{- $name := include "epochd.name" . -}}
+{{- $spec := include "epochd.formingJob" (dict "root" . "makesTicket" true) -}}
+# Forms the cluster, and adds nodes and workers. It is no hook: with --wait, Helm runs hooks only
+# once the nodes are ready, and they need this Job for that.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A Job cannot be changed. The hash is for `helm template`, whose revision is always 1.
+  name: {{ $name }}-form-{{ .Release.Revision }}-{{ sha256sum $spec | trunc 8 }}
+  {{- include "epochd.metadata" . | nindent 2 }}
+spec:
+  {{- $spec | nindent 2 }}
+---
+# Helm waits for hooks, but not for other Jobs. This repeats the command, so that Helm reports
+# success only when all nodes vote and the workers' tokens work.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-confirm
+  {{- include "epochd.metadata" . | nindent 2 }}
+  annotations:
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  {{- $spec | nindent 2 }}
+---
+# Renews server certificates.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-form
+  {{- include "epochd.metadata" . | nindent 2 }}
+spec:
+  schedule: {{ quote .Values.forming.renewSchedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      {{- include "epochd.formingJob" (dict "root" .) | nindent 6 }}
+---
+# Without a schedule, it is only the template for `kubectl create job --from`. So a replacement
+# changes no value that a later upgrade could inherit.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-replace
+  {{- include "epochd.metadata" . | nindent 2 }}
+spec:
+  suspend: {{ empty .Values.forming.replaceSchedule }}
+  schedule: {{ .Values.forming.replaceSchedule | default "@yearly" | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      {{- include "epochd.formingJob" (dict "root" . "replaces" true) | nindent 6 }}

@@ -1,0 +1,105 @@
+# The manual's page operate/kubernetes.md has the procedures.
+
+image:
+  # Required: where you pushed the image, such as registry.example.com/epochd.
+  repository: ""
+  # Default: the version that the chart was packaged with. It may end in @sha256:….
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The objects' name. Default: the release's name, with -epochd unless it contains that.
+# It is part of the nodes' addresses, so it cannot change later.
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+# The number of nodes. Three tolerate one failure, and five tolerate two.
+replicas: 3
+
+# Each gets a token in the Secret NAME-worker-WORKER, and may acquire and read the scopes with its prefix.
+# A prefix has no wildcards, and "" covers all scopes. Removing an entry revokes nothing: use `epochctl permission`.
+workers:
+  - name: worker
+    prefix: jobs/
+
+# Kubernetes allows no later change of a StatefulSet's volumes, here or under `backups`.
+data:
+  size: 10Gi
+  # Default: the cluster's default class.
+  storageClass: ""
+
+# Each node writes backups to a second volume.
+backups:
+  enabled: true
+  interval: 1h
+  keep: 24
+  size: 10Gi
+  storageClass: ""
+  # A ReadWriteMany claim that all nodes share, instead of one each.
+  existingClaim: ""
+
+# By default, the forming Job makes a CA, and certifies a key that each node made itself.
+tls:
+  # More names under which clients reach the nodes, such as a load balancer's.
+  extraNames: []
+  # Your own Secret, with tls.crt, tls.key and ca.crt.
+  existingSecret: ""
+  certManager:
+    # An issuer that fills in ca.crt, such as {kind: ClusterIssuer, name: internal}.
+    issuerRef: {}
+
+forming:
+  # How long a Job waits for the nodes. It tries three times.
+  waitSeconds: 600
+  # When to renew server certificates that expire soon.
+  renewSchedule: "17 3 * * *"
+  # When to replace nodes that lost their volume, such as "*/10 * * * *". Default: only on your command.
+  replaceSchedule: ""
+  podLabels: {}
+  podAnnotations: {}
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
+
+# The Service NAME-client, which has only the ready nodes.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Objects for the Prometheus operator.
+prometheus:
+  # The Secret whose key `token` has the verb `metrics`. Setting it adds a ServiceMonitor.
+  tokenSecret: ""
+  # Adds the alert rules. They cover all clusters that one Prometheus scrapes.
+  rules: false
+  # The labels by which your Prometheus selects both.
+  labels: {}
+
+# required or preferred. With `hosts: preferred`, one host's failure can take the majority.
+spread:
+  hosts: required
+  # With `required`, pods run only on hosts that have a zone label.
+  zones: preferred
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+# No CPU limit: a throttled leader misses its heartbeats.
+resources:
+  requests: { cpu: 500m, memory: 1Gi }
+podLabels: {}
+podAnnotations: {}
+# If the platform assigns the ids, set those three to null.
+podSecurityContext:
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  runAsNonRoot: true
+  seccompProfile: { type: RuntimeDefault }
+
+# The API server's issuer, if workers log in as service accounts. The nodes then get a token to fetch its keys.
+serviceAccountIssuer: ""
+# Any other setting of `epochd serve`, such as {name: EPOCHD_LOG, value: debug}, and the files that it needs.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,0 +1,78 @@
+# shellcheck shell=bash
+# A cluster from kubernetes.yaml: it upgrades, replaces a node, and moves to the chart.
+# shellcheck source=tests/tests/system/packaging/control-plane.sh
+source "$(dirname "$0")/control-plane.sh"
+: "${old_binaries:?}"
+SECTION='Clusters from kubernetes.yaml'
+
+runs_binary_of() {
+    local ordinal
+    for ordinal in 0 1 2; do
+        cmp "/proc/$(runc state "epochd-$ordinal-epochd" | jq .pid)/exe" "$1/epochd" || return
+    done
+}
+
+step "the old image forms a cluster, as its manual said"
+cp "$checkout/crates/epochd/packaging/kubernetes.yaml" new/*-chart.tgz .
+kubectl create namespace epochd
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=epochd \
+    -addext 'subjectAltName=DNS:*.epochd.epochd.svc' -addext basicConstraints=CA:FALSE \
+    -keyout tls.key -out tls.crt
+kubectl create secret generic epochd-tls -n epochd \
+    --from-file=tls.crt --from-file=tls.key --from-file=ca.crt=tls.crt
+sed "s|image: epochd|image: epochd:old|" kubernetes.yaml | kubectl apply -f -
+addresses() { echo "$1".epochd.epochd.svc:{7600,7610,7620} | tr ' ' ,; }
+seed() {
+    await kubectl exec -n epochd "$1" -c seed -- ls
+    tar -C "$2" -c . | kubectl exec -n epochd -i "$1" -c seed -- epochd-seed /var/lib/epochd
+    rm -r "$2"
+}
+ctl() {
+    kubectl exec -n epochd -i epochd-0 -- epochctl --endpoints epochd-0.epochd.epochd.svc:7600 \
+        --ca /etc/epochd/tls/ca.crt --token-file /dev/stdin "$@" <cluster/operator.token
+}
+"$old_binaries/epochd" init --out cluster --operator ops \
+    --node "1=$(addresses epochd-0)" --node "2=$(addresses epochd-1)" --node "3=$(addresses epochd-2)"
+for ordinal in 0 1 2; do seed epochd-$ordinal cluster/node$((ordinal + 1)); done
+kubectl rollout status -n epochd statefulset/epochd
+runs_binary_of "$old_binaries"
+ctl permission grant ops --prefix kept --verbs acquire,read
+write_data
+
+step "the StatefulSet rolls to the new image, and keeps the data"
+export IMAGE=epochd:new REPOSITORY=epochd
+eval "$(printed kubernetes 1 operate/upgrade.md)"
+runs_binary_of "$binaries"
+check_data
+# Each node was stopped once, and exited with 0.
+same "$(grep -- '-epochd ' exits | paste -sd ,)" 'epochd-2-epochd 0,epochd-1-epochd 0,epochd-0-epochd 0'
+
+step "a pod that lost its volume waits, and the budget protects the other two"
+await has pdb/epochd .status.disruptionsAllowed 1
+: >logs/epochd-2-seed.log
+kubectl delete -n epochd pvc/data-epochd-2 pod/epochd-2
+await grep 'This volume has no node' logs/epochd-2-seed.log
+await has pdb/epochd .status.disruptionsAllowed 0
+check_data
+
+step "join and promote replace its node"
+ctl member remove 3
+epochd join "$(ctl member add "$(addresses epochd-2)" -o json | jq -r .join_token)" \
+    --data-dir cluster/node4 --peer-ca-cert cluster/peer-ca.pem --peer-ca-key cluster/peer-ca-key.pem
+seed epochd-2 cluster/node4
+await ctl member promote 4
+kubectl rollout status -n epochd statefulset/epochd
+check_data
+
+step "the chart takes the cluster over, with its own certificate"
+: >exits
+follow "$SECTION"
+same "$(grep -- '-epochd ' exits | paste -sd ,)" 'epochd-2-epochd 0,epochd-1-epochd 0,epochd-0-epochd 0'
+same "$(member_ids)" 1,2,4
+check_data
+
+step "the chart's Job replaces a node of that cluster"
+kubectl delete -n epochd pvc/data-epochd-1 pod/epochd-1
+follow 'Replace a node'
+same "$(member_ids)" 1,4,5
+check_data
