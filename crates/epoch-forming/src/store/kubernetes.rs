@@ -267,3 +267,6 @@ fn is_dns_label(text: &str) -> bool {
         && text.bytes().all(is_allowed)
         && text.trim_matches('-') == text
 }
+
+#[cfg(test)]
+mod tests;
