@@ -60,6 +60,13 @@ const OPTIONALS: &[&str] = &[
     "ListResponse.delayed",
     "StatusResponse.leader",
     "StatusResponse.tasks_percent",
+    "StatusResponse.forwards",
+    "StatusResponse.expiring_tokens",
+    "ExpiringTokens.principal",
+    "ExpiringTokens.label",
+    "BundleStatus.chain_percent",
+    "Health.tolerated_failures",
+    "Node.key_too_new",
     "Node.flush_us",
     "Node.formats",
     "Node.recorded_addresses",
@@ -165,6 +172,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Older JSON clients refuse unknown fields, so these are left out when they are empty.
     for list in [
         "KeepAliveResponse.lost",
+        "Node.disks",
         "StatusResponse.records_near_limit",
     ] {
         builder = builder.field_attribute(

@@ -19,6 +19,7 @@
 //! | lost | Of a node: its disk lacks a vote or an entry that it had acknowledged. It must be replaced. |
 //! | verified | Of a peer's process: it started with all that the peer is known to have acknowledged. |
 //! | stuck | Of a leader: its heartbeats reach a quorum, but its entries or lease renewals do not. |
+//! | caught up | Of a node: it applies what the leader commits within a moment. Otherwise it is *behind*. |
 //! | stalled | Of a follower: it is behind or unreachable, and makes no progress. |
 //! | stretched | Of a time-out: extended by the measured round trip and flush time. |
 //! | older node | A peer that runs an earlier release, during a rolling upgrade. |
@@ -39,7 +40,7 @@
 //! | Connections | `peers/network.rs`, `peers/streams.rs`, `peers/attempts.rs`, `peers/reconnect.rs` | One for each kind of traffic; reusing streams; detecting a failure to connect; retrying. |
 //! | Addresses | `addresses.rs`, `addresses/book.rs`, `addresses/directory.rs`, `addresses/news.rs`, `addresses/file.rs` | Finding peers that have moved; records and moves; which address is called; what pings say of them; storing them. |
 //! | Pings | `peers/ping.rs`, `peers/gossip.rs`, `peers/reports.rs`, `peers/outages.rs` | Sending and answering; handshakes and state hashes; status reports; logging failures. |
-//! | Followers | `peers/progress.rs`, `peers/stalled.rs` | Their last progress; reporting those that make none. |
+//! | Followers | `protocol/catch_up.rs`, `peers/progress.rs`, `peers/stalled.rs` | Whether they are caught up; their last progress; reporting those that make none. |
 //! | Snapshot transfer | `peers/snapshot_send.rs`, `peers/snapshot_receive.rs`, `peers/snapshot_inbox.rs`, `peers/snapshot_fetch.rs` | Sending; receiving; the partial one; fetching one before Raft starts. |
 //! | What openraft 0.9 lacks | `openraft_09/` | One file each: pre-vote, heartbeats that wait for no disk, stepping down, leader transfer, delayed commit notices, a bounded log probe, and initializing after a vote. |
 //! | The log | `storage/log.rs`, `storage/log_status.rs`, `storage/idle_probe.rs` | openraft's log storage; what is flushed and committed; probing an idle disk. |

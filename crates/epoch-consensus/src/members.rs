@@ -40,18 +40,6 @@ pub struct ReplicationProgress {
     pub matched: BTreeMap<NodeId, u64>,
 }
 
-impl ReplicationProgress {
-    /// How many entries a node may lag and still count as caught up.
-    pub const LAG_MAX: u64 = 1_000;
-
-    /// Whether `node` is known to lag by no more than that.
-    #[must_use]
-    pub fn is_caught_up(&self, node: NodeId) -> bool {
-        let matched = self.matched.get(&node);
-        matched.is_some_and(|matched| matched.saturating_add(Self::LAG_MAX) >= self.last)
-    }
-}
-
 impl Consensus {
     /// `None` unless this node leads.
     pub fn progress(&self) -> Option<ReplicationProgress> {

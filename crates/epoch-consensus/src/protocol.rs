@@ -9,6 +9,7 @@
 //! `on_…` report an event. Some queries take `&mut self`, because they act on a deadline that has
 //! passed.
 
+mod catch_up;
 pub(crate) mod clocks;
 pub(crate) mod election;
 pub(crate) mod flushes;
@@ -31,6 +32,7 @@ use epoch_core::NodeId;
 use epoch_machine::Leadership;
 use epoch_proto::raft::PingResponse;
 
+use self::catch_up::CatchUp;
 use self::clocks::{ClockAgreement, Clocks};
 use self::election::{ElectionTimer, Round};
 use self::flushes::OwnDisk;
@@ -67,6 +69,7 @@ pub(crate) struct Protocol {
     /// This node's latest leadership, which may have ended.
     leading: Option<OwnLeadership>,
     stuck: StuckDetector,
+    catch_up: CatchUp,
     campaign: Option<OwnCampaign>,
     election_timer: ElectionTimer,
     round: Round,
@@ -158,6 +161,7 @@ impl Protocol {
             found_down: BTreeMap::new(),
             leading: None,
             stuck: StuckDetector::default(),
+            catch_up: CatchUp::default(),
             campaign: None,
             election_timer: ElectionTimer::Initial,
             round: Round::default(),

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::{Format, Leadership, Readable};
-use epoch_proto::raft::{Disk, HistoryFinding, LostPeriod, TlsValidity};
+use epoch_proto::raft::{Disk, DiskSpace, HistoryFinding, LostPeriod, TlsValidity};
 
 use crate::timing::FLUSH_HANGS_AFTER;
-use crate::{CannotLead, Consensus, KeyReport, TimeEstimate, clock};
+use crate::{CannotLead, Consensus, KeyReport, StoredSnapshot, TimeEstimate, clock};
 
 /// All crates of the workspace have one version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -180,6 +180,46 @@ impl Consensus {
         self.is_stalled(node) || hangs && !leads()
     }
 
+    /// Whether this node, or a reachable peer, follows the leader so closely that a quorum could rely
+    /// on it without waiting.
+    pub fn is_caught_up(&self, node: NodeId) -> bool {
+        // A peer's own report comes first: only that peer knows what it has applied.
+        let reported = self.peers.reports.lock().caught_up(node);
+        let follows = reported.unwrap_or_else(|| self.protocol().is_caught_up(node));
+        let is_reachable = node == self.identity.me || self.is_reachable(node);
+        follows && is_reachable && !self.is_left_behind(node)
+    }
+
+    /// Whether a peer has told this node that it was removed. Its own log ends before that entry.
+    pub fn was_removed(&self) -> bool {
+        self.peers.outages.show_removal()
+    }
+
+    /// Sets the room on its disks that this node reports.
+    pub fn set_disk_space(&self, space: DiskSpace) {
+        let disks = &mut self.peers.reports.lock().disks;
+        match disks.iter_mut().find(|known| known.disk == space.disk) {
+            Some(known) => *known = space,
+            None => disks.push(space),
+        }
+    }
+
+    /// The room on the disks of this node, or of a reachable peer.
+    pub fn disk_space(&self, node: NodeId) -> Vec<DiskSpace> {
+        let is_reachable = self.is_reachable(node);
+        let reports = self.peers.reports.lock();
+        match reports.last_answer(node) {
+            _ if node == self.identity.me => reports.disks.clone(),
+            Some(answer) if is_reachable => answer.disks.clone(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// This node's newest snapshot.
+    pub fn newest_snapshot(&self) -> Option<StoredSnapshot> {
+        self.snapshots.newest()
+    }
+
     /// Sets the validity of the listeners' TLS certificates that this node reports.
     pub fn set_tls_certificates(&self, in_use: Vec<TlsValidity>) {
         self.peers.reports.lock().tls_certificates = in_use;
@@ -289,14 +329,20 @@ impl Consensus {
             reports.last_answer(node).map(|answer| answer.disk())
         };
         let is_reachable = is_me || self.is_reachable(node);
+        let is_follower = self.leader().is_some_and(|(leader, _)| leader != node);
         if disk == Some(Disk::Lost) || self.is_lost(node) {
             "lost"
         } else if !is_reachable {
             "unheard"
         } else if self.is_stalled(node) {
             "stalled"
+        } else if self.is_caught_up(node) {
+            // This report can be newer than that of an empty disk.
+            "up"
         } else if disk == Some(Disk::Empty) {
             "empty"
+        } else if is_follower {
+            "behind"
         } else {
             "up"
         }

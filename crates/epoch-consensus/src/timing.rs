@@ -231,6 +231,25 @@ pub(crate) const STALLED_AFTER: Duration = ms(10_000);
 pub(crate) const FETCH_PAUSE_MIN: Duration = ms(250);
 pub(crate) const FETCH_PAUSE_MAX: Duration = ms(5_000);
 
+// Catching up.
+
+/// A node has caught up once it reaches a commit index within this time of its announcement, plus
+/// [`CAUGHT_UP_COMMITS`]. An older peer's position is known only from pings, and so is late.
+pub(crate) const CAUGHT_UP_WITHIN: Duration = ms(400);
+/// An entry waits for the running append, for its own, and for the one that announces its commit.
+pub(crate) const CAUGHT_UP_COMMITS: u32 = 3;
+/// A node is behind again once it lacks a commit index for this long. Stretched.
+pub(crate) const BEHIND_AFTER: Duration = ms(2_000);
+/// After a pause or a partition, old heartbeats arrive first. So commit indexes count again only
+/// once they have kept arriving for this long.
+pub(crate) const OLD_COMMITS_ARRIVE_WITHIN: Duration = ms(150);
+
+const _: () = assert!(
+    CAUGHT_UP_WITHIN.as_millis() * 2 <= BEHIND_AFTER.as_millis()
+        && CAUGHT_UP_COMMITS * 2 <= COMMITS_ALLOWED,
+    "a lag that hovers around either limit must not make readiness flap"
+);
+
 // Connections.
 
 /// The settings of a connection's HTTP/2 pings.

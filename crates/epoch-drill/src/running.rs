@@ -45,7 +45,10 @@ impl RunningCluster {
     /// Checks, by reads alone, that the cluster is whole and is the one of the pin.
     pub(crate) async fn check(&self, client: &Client) -> Result<(), NotRun> {
         let mut members = client.members().await?.members;
-        if members.iter().any(|member| member.state == "empty") {
+        if members
+            .iter()
+            .any(|member| matches!(member.state.as_str(), "empty" | "behind"))
+        {
             // Just after a cluster has formed, the leader's last ping may predate a node's log.
             tokio::time::sleep(Duration::from_secs(1)).await;
             members = client.members().await?.members;

@@ -4,19 +4,23 @@
 //! its metrics and `epochctl status` agree, and a status from an older node can be judged too.
 
 mod clocks;
+mod expiry;
 mod finding;
 mod keys;
 mod nodes;
 mod pace;
 mod records;
+mod space;
 #[cfg(test)]
 mod tests;
-mod tls;
+mod tolerance;
 
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
+pub use self::expiry::is_due_for_renewal;
 use self::finding::finding;
 pub use self::nodes::{VoterCount, state};
 pub use self::pace::{FLUSH_HANGS_MS, FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
+pub use self::tolerance::describe_tolerance;
 use crate::v1::{Finding, Health, StatusResponse};
 
 /// There is no finding.
@@ -33,7 +37,7 @@ pub const UNAVAILABLE: &str = "unavailable";
 pub fn assess(status: &StatusResponse) -> Health {
     // Nodes of the first release do not report their readiness.
     let is_poisoned = status.clock.as_ref().is_some_and(|clock| clock.poisoned);
-    let grants = status.leader.is_some() && status.not_ready.is_none() && !is_poisoned;
+    let grants = status.leader.is_some() && nodes::takes_acquires(status) && !is_poisoned;
     let grants = grants && pace::outage(status).is_none();
     let mut findings = Vec::new();
     if !grants {
@@ -41,10 +45,12 @@ pub fn assess(status: &StatusResponse) -> Health {
     }
     findings.extend(rollback(status));
     findings.extend(nodes::findings(status));
+    findings.extend(tolerance::findings(status).filter(|_| grants));
     findings.extend(pace::findings(status));
+    findings.extend(space::findings(status));
     findings.extend(clocks::findings(status));
     findings.extend(keys::findings(status));
-    findings.extend(tls::findings(status));
+    findings.extend(expiry::findings(status));
     findings.extend(records::findings(status));
     findings.extend(tasks_near_limit(status));
     findings.extend(
@@ -83,6 +89,11 @@ pub fn assess(status: &StatusResponse) -> Health {
         verdict: verdict.to_owned(),
         summary,
         findings,
+        tolerated_failures: Some(if grants {
+            tolerance::failures(status)
+        } else {
+            0
+        }),
     }
 }
 

@@ -177,7 +177,12 @@ impl From<CheckError> for ApiError {
 
 impl From<Unready> for ApiError {
     fn from(unready: Unready) -> Self {
-        Self::new(unready.reason(), unready)
+        match unready {
+            Unready::Behind | Unready::Learner(_) | Unready::Removed => {
+                Self::verbatim(unready.reason(), unready.to_string())
+            }
+            _ => Self::new(unready.reason(), unready),
+        }
     }
 }
 

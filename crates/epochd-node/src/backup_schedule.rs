@@ -3,7 +3,7 @@
 //! The folder is the schedule's only memory. A backup is due while the folder has none of this
 //! interval, so restarts change nothing, and nodes that share a folder share the work.
 //!
-//! Architecture invariant: only threads of its own touch the folder, one at a time, and nothing
+//! Architecture invariant: only detached threads touch the folder, one writer at a time, and nothing
 //! else waits for them. A mount that hangs holds up neither service nor a stop.
 
 use std::sync::Arc;
@@ -14,10 +14,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use epoch_proto::v1::StatusRequest;
 use epoch_store::{AddBackupError, BackupFolder, RealFs};
-use tokio::sync::oneshot;
 use tonic::Request;
 
 use crate::config::BackupSettings;
+use crate::detached;
+use crate::monitoring::disk_space;
 use crate::node::Node;
 use crate::reads::catch_up::NotCurrent;
 
@@ -42,7 +43,8 @@ pub async fn run(node: Arc<Node>, settings: BackupSettings) {
         settings,
         newest_s: AtomicU64::default(),
     };
-    tokio::join!(schedule.report_age(), schedule.keep());
+    let space = disk_space::watch(&schedule.node, "backup", &schedule.settings.dir);
+    tokio::join!(schedule.report_age(), schedule.keep(), space);
 }
 
 struct Schedule {
@@ -126,15 +128,12 @@ impl Schedule {
         before.map(|_| self.scaled(TURN)).sum()
     }
 
-    /// Not in tokio's blocking pool: the process waits for that when it stops.
     async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(BackupFolder) -> T + Send + 'static,
     ) -> anyhow::Result<T> {
         let folder = self.folder.clone();
-        let (done, result) = oneshot::channel();
-        std::thread::Builder::new().spawn(move || drop(done.send(work(folder))))?;
-        Ok(result.await?)
+        detached::run(move || work(folder)).await
     }
 
     fn scaled(&self, time: Duration) -> Duration {

@@ -21,9 +21,9 @@
 //! | | `access/issuer_keys.rs`, `access/key_fetches.rs` | When the leader fetches the keys of JWT issuers; how its fetches went. |
 //! | Operation | `monitoring/status.rs`, `monitoring/readiness.rs`, `monitoring/clock_status.rs` | The node's view of the cluster; the readiness check; the state of the clocks. |
 //! | | `monitoring/metrics.rs`, `monitoring/traces.rs` | The table of metrics; OTLP traces. |
-//! | | `monitoring/record_room.rs` | How full the limits on records are. |
 //! | | `moves.rs` | Recording the addresses of nodes that were moved while stopped. |
-//! | | `backup_schedule.rs` | Scheduled backups. |
+//! | | `monitoring/record_room.rs`, `monitoring/disk_space.rs`, `monitoring/expiring_tokens.rs` | How full the limits on records and the disks are; which tokens expire soon. |
+//! | | `backup_schedule.rs`, `detached.rs` | Scheduled backups; threads for a mount that may hang. |
 //! | Tests | `planted.rs`, `bounds.rs` | The planted bugs of test builds; bounds that are tiny in tests. |
 //!
 //! # Invariants
@@ -44,6 +44,7 @@ pub mod backup_schedule;
 pub mod bootstrap;
 mod bounds;
 mod config;
+mod detached;
 pub mod events;
 mod foundation;
 mod history;

@@ -144,6 +144,10 @@ impl Server {
         server.spawn(epochd_node::access::issuer_keys::run(Arc::clone(
             &server.node,
         )));
+        server.spawn(epochd_node::monitoring::disk_space::watch_data(
+            Arc::clone(&server.node),
+            settings.data_dir.clone(),
+        ));
         if let Some(backups) = settings.backups.clone() {
             server.spawn(epochd_node::backup_schedule::run(
                 Arc::clone(&server.node),
@@ -175,7 +179,7 @@ impl Server {
         &self.node
     }
 
-    /// Whether an acquire through this node would succeed now, as `/readyz` says.
+    /// Whether this node is ready, as `/readyz` says.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.node.readiness().is_ok()

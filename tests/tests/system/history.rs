@@ -104,7 +104,8 @@ async fn nothing_is_missing_after_all_nodes_crash_a_snapshot_or_a_join() -> Resu
     }
     cluster.start_all().await?;
     let joined = cluster.join().await?;
-    cluster.start_all().await?;
+    cluster.start_node(joined)?;
+    cluster.agreed().await?;
     agrees(&cluster, &seen).await?;
     for id in [behind, joined] {
         eventually!(cluster.log_count(id, "snapshot installed")? > 0);

@@ -24,6 +24,7 @@ mod forming;
 mod gateway;
 mod git;
 mod handover;
+mod health;
 mod history;
 mod holder_key;
 mod host;

@@ -19,6 +19,9 @@ const DASHBOARD: &str = include_str!("../../../crates/epochd/monitoring/dashboar
 const METRICS_PAGE: &str = include_str!("../../../crates/epochd/docs/reference/metrics.md");
 const RUNBOOK: &str = include_str!("../../../crates/epochd/docs/operate/runbook.md");
 
+/// All that a node exports before it belongs to a cluster.
+const WAITING_NODE: &str = "# TYPE epochd_waiting gauge\nepochd_waiting 1\n";
+
 /// In the rules, the gateway's group follows the nodes'.
 const GATEWAY_GROUP: &str = "- name: epoch-gateway\n";
 
@@ -93,7 +96,9 @@ pub(crate) fn check_gateway(scraped: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_dashboard_the_alerts_and_the_manual_name_only_what_a_node_exports() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
-    let scraped = cluster.admin(1)?.get("/metrics", &[]).await?.ok_text()?;
+    eventually!(cluster.metric(1, "epochd_disk_free_bytes").await.is_ok());
+    let mut scraped = cluster.admin(1)?.get("/metrics", &[]).await?.ok_text()?;
+    scraped += WAITING_NODE;
     let exposition = Exposition::parse(&scraped)?;
     let (alerts, _gateways) = ALERTS.split_once(GATEWAY_GROUP).context("no group")?;
     check_alerts(&exposition, alerts)?;

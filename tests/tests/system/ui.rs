@@ -63,6 +63,7 @@ async fn the_page_and_the_command_give_one_verdict_as_nodes_fail() -> Result<()>
     cluster.agreed().await?;
 
     let page = both_say(&cluster, follower, "healthy", &[]).await?;
+    ensure!(section(&page, "verdict")?.contains("tolerates 1 more node failure"));
     ensure!(section(&page, "scopes")?.contains(&row));
     ensure!(section(&page, "nodes")?.starts_with("Nodes Leader node"));
     let follower_first = format!("{},{}", client.url(), cluster.client(leader)?.url());

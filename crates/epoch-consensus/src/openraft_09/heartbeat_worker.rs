@@ -55,6 +55,10 @@ impl Consensus {
             vote.filter(|vote| vote.is_committed() && vote.leader_id().node_id == self.identity.me);
         if let Some(vote) = own {
             let leadership = types::leadership(vote.leader_id());
+            if self.may_lead(leadership) {
+                let committed = self.peers.log.committed();
+                self.protocol().on_commit(vote.leader_id(), committed);
+            }
             drop(self.send_round(leadership, &self.view_now(), |_| true));
         }
     }

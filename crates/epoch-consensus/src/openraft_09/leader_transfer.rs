@@ -116,12 +116,13 @@ impl Consensus {
             .iter()
             .filter(|(node, member)| member.voter && self.could_lead(**node, asked).is_ok());
         let candidates = candidates.map(|(node, _)| {
+            let lags = !self.is_caught_up(*node);
             let reports = self.peers.reports.lock();
             let answer = reports.last_answer(*node);
             SuccessorCandidate {
                 node: *node,
                 matched: progress.matched.get(node).copied(),
-                lags: reports.is_stalled(*node) || !progress.is_caught_up(*node),
+                lags,
                 failures: answer.map_or(0, |answer| answer.failed_leaderships),
                 is_saving: reports.is_saving(*node),
             }
@@ -227,7 +228,8 @@ impl Consensus {
         protocol.has_slow_disk().then_some(ResignReason::SlowDisk)
     }
 
-    /// Waits until `node` has every entry that is in this leader's log now.
+    /// Waits until `node` is caught up, and has every entry that is in this leader's log now. The
+    /// entries alone are not enough: after a restart, it may take long to apply them.
     async fn wait_for_catch_up(&self, node: NodeId, within: Duration) -> Result<(), HandOverError> {
         let mut metrics = self.raft.metrics();
         let last = metrics.borrow().last_log_index;
@@ -235,7 +237,13 @@ impl Consensus {
             let matched = now.replication.as_ref().and_then(|all| all.get(&node));
             matched.is_some_and(|matched| matched.map(|id| id.index) >= last)
         });
-        match timeout(within, reached).await {
+        let caught_up = async {
+            while !self.is_caught_up(node) {
+                tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+            }
+            reached.await
+        };
+        match timeout(within, caught_up).await {
             Ok(Ok(_reached)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(HandOverError::Behind(node)),
         }
@@ -312,7 +320,7 @@ struct SuccessorCandidate {
     node: NodeId,
     /// The last log index that it is known to have.
     matched: Option<u64>,
-    /// Whether it is stalled, or far behind.
+    /// Whether it is not caught up.
     lags: bool,
     /// Its failed leaderships in a row. A node that cannot replicate may be a good follower, and
     /// would be chosen again and again.

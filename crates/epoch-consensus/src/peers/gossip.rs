@@ -57,12 +57,15 @@ impl Gossip {
         let hashes = self.hashes.latest().into_iter();
         let readable = epoch_store::readable();
         let saving = self.reports.lock().saving;
+        let me = self.protocol.now().rollback.me();
+        let is_caught_up = self.protocol.now().is_caught_up(me);
         Ok(Introduction {
             start: encode(&message.start)?,
             mark: message.mark,
             heard_process: echoed_process.0,
             heard_mark: echoed_mark,
             tending: saving,
+            caught_up: Some(is_caught_up),
             hashes: hashes
                 .map(|(index, hash)| IndexHash {
                     index,
@@ -136,7 +139,7 @@ impl Gossip {
         drop(protocol);
         self.reports
             .lock()
-            .record_introduction(peer, message.tending, readable);
+            .record_introduction(peer, process, message, readable);
         if let Some(divergence) = self.hashes.record_peer(peer, &hashes, &voters) {
             self.host.stop(&divergence.to_string());
         }

@@ -55,6 +55,8 @@ fn root_cause(status: &Status) -> String {
 struct Outage {
     since: Duration,
     last_logged: Option<Logged>,
+    /// Whether the peer has answered that this node was removed.
+    is_removal: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +78,14 @@ impl Outages {
         Self { me, of_peers }
     }
 
+    /// Whether a peer refuses this node as removed.
+    pub(crate) fn show_removal(&self) -> bool {
+        self.of_peers
+            .lock()
+            .values()
+            .any(|outage| outage.is_removal)
+    }
+
     /// Records the result of one ping.
     pub(crate) fn record_ping(&self, peer: NodeId, address: &str, result: Result<(), PingFailure>) {
         let node = self.me;
@@ -91,7 +101,10 @@ impl Outages {
         let outage = outages.entry(peer).or_insert(Outage {
             since: now,
             last_logged: None,
+            is_removal: false,
         });
+        outage.is_removal |=
+            matches!(&failure, PingFailure::Refused(why) if why.contains(WAS_REMOVED));
         let is_refusal = matches!(failure, PingFailure::Refused(_) | PingFailure::WrongNode(_));
         let is_due = match outage.last_logged {
             None => is_refusal || now >= outage.since + OUTAGE_LOGGED_AFTER,
@@ -107,7 +120,7 @@ impl Outages {
         let why = failure.to_string();
         let advice = if !is_refusal {
             UNREACHABLE
-        } else if why.contains(WAS_REMOVED) {
+        } else if outage.is_removal {
             REMOVED
         } else {
             REFUSED

@@ -28,14 +28,26 @@ impl Consensus {
         loop {
             tick.tick().await;
             self.refresh_protocol();
+            // Peers learn of a change at once, so that their status agrees with this node's readiness.
+            let has_changed = self.check_catch_up();
             for (peer, member) in self.other_members() {
-                if !self.protocol().is_ping_due(peer) {
+                if !has_changed && !self.protocol().is_ping_due(peer) {
                     continue;
                 }
                 let this = self.clone();
                 tokio::spawn(async move { this.ping(peer, &member.addresses.peer).await });
             }
         }
+    }
+
+    /// Judges who is caught up. Returns whether that has changed for this node.
+    fn check_catch_up(&self) -> bool {
+        // Not from the state, whose lock a long apply holds.
+        let applied = self.raft.metrics().borrow().last_applied;
+        let mut protocol = self.protocol();
+        let before = protocol.is_caught_up(self.identity.me);
+        protocol.check_catch_up(applied);
+        protocol.is_caught_up(self.identity.me) != before
     }
 
     /// Copies the current voters and the state of the disk into the protocol.
@@ -187,6 +199,7 @@ impl Consensus {
             cannot_connect: reports.cannot_connect.clone(),
             version: Some(crate::status::VERSION.to_owned()),
             history_findings: reports.history_findings.clone(),
+            disks: reports.disks.clone(),
             lost_periods: reports.lost_periods.clone(),
             addresses: Some(self.address_news_for(from)),
             last_log_id: last_log_id.map_err(internal)?,

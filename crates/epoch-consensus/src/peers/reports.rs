@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::Readable;
-use epoch_proto::raft::{HistoryFinding, LostPeriod, PingResponse, TlsValidity};
+use epoch_proto::raft::{
+    DiskSpace, HistoryFinding, Introduction, LostPeriod, PingResponse, TlsValidity,
+};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock;
 use crate::timing::ANSWER_VALID_FOR;
+use crate::types::ProcessId;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reports(Arc<Mutex<KnownReports>>);
@@ -24,6 +27,8 @@ pub(crate) struct KnownReports {
     pub(crate) keys: KeyReport,
     /// The validity of the TLS certificates of this node's listeners.
     pub(crate) tls_certificates: Vec<TlsValidity>,
+    /// The room on this node's disks.
+    pub(crate) disks: Vec<DiskSpace>,
     /// What is wrong with this node's history.
     pub(crate) history_findings: Vec<HistoryFinding>,
     /// The rollbacks of the cluster that this node knows of.
@@ -52,6 +57,9 @@ pub struct KeyReport {
 #[derive(Debug, Clone, Copy)]
 struct Introduced {
     at: Duration,
+    process: ProcessId,
+    mark: u64,
+    caught_up: Option<bool>,
     saving: bool,
     readable: Readable,
 }
@@ -67,11 +75,25 @@ impl KnownReports {
         self.answers.insert(answer.node, (clock::boot(), answer));
     }
 
-    pub(crate) fn record_introduction(&mut self, peer: NodeId, saving: bool, readable: Readable) {
+    pub(crate) fn record_introduction(
+        &mut self,
+        peer: NodeId,
+        process: ProcessId,
+        message: &Introduction,
+        readable: Readable,
+    ) {
+        // A peer's pings and its answers use different connections, and overtake each other.
+        let known = self.recent(peer);
+        if known.is_some_and(|known| known.process == process && known.mark > message.mark) {
+            return;
+        }
         let at = clock::boot();
         let introduced = Introduced {
             at,
-            saving,
+            process,
+            mark: message.mark,
+            caught_up: message.caught_up,
+            saving: message.tending,
             readable,
         };
         self.introductions.insert(peer, introduced);
@@ -103,6 +125,15 @@ impl KnownReports {
             .is_some_and(|introduced| introduced.saving)
     }
 
+    /// Whether a peer has last reported itself as caught up. An older node reports nothing.
+    pub(crate) fn caught_up(&self, peer: NodeId) -> Option<bool> {
+        let introduced = self.introductions.get(&peer)?;
+        // A restarted peer answers before it is verified.
+        let answer = self.last_answer(peer);
+        let is_current = answer.is_some_and(|answer| answer.process == introduced.process.0);
+        Some(introduced.caught_up? && is_current)
+    }
+
     /// The formats that a peer can read, if it has reported them recently.
     pub(crate) fn readable_by(&self, peer: NodeId) -> Option<Readable> {
         Some(self.recent(peer)?.readable)
@@ -123,6 +154,14 @@ fn valid_since() -> Duration {
 mod tests {
     use super::*;
 
+    fn introduce(reports: &mut KnownReports, peer: NodeId, tending: bool) {
+        let message = Introduction {
+            tending,
+            ..Introduction::default()
+        };
+        reports.record_introduction(peer, ProcessId(1), &message, epoch_store::readable());
+    }
+
     #[test]
     fn a_peer_counts_as_saving_while_it_keeps_reporting_that() {
         let mut reports = KnownReports {
@@ -130,12 +169,12 @@ mod tests {
             ..KnownReports::default()
         };
         assert!(!reports.a_peer_is_saving(), "only peers count");
-        reports.record_introduction(2, true, epoch_store::readable());
-        reports.record_introduction(3, false, epoch_store::readable());
+        introduce(&mut reports, 2, true);
+        introduce(&mut reports, 3, false);
         assert!(reports.a_peer_is_saving());
-        reports.record_introduction(2, false, epoch_store::readable());
+        introduce(&mut reports, 2, false);
         assert!(!reports.a_peer_is_saving());
-        reports.record_introduction(2, true, epoch_store::readable());
+        introduce(&mut reports, 2, true);
         reports.introductions.get_mut(&2).unwrap().at -= ANSWER_VALID_FOR * 2;
         assert!(!reports.a_peer_is_saving(), "it may have ended");
     }

@@ -164,7 +164,9 @@ impl PeerServer {
         self.stop_if_contradicted(&append);
         if *self.0.peers.log.vote.borrow() <= Some(append.vote) {
             let leadership = types::leadership(append.vote.leader_id());
-            self.0.protocol().on_leader_message(leadership);
+            let mut protocol = self.0.protocol();
+            protocol.on_leader_message(leadership);
+            protocol.on_commit(append.vote.leader_id(), append.leader_commit);
         }
         let response = if self.0.accept_without_core(&append) {
             AppendEntriesResponse::Success

@@ -1,6 +1,7 @@
 //! Fixtures that drive one node's protocol by hand. Each file below tests the module of its name,
 //! and `peers` tests `protocol.rs` itself.
 
+mod catch_up;
 mod election;
 mod flushes;
 mod following;

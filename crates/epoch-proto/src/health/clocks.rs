@@ -1,7 +1,7 @@
 //! The state of the clocks in words, and findings about them.
 
 use super::finding::finding;
-use super::nodes::VoterCount;
+use super::nodes::{VoterCount, takes_acquires};
 use crate::duration;
 use crate::v1::{Clock, Finding, StatusResponse};
 
@@ -94,13 +94,12 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
                 off(*node, &format!("{} ms {side}", ms.unsigned_abs()))
             }));
         }
-        _ if disagree(status, clock) && (clock.knows_time || status.not_ready.is_none()) => {
-            findings.push(finding(
+        _ if disagree(status, clock) && (clock.knows_time || takes_acquires(status)) => findings
+            .push(finding(
                 "clocks_disagree",
                 "no majority of the clocks agrees, so the clock guard is inactive",
                 SET_CLOCKS,
-            ))
-        }
+            )),
         _ => {}
     }
     if clock.ahead_ms > 0 && !clock.poisoned {

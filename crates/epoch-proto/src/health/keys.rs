@@ -4,9 +4,16 @@ use super::finding::finding;
 use crate::duration;
 use crate::v1::{Finding, Node, StatusResponse};
 
+/// From here on, the chain of bundles is a finding. The alert in alerts.yml has the same threshold.
+const CHAIN_LONG_PERCENT: u32 = 75;
+const SIGN_WITH_ROOT: &str = "sign the next bundle with the root key: `epochctl key sign --help`";
+
 pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding> {
     let of_nodes = status.nodes.iter().filter_map(of_node);
-    bundle(status).into_iter().chain(of_nodes)
+    long_chain(status)
+        .into_iter()
+        .chain(bundle(status))
+        .chain(of_nodes)
 }
 
 fn of_node(node: &Node) -> Option<Finding> {
@@ -29,6 +36,17 @@ fn of_node(node: &Node) -> Option<Finding> {
     })
 }
 
+fn long_chain(status: &StatusResponse) -> Option<Finding> {
+    let percent = status.bundle?.chain_percent?;
+    (percent >= CHAIN_LONG_PERCENT).then(|| {
+        finding(
+            "bundle_chain_long",
+            format!("the chain of trust bundles is {percent} % full; a full one is not renewed"),
+            SIGN_WITH_ROOT,
+        )
+    })
+}
+
 fn bundle(status: &StatusResponse) -> Option<Finding> {
     let bundle = status.bundle?;
     let end = match bundle.left_s {
@@ -39,7 +57,7 @@ fn bundle(status: &StatusResponse) -> Option<Finding> {
         return Some(finding(
             "bundle_needs_root",
             format!("too few nodes are left to renew the trust bundle, which {end}"),
-            "sign the next one with the root key: `epochctl key sign --help`",
+            SIGN_WITH_ROOT,
         ));
     }
     // The leader renews a bundle after a third of its lifetime.

@@ -47,6 +47,11 @@ pub(super) fn voters(status: &StatusResponse) -> impl Iterator<Item = &Node> {
     status.nodes.iter().filter(|node| is_voter(node))
 }
 
+/// Whether the responding node knows no reason why an acquire through it should fail.
+pub(super) fn takes_acquires(status: &StatusResponse) -> bool {
+    status.not_ready.is_none() || status.forwards()
+}
+
 fn is_self_lost(status: &StatusResponse) -> bool {
     voters(status).any(|node| node.id == status.node && state(node) == "lost")
 }
@@ -167,6 +172,11 @@ fn of_node(node: &Node) -> Option<Finding> {
             format!("node {id} has no log yet"),
             "stop no other node until it has caught up",
         ),
+        "behind" => finding(
+            "node_behind",
+            format!("node {id} is behind the leader"),
+            "stop no other node until it has caught up",
+        ),
         newer => finding(
             "node_state",
             format!("node {id} is {newer}"),
@@ -176,5 +186,5 @@ fn of_node(node: &Node) -> Option<Finding> {
 }
 
 fn replace(id: u64) -> String {
-    format!("replace node {id}: `epochctl member replace --help`")
+    format!("replace node {id}: `epochctl cluster form --replace`, or `epochctl member replace`")
 }

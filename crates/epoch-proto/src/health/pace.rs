@@ -40,7 +40,7 @@ pub(super) fn time_outs(status: &StatusResponse) -> Option<String> {
 
 /// Names the nodes that sign certificates, if all have such a disk. A node signs only what it has stored.
 fn waits_for_signers(status: &StatusResponse) -> Option<String> {
-    let signs = |node: &&Node| !node.cannot_sign && state(node) == "up";
+    let signs = |node: &&Node| !node.cannot_sign && matches!(state(node), "up" | "behind");
     let signers = Vec::from_iter(voters(status).filter(signs));
     let is_slow = |node: &&Node| node.flush_us >= Some(FLUSH_TIMES_OUT_MS * 1_000);
     let are_slow = !signers.is_empty() && signers.iter().all(is_slow);

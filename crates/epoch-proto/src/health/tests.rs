@@ -1,5 +1,5 @@
 use super::*;
-use crate::v1::{BundleStatus, Clock, FormatRange, Node, TlsCertificate};
+use crate::v1::{BundleStatus, Clock, DiskSpace, FormatRange, Node, TlsCertificate};
 
 /// Node 1's view of three nodes that are up. Node 2 leads.
 fn healthy() -> StatusResponse {
@@ -24,7 +24,7 @@ fn healthy() -> StatusResponse {
         bundle: Some(BundleStatus {
             left_s: 50,
             lifetime_s: 100,
-            needs_root: false,
+            ..BundleStatus::default()
         }),
         ..StatusResponse::default()
     }
@@ -46,7 +46,7 @@ fn clock(status: &mut StatusResponse) -> &mut Clock {
 #[test]
 fn a_node_that_is_not_up_degrades_the_cluster() {
     assert_eq!(judged(|_| {}), "healthy");
-    for state in ["unheard", "lost", "stalled", "empty"] {
+    for state in ["unheard", "lost", "stalled", "empty", "behind"] {
         let found = judged(|status| status.nodes[2].state = state.to_owned());
         assert_eq!(found, format!("degraded node_{state}"));
     }
@@ -307,5 +307,75 @@ fn tasks_are_a_finding_before_any_is_evicted() {
             ..healthy()
         };
         assert_eq!(assess(&status).verdict, verdict);
+    }
+}
+
+#[test]
+fn only_voters_that_are_up_add_to_the_tolerated_failures() {
+    for (states, verdict, tolerated) in [
+        ("up", HEALTHY, 0),
+        ("up up", DEGRADED, 0),
+        ("up up learner", DEGRADED, 0),
+        ("up up up", HEALTHY, 1),
+        ("up up behind", DEGRADED, 0),
+        ("up up hung", DEGRADED, 0),
+        ("up up unheard learner", DEGRADED, 0),
+        ("up up up up", HEALTHY, 1),
+        ("up up up up up", HEALTHY, 2),
+        ("up up up up lost", DEGRADED, 1),
+        ("up up new-key", HEALTHY, 1),
+        ("up new-key new-key", DEGRADED, 0),
+        ("hung up up up up", UNAVAILABLE, 0),
+    ] {
+        let node = |(id, state): (u64, &str)| {
+            let mut node = Node {
+                id,
+                ..healthy().nodes.remove(0)
+            };
+            match state {
+                "learner" => node.role = state.to_owned(),
+                "hung" => node.flush_us = Some(10_000_000),
+                "new-key" => node.key_too_new = Some(true),
+                _ => node.state = state.to_owned(),
+            }
+            node
+        };
+        let health = assess(&StatusResponse {
+            leader: Some(1),
+            nodes: (1..).zip(states.split(' ')).map(node).collect(),
+            ..healthy()
+        });
+        assert_eq!(health.verdict, verdict, "{states}");
+        assert_eq!(health.tolerated_failures, Some(tolerated), "{states}");
+    }
+}
+
+#[test]
+fn a_node_that_is_behind_and_forwards_is_not_unavailable() {
+    let found = judged(|status| {
+        status.nodes[0].state = "behind".to_owned();
+        status.not_ready = Some("behind".to_owned());
+        status.forwards = Some(true);
+    });
+    assert_eq!(found, "degraded node_behind");
+}
+
+#[test]
+fn disks_and_the_chain_of_bundles_are_findings_before_they_are_full() {
+    for (disk, free_bytes, verdict) in [
+        ("data", 100, "healthy"),
+        ("data", 99, "degraded disk_nearly_full"),
+        ("backup", 99, "degraded backup_disk_nearly_full"),
+    ] {
+        let space = DiskSpace {
+            disk: disk.to_owned(),
+            free_bytes,
+            wanted_bytes: 100,
+        };
+        assert_eq!(judged(|status| status.nodes[2].disks.push(space)), verdict);
+    }
+    for (percent, verdict) in [(74, "healthy"), (75, "degraded bundle_chain_long")] {
+        let found = judged(|status| status.bundle.as_mut().unwrap().chain_percent = Some(percent));
+        assert_eq!(found, verdict);
     }
 }

@@ -349,7 +349,7 @@ impl Api {
         }
         let progress = consensus.progress().ok_or_else(ApiError::not_leader)?;
         let matched = progress.matched.get(&node).copied();
-        if !progress.is_caught_up(node) {
+        if !consensus.is_caught_up(node) {
             let last = progress.last;
             return not_yet(match matched {
                 Some(matched) => {
@@ -376,7 +376,7 @@ impl Api {
         let consensus = &self.node.consensus;
         let since = clock::boot();
         let probe = self.node.commit_probe().await?;
-        let probe = epoch_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(epoch_consensus::ReplicationProgress::LAG_MAX));
+        let probe = epoch_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(1_000));
         let follows = |id: &NodeId| {
             let matched = consensus
                 .progress()

@@ -8,6 +8,7 @@ use epoch_store::history::History;
 use tokio::time::{sleep, timeout};
 
 use super::shared::HANGS_AFTER;
+use crate::monitoring::disk_space::Capacity;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -91,12 +92,10 @@ impl SteadyTime {
 }
 
 fn is_low_on_space(data_dir: &Path, was_low: bool) -> bool {
-    rustix::fs::statvfs(data_dir.join(History::FOLDER)).is_ok_and(|disk| {
-        let [free, all] =
-            [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        let reserve = RESERVE_BYTES.min(all / 2);
+    Capacity::of(&data_dir.join(History::FOLDER)).is_some_and(|disk| {
+        let reserve = RESERVE_BYTES.min(disk.total_bytes / 2);
         // The margin keeps a pruned segment from ending the condition.
-        free < reserve + u64::from(was_low) * reserve / 4
+        disk.free_bytes < reserve + u64::from(was_low) * reserve / 4
     })
 }
 

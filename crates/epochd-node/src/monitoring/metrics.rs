@@ -71,7 +71,10 @@ macro_rules! metrics_table {
 metrics_table! {
     Gauge by gauge, describe_gauge {
         healthy "epochd_healthy" "1 while this node's status has no finding";
-        ready "epochd_ready" "1 while an acquire through this node would succeed";
+        ready "epochd_ready"
+            "1 while this node is a voter that has caught up, and an acquire through it would succeed";
+        tolerated_failures "epochd_tolerated_failures"
+            "How many more voters may stop while grants go on, as this node sees it";
         voters "epochd_voters" "Members that vote";
         voters_reachable "epochd_voters_reachable"
             "Voters that answer this node and may vote, itself included";
@@ -115,9 +118,14 @@ metrics_table! {
             "1 while the cluster's time is so far ahead that nothing is granted";
         issuers_failing "epochd_issuers_failing"
             "On the leader: token issuers whose keys could not be fetched at the latest attempt";
+        tokens_expiring "epochd_tokens_expiring" "Bearer tokens that expire soon, and have no successor";
         key_signs "epochd_key_signs" "1 while this node has a key that signs certificates";
         bundle_left "epochd_bundle_left_seconds"
             "Time until the newest trust bundle expires, after which resources refuse everything";
+        bundle_needs_root "epochd_bundle_needs_root"
+            "1 while too few nodes are left to renew the trust bundle, so that the root key must";
+        bundle_chain_full "epochd_bundle_chain_full_ratio"
+            "How full the chain of trust bundles is, until the root key restarts it: 0 to 1";
         bundle_lifetime "epochd_bundle_lifetime_seconds"
             "Time from the newest trust bundle's issue to its expiry";
     }
@@ -239,14 +247,25 @@ impl Metrics {
         let verdict = status.health.as_ref().map(|health| health.verdict.as_str());
         self.healthy.set(u8::from(verdict == Some(health::HEALTHY)));
         self.ready.set(u8::from(status.not_ready.is_none()));
+        let tolerated = status.health.as_ref().map(v1::Health::tolerated_failures);
+        self.tolerated_failures.set(tolerated.unwrap_or(0));
+        let expiring = status.expiring_tokens.as_ref();
+        self.tokens_expiring
+            .set(expiring.map_or(0, |tokens| tokens.count));
         let voters = health::VoterCount::of(status);
         self.voters.set(voters.all as f64);
         self.voters_reachable.set(voters.reachable as f64);
         if let Some(bundle) = status.bundle {
             self.bundle_left.set(bundle.left_s as f64);
             self.bundle_lifetime.set(bundle.lifetime_s as f64);
+            self.bundle_needs_root.set(u8::from(bundle.needs_root));
+            self.bundle_chain_full
+                .set(f64::from(bundle.chain_percent()) / 100.0);
         }
         let own = status.nodes.iter().filter(|node| node.id == status.node);
+        for space in own.clone().flat_map(|node| &node.disks) {
+            self.set_disk_space(space);
+        }
         for certificate in own.flat_map(|node| &node.tls_certificates) {
             self.set_tls_certificate(certificate);
         }
@@ -280,6 +299,19 @@ impl Metrics {
             gauge.set(index.unwrap_or(0) as f64);
         }
         self.disk_lost.set(u8::from(consensus.own_loss().is_some()));
+    }
+
+    /// Registered here, because a node without scheduled backups has no series for their disk.
+    fn set_disk_space(&self, space: &v1::DiskSpace) {
+        const FREE: &str = "epochd_disk_free_bytes";
+        const WANTED: &str = "epochd_disk_wanted_bytes";
+        metrics::with_local_recorder(&*self.recorder, || {
+            describe_gauge!(FREE, "Free space on the disk of the data or the backups");
+            describe_gauge!(WANTED, "With less free space, that disk is nearly full");
+            for (name, bytes) in [(FREE, space.free_bytes), (WANTED, space.wanted_bytes)] {
+                gauge!(name, "disk" => space.disk.clone()).set(bytes as f64);
+            }
+        });
     }
 
     /// Registered here, because a listener without TLS has no series.

@@ -1,5 +1,8 @@
-//! Whether an acquire through this node would succeed now. Load balancers, operators and the
-//! acquire itself all use this.
+//! Whether this node is ready: an acquire through it would succeed, and it is a voter that has
+//! caught up. So in a rolling restart, the next node may be stopped.
+//!
+//! Invariant: a node judges only its own part. If it also demanded that its peers are up, one
+//! failure would take the survivors out of their load balancer.
 
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use crate::node::Node;
 /// second; a busy node misses some, and readiness must not flap with that.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why an acquire through a node would fail.
+/// Why a node is not ready. An acquire through it would fail, unless it [forwards](Self::forwards).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum Unready {
@@ -44,13 +47,31 @@ pub enum Unready {
          or mend those that have one, or wait until a new key is old enough (epochctl key list)"
     )]
     NobodySigns,
+    #[error("this node was removed from the cluster: stop it, and delete its folder")]
+    Removed,
+    #[error("this node has not caught up with the leader: stop no other node yet")]
+    Behind,
+    #[error(
+        "this node is a learner, and has no vote: run epochctl cluster form again, or epochctl \
+         member promote {0}"
+    )]
+    Learner(NodeId),
 }
 
 impl Unready {
-    /// The reason that the acquire would be refused with.
+    /// Whether acquires through the node succeed all the same.
+    pub fn forwards(self) -> bool {
+        matches!(self, Self::Behind | Self::Learner(_))
+    }
+
+    /// The reason in the refusal of an acquire, or of `/readyz`.
     pub fn reason(self) -> Reason {
         match self {
-            Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority => Reason::NoLeader,
+            Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority | Self::Removed => {
+                Reason::NoLeader
+            }
+            // No quorum can count on such a node. `NotReady` would make `/readyz` answer 412.
+            Self::Behind | Self::Learner(_) => Reason::NoQuorum,
             Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,
             Self::TimeAhead => Reason::ClockPoisoned,
@@ -59,9 +80,25 @@ impl Unready {
 }
 
 impl Node {
-    /// Whether an acquire through this node would succeed now, judged without contacting a peer.
+    /// Whether this node is ready, judged without contacting a peer.
     pub fn readiness(&self) -> Result<(), Unready> {
+        if self.consensus.was_removed() {
+            return Err(Unready::Removed);
+        }
         let leader = self.leader()?;
+        self.check_grants(leader)?;
+        if leader != self.id && !self.consensus.is_caught_up(self.id) {
+            return Err(Unready::Behind);
+        }
+        match self.consensus.view_now().members.get(&self.id) {
+            Some(member) if member.voter => Ok(()),
+            Some(_) => Err(Unready::Learner(self.id)),
+            None => Err(Unready::Removed),
+        }
+    }
+
+    /// Whether an acquire through this node would succeed now.
+    fn check_grants(&self, leader: NodeId) -> Result<(), Unready> {
         let time = self.consensus.time();
         if leader != self.id {
             let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);

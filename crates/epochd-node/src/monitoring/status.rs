@@ -1,12 +1,13 @@
 //! This node's view of the cluster, for the Status call, the page and the metrics.
 
-use epoch_consensus::clock;
+use epoch_consensus::{ClusterView, clock};
 use epoch_core::{NodeId, Principal};
-use epoch_machine::KeyStatus;
-use epoch_proto::raft::{HistoryFinding, TlsValidity};
+use epoch_machine::{BUNDLES_MAX, KeyStatus, SigningKeyInfo};
+use epoch_proto::raft::{DiskSpace, HistoryFinding, TlsValidity};
 use epoch_proto::{health, v1};
 
-use super::record_room;
+use super::readiness::Unready;
+use super::{expiring_tokens, record_room};
 use crate::node::Node;
 
 impl Node {
@@ -23,8 +24,52 @@ impl Node {
 
     /// The status as `caller` may see it. Contacts no peer. Takes the state's lock.
     pub fn status(&self, caller: Option<&Principal>) -> v1::StatusResponse {
+        let view = self.consensus.view_now();
+        let unready = self.readiness().err();
+        let now_ms = self.now_ms();
+        // Release the state's lock before taking it again: with an apply queued between
+        // two read locks, the node would deadlock.
+        let format = self.state.read().format();
+        let tasks_percent = self.state.read().remembered_tasks() * 100 / epoch_machine::TASKS_MAX;
+        let records_near_limit = record_room::near_limit(&self.state.read(), caller);
+        let expiring_tokens = expiring_tokens::summary(&self.state.read(), now_ms, caller);
+        // The evidence names a scope, which may be another tenant's.
+        let rollback =
+            self.rollback()
+                .map(|evidence| match self.state.read().may_operate(caller) {
+                    true => evidence,
+                    false => "an operator can see the evidence".to_owned(),
+                });
+        let mut status = v1::StatusResponse {
+            cluster_id: self.bootstrap.cluster_id.to_string(),
+            incarnation: self.bootstrap.incarnation.to_string(),
+            term: view.term,
+            leader: view.leader,
+            applied: view.applied,
+            nodes: self.nodes(&view),
+            node: self.id,
+            clock: Some(self.clock_status()),
+            rollback,
+            format: format.0.into(),
+            not_ready: unready.map(|why| why.to_string()),
+            forwards: unready.is_some_and(Unready::forwards).then_some(true),
+            expiring_tokens,
+            bundle: self.bundle_status(),
+            health: None,
+            history: self.history_status(),
+            half_removed: self.half_removed(),
+            records_near_limit,
+            tasks_percent: u32::try_from(tasks_percent)
+                .ok()
+                .filter(|percent| *percent > 0),
+        };
+        status.health = Some(health::assess(&status));
+        status
+    }
+
+    fn nodes(&self, view: &ClusterView) -> Vec<v1::Node> {
         let consensus = &self.consensus;
-        let view = consensus.view_now();
+        let keys = self.state.read().signing_keys();
         let keyless = self.voters_without_keys();
         let nodes = view.members.iter().map(|(id, member)| v1::Node {
             id: *id,
@@ -51,6 +96,12 @@ impl Node {
             keys_unwritable: consensus
                 .key_report(*id)
                 .is_some_and(|keys| keys.is_unwritable),
+            key_too_new: has_only_new_keys(&keys, *id).then_some(true),
+            disks: consensus
+                .disk_space(*id)
+                .into_iter()
+                .map(disk_space)
+                .collect(),
             version: consensus.version_of(*id),
             history_findings: consensus
                 .history_findings(*id)
@@ -58,41 +109,7 @@ impl Node {
                 .map(finding)
                 .collect(),
         });
-        // Release the state's lock before `readiness` takes it again: with an apply queued between
-        // two read locks, the node would deadlock.
-        let format = self.state.read().format();
-        let tasks_percent = self.state.read().remembered_tasks() * 100 / epoch_machine::TASKS_MAX;
-        let records_near_limit = record_room::near_limit(&self.state.read(), caller);
-        // The evidence names a scope, which may be another tenant's.
-        let rollback =
-            self.rollback()
-                .map(|evidence| match self.state.read().may_operate(caller) {
-                    true => evidence,
-                    false => "an operator can see the evidence".to_owned(),
-                });
-        let mut status = v1::StatusResponse {
-            cluster_id: self.bootstrap.cluster_id.to_string(),
-            incarnation: self.bootstrap.incarnation.to_string(),
-            term: view.term,
-            leader: view.leader,
-            applied: view.applied,
-            nodes: nodes.collect(),
-            node: self.id,
-            clock: Some(self.clock_status()),
-            rollback,
-            format: format.0.into(),
-            not_ready: self.readiness().err().map(|why| why.to_string()),
-            bundle: self.bundle_status(),
-            health: None,
-            history: self.history_status(),
-            half_removed: self.half_removed(),
-            records_near_limit,
-            tasks_percent: u32::try_from(tasks_percent)
-                .ok()
-                .filter(|percent| *percent > 0),
-        };
-        status.health = Some(health::assess(&status));
-        status
+        nodes.collect()
     }
 
     /// Voters and keys come from one state: a promotion endorses the key before the node votes.
@@ -146,11 +163,31 @@ impl Node {
         let now_s = self.now_ms() / 1_000;
         let state = self.state.read();
         let terms = state.bundle()?.bundle().terms();
+        let chain_percent = state.bundles_after(0).count() * 100 / BUNDLES_MAX;
         Some(v1::BundleStatus {
             left_s: terms.expires_at_s.saturating_sub(now_s),
             lifetime_s: terms.expires_at_s.saturating_sub(terms.issued_at_s),
             needs_root: !state.can_renew_bundle(),
+            chain_percent: u32::try_from(chain_percent)
+                .ok()
+                .filter(|percent| *percent > 0),
         })
+    }
+}
+
+fn has_only_new_keys(keys: &[SigningKeyInfo], node: NodeId) -> bool {
+    let has = |status| {
+        keys.iter()
+            .any(|key| key.node == node && key.status == status)
+    };
+    !has(KeyStatus::Signing) && (has(KeyStatus::Offered) || has(KeyStatus::Aging))
+}
+
+fn disk_space(reported: DiskSpace) -> v1::DiskSpace {
+    v1::DiskSpace {
+        disk: reported.disk,
+        free_bytes: reported.free_bytes,
+        wanted_bytes: reported.wanted_bytes,
     }
 }
 

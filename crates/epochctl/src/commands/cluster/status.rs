@@ -8,13 +8,26 @@ use epoch_proto::v1;
 use indicatif::BinaryBytes;
 
 use super::removal::Removal;
-use super::view::best_view;
+use super::view::{best_view, newer_view};
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, joined, or_dash, table};
 use crate::times;
 
 const SCREEN_COLUMNS: usize = 80;
+/// Of 24, one is left for the prompt.
+const SCREEN_ROWS: usize = 23;
+/// The facts that make room for findings, in this order. A fault in any of them is a finding itself.
+const DISPENSABLE_FACTS: [&str; 8] = [
+    "history since",
+    "history",
+    "round trips",
+    "flushes",
+    "others' clocks",
+    "versions",
+    "incarnation",
+    "cluster",
+];
 
 /// Shows one node's view. Fails if nothing is granted through that node.
 pub(crate) async fn status(cli: &Globals) -> CliResult {
@@ -22,9 +35,10 @@ pub(crate) async fn status(cli: &Globals) -> CliResult {
     if let Some(removal) = Removal::of(cli, &status).await {
         removal.correct(&mut status);
     }
-    // Older nodes send no verdict.
-    let health = status.health.take();
-    let health = health.unwrap_or_else(|| health::assess(&status));
+    let health = match status.health.take() {
+        Some(health) if health.tolerated_failures.is_some() => health,
+        _ => assess_older(cli, &mut status).await,
+    };
     status.health = Some(health.clone());
     cli.printer.result(&status, || text(&status, &health))?;
     let outage = health.findings.first();
@@ -39,16 +53,49 @@ pub(crate) async fn status(cli: &Globals) -> CliResult {
     Err(CliError::refused(reason, message).with_next_step(&outage.action))
 }
 
+/// Judges the status of an older node, which cannot tell who is behind. During an upgrade, a newer
+/// node can. Without one, the tolerated failures are unknown.
+async fn assess_older(cli: &Globals, status: &mut v1::StatusResponse) -> v1::Health {
+    let Some(newer) = newer_view(cli, status).await else {
+        return v1::Health {
+            tolerated_failures: None,
+            ..health::assess(status)
+        };
+    };
+    for seen in newer.nodes {
+        let Some(node) = status.nodes.iter_mut().find(|node| node.id == seen.id) else {
+            continue;
+        };
+        if health::state(node) == "up" {
+            node.state = seen.state;
+        }
+        node.disks = seen.disks;
+        node.key_missing = seen.key_missing;
+        node.key_too_new = seen.key_too_new;
+    }
+    if newer.not_ready.is_none() {
+        status.bundle = newer.bundle;
+        status.expiring_tokens = newer.expiring_tokens;
+    }
+    health::assess(status)
+}
+
 fn text(status: &v1::StatusResponse, health: &v1::Health) -> String {
     let verdict = health.verdict.to_uppercase();
     let mut lines = vec![format!("{verdict}: {}", health.summary)];
+    let indent = " ".repeat(verdict.len() + 2);
+    lines.extend(health::describe_tolerance(health).map(|tolerance| indent + &tolerance));
     for finding in &health.findings {
         lines.push(wrapped("  * ", &finding.problem));
         lines.push(wrapped("    to do: ", &finding.action));
     }
     let findings = lines.join("\n");
-    let facts = facts(status);
-    format!("{findings}\n\n{facts}\n\n{}", nodes(&status.nodes))
+    let nodes = nodes(&status.nodes);
+    let rows_of = |line: &str| line.len().div_ceil(SCREEN_COLUMNS);
+    let taken: usize = findings.lines().chain(nodes.lines()).map(rows_of).sum();
+    // An empty line comes before the facts, and another after them.
+    let facts = facts(status, SCREEN_ROWS.saturating_sub(taken + 2));
+    format!("{findings}\n\n{facts}\n\n{nodes}")
 }
 
 /// Breaks a text between words, and indents further lines as far as `lead`. A command in backticks
@@ -71,7 +118,7 @@ fn wrapped(lead: &str, text: &str) -> String {
     lead.to_owned() + &lines.join(&format!("\n{}", " ".repeat(lead.len())))
 }
 
-fn facts(status: &v1::StatusResponse) -> String {
+fn facts(status: &v1::StatusResponse, rows_max: usize) -> String {
     let leader = or_dash(&status.leader);
     let term = status.term;
     let node = status.node;
@@ -114,6 +161,11 @@ fn facts(status: &v1::StatusResponse) -> String {
             "history since",
             times::moment(history.since_ms, epoch_clock::unix_ms()),
         ));
+    }
+    for dispensable in DISPENSABLE_FACTS {
+        if rows.len() > rows_max {
+            rows.retain(|(name, _)| *name != dispensable);
+        }
     }
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
 }
@@ -179,12 +231,12 @@ mod tests {
                 applied,
                 ..v1::StatusResponse::default()
             };
-            assert_eq!(facts(&status).contains("upgrade"), advises);
+            assert_eq!(facts(&status, SCREEN_ROWS).contains("upgrade"), advises);
         }
     }
 
     #[test]
-    fn three_nodes_with_long_names_and_two_findings_fit_on_one_screen() {
+    fn three_nodes_with_long_names_and_four_findings_fit_on_one_screen() {
         let node = |id| {
             let address = |port| format!("epochd-{id}.epochd.default.svc:{port}");
             v1::Node {
@@ -200,6 +252,11 @@ mod tests {
         let status = v1::StatusResponse {
             leader: Some(1),
             applied: 9,
+            expiring_tokens: Some(v1::ExpiringTokens::default()),
+            bundle: Some(v1::BundleStatus {
+                chain_percent: Some(80),
+                ..v1::BundleStatus::default()
+            }),
             nodes: [1, 2, 3].map(node).into(),
             clock: Some(v1::Clock {
                 ahead_ms: 90_000,
@@ -209,8 +266,9 @@ mod tests {
         };
         let text = text(&status, &health::assess(&status));
         assert!(text.starts_with("DEGRADED: "), "{text}");
-        assert_eq!(text.matches("to do: ").count(), 2, "{text}");
-        assert!(text.contains("`epochctl member replace --help`"), "{text}");
+        assert_eq!(text.matches("to do: ").count(), 4, "{text}");
+        assert!(text.contains("`epochctl cluster form --replace`"), "{text}");
+        assert!(text.contains("tolerates no node failure"), "{text}");
         assert!(text.contains("svc:7600  :7610  :7620"), "{text}");
         let fits = text.lines().count() < 24 && text.lines().all(|line| line.len() <= 80);
         assert!(fits, "{text}");

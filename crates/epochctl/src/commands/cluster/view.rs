@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use epoch_client::{Client, Error};
 use epoch_proto::v1;
+use tokio::task::JoinSet;
 
 use crate::args::Globals;
 use crate::exit::CliResult;
@@ -39,6 +40,35 @@ pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
         status = view;
     }
     Ok(status)
+}
+
+/// The view of an endpoint that follows the same leader as `older`, and can tell who is behind.
+pub(super) async fn newer_view(
+    cli: &Globals,
+    older: &v1::StatusResponse,
+) -> Option<v1::StatusResponse> {
+    let leader = older.leader?;
+    let mut views = JoinSet::new();
+    for client in cli
+        .endpoints()
+        .filter_map(|endpoint| cli.connect([endpoint]).ok())
+    {
+        let asking = async move { without_retries(&client).await };
+        views.spawn(tokio::time::timeout(LEADER_ANSWERS_WITHIN, asking));
+    }
+    while let Some(view) = views.join_next().await {
+        if let Ok(Ok(Ok(view))) = view
+            && (&view.cluster_id, &view.incarnation) == (&older.cluster_id, &older.incarnation)
+            && view.leader == Some(leader)
+            && view
+                .health
+                .as_ref()
+                .is_some_and(|health| health.tolerated_failures.is_some())
+        {
+            return Some(view);
+        }
+    }
+    None
 }
 
 pub(super) async fn without_retries(client: &Client) -> Result<v1::StatusResponse, Error> {

@@ -1,0 +1,106 @@
+//! Decides whether a node is *caught up*: a quorum could rely on it without waiting. Readiness, the
+//! status, promotion and leader transfer all use this.
+//!
+//! Lag is measured in time, by rounds as in section 4.2.1 of Ongaro's thesis. A round's target is
+//! the leader's commit index at its start, and a node that gets there quickly is caught up. Counting
+//! entries would not do: twenty of them can be 20 MB, and a snapshot can take minutes.
+//!
+//! Invariant: a node is behind until it is shown to be caught up, after a start and after each time
+//! without a leader. Only the commit index in heartbeats is needed, which older leaders send too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use epoch_core::NodeId;
+
+use super::Protocol;
+use crate::timing::{
+    BEHIND_AFTER, CAUGHT_UP_COMMITS, CAUGHT_UP_WITHIN, LEADER_NAMED_FOR, OLD_COMMITS_ARRIVE_WITHIN,
+};
+use crate::types::{LeaderId, LogId};
+
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    /// The highest commit index, with the time of the last announcement.
+    latest: Option<Commit>,
+    /// Earlier announcements may have waited in a socket's buffer.
+    counts_from: Duration,
+    rounds: BTreeMap<NodeId, CatchUpRound>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Commit {
+    id: LogId,
+    announced: Duration,
+}
+
+#[derive(Debug)]
+struct CatchUpRound {
+    target: Commit,
+    is_caught_up: bool,
+}
+
+impl Protocol {
+    /// `leader`, which may be this node, announces its commit index.
+    pub(crate) fn on_commit(&mut self, leader: &LeaderId, committed: Option<LogId>) {
+        // Until a leader has committed an entry of its own, its commit index can be far too low.
+        let Some(id) = committed.filter(|id| id.leader_id == *leader) else {
+            return;
+        };
+        let announced = self.now.boot;
+        let earlier = self.catch_up.latest;
+        if earlier.is_some() && self.current_commit().is_none() {
+            self.catch_up.rounds.clear();
+            self.catch_up.counts_from = announced + OLD_COMMITS_ARRIVE_WITHIN;
+        }
+        // Heartbeats overtake large appends.
+        let id = earlier.map_or(id, |earlier| earlier.id.max(id));
+        self.catch_up.latest = Some(Commit { id, announced });
+    }
+
+    /// Judges this node by what it has `applied`, and its peers by what they have stored.
+    pub(crate) fn check_catch_up(&mut self, applied: Option<LogId>) {
+        let latest = self.current_commit();
+        let Some(latest) = latest.filter(|commit| commit.announced >= self.catch_up.counts_from)
+        else {
+            return;
+        };
+        let caught_up_within = CAUGHT_UP_WITHIN + self.commit_time() * CAUGHT_UP_COMMITS;
+        let behind_after = self.stretch(BEHIND_AFTER);
+        let peers = self
+            .peers
+            .iter()
+            .map(|(peer, status)| (*peer, status.last_log_id));
+        for (node, position) in peers.chain([(self.me, applied)]) {
+            let round = self.catch_up.rounds.entry(node).or_insert(CatchUpRound {
+                target: latest,
+                is_caught_up: false,
+            });
+            let taken = self.now.boot.saturating_sub(round.target.announced);
+            if position >= Some(round.target.id) {
+                round.is_caught_up |= taken <= caught_up_within || position >= Some(latest.id);
+                round.target = latest;
+            } else if taken > behind_after {
+                round.is_caught_up = false;
+            }
+        }
+    }
+
+    /// The result of the last check, while a leader keeps announcing its commit index.
+    pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
+        match self.peers.get(&node) {
+            Some(status) if status.quiet => false,
+            // The oldest nodes report neither flushes nor their log, and cannot be judged.
+            Some(status) if status.flush.is_none() => true,
+            _ => {
+                let round = self.catch_up.rounds.get(&node);
+                self.current_commit().is_some() && round.is_some_and(|round| round.is_caught_up)
+            }
+        }
+    }
+
+    fn current_commit(&self) -> Option<Commit> {
+        let latest = self.catch_up.latest;
+        latest.filter(|commit| self.since(commit.announced) < LEADER_NAMED_FOR)
+    }
+}

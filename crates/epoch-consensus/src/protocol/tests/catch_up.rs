@@ -1,0 +1,86 @@
+//! Whether a node is caught up.
+
+use std::ops::Range;
+
+use super::*;
+
+impl Protocol {
+    /// A heartbeat arrives after 100 ms. Returns whether this node is then caught up.
+    fn ticks(&mut self, committed: u64, applied: u64) -> bool {
+        self.wait(ms(100));
+        let committed = log_id(1, committed);
+        self.on_commit(&committed.leader_id, Some(committed));
+        self.check_catch_up(Some(log_id(1, applied)));
+        self.is_caught_up(self.me)
+    }
+
+    /// The changes of that, while one entry is committed in each tick and applied `lag` ticks later.
+    fn trails(&mut self, entries: Range<u64>, lag: u64) -> Vec<bool> {
+        let mut changes = Vec::from_iter(entries.map(|index| self.ticks(index, index - lag)));
+        changes.dedup();
+        changes
+    }
+}
+
+#[test]
+fn a_started_node_is_behind_while_it_lacks_one_entry() {
+    let mut node = voter(2);
+    assert!(!node.is_caught_up(2));
+    assert!((0..200).all(|_| !node.ticks(8, 7)));
+    assert!(node.ticks(8, 8));
+}
+
+#[test]
+fn under_load_a_lag_between_the_two_limits_changes_nothing() {
+    let mut node = voter(2);
+    assert_eq!(node.trails(100..200, 10), [false]);
+    assert_eq!(node.trails(200..300, 3), [false, true]);
+    assert_eq!(node.trails(300..400, 10), [true]);
+    assert_eq!(node.trails(400..500, 30), [true, false]);
+}
+
+#[test]
+fn a_slow_disk_may_trail_by_its_flushes() {
+    let mut node = voter(2);
+    let mut changes = Vec::from_iter((100..300).map(|index| {
+        node.flushes_in(ms(1_200));
+        node.ticks(index, index - 36)
+    }));
+    changes.dedup();
+    assert_eq!(changes, [false, true]);
+}
+
+#[test]
+fn after_a_pause_the_heartbeats_that_have_waited_prove_nothing() {
+    let mut node = voter(2);
+    assert!(node.ticks(8, 8));
+    node.wait(SECOND);
+    assert!(!node.is_caught_up(2));
+    assert!(!node.ticks(8, 8));
+    assert!((0..5).all(|_| !node.ticks(900, 8)));
+    assert!(!node.ticks(8, 8), "an overtaken append");
+    assert!(node.ticks(900, 900));
+}
+
+#[test]
+fn the_commit_index_of_a_leader_that_has_committed_nothing_is_no_target() {
+    let mut node = voter(2);
+    node.on_commit(&LeaderId::new(2, 3), Some(log_id(1, 8)));
+    node.check_catch_up(Some(log_id(1, 8)));
+    assert!(!node.is_caught_up(2));
+}
+
+#[test]
+fn an_older_peer_is_judged_by_its_log() {
+    let mut node = voter(2);
+    for (stored, is_quiet, is_caught_up) in [(7, false, false), (8, false, true), (8, true, false)]
+    {
+        node.gets_answer(3, |answer| {
+            answer.flush_us = Some(1);
+            answer.quiet = is_quiet;
+            answer.last_log_id = Some(encode(&log_id(1, stored)).unwrap());
+        });
+        node.ticks(8, 8);
+        assert_eq!(node.is_caught_up(3), is_caught_up, "{stored}");
+    }
+}

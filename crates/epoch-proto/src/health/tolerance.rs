@@ -1,0 +1,71 @@
+//! How many more voters may fail. A grant needs a majority that stores it, and a node that signs it.
+//!
+//! Invariant: only a cluster of one node is healthy although it tolerates no failure. A voter that
+//! does not count has a finding of its own, and this file has the findings for the other causes.
+
+use super::finding::finding;
+use super::nodes::{state, voters};
+use super::pace::FLUSH_HANGS_MS;
+use crate::v1::{Finding, Health, Node, StatusResponse};
+
+/// How many more voters may stop, whichever they are, in a cluster that grants now.
+pub(super) fn failures(status: &StatusResponse) -> u32 {
+    let majority = voters(status).count() / 2 + 1;
+    let working = || voters(status).filter(is_working);
+    let spare_voters = working().count().saturating_sub(majority);
+    let spare_signers = working().filter(has_usable_key).count().saturating_sub(1);
+    u32::try_from(spare_voters.min(spare_signers)).unwrap_or(u32::MAX)
+}
+
+fn is_working(node: &&Node) -> bool {
+    state(node) == "up" && node.flush_us < Some(FLUSH_HANGS_MS * 1_000)
+}
+
+fn has_usable_key(node: &&Node) -> bool {
+    !node.key_missing && !node.key_too_new()
+}
+
+/// Why the cluster would tolerate no failure even with all its voters up.
+pub(super) fn findings(status: &StatusResponse) -> Option<Finding> {
+    let signers = Vec::from_iter(voters(status).filter(has_usable_key));
+    match (voters(status).count(), signers.as_slice()) {
+        (2, _) => Some(two_voters(status)),
+        (3.., [signer]) => Some(finding(
+            "one_signer",
+            format!(
+                "only node {} has a key that signs certificates yet",
+                signer.id
+            ),
+            "keep it running until `epochctl key list` shows another key as signing, by default 10 \
+             minutes after that key was added",
+        )),
+        _ => None,
+    }
+}
+
+fn two_voters(status: &StatusResponse) -> Finding {
+    let by_hand = match status.nodes.iter().find(|node| node.role == "learner") {
+        Some(learner) => format!("promote {}", learner.id),
+        None => "add --help".to_owned(),
+    };
+    finding(
+        "two_voters",
+        "the cluster has only two voters, and needs both",
+        format!(
+            "add a third: `epochctl cluster form --replace` with all three nodes, or \
+             `epochctl member {by_hand}`"
+        ),
+    )
+}
+
+/// The tolerated failures for people. `None` if nothing is granted, or an older node has judged.
+#[must_use]
+pub fn describe_tolerance(health: &Health) -> Option<String> {
+    let failures = match health.tolerated_failures? {
+        _ if health.verdict == super::UNAVAILABLE => return None,
+        0 => "no node failure".to_owned(),
+        1 => "1 more node failure".to_owned(),
+        count => format!("{count} more node failures"),
+    };
+    Some(format!("the cluster tolerates {failures}"))
+}

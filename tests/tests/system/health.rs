@@ -1,0 +1,75 @@
+//! What "ready" and "healthy" mean, and the warnings that come ahead of an outage.
+
+mod readiness;
+mod rolling;
+mod warnings;
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_launcher::LocalCluster;
+use epoch_tests::binaries::binary;
+use epoch_tests::cluster::{Cluster, array};
+use epoch_tests::grants::JsonGrant;
+use epoch_tests::scale::{self, HoldPlan};
+use epoch_tests::wait;
+use serde_json::Value;
+
+/// The `epochd` of the last release.
+fn release() -> Result<PathBuf> {
+    let path = std::env::var_os("EPOCHD_RELEASE_BIN");
+    Ok(path.context("scripts/test sets EPOCHD_RELEASE_BIN")?.into())
+}
+
+/// Nodes that the last release has bootstrapped. They start with that release too.
+fn of_the_release(nodes: u16) -> Result<Cluster> {
+    Cluster::of(LocalCluster::init(&release()?, nodes, &[])?)
+}
+
+/// Stopped nodes on which the last release has granted. They start with this version.
+async fn upgraded(nodes: u16) -> Result<Cluster> {
+    let mut cluster = of_the_release(nodes)?.started().await?;
+    JsonGrant::acquire(&cluster.leader_client().await?, "old").await?;
+    cluster.kill_all()?;
+    cluster.epochd = binary("epochd")?;
+    Ok(cluster)
+}
+
+/// Writes random records in few, large log entries. Returns the index that covers them.
+async fn write_megabytes(cluster: &Cluster, megabytes: u64) -> Result<u64> {
+    let plan = HoldPlan {
+        sessions: 64,
+        scopes: megabytes * 250,
+        bytes: 32,
+        record_bytes: 4_000,
+        clients: 64,
+        prefix: "held".to_owned(),
+    };
+    scale::hold(&cluster.library_client()?, plan).await?;
+    cluster.applied(cluster.leader().await?).await
+}
+
+/// Waits until `epochctl status` exits with 0, and has exactly these findings and tolerated failures.
+/// Returns the status.
+async fn status_becomes(cluster: &Cluster, kinds: &[&str], tolerated: u64) -> Result<Value> {
+    let verdict = if kinds.is_empty() {
+        "healthy"
+    } else {
+        "degraded"
+    };
+    wait::until(&format!("the findings are {kinds:?}"), async || {
+        let printed = cluster.epochctl_ok(&["status", "-o", "json"]).await?;
+        let status: Value = serde_json::from_str(&printed)?;
+        let health = &status["health"];
+        let found = array(health, "findings")?
+            .iter()
+            .map(|finding| &finding["kind"]);
+        ensure!(Vec::from_iter(found) == kinds, "{health}");
+        ensure!(
+            health["verdict"] == verdict && health["tolerated_failures"] == tolerated,
+            "{health}"
+        );
+        Ok(status)
+    })
+    .await
+}

@@ -1,0 +1,173 @@
+//! Disks, tokens and the chain of trust bundles are reported before they run out.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_tests::cluster::{Cluster, array, text};
+use epoch_tests::shell::Shell;
+use epoch_tests::{eventually, token_hash, wait};
+use serde_json::json;
+
+use super::{status_becomes, upgraded};
+
+/// Gives a node small disks of its own for its data (`$1`) and its backups (`$2`), and runs it.
+const ON_SMALL_DISKS: &str = r#"set -e
+cp -a "$1" "$1.copy" && mkdir "$2"
+mount -t tmpfs -o size=512m data "$1"
+mount -t tmpfs -o size=10m backups "$2"
+cp -a "$1.copy/." "$1"
+shift 2 && exec "$@""#;
+
+async fn fill_disks(mut cluster: Cluster) -> Result<()> {
+    let data = cluster.folder(3).display().to_string();
+    let backups = format!("{data}.backups");
+    cluster.start_node(1)?;
+    cluster.start_node(2)?;
+    cluster.all_ready().await?;
+    let unshare = [
+        "unshare",
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-c",
+        ON_SMALL_DISKS,
+        "sh",
+        &data,
+        &backups,
+    ];
+    cluster.launcher = unshare.map(Into::into).into();
+    cluster.set_environment(3, "EPOCHD_BACKUP_DIR", &backups)?;
+    cluster.start_all().await?;
+    status_becomes(&cluster, &[], 1).await?;
+    for (disk, folder, kind) in [
+        ("backup", backups, "backup_disk_nearly_full"),
+        ("data", data, "disk_nearly_full"),
+    ] {
+        let label = format!("disk=\"{disk}\"");
+        let bytes = async |name| cluster.labelled_metric(3, name, &[&label]).await;
+        let wanted = bytes("epochd_disk_wanted_bytes").await?;
+        let spare = bytes("epochd_disk_free_bytes").await? - wanted;
+        let filler = format!("/proc/{}/root{folder}/filler", cluster.pid(3)?);
+        fs::write(&filler, vec![0; usize::try_from(spare + wanted / 10)?])?;
+        let status = status_becomes(&cluster, &[kind], 1).await?;
+        ensure!(text(&status["health"]["findings"][0], "problem")?.contains("node 3"));
+        ensure!(bytes("epochd_disk_free_bytes").await? < wanted);
+        fs::remove_file(filler)?;
+        status_becomes(&cluster, &[], 1).await?;
+    }
+    cluster.unharmed()
+}
+
+async fn age_a_token(mut cluster: Cluster) -> Result<()> {
+    cluster.make_bendable()?;
+    cluster.start_all().await?;
+    let client = cluster.client(1)?.clone();
+    let add = async |principal: &str, label: &str, ttl: &str| {
+        let token =
+            json!({"principal": principal, "label": label, "hash": token_hash(label), "ttl": ttl});
+        client.post("/v1/tokens/add", &token).await?.ok()
+    };
+    add("worker", "first", "10h").await?;
+    add("ops", "ops", "100h").await?;
+    add("tenant", "tenant", "100h").await?;
+    status_becomes(&cluster, &[], 0).await?;
+
+    cluster.bend(1, 9 * 3_600_000)?;
+    let status = status_becomes(&cluster, &["token_expiring"], 0).await?;
+    let problem = text(&status["health"]["findings"][0], "problem")?;
+    ensure!(
+        problem.starts_with("the token first of worker expires in"),
+        "{problem}"
+    );
+    assert_eq!(cluster.metric(1, "epochd_tokens_expiring").await?, 1);
+    add("worker", "second", "10h").await?;
+    status_becomes(&cluster, &[], 0).await?;
+
+    let file = cluster.path().join("ops.token").display().to_string();
+    fs::write(&file, "ops")?;
+    for (principal, verbs) in [("ops", "operate"), ("tenant", "read")] {
+        let grant = [
+            "--token-file",
+            &file,
+            "permission",
+            "grant",
+            principal,
+            "--all",
+            "--verbs",
+            verbs,
+        ];
+        cluster.epochctl_ok(&grant).await?;
+    }
+    cluster.bend(1, 18 * 3_600_000)?;
+    let seen_by = async |token| client.with_token(Some(token)).cluster().await;
+    eventually!(seen_by("ops").await?["expiring_tokens"]["label"] == "second");
+    let status = seen_by("tenant").await?.to_string();
+    ensure!(
+        status.contains("token_expiring") && !status.contains("worker"),
+        "{status}"
+    );
+    cluster.unharmed()
+}
+
+/// Stops at one per cent, because a bundle takes a quarter of a second. A unit test has the threshold.
+async fn lengthen_the_chain(cluster: Cluster) -> Result<()> {
+    let mut shell = Shell::start(cluster).await?;
+    let client = shell.http()?;
+    let chain_percent =
+        async || anyhow::Ok(client.cluster().await?["bundle"]["chain_percent"].as_u64());
+    let keys = async || array(&client.get("/v1/keys", &[]).await?.ok()?, "keys").cloned();
+    for _ in 0..6 {
+        client.post("/v1/keys/rotate", &json!({})).await?.ok()?;
+        let added = wait::until("a new key is in the bundle", async || {
+            keys()
+                .await?
+                .into_iter()
+                .find(|key| key["state"] == "aging")
+                .context("none")
+        });
+        let retire = json!({"kid": added.await?["kid"]});
+        client.post("/v1/keys/retire", &retire).await?.ok()?;
+        eventually!(keys().await?.len() == 1);
+    }
+    assert_eq!(chain_percent().await?, Some(1));
+    let metrics = shell
+        .cluster
+        .admin(1)?
+        .get("/metrics", &[])
+        .await?
+        .ok_text()?;
+    ensure!(metrics.contains("epochd_bundle_chain_full_ratio{node=\"1\"} 0.01\n"));
+
+    fs::write(
+        shell.cluster.path().join("chain.json"),
+        shell.table("key bundle").await?,
+    )?;
+    let next = shell
+        .table("key sign chain.json --root root-key.json")
+        .await?;
+    shell.table(["key", "submit", next.trim()]).await?;
+    assert_eq!(chain_percent().await?, None);
+    shell.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_names_a_peer_whose_disk_is_nearly_full() -> Result<()> {
+    fill_disks(Cluster::init()?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expiring_token_is_reported_until_it_has_a_successor() -> Result<()> {
+    age_a_token(Cluster::init_nodes(1, &[])?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_chain_of_bundles_fills_until_the_root_key_restarts_it() -> Result<()> {
+    lengthen_the_chain(Cluster::init_nodes(1, &[])?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_warning_works_on_the_folders_of_the_release() -> Result<()> {
+    fill_disks(upgraded(3).await?).await?;
+    age_a_token(upgraded(1).await?).await?;
+    lengthen_the_chain(upgraded(1).await?).await
+}
