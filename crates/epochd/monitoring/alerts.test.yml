@@ -80,6 +80,50 @@ tests:
         expr: *firing
         exp_samples: [{ labels: '{alertname="EpochdBackupTooOld",node="2"}', value: 1 }]
 
+  - name: a replacement and a cluster of one node fire nothing, and a half-done replacement does
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x40 }
+      - { series: 'epochd_waiting{job="epochd",instance="a"}', values: 1x3 stale _x15 1x20 }
+      - { series: 'epochd_is_leader{job="epochd",node="1"}', values: 1x40 }
+      - { series: 'epochd_voters{job="epochd",node="1"}', values: 3x20 2x20 }
+      - { series: 'epochd_tolerated_failures{job="epochd",node="1"}', values: 0x8 1x11 0x20 }
+      - { series: 'epochd_is_leader{job="epochd-single",node="9"}', values: 1x40 }
+      - { series: 'epochd_voters{job="epochd-single",node="9"}', values: 1x40 }
+      - { series: 'epochd_tolerated_failures{job="epochd-single",node="9"}', values: 0x40 }
+    promql_expr_test:
+      - { eval_time: 3m, expr: *firing, exp_samples: [] }
+      - { eval_time: 8m, expr: *firing, exp_samples: [] }
+      - { eval_time: 20m, expr: *firing, exp_samples: [] }
+      - eval_time: 35m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochdNoFailureTolerated",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdNodeWaiting"}', value: 1 }
+
+  - name: disks, tokens and bundles fire before they run out
+    interval: 5m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x48 }
+      - { series: 'epochd_disk_free_bytes{job="epochd",node="1",disk="data"}', values: 2000x12 1999x36 }
+      - { series: 'epochd_disk_wanted_bytes{job="epochd",node="1",disk="data"}', values: 2000x48 }
+      - { series: 'epochd_disk_free_bytes{job="epochd",node="2",disk="backup"}', values: 9000x12 9000-100x36 }
+      - { series: 'epochd_disk_wanted_bytes{job="epochd",node="2",disk="backup"}', values: 2000x48 }
+      - { series: 'epochd_disk_free_bytes{job="epochd",node="3",disk="data"}', values: 9000-1x48 }
+      - { series: 'epochd_disk_wanted_bytes{job="epochd",node="3",disk="data"}', values: 2000x48 }
+      - { series: 'epochd_tokens_expiring{job="epochd",node="1"}', values: 0x12 2x36 }
+      - { series: 'epochd_bundle_chain_full_ratio{job="epochd",node="1"}', values: 0.74x12 0.75x36 }
+      - { series: 'epochd_bundle_needs_root{job="epochd-single",node="9"}', values: 0x12 1x36 }
+    promql_expr_test:
+      - { eval_time: 1h, expr: *firing, exp_samples: [] }
+      - eval_time: 4h
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochdDiskNearlyFull",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdDiskFillingUp",node="2"}', value: 1 }
+          - { labels: '{alertname="EpochdTokenExpiring"}', value: 1 }
+          - { labels: '{alertname="EpochdBundleNeedsRoot"}', value: 2 }
+
   - name: every other rule is silent for 20 minutes, and fires when its fault lasts
     interval: 1m
     input_series:

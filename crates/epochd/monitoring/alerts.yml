@@ -52,7 +52,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
-          description: "Start the node. If its host is gone, replace it."
+          description: "Start the node. If its host is gone, replace it with epochctl cluster form --replace."
           runbook: runbook.md#one-node-is-lost
 
       - alert: EpochdVoterUnreachable
@@ -65,14 +65,35 @@ groups:
           description: "Run epochctl status: it names the others. Stop no further node."
           runbook: runbook.md#one-node-is-lost
 
+      # A rolling restart or a replacement is over sooner. A cluster of one node never tolerates a failure.
+      - alert: EpochdNoFailureTolerated
+        expr: epochd_tolerated_failures == 0 and epochd_voters > 1 and epochd_is_leader == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One more node failure can stop the grants of {{ $labels.job }}."
+          description: "Stop no node. Run epochctl status: it says what to do."
+          runbook: runbook.md#no-failure-is-tolerated
+
+      - alert: EpochdNodeWaiting
+        expr: epochd_waiting == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has an empty data folder, and belongs to no cluster."
+          description: "If it is new, run epochctl cluster form. If it was a member, mount its disk, or add --replace."
+          runbook: runbook.md#one-node-is-lost
+
       - alert: EpochdNodeNotReady
         expr: epochd_ready == 0 and on (job) max by (job) (epochd_ready) == 1
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "Acquires fail through node {{ $labels.node }}, but not through all."
-          description: "Open that node's page /ui: it names the cause."
+          summary: "Node {{ $labels.node }} is behind, is a learner, or fails acquires."
+          description: "Get its /readyz: the answer names the cause."
           runbook: runbook.md#look-first
 
       - alert: EpochdFrequentElections
@@ -114,13 +135,33 @@ groups:
           description: "Check the nodes' disks, CPU and round trips."
           runbook: runbook.md#look-first
 
+      - alert: EpochdDiskNearlyFull
+        expr: epochd_disk_free_bytes < epochd_disk_wanted_bytes
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.disk }} disk of node {{ $labels.node }} has only {{ $value | humanize1024 }}B free."
+          description: "Free some space, or enlarge the disk. A node exits when its data disk is full."
+          runbook: runbook.md#a-disk-fills-up
+
+      - alert: EpochdDiskFillingUp
+        expr: predict_linear(epochd_disk_free_bytes[6h], 86400) < 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "At this rate, the {{ $labels.disk }} disk of node {{ $labels.node }} is full within a day."
+          description: "Find what grows, or enlarge the disk."
+          runbook: runbook.md#a-disk-fills-up
+
       - alert: EpochdDiskLost
         expr: epochd_disk_lost == 1
         labels:
           severity: critical
         annotations:
           summary: "The disk of node {{ $labels.node }} was wiped or rolled back."
-          description: "Replace the node."
+          description: "Start it on an empty folder, and run epochctl cluster form --replace."
           runbook: runbook.md#one-node-is-lost
 
       - alert: EpochdRolledBack
@@ -170,6 +211,26 @@ groups:
           summary: "The trust bundle of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
           description: "Run epochctl status. Once the bundle has expired, resources refuse every certificate."
           runbook: runbook.md#look-first
+
+      - alert: EpochdBundleNeedsRoot
+        expr: max by (job) (epochd_bundle_chain_full_ratio) >= 0.75 or max by (job) (epochd_bundle_needs_root) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The trust bundles of {{ $labels.job }} need the signature of the root key."
+          description: "Sign the next bundle with epochctl key sign, or renewals will stop."
+          runbook: runbook.md#the-root-key-must-sign
+
+      - alert: EpochdTokenExpiring
+        expr: max by (job) (epochd_tokens_expiring) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} bearer tokens of {{ $labels.job }} expire soon."
+          description: "Run epochctl status: it names the first. Add its successor, or remove it."
+          runbook: runbook.md#a-token-expires
 
       - alert: EpochdTlsCertificateExpiring
         expr: epochd_tls_certificate_left_seconds < clamp_max(epochd_tls_certificate_lifetime_seconds / 5, 30 * 86400) > 0
