@@ -31,6 +31,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ServerConfig, version};
 
 pub use client::{ClientIdentity, ClientTls};
+pub use connector::look_up_peers;
 pub use files::TlsError;
 pub use files::TlsFiles;
 pub use listener::{ListenerTls, incoming};

@@ -84,6 +84,7 @@ impl Server {
             node.consensus.view_loaded().await;
             // Sockets that were bound beforehand are of a new cluster, and would not answer yet.
             if bound.is_empty() {
+                tls::look_up_peers(node.consensus.other_members().into_values()).await;
                 node.consensus.ask_for_addresses().await;
             }
             let mut plan = plan_for(&node.consensus.take_own_addresses());

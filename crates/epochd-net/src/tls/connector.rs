@@ -6,9 +6,10 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
-use epoch_consensus::{Attempts, Dialer};
+use epoch_consensus::{Attempts, Dialer, Member};
 use epoch_core::NodeId;
 use epoch_resolver::Resolver;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -63,6 +64,14 @@ impl PeerConnector {
         let stream = timeout(HANDSHAKE_WITHIN, connector.connect(name, stream)).await??;
         Ok(TokioIo::new(Coalescing::new(stream)))
     }
+}
+
+/// Waits until one peer's name is resolved, or all lookups have failed. A call's time-out is too
+/// short for the first lookup, if a name server is silent.
+pub async fn look_up_peers(peers: impl Iterator<Item = Member>) {
+    let lookups = peers.map(|peer| RESOLVER.resolve(&peer.addresses.peer));
+    let mut lookups: FuturesUnordered<_> = lookups.collect();
+    while let Some(Err(_unresolved)) = lookups.next().await {}
 }
 
 /// Tries each of a host's addresses in turn.

@@ -18,7 +18,7 @@ fi
 create spread "${NODES[@]}"
 for id in 1 2 3; do serve "${NODES[id - 1]}" spread $id "${TLS[@]}"; done
 for id in 1 2 3; do
-    await curl -fsS --cacert cert.pem "https://${NODES[id - 1]}:762$id/readyz"
+    await curl -fsS --cacert cert.pem "https://${NODES[id - 1]}:762$id/metrics"
     ctl --ca cert.pem --endpoints "${NODES[id - 1]}:760$id" run "job$id" --holder a --ttl 1m -- true
 done
 [[ ! -d /proc/sys/net/ipv6 ]] || (on node-a curl -fsS --cacert cert.pem --connect-to '::[::1]:' https://node-a:7601/livez)

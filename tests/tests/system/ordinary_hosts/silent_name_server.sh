@@ -61,6 +61,21 @@ done
 touch 'done'
 for worker in "${workers[@]}"; do wait "$worker"; done
 
+step "a stopped node learns its new address at its start"
+kill "${pids[3]}"
+wait "${pids[3]}"
+ctl member update 3 node-c:7603,node-c:7613,node-c:7629 &>update.log
+serve node-c cluster 3 "${TLS[@]}"
+await curl -fsS --cacert cert.pem https://node-c:7629/metrics
+stop_nodes
+
+step "waiting nodes are formed"
+unset EPOCHCTL_CA
+ticket=$(ctl cluster ticket --keys keys)
+mkdir -p formed/node{1,2,3}
+for id in 1 2 3; do serve "${NODES[id - 1]}" formed $id --ticket "$ticket"; done
+ctl cluster form --keys keys "${NODES[@]}" &>form.log
+
 step "if no name server answers, the error says so"
 printf '%s\n' 'nameserver 192.0.2.53' 'options timeout:7' >resolv.conf
 refused 'no name server answered' ctl status --deadline 1s
