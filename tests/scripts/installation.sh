@@ -9,7 +9,7 @@ source "$checkout/crates/epochd/packaging/toolchain.sh"
 
 # The oldest commit whose data an upgrade must keep.
 OLD_COMMIT=efe258c
-PARTS=(archive debian container kubernetes manifests identity)
+PARTS=(archive debian hosts container kubernetes manifests identity)
 
 IFS=', ' read -ra parts <<<"${EPOCHD_PARTS:-${PARTS[*]}}"
 for part in "${parts[@]}"; do
@@ -18,9 +18,10 @@ done
 ((EUID == 0)) || fail "it boots a container and creates network namespaces: run it as root"
 makes_packages() { [[ ${parts[*]} != identity ]]; }
 upgrades() { is_among debian "${parts[@]}" || is_among manifests "${parts[@]}"; }
+boots_debian() { is_among debian "${parts[@]}" || is_among hosts "${parts[@]}"; }
 need iproute2 jq openssl
 ! makes_packages || need curl runc
-! is_among debian "${parts[@]}" || need debootstrap systemd-container
+! boots_debian || need debootstrap systemd-container
 
 if upgrades; then
     export_commit $OLD_COMMIT
@@ -72,6 +73,12 @@ isolated() {
     )
 }
 
+# A minimal Debian with the packages $1, in root/.
+clean_system() {
+    unshare --mount debootstrap --variant=minbase --include="$1" bookworm root >debootstrap.log ||
+        fail "debootstrap failed: $(tail -n 5 debootstrap.log)"
+}
+
 # The old and the new package of these formats, in old/ and new/.
 package_both() {
     "$checkout/scripts/package" --binaries "$old_binaries" --version "0.0.0-$OLD_COMMIT" --out old "$@"
@@ -85,8 +92,11 @@ for part in "${parts[@]}"; do
     archive) "$checkout/scripts/package" --binaries "$binaries" --out . archive ;;
     debian)
         package_both deb
-        unshare --mount debootstrap --variant=minbase --include=systemd-sysv bookworm root >debootstrap.log ||
-            fail "debootstrap failed: $(tail -n 5 debootstrap.log)"
+        clean_system systemd-sysv
+        ;;
+    hosts)
+        "$checkout/scripts/package" --binaries "$binaries" --out new deb
+        clean_system systemd-sysv,openssh-server,python3-apt,ansible-core
         ;;
     container | kubernetes) "$checkout/scripts/package" --binaries "$binaries" --out new image chart ;;
     manifests) package_both image chart ;;

@@ -12,7 +12,7 @@
 //! | `fatal.rs` | Ending the process when continuing would break a promise. |
 //! | `platform.rs`, `platform/` | What differs between Linux and macOS; noticing a virtual machine's rollback. |
 //! | `drills.rs` | Hidden switches for a wrong clock and a slow disk. |
-//! | `../docs/`, `../monitoring/`, `../packaging/` | The manual; the dashboard and alert rules; the Debian package's files, the Helm chart and the Compose file. |
+//! | `../docs/`, `../monitoring/`, `../packaging/` | The manual; the dashboard and alert rules; the Debian package's files, the Ansible play, the Helm chart and the Compose file. |
 //!
 //! The rest of the program is in these crates. Each imports only those further down. A log filter
 //! matches by prefix, so `epochd=debug` covers them all.
