@@ -21,6 +21,7 @@ use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
+use tonic::transport::Channel;
 
 use crate::peers::network::{Traffic, connect};
 use crate::timing::{SEARCH_INTERVAL, SEARCH_WITHIN};
@@ -30,12 +31,13 @@ impl Consensus {
     /// Asks the peers whether addresses have changed while this node was down. Returns at the first
     /// answer, or once one ping to each has failed.
     pub async fn ask_for_addresses(&self) {
-        let members = self.other_members();
         let mut asking = FuturesUnordered::new();
-        for (peer, member) in &members {
-            asking.push(self.request_status(*peer, &member.addresses.peer));
+        for (peer, member) in self.other_members() {
+            if let Ok(channel) = self.channel(peer, &member.addresses.peer, Traffic::Peer) {
+                asking.push(self.exchange_news(peer, channel));
+            }
         }
-        while asking.next().await.is_some() && !self.peers.directory.lock().has_news() {}
+        while asking.next().await == Some(false) {}
     }
 
     /// The addresses that this process is to listen on. The first call fixes them.
@@ -117,13 +119,21 @@ impl Consensus {
         let Ok(channel) = connect(dialer, peer, address, Traffic::Peer, Attempts::default()) else {
             return;
         };
-        let mut client = PeerServiceClient::new(channel);
-        let ping = Box::pin(client.ping(self.ping_request(peer, None)));
-        if let Ok(Ok(answer)) = timeout(SEARCH_WITHIN, ping).await {
-            self.record_address_news(peer, answer.get_ref().addresses.as_ref());
+        if self.exchange_news(peer, channel).await {
             self.peers.directory.lock().on_found(peer, address);
             let node = self.identity.me;
             tracing::info!(node, peer, address, "a peer answers at another address");
         }
+    }
+
+    /// Returns whether the peer has answered. Unlike a regular ping, this outlasts a slow connect.
+    async fn exchange_news(&self, peer: NodeId, channel: Channel) -> bool {
+        let mut client = PeerServiceClient::new(channel);
+        let ping = Box::pin(client.ping(self.ping_request(peer, None)));
+        let Ok(Ok(answer)) = timeout(SEARCH_WITHIN, ping).await else {
+            return false;
+        };
+        self.record_address_news(peer, answer.get_ref().addresses.as_ref());
+        true
     }
 }

@@ -298,8 +298,8 @@ const _: () = assert!(
 pub(crate) const UPKEEP_INTERVAL: Duration = ms(1_000);
 /// How often a peer is sought at its other addresses, and changes of addresses are stored.
 pub(crate) const SEARCH_INTERVAL: Duration = ms(200);
-/// How long one such attempt may take. Each silent name server costs 5 s.
-pub(crate) const SEARCH_WITHIN: Duration = ms(30_000);
+/// How long one such attempt may take. Each of two silent name servers costs 5 s.
+pub(crate) const SEARCH_WITHIN: Duration = ms(13_000);
 
 /// How often changes to `peers.json` are written. What a crash forgets matters only if a peer's
 /// disk is rolled back within the same second.

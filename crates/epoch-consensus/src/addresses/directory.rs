@@ -100,10 +100,6 @@ impl Directory {
         self.reached.insert(peer, address.to_owned());
     }
 
-    pub(super) fn has_news(&self) -> bool {
-        !self.news.is_empty()
-    }
-
     pub(super) fn is_older(&self, peer: NodeId) -> bool {
         self.news.get(&peer).is_some_and(Option::is_none)
     }

@@ -26,6 +26,7 @@ first=$(incarnation)
 stop 1
 
 step "grows to three hosts with TLS and permissions"
+debian_hosts_file workstation >workstation.hosts
 terminal=workstation
 "$EPOCHD_BIN" move --data-dir data/node1 --node 1=node-a
 ctl cluster ticket --keys keys --out ticket
