@@ -107,8 +107,7 @@ impl Api {
         }
         let doubts = doubts.iter().map(|(id, why)| format!("node {id} {why}"));
         let why = format!(
-            "a wrong address for node {node} could cost the quorum, because {}. Mend that first: \
-             see epochctl status",
+            "a wrong address for node {node} could cost the quorum, because {}",
             Vec::from_iter(doubts).join(" and ")
         );
         Err(ApiError::new(Reason::NotReady, why))
