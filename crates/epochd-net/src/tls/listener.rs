@@ -114,6 +114,8 @@ impl<T: ListenerTls> Acceptor<T> {
             while handshakes.try_join_next().is_some() {}
             let acceptor = self.clone();
             let from = stream.peer_addr().ok();
+            // A socket for both families reports an IPv4 caller as ::ffff:a.b.c.d.
+            let from = from.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port()));
             let (guard, evicted) = self.connections.open(socket);
             if evicted == Some(Evicted::OverQuota) {
                 let why = "no room: too many connections of known callers are open; raise the limit \
