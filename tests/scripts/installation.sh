@@ -96,7 +96,11 @@ for part in "${parts[@]}"; do
         ;;
     hosts)
         "$checkout/scripts/package" --binaries "$binaries" --out new deb
-        clean_system systemd-sysv,openssh-server,python3-apt,ansible-core
+        clean_system systemd-sysv,openssh-server,python3-apt
+        # debootstrap cannot resolve Ansible's virtual dependencies.
+        DEBIAN_FRONTEND=noninteractive chroot root sh -ec \
+            'apt-get update; apt-get install -y --no-install-recommends ansible-core' &>ansible.log ||
+            fail "Ansible was not installed: $(tail -n 5 ansible.log)"
         ;;
     container | kubernetes) "$checkout/scripts/package" --binaries "$binaries" --out new image chart ;;
     manifests) package_both image chart ;;
