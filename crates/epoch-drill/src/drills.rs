@@ -13,6 +13,7 @@ mod restart_command;
 mod rollbacks;
 mod stuck_attempt;
 mod stuck_leader;
+mod wiped_disks;
 
 use std::time::Duration;
 
@@ -123,6 +124,8 @@ pub const DRILLS: &[Drill] = &[
         "Stops and starts each node in turn"),
     own!("member-replaced", QuickKeys, maintenance::member_replaced,
         "Replaces a dead leader by a new node"),
+    own!("wiped-disks", Ticket, wiped_disks::run,
+        "Wipes two disks in turn, replaces each in place"),
     own!("key-rotated", QuickKeys, maintenance::key_rotated,
         "Rotates all signing keys, kills the leader"),
     Drill { voters_min: 2, ..anywhere!("leader-transfer", maintenance::leader_transfer,

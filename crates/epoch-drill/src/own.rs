@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::{Endpoint, v1};
+use epoch_forming::KeyStore;
 use epoch_lab::{Event, NodeState};
 use epoch_launcher::proxy::Proxies;
 use epoch_launcher::{LocalCluster, wait};
@@ -33,6 +34,8 @@ pub(crate) enum Setup {
     FrequentSnapshots,
     /// New signing keys are used after two seconds, as are those of new nodes.
     QuickKeys,
+    /// As `QuickKeys`, and the nodes have a ticket: one with an empty folder waits.
+    Ticket,
 }
 
 pub(crate) struct OwnCluster {
@@ -77,7 +80,11 @@ fn state_of(status: &Result<v1::StatusResponse>) -> NodeState {
 async fn observe(node: u64, channel: Channel, log: Recorder) {
     let mut last = None;
     loop {
-        let state = state_of(&status(channel.clone()).await);
+        let state = match status(channel.clone()).await {
+            // Its successor has taken the address.
+            Ok(status) if status.node != node => NodeState::Silent,
+            status => state_of(&status),
+        };
         if last.replace(state) != Some(state) {
             log.record(Event::Node { node, state });
         }
@@ -85,11 +92,27 @@ async fn observe(node: u64, channel: Channel, log: Recorder) {
     }
 }
 
+/// Makes the cluster's folder its key store, and gives each node the ticket.
+async fn give_ticket(local: &mut LocalCluster) -> Result<()> {
+    let (ticket, _is_new) = KeyStore::Folder(local.path().to_owned())
+        .make_ticket()
+        .await?;
+    local.arguments.push("--allow-plaintext".to_owned());
+    for id in local.ids() {
+        local.set_environment(id, "EPOCHD_TICKET", ticket.to_text())?;
+        // A waiting node would listen on the default ports of all interfaces.
+        for (listener, address) in ["CLIENT", "PEER", "ADMIN"].iter().zip(local.addresses(id)?) {
+            local.set_environment(id, &format!("EPOCHD_{listener}_LISTEN"), address)?;
+        }
+    }
+    Ok(())
+}
+
 impl OwnCluster {
     /// Starts three nodes, and waits until they are ready.
     pub(crate) async fn start(epochd: &Path, setup: Setup, log: Recorder) -> Result<Self> {
         let init: &[&str] = match setup {
-            Setup::QuickKeys => &["--key-max-age", "2s", "--bundle-lifetime", "1h"],
+            Setup::QuickKeys | Setup::Ticket => &["--key-max-age", "2s", "--bundle-lifetime", "1h"],
             _ => &[],
         };
         let mut local = LocalCluster::init(epochd, 3, init)?;
@@ -98,6 +121,9 @@ impl OwnCluster {
             local
                 .arguments
                 .push("--snapshot-log-bytes=65536".to_owned());
+        }
+        if setup == Setup::Ticket {
+            give_ticket(&mut local).await?;
         }
         let proxies = match setup {
             Setup::Proxied => Proxies::install_between(&mut local)?,

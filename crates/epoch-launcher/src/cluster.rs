@@ -35,6 +35,8 @@ pub struct LocalCluster {
 #[derive(Debug)]
 struct LocalNode {
     id: u64,
+    /// The id in the names of its folder and log. A node that was replaced in place keeps those.
+    first_id: u64,
     addresses: [String; 3],
     environment: Vec<(String, OsString)>,
     process: Option<Child>,
@@ -65,6 +67,7 @@ impl LocalCluster {
 
     /// A node's data folder.
     pub fn folder(&self, id: u64) -> PathBuf {
+        let id = self.node(id).map_or(id, |node| node.first_id);
         self.path().join(format!("node{id}"))
     }
 

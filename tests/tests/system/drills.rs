@@ -96,6 +96,7 @@ drills! {
     old_backup_twice,
     rolling_restart,
     member_replaced,
+    wiped_disks,
     key_rotated,
     leader_transfer,
     late_writer_sqlite,

@@ -107,10 +107,17 @@ impl LocalCluster {
     pub fn add_node(&mut self, id: u64, addresses: [String; 3]) {
         self.nodes.push(LocalNode {
             id,
+            first_id: id,
             addresses,
             environment: Vec::new(),
             process: None,
         });
+    }
+
+    /// Records that the process and the folder of node `old` are now those of node `new`.
+    pub fn renumber(&mut self, old: u64, new: u64) -> Result<()> {
+        self.node_mut(old)?.id = new;
+        Ok(())
     }
 
     /// Stops a removed member, and drops it from this cluster.
