@@ -25,6 +25,8 @@ use serde::{Deserialize, Serialize};
 pub use self::join_token::JoinToken;
 
 const FILE_NAME: &str = "seed.json";
+/// The subfolder with the keys of a node that has no bootstrap file yet.
+pub const WAITING: &str = "waiting";
 const FILE_BYTES_MAX: usize = 64 << 10;
 const FORMAT: u32 = 2;
 /// The label of the first operator's token.
@@ -213,6 +215,10 @@ impl BootstrapFile {
             Err(_) if epoch_consensus::offline::has_been_served(folder) => bail!(
                 "{dir} has been a node's folder, but its {FILE_NAME} is gone: put it back, {REPAIR}. \
                  If more is gone, replace the node. {HOW_TO_REPLACE}"
+            ),
+            Err(_) if folder.join(WAITING).is_dir() => bail!(
+                "{dir} has no {FILE_NAME} yet: its node waits to become a member. Start it with the \
+                 ticket, and run `epochctl cluster form`, with --replace if it takes a member's place"
             ),
             Err(_) => bail!(
                 "{dir} has no {FILE_NAME}: it is not a node's data folder. Check the path, and that \

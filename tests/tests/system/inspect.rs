@@ -63,6 +63,9 @@ async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -
     init.exits(1, &["has been a node's folder"])?;
     fs::remove_dir_all(&folder)?;
     on_folder("inspect").await?.exits(1, &["is no folder"])?;
+    fs::create_dir_all(folder.join("waiting"))?;
+    let waiting = on_folder("inspect").await?;
+    ensure!(waiting.stdout.contains("its node waits"), "{waiting:?}");
     cluster.unharmed()
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use epoch_core::{Incarnation, NodeId};
 use epoch_store::snapshot::SnapshotMeta;
-use epoch_store::{FileSystem, RealFs, write_sealed};
+use epoch_store::{FileSystem, HOW_TO_REPLACE, RealFs, write_sealed};
 use serde::{Deserialize, Serialize};
 
 use super::book::{AddressBook, Roster};
@@ -37,7 +37,7 @@ pub enum AddressFileError {
     Format { path: PathBuf, found: u32 },
     #[error("{} is of another cluster, or from before a restore: remove it", .0.display())]
     Foreign(PathBuf),
-    #[error("the membership in the log does not decode: replace the node")]
+    #[error("the membership in the log does not decode: replace the node. {HOW_TO_REPLACE}")]
     Membership(#[from] WireError),
 }
 

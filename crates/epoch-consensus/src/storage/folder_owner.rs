@@ -103,8 +103,9 @@ impl OwnerCheck {
             incarnation: bootstrap.incarnation,
             node: bootstrap.node,
         };
+        let advice = format!(", or replace this node. {HOW_TO_REPLACE}");
         let known: Option<FolderOwner> =
-            json_file::read(&*fs, &folder.join(OWNER_FILE), OWNER_BYTES_MAX, "")?;
+            json_file::read(&*fs, &folder.join(OWNER_FILE), OWNER_BYTES_MAX, &advice)?;
         if let Some(owner) = &known
             && *owner != expected
         {

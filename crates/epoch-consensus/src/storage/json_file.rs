@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use epoch_store::{FileSystem, HOW_TO_REPLACE, read_sealed};
+use epoch_store::{FileSystem, read_sealed};
 use serde::de::DeserializeOwned;
 
 /// Why such a file cannot be used.
@@ -15,10 +15,10 @@ use serde::de::DeserializeOwned;
 pub enum JsonFileError {
     #[error("{} cannot be read or written", .0.display())]
     Io(PathBuf, #[source] io::Error),
-    #[error("{} is damaged: put the file back, or replace this node. {HOW_TO_REPLACE}{}", .0.display(), .1)]
-    Damaged(PathBuf, &'static str),
-    #[error("{} was not written by epochd: put the right file back, or replace this node. {HOW_TO_REPLACE}", .0.display())]
-    Malformed(PathBuf, #[source] serde_json::Error),
+    #[error("{} is damaged: put the file back{}", .0.display(), .1)]
+    Damaged(PathBuf, String),
+    #[error("{} was not written by epochd: put the right file back{}", .0.display(), .1)]
+    Malformed(PathBuf, String, #[source] serde_json::Error),
 }
 
 /// Returns `None` if the file does not exist. `advice` ends the message about a damaged file.
@@ -26,18 +26,20 @@ pub(crate) fn read<T: DeserializeOwned>(
     fs: &dyn FileSystem,
     path: &Path,
     bytes_max: usize,
-    advice: &'static str,
+    advice: &str,
 ) -> Result<Option<T>, JsonFileError> {
     let text = match read_sealed(fs, path, bytes_max) {
         Ok(text) => text,
         Err(error) => {
             return match error.kind() {
                 io::ErrorKind::NotFound => Ok(None),
-                io::ErrorKind::InvalidData => Err(JsonFileError::Damaged(path.into(), advice)),
+                io::ErrorKind::InvalidData => {
+                    Err(JsonFileError::Damaged(path.into(), advice.into()))
+                }
                 _ => Err(JsonFileError::Io(path.into(), error)),
             };
         }
     };
     let parsed = serde_json::from_str(&text).map(Some);
-    parsed.map_err(|error| JsonFileError::Malformed(path.into(), error))
+    parsed.map_err(|error| JsonFileError::Malformed(path.into(), advice.into(), error))
 }

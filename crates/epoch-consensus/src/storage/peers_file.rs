@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use epoch_store::{FileSystem, RealFs, write_sealed};
+use epoch_store::{FileSystem, HOW_TO_REPLACE, RealFs, write_sealed};
 
 use crate::Host;
 use crate::protocol::rollback::{FORMAT, Remembered};
@@ -21,7 +21,7 @@ pub(crate) const PEERS_FILE: &str = "peers.json";
 /// A peer takes about 300 bytes.
 pub(crate) const PEERS_BYTES_MAX: usize = 1 << 20;
 
-const IF_DAMAGED: &str = ". If you remove only the file, this node forgets what its peers have \
+const IF_REMOVED: &str = "If you remove only the file, this node forgets what its peers have \
                           acknowledged: do that only if no other disk was wiped or rolled back";
 
 /// Why `peers.json` cannot be read.
@@ -48,7 +48,8 @@ impl PeersFile {
 
     /// Without a file, nothing is remembered.
     pub(crate) fn read(&self) -> Result<Remembered, PeersFileError> {
-        let read = json_file::read(&*self.fs, &self.path, PEERS_BYTES_MAX, IF_DAMAGED)?;
+        let advice = format!(", or replace this node. {HOW_TO_REPLACE}. {IF_REMOVED}");
+        let read = json_file::read(&*self.fs, &self.path, PEERS_BYTES_MAX, &advice)?;
         let remembered: Remembered = read.unwrap_or_default();
         if remembered.format != FORMAT {
             let path = self.path.clone();

@@ -17,9 +17,8 @@ use epoch_machine::Format;
 use epoch_store::{FileSystem as _, RealFs};
 use epochd_login::token_hash::decode_hash;
 use epochd_net::tls::own_keys;
-use epochd_node::bootstrap::{BootstrapFile, FirstOperator, FirstTrust, JoinToken};
+use epochd_node::bootstrap::{BootstrapFile, FirstOperator, FirstTrust, JoinToken, WAITING};
 
-const WAITING: &str = "waiting";
 const PEER_KEY: &str = "peer-key.pem";
 
 /// Keeps `epochd-seed` out of the folder, until the file is closed.

@@ -165,7 +165,7 @@ async fn restore_sample(format: u8) -> Result<()> {
     let mut old = Cluster::stored(&format!("format-{format}"))?;
     let (mut new, output) = restore(&old, "--operator rescuer").await?;
     let rules = format!("Identity rules: {}", u8::from(format >= 3));
-    output.exits(0, &["init of \"operator\"", &rules])?;
+    output.exits(0, &["first of \"operator\"", &rules])?;
     start(&mut new).await?;
     assert_eq!(new.client(1)?.cluster().await?["format"], format);
     new.client(1)?.get("/v1/members", &[]).await?.ok()?;
