@@ -3,35 +3,8 @@
 # pods. Every namespace enforces the strictest Pod Security Standard.
 # shellcheck source=tests/tests/system/packaging/image.sh
 source "$(dirname "$0")/image.sh"
-export KUBECONFIG=$PWD/kubeconfig KUBECACHEDIR=$PWD/cache PATH=$PWD/tools/bin:$PATH
+export KUBECONFIG=$PWD/kubeconfig KUBECACHEDIR=$PWD/cache PATH=$STAND_INS:$PWD/tools/bin:$PATH
 export HELM_{CACHE,CONFIG,DATA}_HOME=$PWD/helm
-
-# The real kubectl, except for the two commands that need streams from a kubelet.
-kubectl() {
-    case $1 in
-    exec) exec_in_pod "$@" ;;
-    port-forward) forward_port "${@:4}" ;;
-    *) timeout 3m kubectl "$@" ;;
-    esac
-}
-
-exec_in_pod() {
-    local pod container=epochd input=/dev/null
-    while shift && [[ $1 != -- ]]; do
-        case $1 in
-        -n) shift ;;
-        -c) container=$2 && shift ;;
-        -i) input=- ;;
-        *) pod=$1 ;;
-        esac
-    done
-    cat $input | runc exec "$pod-$container" "${@:2}"
-}
-
-# forward_port POD LOCAL:REMOTE. It replaces the shell, so run it in the background.
-forward_port() {
-    exec python3 "$STAND_INS/relay.py" "${2%:*}" "$(field "pod/$1" .status.podIP)" "${2#*:}"
-}
 
 # Applies the jq filter $2 to the objects $1.
 field() { kubectl get -n epochd "$1" -o json | jq -r "$2"; }

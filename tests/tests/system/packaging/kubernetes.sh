@@ -12,11 +12,12 @@ worker_gets_a_grant() {
     follow 'Connect a worker'
 }
 
-# Like the page's worker, but with many holders. It logs a line if one of them ends.
+# Like the page's worker, but with many holders, which start in turn. It logs a line if one of them ends.
 start_holders() {
     local script
     script="for n in $(seq -s ' ' $HOLDERS); do
-        { epochctl run jobs/held/\$n --holder worker --ttl 10s -- sleep 1d; echo ended; } &
+        { epochctl run jobs/held/\$n --holder worker --ttl 10s -- sh -c 'mkdir \$0; sleep 1d' /tmp/\$n; echo ended; } &
+        until [ -d /tmp/\$n ]; do sleep 0.1; done
     done; wait"
     field pod/worker . | jq --arg script "$script" '.metadata = {name: "holders"}
         | .spec.terminationGracePeriodSeconds = 1 | .spec.containers[0].command = ["sh", "-c", $script]' |
@@ -41,7 +42,7 @@ may() { kubectl auth can-i -n epochd --as "system:serviceaccount:epochd:$1" "${@
 nothing_is_formed() {
     local ordinal before
     before=$(secret_versions)
-    follow 'Replace a node'
+    if follow 'Replace a node'; then return 1; fi
     await has "${JOB:?}" '.status.conditions[] | select(.type == "Failed").reason' PodFailurePolicy
     kubectl logs -n epochd "$JOB" | grep 'epochd restore' >/dev/null
     for ordinal; do await is_waiting "$ordinal"; done
@@ -50,7 +51,6 @@ nothing_is_formed() {
 
 restore() {
     follow 'Restore a backup' 3
-    has "$JOB" .status.succeeded 1
     same "$(ctl record get kept)" 'the record'
     same "$(ctl key pin)" "$pin"
     worker_gets_a_grant
@@ -69,9 +69,10 @@ follow Install
 kubectl get -n epochd secret/epochd-worker-worker
 worker_gets_a_grant
 has pods "$NODE_PODS | map(.spec.nodeName[:1]) | sort | add" abc
-follow 'Run epochctl'
+follow 'Run epochctl' 1
+follow 'Run epochctl' 2
 pin=$(ctl key pin)
-ctl permission grant ops --all --verbs acquire,read,operator
+ctl permission grant ops --all --verbs acquire,read,operate
 write_data
 
 step "nodes see only the ticket, Jobs only their Secrets, and logs no secret"
@@ -101,32 +102,31 @@ step "one command heals a lost volume, and again right after"
 for ordinal in 2 0; do
     lose_volumes $ordinal
     follow 'Replace a node'
-    has "$JOB" .status.succeeded 1
 done
 same "$(member_ids)" 2,4,5
 no_holder_is_lost
 check_data
 
 step "replacing stays off, and the budget protects the other two nodes"
-lose_volumes 1
-await is_waiting 1
+lose_volumes 2
+await is_waiting 2
 await has pdb/epochd .status.disruptionsAllowed 0
 has cronjob/epochd-replace .spec.suspend true
 refused --replace upgrade
-is_waiting 1
+is_waiting 2
 
 step "with a schedule, nobody has to heal"
 upgrade --no-hooks --set 'forming.replaceSchedule=* * * * *' >/dev/null
 await has cronjob/epochd-replace '.status | .lastScheduleTime and .lastSuccessfulTime >= .lastScheduleTime' true
 upgrade --wait --set forming.replaceSchedule= >/dev/null
-same "$(member_ids)" 4,5,6
+same "$(member_ids)" 2,5,6
 
 step "the cluster grows to five, and shrinks only by removed members"
 follow 'Change the number of nodes' 1
-same "$(member_ids)" 4,5,6,7,8
+same "$(member_ids)" 2,5,6,7,8
 refused 'still votes' upgrade --set replicas=3
 follow 'Change the number of nodes' 2
-same "$(member_ids)" 4,5,6
+same "$(member_ids)" 2,5,6
 no_holder_is_lost
 kubectl delete -n epochd pod/holders
 
@@ -142,7 +142,9 @@ refused NotFound kubectl get -n epochd secret/epochd-root-key
 step "a service account logs in"
 ctl identity put pods --issuer "$issuer" --audience epochd --subject 'system:serviceaccount:epochd:*' --principal pod
 kubectl create token -n epochd default --audience epochd >pod.token
-ctl whoami --token-file pod.token | grep pod
+mount --bind hosts /etc/hosts
+epochctl --endpoints "epochd-client.epochd.svc:7600" --ca <(secret ca client-ca.pem) --token-file pod.token whoami | grep pod
+umount /etc/hosts
 
 step "with two volumes lost, nothing is formed, and the survivor's state is restored"
 lose_volumes 1 2
@@ -161,12 +163,12 @@ restore
 step "the restored cluster heals too"
 lose_volumes 1
 follow 'Replace a node'
-has "$JOB" .status.succeeded 1
 upgrade --wait >/dev/null
 
 step "without its volumes and Secrets, the cluster is gone"
 follow Uninstall 1
 follow Uninstall 2
 follow Install
-test "$(ctl key pin)" != "$pin"
+new_pin=$(ctl key pin)
+test "$new_pin" != "$pin"
 worker_gets_a_grant

@@ -61,6 +61,7 @@ epochd join "$(ctl member add "$(addresses epochd-2)" -o json | jq -r .join_toke
     --data-dir cluster/node4 --peer-ca-cert cluster/peer-ca.pem --peer-ca-key cluster/peer-ca-key.pem
 seed epochd-2 cluster/node4
 await ctl member promote 4
+ctl key retire --node 3
 kubectl rollout status -n epochd statefulset/epochd
 check_data
 
@@ -73,6 +74,7 @@ check_data
 
 step "the chart's Job replaces a node of that cluster"
 kubectl delete -n epochd pvc/data-epochd-1 pod/epochd-1
+follow 'Run epochctl' 2
 follow 'Replace a node'
 same "$(member_ids)" 1,4,5
 check_data

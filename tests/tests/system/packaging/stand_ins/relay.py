@@ -18,6 +18,7 @@ Address = tuple[str, int]
 def relay(listen: Address, backends: Callable[[], list[Address]]) -> None:
     """Gives each connection to one of the current backends. Never returns."""
     with socket.create_server(listen) as listener:
+        print("Forwarding from {}:{} ->".format(*listener.getsockname()), flush=True)
         while True:
             client, _ = listener.accept()
             Thread(target=serve, args=(client, backends()), daemon=True).start()
@@ -34,6 +35,7 @@ def serve(client: socket.socket, backends: list[Address]) -> None:
 
 def copy(source: socket.socket, sink: socket.socket) -> None:
     with suppress(OSError):
+        sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data := source.recv(1 << 16):
             sink.sendall(data)
     with suppress(OSError):
