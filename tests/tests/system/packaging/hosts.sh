@@ -6,6 +6,7 @@ source "$(dirname "$0")/part.sh"
 source "$(dirname "$0")/network.sh"
 
 COMMANDS_MAX=8
+SIGNING_KEY_BYTES=83
 declare -A containers
 
 # on HOST COMMAND...
@@ -60,11 +61,13 @@ grants() { on workstation sh -ec "$(printed hosts 4)" | grep -Ex '[0-9]+'; }
 play() { on workstation sh -ec "$(printed hosts 5) $*" 2>&1 | tee play.log; }
 unchanged_hosts() { grep -c 'changed=0 *unreachable=0 *failed=0' play.log || true; }
 
-# A line from each private key under a folder, in PEM or as a JWK.
+# A text by which each private key under a folder can be found. A signing key is binary: 48 bytes of it in base64.
 private_keys() {
-    grep -rhI -A 1 --no-group-separator 'BEGIN.*PRIVATE KEY' "$1" | grep -v BEGIN
-    grep -rhIoP '"d": *"\K[^"]+' "$1"
+    find "$1" -name '*.pem' -exec sed -n '/BEGIN.*PRIVATE KEY/{n;p}' {} +
+    find "$1" -name root-key.json -exec jq -r .private_key {} +
+    binary_keys "$1"
 }
+binary_keys() { find "$@" -type f -size "$SIGNING_KEY_BYTES"c -exec sh -c 'head -c 48 "$0" | base64' {} \;; }
 
 # keys_stay HOST FOLDER: no other host has one of that folder's private keys, in a file or its journal.
 keys_stay() {
@@ -75,6 +78,7 @@ keys_stay() {
     for other in "${!containers[@]}"; do
         [[ $other != "$1" ]] || continue
         on "$other" journalctl --all --output export >"$other/root/journal"
+        binary_keys "$other"/{etc,root,var} >"$other/root/binary-keys"
         copies=$(on "$other" grep -rlFf - /etc /root /tmp /var/{lib,log,tmp} <private-keys || true)
         same "${copies:-none}" none || return
     done
@@ -107,9 +111,11 @@ refused UNAUTHENTICATED on workstation epochctl --endpoints node-a:7600 --ca epo
 
 step "no private key has left its host, and a copy would be found"
 all_keys_stay
-cp -r node-b/var/lib/epochd/keys workstation/root/planted
-refused planted keys_stay node-b var/lib/epochd
-rm -r workstation/root/planted
+for folder in keys tls; do
+    cp -r node-b/var/lib/epochd/$folder workstation/root/planted
+    refused "found '/root/" keys_stay node-b var/lib/epochd
+    rm -r workstation/root/planted
+done
 
 step "only root and the service can read the ticket"
 same "$(on node-a stat -c '%U %G %a' /etc/epochd/ticket)" 'root epochd 640'
@@ -165,3 +171,12 @@ for seed in workstation/root/restored/node*/seed.json; do
 done
 play >/dev/null
 (($(grants) > epoch))
+
+step "with a newer package, the play restarts each node, and waits for it"
+rm workstation/root/*.deb
+"$checkout/scripts/package" --binaries "${binaries:?}" --version 999 --out workstation/root deb
+before=$(process_of node-c)
+play >/dev/null
+same "$(sed -n '/is ready again/,/^$/p' play.log | grep -c '^ok')" 3
+[[ $(process_of node-c) != "$before" ]]
+grants
