@@ -139,6 +139,10 @@ helm install epochd ./epochd-*-chart.tgz -n epochd --wait >/dev/null \
 check_data
 refused NotFound kubectl get -n epochd secret/epochd-root-key
 
+step "an upgrade adds a worker"
+upgrade --set-json 'workers=[{"name": "worker", "prefix": "jobs/"}, {"name": "team-b", "prefix": ""}]' >/dev/null
+has secret/epochd-worker-team-b '.data | keys[]' worker-team-b.token
+
 step "a service account logs in"
 ctl identity put pods --issuer "$issuer" --audience epochd --subject 'system:serviceaccount:epochd:*' --principal pod
 kubectl create token -n epochd default --audience epochd >pod.token

@@ -12,8 +12,8 @@ spec:
   replicas: {{ int .Values.replicas }}
   # One at a time, the first pod would wait for a quorum forever.
   podManagementPolicy: Parallel
-  # Lets DNS caches learn a pod's new address before an upgrade stops the next pod.
-  minReadySeconds: 10
+  # Cluster DNS may cache a pod's old address this long. Until then, an upgrade stops no other pod.
+  minReadySeconds: 30
   selector:
     matchLabels: {{ toJson $selector }}
   # Nothing in it depends on `replicas` or `workers`, so changing those restarts no node.
