@@ -26,9 +26,11 @@ class Web(BaseHTTPRequestHandler):
     """Closes the connection after each answer, so that each request needs a new one."""
 
     def do_GET(self) -> None:
+        body = json.dumps(DOCUMENTS.get(self.path)).encode()
         self.send_response(200 if self.path in DOCUMENTS else 403)
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(json.dumps(DOCUMENTS.get(self.path)).encode())
+        self.wfile.write(body)
 
     def do_POST(self) -> None:
         self.send_response(204)

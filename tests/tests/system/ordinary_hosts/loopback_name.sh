@@ -21,7 +21,7 @@ for id in 1 2 3; do
     await curl -fsS --cacert cert.pem "https://${NODES[id - 1]}:762$id/metrics"
     ctl --ca cert.pem --endpoints "${NODES[id - 1]}:760$id" run "job$id" --holder a --ttl 1m -- true
 done
-[[ ! -d /proc/sys/net/ipv6 ]] || (on node-a curl -fsS --cacert cert.pem --connect-to '::[::1]:' https://node-a:7601/livez)
+[[ ! -d /proc/sys/net/ipv6 ]] || (on node-a curl -fsS -o livez --cacert cert.pem --connect-to '::[::1]:' https://node-a:7601/livez)
 stop_nodes
 
 step "they do not open their ports in plaintext"
