@@ -107,7 +107,9 @@ async fn fall_behind(mut cluster: Cluster) -> Result<()> {
     cluster.start_node(behind)?;
 
     becomes_unready(&cluster, behind, "has not caught up").await?;
-    status_becomes(&cluster, &["node_behind"], 0).await?;
+    // After 10 s it counts as stalled, and that finding begins with the same words.
+    let finding = format!("node {behind} is behind");
+    eventually!(cluster.epochctl_ok(&["status"]).await?.contains(&finding));
     check_forwards(&cluster, behind).await?;
     let client = cluster.client(leader)?.without_retries();
     let refused = client

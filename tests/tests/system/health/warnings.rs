@@ -62,14 +62,14 @@ async fn age_a_token(mut cluster: Cluster) -> Result<()> {
     cluster.make_bendable()?;
     cluster.start_all().await?;
     let client = cluster.client(1)?.clone();
-    let add = async |principal: &str, label: &str, ttl: &str| {
+    let add = async |principal: &str, label: &str, ttl: Option<&str>| {
         let token =
             json!({"principal": principal, "label": label, "hash": token_hash(label), "ttl": ttl});
         client.post("/v1/tokens/add", &token).await?.ok()
     };
-    add("worker", "first", "10h").await?;
-    add("ops", "ops", "100h").await?;
-    add("tenant", "tenant", "100h").await?;
+    add("worker", "first", Some("10h")).await?;
+    add("ops", "ops", None).await?;
+    add("tenant", "tenant", None).await?;
     status_becomes(&cluster, &[], 0).await?;
 
     cluster.bend(1, 9 * 3_600_000)?;
@@ -80,7 +80,7 @@ async fn age_a_token(mut cluster: Cluster) -> Result<()> {
         "{problem}"
     );
     assert_eq!(cluster.metric(1, "epochd_tokens_expiring").await?, 1);
-    add("worker", "second", "10h").await?;
+    add("worker", "second", Some("10h")).await?;
     status_becomes(&cluster, &[], 0).await?;
 
     let file = cluster.path().join("ops.token").display().to_string();
