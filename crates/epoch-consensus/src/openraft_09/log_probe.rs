@@ -5,9 +5,13 @@
 //! for seconds. A step's first append already has the answer. So its second one fails without being
 //! sent, and openraft goes on to the next step.
 //!
-//! Invariant: an append is only ever failed, never acknowledged, on the strength of a ping, and no
-//! two are failed in a row. So a wrong report from the follower can neither commit an entry nor
-//! stop replication.
+//! The first append can still have a MiB, which takes a second over 10 Mbit/s. So it goes without
+//! the entries that the follower reports. By Raft's log matching, a follower that accepts the last
+//! of them as the previous entry has them all. If it does not, the whole append follows.
+//!
+//! Invariant: an append is only ever failed or shortened, never acknowledged, on the strength of a
+//! ping, and no two are failed in a row. So a wrong report from the follower can neither commit an
+//! entry nor stop replication.
 
 use crate::type_config::{AppendRequest, last_log_id};
 use crate::types::LogId;
@@ -47,12 +51,45 @@ impl LogProbe {
     }
 }
 
+/// `request` without the entries that a log ending at `reported` probably has. `None` if it has none.
+pub(crate) fn shortened(request: &AppendRequest, reported: Option<LogId>) -> Option<AppendRequest> {
+    let reported = reported?;
+    let known = request
+        .entries
+        .partition_point(|entry| entry.log_id <= reported && entry.log_id.index <= reported.index);
+    let (known, new) = request.entries.split_at(known);
+    Some(AppendRequest {
+        vote: request.vote,
+        prev_log_id: Some(known.last()?.log_id),
+        entries: new.to_vec(),
+        leader_commit: request.leader_commit,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::test_node::{blank, log_id};
     use crate::type_config::heartbeat;
     use crate::types::Vote;
+
+    #[test]
+    fn a_shortened_append_begins_after_the_followers_log_and_keeps_its_end() {
+        let mut request = heartbeat(Vote::new_committed(3, 1), Some(log_id(1, 4)));
+        request.entries = vec![blank(1, 5), blank(1, 6), blank(3, 7)];
+        for (reported, previous) in [
+            (log_id(1, 4), None),
+            (log_id(1, 5), Some(5)),
+            (log_id(2, 5), Some(5)),
+            (log_id(1, 9), Some(6)),
+            (log_id(3, 9), Some(7)),
+        ] {
+            let short = shortened(&request, Some(reported));
+            let begins_after = short.as_ref().and_then(|short| short.prev_log_id);
+            assert_eq!(begins_after.map(|id| id.index), previous, "{reported}");
+            assert!(short.is_none_or(|short| last_log_id(&short) == last_log_id(&request)));
+        }
+    }
 
     #[test]
     fn only_a_continuation_far_below_the_followers_end_is_cut_and_never_twice() {

@@ -9,17 +9,17 @@ use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
 use openraft::network::{Backoff, RPCOption};
-use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
 use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory};
 
 use crate::openraft_09::commit_notice::AppendSender;
-use crate::openraft_09::log_probe::LogProbe;
+use crate::openraft_09::log_probe::{self, LogProbe};
 use crate::peers::link::{PeerCallError, PeerLink};
 use crate::peers::network::Peers;
 use crate::timing::{RESEND_AFTER, VOTE_RETRY_AFTER};
 use crate::type_config::{AppendRequest, AppendResponse, TypeConfig};
-use crate::types::{Addresses, Vote, leadership};
+use crate::types::{Addresses, LogId, Vote, leadership};
 
 impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = PeerClient;
@@ -45,6 +45,22 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
+    /// Sends an append, if possible without the entries that the follower has `reported`.
+    async fn send_missing(
+        &mut self,
+        request: AppendRequest,
+        reported: Option<LogId>,
+    ) -> Result<AppendResponse, PeerCallError> {
+        if let Some(shortened) = log_probe::shortened(&request, reported) {
+            let answer = self.appends.send(&self.link, shortened).await?;
+            // openraft would take a conflict for one at its own, earlier previous entry.
+            if !matches!(answer, AppendEntriesResponse::Conflict) {
+                return Ok(answer);
+            }
+        }
+        self.appends.send(&self.link, request).await
+    }
+
     /// Handles a failure to send a snapshot. openraft retries forever, so each cause is logged
     /// once.
     fn on_snapshot_failure(
@@ -95,7 +111,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         let checked = self.probe.check(&request, reported);
         // After this kind of error, openraft does not pause.
         checked.map_err(|cut| NetworkError::new(&cut))?;
-        let answer = self.appends.send(&self.link, request).await;
+        let answer = self.send_missing(request, reported).await;
         answer.map_err(|error| {
             let why = error_chain(&error);
             self.link.peers.progress.record_error(self.link.target, why);

@@ -188,3 +188,18 @@ async fn readiness_does_not_flap_under_load_on_slow_disks_and_links() -> Result<
     load.finish(&cluster).await?;
     cluster.unharmed()
 }
+
+/// Over this link, one full append would outlast its time-out, and nobody would ever serve.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_resends_nothing_to_followers_that_have_caught_up() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    let proxies = Proxies::install_between(&mut cluster)?;
+    cluster.start_all().await?;
+    write_megabytes(&cluster, 4).await?;
+    cluster.agreed().await?;
+    proxies.pass(TRICKLE);
+    let old = cluster.leader_client().await?;
+    old.transfer_leader(&json!({})).await?;
+    JsonGrant::acquire(&cluster.leader_client().await?, "next").await?;
+    cluster.unharmed()
+}
