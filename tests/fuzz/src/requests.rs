@@ -47,6 +47,7 @@ impl LoneNode {
             },
             tls: None,
             allow_plaintext: false,
+            ticket: None,
             collector: None,
             backups: None,
             history: defaults.settings()?.history,
