@@ -61,7 +61,7 @@ optimise_tests() {
 run_on_release_builds() {
     [[ -n ${EPOCHD_BIN:-} && -n ${EPOCHCTL_BIN:-} ]] || cargo build --release --locked -p epochd -p epochctl
     local -x EPOCHD_BIN=${EPOCHD_BIN:-$target/release/epochd} EPOCHCTL_BIN=${EPOCHCTL_BIN:-$target/release/epochctl}
-    if [[ -z ${EPOCHD_RELEASE_BIN:-} && $* == *::@(rolling|ordinary_hosts)::* ]]; then
+    if [[ -z ${EPOCHD_RELEASE_BIN:-} && $* == *::@(addresses|health|manual|ordinary_hosts|rolling)::* ]]; then
         local sources=$target/$RELEASE_COMMIT
         export_commit $RELEASE_COMMIT
         (cd "$sources" && CARGO_TARGET_DIR=target cargo build --release --locked -p epochd)

@@ -32,6 +32,12 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     })
 }
 
+/// The `epochd` of the last release. Only the optimised tier has it.
+pub fn last_release() -> Result<PathBuf> {
+    let path = env::var_os("EPOCHD_RELEASE_BIN");
+    Ok(path.context("scripts/test sets EPOCHD_RELEASE_BIN")?.into())
+}
+
 /// A file that `scripts/tools` has installed, such as `python/venv/bin/python`.
 pub fn installed(path: impl AsRef<Path>) -> Result<PathBuf> {
     let path = target_folder()?.join("tools").join(path);

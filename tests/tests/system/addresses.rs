@@ -1,11 +1,10 @@
 //! Members change their addresses: one at a time with `member update`, and all at once with `move`.
 
 use std::fs;
-use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use epoch_launcher::LocalCluster;
-use epoch_tests::binaries::binary;
+use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::command_line::{ProcessOutput, epochd, run};
 use epoch_tests::ports::Ports;
@@ -13,11 +12,6 @@ use epoch_tests::{eventually, grants, wait};
 use serde_json::{Value, json};
 
 type Addresses = [String; 3];
-
-pub(crate) fn release() -> Result<PathBuf> {
-    let path = std::env::var_os("EPOCHD_RELEASE_BIN");
-    Ok(path.context("scripts/test sets EPOCHD_RELEASE_BIN")?.into())
-}
 
 /// The addresses of node `id` in a block of ports.
 fn place(ports: &Ports, id: u64) -> Addresses {
@@ -262,7 +256,7 @@ async fn bad_input_is_refused_by_name_and_changes_nothing() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn beside_the_last_release_an_update_is_refused_until_all_are_upgraded() -> Result<()> {
-    let mut cluster = Cluster::of(LocalCluster::init(&release()?, 3, &[])?)?
+    let mut cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?
         .started()
         .await?;
     let new = cluster.free_addresses()?;
@@ -288,7 +282,7 @@ async fn beside_the_last_release_an_update_is_refused_until_all_are_upgraded() -
 
     // The release reads its own addresses only from seed.json and its settings.
     cluster.kill_all()?;
-    cluster.epochd = release()?;
+    cluster.epochd = last_release()?;
     for (listener, address) in ["CLIENT", "PEER", "ADMIN"].into_iter().zip(new) {
         cluster.set_environment(3, &format!("EPOCHD_{listener}_LISTEN"), address)?;
     }

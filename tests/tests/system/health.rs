@@ -4,26 +4,18 @@ mod readiness;
 mod rolling;
 mod warnings;
 
-use std::path::PathBuf;
-
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use epoch_launcher::LocalCluster;
-use epoch_tests::binaries::binary;
+use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::scale::{self, HoldPlan};
 use epoch_tests::wait;
 use serde_json::Value;
 
-/// The `epochd` of the last release.
-fn release() -> Result<PathBuf> {
-    let path = std::env::var_os("EPOCHD_RELEASE_BIN");
-    Ok(path.context("scripts/test sets EPOCHD_RELEASE_BIN")?.into())
-}
-
 /// Nodes that the last release has bootstrapped. They start with that release too.
 fn of_the_release(nodes: u16) -> Result<Cluster> {
-    Cluster::of(LocalCluster::init(&release()?, nodes, &[])?)
+    Cluster::of(LocalCluster::init(&last_release()?, nodes, &[])?)
 }
 
 /// Stopped nodes on which the last release has granted. They start with this version.

@@ -63,7 +63,7 @@ pages! {
 
 #[tokio::test]
 async fn the_addresses_page_grows_a_node_of_the_last_release() -> Result<()> {
-    let release = crate::addresses::release()?;
+    let release = epoch_tests::binaries::last_release()?;
     let mut text = ManualPage::named("operate/addresses.md")?.text;
     for command in ["init", "serve"] {
         let first = format!("\nepochd {command} ");

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_tests::binaries::{binary, installed};
+use epoch_tests::binaries::{binary, installed, last_release};
 use tokio::process::Command;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ordinary_hosts");
@@ -45,9 +45,8 @@ async fn every_program_connects_past_a_silent_name_server() -> Result<()> {
 
 #[tokio::test]
 async fn the_last_releases_clusters_serve_on_such_hosts() -> Result<()> {
-    let release = std::env::var_os("EPOCHD_RELEASE_BIN").context("EPOCHD_RELEASE_BIN is unset")?;
-    run_script("loopback_name", release.clone().into()).await?;
-    run_script("silent_name_server", release.into()).await
+    run_script("loopback_name", last_release()?).await?;
+    run_script("silent_name_server", last_release()?).await
 }
 
 #[tokio::test]
@@ -57,5 +56,5 @@ async fn one_node_grows_to_three_hosts_which_are_then_renumbered() -> Result<()>
 
 #[tokio::test]
 async fn the_last_releases_node_grows_and_is_renumbered() -> Result<()> {
-    run_script("renumbering", crate::addresses::release()?).await
+    run_script("renumbering", last_release()?).await
 }

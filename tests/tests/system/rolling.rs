@@ -1,11 +1,11 @@
 //! A cluster rolls from the last release to this version and back, under load.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use epoch_launcher::LocalCluster;
-use epoch_tests::binaries::binary;
+use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::load::Load;
 use epoch_tests::{eventually, scale};
@@ -14,13 +14,6 @@ use serde_json::json;
 const BYSTANDERS: usize = 100;
 /// More sessions than fit one message between the nodes of this version.
 const IDLE_SESSIONS: u64 = 20_000;
-
-fn last_release() -> Result<PathBuf> {
-    let program = std::env::var_os("EPOCHD_RELEASE_BIN");
-    Ok(program
-        .context("scripts/test sets EPOCHD_RELEASE_BIN")?
-        .into())
-}
 
 /// Restarts each node with `program`. After each, every node leads once.
 async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<()> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_client::Client;
-use epoch_tests::binaries::binary;
+use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::proxy::{Pass, Proxies};
 use epoch_tests::{clock, scale, wait};
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::{of_the_release, release, write_megabytes};
+use super::{of_the_release, write_megabytes};
 
 const TEN_MBIT: Pass = Pass::Slowly(1_250_000);
 const WORKERS: usize = 8;
@@ -122,7 +122,7 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
 /// The control: the other tests would notice a node that is ready too early.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_release_is_ready_too_early() -> Result<()> {
-    ensure!(!roll(of_the_release(3)?, &release()?, CatchUpBy::Log).await?);
+    ensure!(!roll(of_the_release(3)?, &last_release()?, CatchUpBy::Log).await?);
     Ok(())
 }
 
