@@ -1,6 +1,7 @@
 //! The options that every command has, and the client that they configure.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Client, Endpoint, EndpointError, Options, Tls, Token};
@@ -47,6 +48,13 @@ pub(crate) struct Globals {
     /// A file with a bearer token to send with every call. If the file changes, the new token is used.
     #[arg(long, global = true, env = "EPOCHCTL_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
+
+    // A command may make several clients, and a pipe can be read only once. Both values follow
+    // changes of regular files by themselves.
+    #[arg(skip)]
+    loaded_tls: OnceLock<Tls>,
+    #[arg(skip)]
+    loaded_token: OnceLock<Token>,
 }
 
 const LOCAL_ENDPOINTS: &str = "127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602";
@@ -93,6 +101,9 @@ impl Globals {
     }
 
     pub(crate) fn tls(&self) -> CliResult<Option<Tls>> {
+        if let Some(tls) = self.loaded_tls.get() {
+            return Ok(Some(tls.clone()));
+        }
         if self.cert.is_some() != self.key.is_some() {
             let next_step = "give both --cert and --key (EPOCHCTL_CERT and EPOCHCTL_KEY)";
             return Err(CliError::usage("a certificate needs its key", next_step));
@@ -112,7 +123,8 @@ impl Globals {
         let next_step = "check the files of --ca, --cert and --key";
         let tls = tls.map_err(|error| CliError::from(error).with_next_step(next_step))?;
         let pair = self.cert.as_deref().zip(self.key.as_deref());
-        Ok(Some(tls.renewed_from(self.ca.as_deref(), pair)))
+        let tls = tls.renewed_from(self.ca.as_deref(), pair);
+        Ok(Some(self.loaded_tls.get_or_init(|| tls).clone()))
     }
 
     /// The files that were given for TLS and the token, each with its flag.
@@ -133,10 +145,14 @@ impl Globals {
         let Some(path) = &self.token_file else {
             return Ok(None);
         };
-        Token::from_file(path).map(Some).map_err(|error| {
+        if let Some(token) = self.loaded_token.get() {
+            return Ok(Some(token.clone()));
+        }
+        let token = Token::from_file(path).map_err(|error| {
             let why = error_chain(&error);
             CliError::usage(format!("{}: {why}", path.display()), "check --token-file")
-        })
+        })?;
+        Ok(Some(self.loaded_token.get_or_init(|| token).clone()))
     }
 }
 
@@ -144,6 +160,22 @@ impl Globals {
 mod tests {
     use crate::exit::USAGE;
     use crate::testing::{file_with, parse};
+
+    #[test]
+    fn credentials_that_can_be_read_only_once_serve_every_client() {
+        let key = epoch_enrolment::TlsKey::generate().unwrap();
+        let (_ca_file, ca) = file_with(&key.as_authority("a CA").unwrap());
+        let (_token_file, token) = file_with("s3cret");
+        let globals = parse(&format!("status --ca {ca} --token-file {token}"))
+            .unwrap()
+            .globals;
+        globals.options().unwrap();
+        for path in [ca, token] {
+            std::fs::write(path, "").unwrap();
+        }
+        let again = globals.options().unwrap();
+        assert!(again.tls.is_some() && again.token.is_some());
+    }
 
     #[test]
     fn missing_and_malformed_credentials_are_usage_errors() {

@@ -1,6 +1,7 @@
 //! Certificates and keys as PEM files, and why they may be unusable.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use epoch_store::{RealFs, read_bounded};
@@ -88,7 +89,26 @@ impl TlsFiles {
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes = read_bounded(&RealFs, path, FILE_BYTES_MAX)
         .map_err(|source| TlsError::Unreadable(path.into(), source))?;
-    let text = epoch_core::to_utf8(&bytes);
+    decode(path, &bytes)
+}
+
+/// As [`read_text`], but also from a pipe. Not for a running node: it reads its files again, and a
+/// pipe would block it.
+pub(super) fn read_text_once(path: &Path) -> Result<String, TlsError> {
+    let unreadable = |source| TlsError::Unreadable(path.into(), source);
+    let mut file = File::open(path)
+        .map_err(unreadable)?
+        .take(FILE_BYTES_MAX as u64 + 1);
+    let mut bytes = Vec::new();
+    if file.read_to_end(&mut bytes).map_err(unreadable)? > FILE_BYTES_MAX {
+        return Err(unreadable(io::ErrorKind::FileTooLarge.into()));
+    }
+    String::from_utf8(decode(path, &bytes)?)
+        .map_err(|_not_pem| TlsError::NoCertificate(path.into()))
+}
+
+fn decode(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
+    let text = epoch_core::to_utf8(bytes);
     Ok(text
         .map_err(|source| TlsError::Encoding(path.into(), source))?
         .into_owned())

@@ -155,8 +155,8 @@ fn create_authority(name: &str, certificate_file: &Path, key_file: &Path) -> Res
 }
 
 fn read_authority(certificate_file: &Path, key_file: &Path) -> Result<Authority> {
-    let certificate = files::read_text(certificate_file)?;
-    let key = TlsKey::parse(&files::read_text(key_file)?);
+    let certificate = files::read_text_once(certificate_file)?;
+    let key = TlsKey::parse(&files::read_text_once(key_file)?);
     key.and_then(|key| Authority::new(certificate, key))
         .with_context(|| {
             format!(
@@ -180,4 +180,26 @@ pub fn write_private(path: &Path, text: &str) -> Result<()> {
     folder
         .and_then(|()| write_durably(&RealFs, path, text.as_bytes()))
         .with_context(|| format!("{} cannot be written", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    #[test]
+    fn a_ca_and_its_key_may_come_through_pipes() {
+        let key = TlsKey::generate().unwrap();
+        let pipes = [key.as_authority("a CA").unwrap(), key.private()].map(|text| {
+            let (reader, mut writer) = std::io::pipe().unwrap();
+            writer.write_all(text.as_bytes()).unwrap();
+            reader
+        });
+        let [certificate, key] = pipes
+            .each_ref()
+            .map(|pipe| PathBuf::from(format!("/dev/fd/{}", pipe.as_raw_fd())));
+        read_authority(&certificate, &key).unwrap();
+    }
 }

@@ -43,6 +43,10 @@ impl TicketSource {
 }
 
 fn read_file(path: &Path) -> anyhow::Result<Ticket> {
+    anyhow::ensure!(
+        path.is_file() || !path.exists(),
+        "it is no regular file, and a node reads it more than once: give a file, or set EPOCHD_TICKET"
+    );
     let bytes = read_bounded(&RealFs, path, FILE_BYTES_MAX)?;
     Ok(String::from_utf8_lossy(&epoch_core::to_utf8(&bytes)?).parse()?)
 }
