@@ -51,6 +51,41 @@
         dest: /var/cache/epochd.deb
         mode: "0644"
 
+    - name: Note whether the package is another one
+      ansible.builtin.apt:
+        deb: /var/cache/epochd.deb
+      check_mode: true
+      register: upgrade
+      when: before.status | default(0) == 200
+
+    # Otherwise a second run would pass over a node that the package has broken, and stop the next one.
+    - name: Wait until the cluster tolerates this node's restart
+      when: upgrade is changed
+      delegate_to: localhost
+      become: false
+      vars:
+        ansible_become: false
+        address: "{{ hostvars[inventory_hostname].epochd_address | default(inventory_hostname) }}"
+        folder: "{{ epochd_keys | expanduser | realpath }}"
+      ansible.builtin.command:
+        cmd: >-
+          epochctl status -o json
+          --endpoints {{ ('https://' ~ ('[' ~ address.strip('[]') ~ ']' if ':' in address else address) ~ ':7600') | quote }}
+          {% for flag, variable, name in [('ca', 'CA', 'client-ca.pem'), ('token-file', 'TOKEN_FILE', 'operator.token')] %}
+          {% if not lookup('ansible.builtin.env', 'EPOCHCTL_' ~ variable) and (folder ~ '/' ~ name) is file %}
+          --{{ flag }} {{ (folder ~ '/' ~ name) | quote }}
+          {% endif %}
+          {% endfor %}
+      register: cluster
+      changed_when: false
+      # Older nodes give only a verdict. Fewer than three hosts never tolerate a restart.
+      until: >-
+        cluster.rc == 0 and (groups.epochd | length < 3
+        or (cluster.stdout | from_json).health.verdict == 'healthy'
+        or (cluster.stdout | from_json).health.tolerated_failures | default(0, true) > 0)
+      retries: 130
+      delay: 5
+
     - name: Install the package
       ansible.builtin.apt:
         deb: /var/cache/epochd.deb
