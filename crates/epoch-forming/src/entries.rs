@@ -11,7 +11,7 @@ use crate::{FormError, KeyStore};
 
 const SECRET: &str = "forming-secret";
 const TICKET: &str = "ticket";
-/// The root key. Only the first bundle needs it here.
+/// The root key. It signs the first bundle, and one for which too few nodes are left.
 pub const ROOT_KEY: &str = "root-key.json";
 /// The operator's token.
 pub const OPERATOR_TOKEN: &str = "operator.token";

@@ -141,10 +141,21 @@ pub enum Refusal {
     )]
     OtherPeerCa(String),
     #[error(
-        "the nodes are in place, but too few can sign the trust bundle that drops the lost keys: \
-         sign it with the root key (`epochctl key sign`)"
+        "the nodes are in place, but too few can sign the trust bundle that drops the lost keys. \
+         Put root-key.json back into --keys, and run this again. Or sign offline: `epochctl key bundle \
+         >chain.json`, `epochctl key sign chain.json --root root-key.json {0} >next.jwt`, `epochctl key \
+         submit @next.jwt`"
     )]
-    NeedsRoot,
+    NeedsRoot(String),
+    #[error(
+        "{0} would form a cluster of one node, which listens at neither of the last two ports: if \
+         these are three nodes, put spaces between them. For one node, give only its client address"
+    )]
+    CommasBetweenNodes(String),
+    #[error(
+        "{0} is an operator, so its token would not be limited to a prefix: give the worker another name"
+    )]
+    WorkerOperates(String),
 }
 
 impl From<epoch_client::Error> for FormError {

@@ -2,7 +2,7 @@
 
 use epoch_core::{BundleKey, ClusterId, Incarnation, RootKey};
 use epoch_enrolment::FIRST_NODES_MAX;
-use epoch_enrolment::messages::{Founding, Identity, Place};
+use epoch_enrolment::messages::{Founding, Identity, ListedNode, Place, Standing};
 use epoch_enrolment::secrets::{hash_of, new_token, random};
 use uuid::Uuid;
 
@@ -10,7 +10,7 @@ use crate::entries::{OPERATOR_TOKEN, PEER_CA, ROOT_KEY};
 use crate::error::{Refusal, Result};
 use crate::records::Formation;
 use crate::run::{Event, Run};
-use crate::survey::{Survey, check_dialable};
+use crate::survey::{Survey, WaitingNode, check_dialable};
 
 impl Run<'_> {
     /// Enrols the first voters that still wait. Returns whether there was one.
@@ -65,6 +65,9 @@ impl Run<'_> {
         if !(1..=FIRST_NODES_MAX).contains(&survey.waiting.len()) {
             return Err(Refusal::Count(survey.waiting.len()).into());
         }
+        if let [only] = survey.waiting.as_slice() {
+            self.check_is_one_node(only).await?;
+        }
         check_dialable(candidates().map(|node| &node.addresses[1]))?;
         for node in &survey.waiting {
             self.prepare_server(survey, node).await?;
@@ -77,6 +80,24 @@ impl Run<'_> {
             nodes: (1..).zip(candidates().cloned()).collect(),
         };
         self.store.settle_formation(formation).await
+    }
+
+    /// Three client addresses, as `--endpoints` takes them, look like one node's three addresses.
+    async fn check_is_one_node(&self, node: &WaitingNode) -> Result {
+        let plain = ListedNode {
+            client: node.seen.address(),
+            others: None,
+        };
+        let description = self.courier.describe(&plain).await?.description;
+        let Some(Standing::Waiting(own)) = description.map(|node| node.standing) else {
+            return Err(node.seen.changed());
+        };
+        let listed = &node.candidate.addresses;
+        let mut peer_and_admin = listed.iter().zip(&own.addresses).skip(1);
+        if peer_and_admin.all(|(listed, own)| listed.rsplit(':').next() != own.rsplit(':').next()) {
+            return Err(Refusal::CommasBetweenNodes(listed.join(",")).into());
+        }
+        Ok(())
     }
 
     /// What the cluster begins with. The first call makes its keys.

@@ -19,7 +19,8 @@
 //! | `servers.rs` | The certificates that clients verify. |
 //! | `cluster.rs` | Reaching a running cluster, and noticing that its majority is lost. |
 //! | `decide.rs`, `decide/` | The next change of members, as a pure function. |
-//! | `members.rs` | Making that change, and retiring a lost disk's keys. |
+//! | `members.rs` | Making that change. |
+//! | `signers.rs` | Retiring a lost disk's keys, and finding out which nodes sign. |
 //! | `workers.rs` | Tokens and permissions for workers. |
 //! | `store.rs`, `store/` | The key store: a folder, or Kubernetes Secrets. |
 //! | `entries.rs`, `records.rs` | Its keys and tokens; its records of what was done. |
@@ -34,11 +35,13 @@ mod nodes;
 mod records;
 mod run;
 mod servers;
+mod signers;
 mod store;
 mod survey;
 mod workers;
 
 pub use self::error::{FormError, Refusal};
 pub use self::run::{Event, Formed, Goal, form};
+pub use self::signers::SoleSigner;
 pub use self::store::{KeyStore, StoreError};
 pub use self::workers::{Worker, WorkerError};

@@ -1,4 +1,4 @@
-//! Changing the members, and retiring the signing keys of lost disks.
+//! Changing the members.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use epoch_proto::v1;
 use crate::cluster::LiveCluster;
 use crate::decide::{MemberStep, Situation, is_learner};
 use crate::entries::PEER_CA;
-use crate::error::{FormError, Refusal, Result};
+use crate::error::{Refusal, Result};
 use crate::records::{Binding, Fact};
 use crate::run::Run;
 use crate::survey::{Survey, WaitingNode, check_dialable};
@@ -169,43 +169,5 @@ impl Run<'_> {
             chain.ok_or_else(|| Refusal::OtherPeerCa(self.store.to_string()))?,
             trusted,
         ))
-    }
-
-    /// Succeeds once the trust bundle has no key of a replaced node.
-    ///
-    /// Such a key would stay for 12 hours, and count as a signer of the next bundle. After a second
-    /// loss in that time, only the root key could sign one.
-    pub(crate) async fn retire_lost_keys(&self, cluster: &LiveCluster) -> Result {
-        let client = &cluster.client;
-        let mut unfinished = None;
-        for key in client.keys(v1::KeysRequest { current: true }).await?.keys {
-            let Identity {
-                incarnation, node, ..
-            } = cluster.identity_of(key.node);
-            let is_member = cluster.members.iter().any(|member| member.id == node);
-            if is_member || !self.store.knows(Fact::Replaced(incarnation, node)).await? {
-                continue;
-            }
-            let mut why = format!("the trust bundle still has a key of node {node}");
-            if key.state != "retiring" {
-                // A leader may have died in the middle of the removal.
-                client
-                    .remove_member(v1::RemoveMemberRequest { node })
-                    .await?;
-                match client.retire_key(v1::RetireRequest { kid: key.kid }).await {
-                    Ok(_retired) => self.changed(format!("retired a signing key of node {node}")),
-                    // Such as while the other keys are too new to sign.
-                    Err(error) => why = format!("{why}: {error}"),
-                }
-            }
-            unfinished = Some(why);
-        }
-        let Some(why) = unfinished else {
-            return Ok(());
-        };
-        match client.status().await?.bundle {
-            Some(bundle) if bundle.needs_root => Err(Refusal::NeedsRoot.into()),
-            _ => Err(FormError::Unfinished(why)),
-        }
     }
 }

@@ -12,7 +12,7 @@ use crate::cluster::LiveCluster;
 use crate::error::{FormError, Result};
 use crate::nodes::{Courier, Sighting};
 use crate::survey::Survey;
-use crate::{KeyStore, Worker};
+use crate::{KeyStore, SoleSigner, Worker};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A look takes several calls, between which another run may act, or a node restart. So a refusal
@@ -24,7 +24,7 @@ const REFUSALS_MIN: usize = 4;
 pub struct Goal {
     /// All nodes of the cluster.
     pub nodes: Vec<ListedNode>,
-    /// Whether a voter may be removed to make room for an empty node.
+    /// Whether a voter may be removed to make room for an empty node, and any removed node's keys retired.
     pub may_replace: bool,
     /// Who gets a token and a permission.
     pub workers: Vec<Worker>,
@@ -58,6 +58,8 @@ pub struct Formed {
     pub pin: Pin,
     /// The nodes' client addresses, with their scheme.
     pub endpoints: Vec<String>,
+    /// The node that must not be stopped yet, if there is one.
+    pub sole_signer: Option<SoleSigner>,
 }
 
 /// What all steps of a run share.
@@ -142,12 +144,23 @@ impl Run<'_> {
         if self.change_members(&survey, &cluster).await? {
             return Ok(None);
         }
+        // After the changes, so that one bundle also has the new nodes' keys.
+        if retired.is_err() && self.drop_lost_keys_by_root(&cluster).await? {
+            return Ok(None);
+        }
         admitted?;
+        // Without a signer no key can be retired, so that is the cause to report.
+        let sole_signer = cluster.sole_signer().await?;
         retired?;
-        self.finish(&survey, &cluster).await.map(Some)
+        self.finish(&survey, &cluster, sole_signer).await.map(Some)
     }
 
-    async fn finish(&self, survey: &Survey, cluster: &LiveCluster) -> Result<Formed> {
+    async fn finish(
+        &self,
+        survey: &Survey,
+        cluster: &LiveCluster,
+        sole_signer: Option<SoleSigner>,
+    ) -> Result<Formed> {
         survey.await_all()?;
         for node in survey.seen() {
             if let Some(why) = self.readiness(node).await? {
@@ -168,6 +181,7 @@ impl Run<'_> {
         }
         Ok(Formed {
             pin,
+            sole_signer,
             endpoints: survey.seen().map(Sighting::url).collect(),
         })
     }

@@ -9,7 +9,7 @@ use epoch_enrolment::secrets::hash_of;
 use epoch_proto::v1;
 
 use crate::entries::OPERATOR_TOKEN;
-use crate::error::Result;
+use crate::error::{Refusal, Result};
 use crate::records::Fact;
 use crate::run::{Event, Run};
 
@@ -100,8 +100,15 @@ impl Run<'_> {
         let prefix = &worker.prefix;
         let permitted = Fact::Permitted(name, prefix);
         if !self.store.knows(permitted).await? {
-            // A permission replaces the one with the same prefix.
             let known = principal(client, name).await?;
+            let mut held = known
+                .permissions
+                .iter()
+                .flat_map(|permission| &permission.verbs);
+            if held.any(|verb| verb == "operate") {
+                return Err(Refusal::WorkerOperates(name.to_owned()).into());
+            }
+            // A permission replaces the one with the same prefix.
             let same = known
                 .permissions
                 .into_iter()

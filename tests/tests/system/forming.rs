@@ -3,7 +3,9 @@
 mod deliveries;
 mod hosts;
 mod interrupted;
+mod mistakes;
 mod older;
+mod signers;
 
 use std::fs;
 

@@ -54,7 +54,8 @@ pub(crate) struct FormArgs {
     /// or one node's three addresses as CLIENT,PEER,ADMIN.
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<ListedNode>,
-    /// Remove voters whose disks are gone, retire their keys, and enrol the empty nodes in their places.
+    /// Remove voters whose disks are gone, and enrol the empty nodes in their places. Retires the keys
+    /// of all removed nodes.
     #[arg(long)]
     replace: bool,
     /// Let a principal acquire and read the scopes under a prefix, with a token that is stored with
@@ -145,11 +146,15 @@ impl FormArgs {
             "cluster_id": formed.pin.cluster,
             "pin": formed.pin.to_string(),
             "endpoints": formed.endpoints,
+            "sole_signer": formed.sole_signer,
         });
-        let state = match changes.is_empty() {
-            true => "ready; nothing was changed",
-            false => "ready",
+        let mut state = match &formed.sole_signer {
+            Some(signer) => format!("degraded: {signer}"),
+            None => "ready".to_owned(),
         };
+        if changes.is_empty() {
+            state += "; nothing was changed";
+        }
         let endpoints = formed.endpoints.join(",");
         cli.printer.result(&json, || {
             pairs(&[

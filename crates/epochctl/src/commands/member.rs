@@ -14,6 +14,8 @@ use crate::{beforehand, escape};
 
 /// How often `replace` checks the new node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a finished command may wait for what it only needs for advice.
+const ADVICE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum MemberCommand {
@@ -78,6 +80,10 @@ fn host_or_addresses(text: &str) -> Result<v1::AddMemberRequest, &'static str> {
 impl MemberCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let client = &cli.client()?;
+        let leaving = match self {
+            Self::Remove { node } | Self::Replace { node, .. } => Some(node),
+            _ => None,
+        };
         let needs_root = match self {
             Self::List => {
                 let answer = client.members().await?;
@@ -120,8 +126,30 @@ impl MemberCommand {
                  (epochctl key bundle, key sign, key submit) before the newest one expires; \
                  `epochctl key list` shows when. Until it is signed, retired keys stay trusted",
             );
+        } else if let Some(node) = leaving {
+            advise_retirement(client, node).await;
         }
         Ok(())
+    }
+}
+
+/// The removal has succeeded, so a failure here only costs the advice.
+async fn advise_retirement(client: &Client, node: NodeId) {
+    let listed = client.keys(v1::KeysRequest { current: false });
+    let Ok(Ok(listed)) = tokio::time::timeout(ADVICE_WITHIN, listed).await else {
+        return;
+    };
+    let is_trusted =
+        |key: &v1::NodeSigningKey| matches!(key.state.as_str(), "aging" | "signing" | "verifying");
+    if listed
+        .keys
+        .iter()
+        .any(|key| key.node == node && is_trusted(key))
+    {
+        remark(format!(
+            "its keys stay in the trust bundle for 12 hours, and another loss meanwhile may leave \
+             too few nodes to renew it. To prevent that: epochctl key retire --node {node}"
+        ));
     }
 }
 
