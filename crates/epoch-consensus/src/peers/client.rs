@@ -53,6 +53,10 @@ impl PeerClient {
     ) -> Result<AppendResponse, PeerCallError> {
         if let Some(shortened) = log_probe::shortened(&request, reported) {
             let answer = self.appends.send(&self.link, shortened).await?;
+            if answer.is_success() {
+                // Even without entries: a leader whose search takes many round trips is not stuck.
+                self.link.peers.progress.record(self.link.target);
+            }
             // openraft would take a conflict for one at its own, earlier previous entry.
             if !matches!(answer, AppendEntriesResponse::Conflict) {
                 return Ok(answer);
