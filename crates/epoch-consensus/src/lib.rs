@@ -97,6 +97,7 @@ mod types;
 mod view;
 mod wire;
 
+pub use addresses::file::fuzz_address_file;
 pub use config::{Bootstrap, Config, Storage};
 pub use consensus::{CommitError, Consensus, GROUP};
 pub use host::{Dialer, Host};

@@ -48,6 +48,28 @@ struct Contents {
     book: AddressBook,
 }
 
+/// For fuzzing: whether the bytes are the JSON in `addresses.json`.
+///
+/// # Panics
+/// If the book is not stored again as it was read.
+#[doc(hidden)]
+#[must_use]
+pub fn fuzz_address_file(input: &[u8]) -> bool {
+    let Ok(contents) = serde_json::from_slice::<Contents>(input) else {
+        return false;
+    };
+    let again = serde_json::to_vec(&contents).and_then(|json| serde_json::from_slice(&json));
+    assert!(again.is_ok_and(|again: Contents| again.book == contents.book));
+    // What a starting node does with it.
+    let directory = SharedDirectory::new(1, contents.book);
+    let mut directory = directory.lock();
+    directory.on_recovered(Roster::default());
+    let own = directory.take_own();
+    let moves = directory.proven_moves(true);
+    assert!(moves.into_iter().all(|(node, to)| node == 1 && to == own));
+    contents.format == FORMAT
+}
+
 /// The file, with what it held when it was last read or written.
 #[derive(Debug, Clone)]
 pub(crate) struct AddressFile {

@@ -24,6 +24,10 @@ use epoch_machine::{
 use serde_json::json;
 use uuid::Uuid;
 
+const ADDRESS_FILE: &str = r#"{"format":1,"incarnation":"0199c82c-c000-7000-8000-000000000002","book":{
+"records":{"1":{"addresses":{"client":"a:1","peer":"a:2","admin":"a:3"},"since":7}},
+"moves":{"1":{"addresses":{"client":"b:1","peer":"b:2","admin":"b:3"},"after":9}}}}"#;
+
 const JOIN_TOKEN: &str = r#"{"cluster_id":"0199c82c-c000-4000-8000-000000000001",
 "incarnation":"0199c82c-c000-7000-8000-000000000002","node":4,"nodes":{
 "4":{"client":"peer-cas","peer":"old new","admin":"old"},
@@ -51,6 +55,7 @@ pub(crate) fn all() -> Vec<Sample> {
     };
     let backup = |time| format!("epochd-{time}-{}.backup", world::incarnation());
     all.extend([
+        sample("address_file", "valid-moved", ADDRESS_FILE),
         sample("backup_name", "valid-noon", backup("20260131T120000Z")),
         sample("backup_name", "refused-leap", backup("20261231T235960Z")),
         sample("join_token", "valid-with-cas", JOIN_TOKEN),
