@@ -172,6 +172,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Older JSON clients refuse unknown fields, so these are left out when they are empty.
     for list in [
         "KeepAliveResponse.lost",
+        "Node.cannot_reach",
         "Node.disks",
         "StatusResponse.records_near_limit",
     ] {

@@ -40,7 +40,7 @@
 //! | Connections | `peers/network.rs`, `peers/streams.rs`, `peers/attempts.rs`, `peers/reconnect.rs` | One for each kind of traffic; reusing streams; detecting a failure to connect; retrying. |
 //! | Addresses | `addresses.rs`, `addresses/book.rs`, `addresses/directory.rs`, `addresses/news.rs`, `addresses/file.rs` | Finding peers that have moved; records and moves; which address is called; what pings say of them; storing them. |
 //! | Pings | `peers/ping.rs`, `peers/gossip.rs`, `peers/reports.rs`, `peers/outages.rs` | Sending and answering; handshakes and state hashes; status reports; logging failures. |
-//! | Followers | `protocol/catch_up.rs`, `peers/progress.rs`, `peers/stalled.rs` | Whether they are caught up; their last progress; reporting those that make none. |
+//! | Followers | `protocol/catch_up.rs`, `protocol/links.rs`, `peers/progress.rs`, `peers/stalled.rs` | Whether they are caught up; whether they reach each other; their last progress; reporting those that make none. |
 //! | Snapshot transfer | `peers/snapshot_send.rs`, `peers/snapshot_receive.rs`, `peers/snapshot_inbox.rs`, `peers/snapshot_fetch.rs` | Sending; receiving; the partial one; fetching one before Raft starts. |
 //! | What openraft 0.9 lacks | `openraft_09/` | One file each: pre-vote, heartbeats that wait for no disk, stepping down, leader transfer, delayed commit notices, a bounded log probe, and initializing after a vote. |
 //! | The log | `storage/log.rs`, `storage/log_status.rs`, `storage/idle_probe.rs` | openraft's log storage; what is flushed and committed; probing an idle disk. |

@@ -15,6 +15,7 @@ pub(crate) mod election;
 pub(crate) mod flushes;
 mod following;
 mod leading;
+mod links;
 mod pace;
 pub(crate) mod rollback;
 mod samples;
@@ -37,6 +38,7 @@ use self::clocks::{ClockAgreement, Clocks};
 use self::election::{ElectionTimer, Round};
 use self::flushes::OwnDisk;
 use self::leading::OwnLeadership;
+use self::links::Links;
 use self::rollback::{RollbackDetector, UntrustedPeer};
 use self::samples::Samples;
 use self::stuck::StuckDetector;
@@ -70,6 +72,7 @@ pub(crate) struct Protocol {
     leading: Option<OwnLeadership>,
     stuck: StuckDetector,
     catch_up: CatchUp,
+    links: Links,
     campaign: Option<OwnCampaign>,
     election_timer: ElectionTimer,
     round: Round,
@@ -162,6 +165,7 @@ impl Protocol {
             leading: None,
             stuck: StuckDetector::default(),
             catch_up: CatchUp::default(),
+            links: Links::default(),
             campaign: None,
             election_timer: ElectionTimer::Initial,
             round: Round::default(),
@@ -219,6 +223,7 @@ impl Protocol {
             last_log_id,
         };
         self.peers.insert(peer, status);
+        self.links.record(answer);
     }
 
     /// Whether to ping `peer` at this tick. An idle cluster skips every second ping: both nodes

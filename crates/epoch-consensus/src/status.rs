@@ -190,6 +190,18 @@ impl Consensus {
         follows && is_reachable && !self.is_left_behind(node)
     }
 
+    /// The voters that a peer does not reach, although both follow the leader.
+    pub fn cannot_reach(&self, peer: NodeId) -> Vec<NodeId> {
+        let mut voters = Vec::from(self.protocol().unreached_by(peer).unwrap_or_default());
+        voters.retain(|voter| self.is_caught_up(peer) && self.is_caught_up(*voter));
+        voters
+    }
+
+    /// A running voter with which this process has yet to get contact in both directions.
+    pub fn awaited_link(&self) -> Option<NodeId> {
+        self.protocol().awaited_link()
+    }
+
     /// Whether a peer has told this node that it was removed. Its own log ends before that entry.
     pub fn was_removed(&self) -> bool {
         self.peers.outages.show_removal()

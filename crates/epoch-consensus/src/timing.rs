@@ -243,6 +243,9 @@ pub(crate) const BEHIND_AFTER: Duration = ms(2_000);
 /// After a pause or a partition, old heartbeats arrive first. So commit indexes count again only
 /// once they have kept arriving for this long.
 pub(crate) const OLD_COMMITS_ARRIVE_WITHIN: Duration = ms(150);
+/// A node reports a voter as unreached after this time without an answer. That is within the quiet
+/// second, so answers of an earlier process do not count for a restarted node.
+pub(crate) const LINK_DOWN_AFTER: Duration = ms(800);
 
 const _: () = assert!(
     CAUGHT_UP_WITHIN.as_millis() * 2 <= BEHIND_AFTER.as_millis()

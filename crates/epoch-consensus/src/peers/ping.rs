@@ -47,6 +47,8 @@ impl Consensus {
         let mut protocol = self.protocol();
         let before = protocol.is_caught_up(self.identity.me);
         protocol.check_catch_up(applied);
+        // The wait for the links must end even if nobody asks for this node's readiness.
+        protocol.awaited_link();
         protocol.is_caught_up(self.identity.me) != before
     }
 
@@ -197,6 +199,7 @@ impl Consensus {
             stuck: protocol.is_stuck(),
             failed_leaderships: protocol.failed_leaderships(),
             cannot_connect: reports.cannot_connect.clone(),
+            unreached: Some(protocol.unreached()),
             version: Some(crate::status::VERSION.to_owned()),
             history_findings: reports.history_findings.clone(),
             disks: reports.disks.clone(),

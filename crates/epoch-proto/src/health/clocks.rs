@@ -53,7 +53,7 @@ fn time_ahead(clock: &Clock) -> String {
 }
 
 /// Without a reachable majority, the clocks cannot be compared, and are not to blame.
-fn disagree(status: &StatusResponse, clock: &Clock) -> bool {
+pub(super) fn disagree(status: &StatusResponse, clock: &Clock) -> bool {
     clock.standing == "disagrees" && VoterCount::of(status).is_majority()
 }
 

@@ -99,6 +99,7 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
     others
         .filter_map(of_node)
         .chain(connections)
+        .chain(broken_links(status))
         .chain(status.nodes.iter().filter_map(moving))
         .chain(removals)
         .collect()
@@ -140,6 +141,16 @@ fn connections_of(node: &Node) -> Option<Finding> {
         ),
         "check that host's firewall, name servers and open files; restart no node before that",
     ))
+}
+
+fn broken_links(status: &StatusResponse) -> Option<Finding> {
+    let links = status.nodes.iter().flat_map(|node| {
+        let unreached = node.cannot_reach.iter();
+        unreached.map(|voter| format!("node {} does not reach node {voter}", node.id))
+    });
+    let problem = Vec::from_iter(links).join(", ");
+    let action = "stop no node; check their firewalls and name servers. Their logs have the cause";
+    (!problem.is_empty()).then(|| finding("link_down", problem, action))
 }
 
 fn of_node(node: &Node) -> Option<Finding> {

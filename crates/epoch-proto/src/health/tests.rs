@@ -325,6 +325,10 @@ fn only_voters_that_are_up_add_to_the_tolerated_failures() {
         ("up up up up lost", DEGRADED, 1),
         ("up up new-key", HEALTHY, 1),
         ("up new-key new-key", DEGRADED, 0),
+        ("up no-key no-key", DEGRADED, 0),
+        ("up up far", DEGRADED, 0),
+        ("up up cut-from-2", DEGRADED, 0),
+        ("up up cut-from-2 cut-from-2 up", DEGRADED, 1),
         ("hung up up up up", UNAVAILABLE, 0),
     ] {
         let node = |(id, state): (u64, &str)| {
@@ -335,6 +339,12 @@ fn only_voters_that_are_up_add_to_the_tolerated_failures() {
             match state {
                 "learner" => node.role = state.to_owned(),
                 "hung" => node.flush_us = Some(10_000_000),
+                "far" => node.round_trip_us = Some(600_000),
+                "cut-from-2" => node.cannot_reach = vec![2],
+                "no-key" => {
+                    node.cannot_sign = true;
+                    node.keys_unwritable = true;
+                }
                 "new-key" => node.key_too_new = Some(true),
                 _ => node.state = state.to_owned(),
             }
@@ -377,5 +387,14 @@ fn disks_and_the_chain_of_bundles_are_findings_before_they_are_full() {
     for (percent, verdict) in [(74, "healthy"), (75, "degraded bundle_chain_long")] {
         let found = judged(|status| status.bundle.as_mut().unwrap().chain_percent = Some(percent));
         assert_eq!(found, verdict);
+    }
+}
+
+#[test]
+fn no_failure_is_tolerated_while_no_majority_of_the_clocks_agrees() {
+    for (standing, tolerated) in [("off", 1), ("disagrees", 0)] {
+        let mut status = healthy();
+        clock(&mut status).standing = standing.to_owned();
+        assert_eq!(assess(&status).tolerated_failures, Some(tolerated));
     }
 }

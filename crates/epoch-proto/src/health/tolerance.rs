@@ -3,26 +3,57 @@
 //! Invariant: only a cluster of one node is healthy although it tolerates no failure. A voter that
 //! does not count has a finding of its own, and this file has the findings for the other causes.
 
+use super::clocks;
 use super::finding::finding;
 use super::nodes::{state, voters};
-use super::pace::FLUSH_HANGS_MS;
+use super::pace::{FLUSH_HANGS_MS, ROUND_TRIP_MS_MAX};
 use crate::v1::{Finding, Health, Node, StatusResponse};
 
 /// How many more voters may stop, whichever they are, in a cluster that grants now.
 pub(super) fn failures(status: &StatusResponse) -> u32 {
+    // The leader may then be the last node that knows the time.
+    let clock = status.clock.as_ref();
+    if clock.is_some_and(|clock| clocks::disagree(status, clock)) {
+        return 0;
+    }
     let majority = voters(status).count() / 2 + 1;
-    let working = || voters(status).filter(is_working);
-    let spare_voters = working().count().saturating_sub(majority);
-    let spare_signers = working().filter(has_usable_key).count().saturating_sub(1);
+    let working = linked(voters(status).filter(is_working).collect());
+    let spare_voters = working.len().saturating_sub(majority);
+    let spare_signers = working
+        .into_iter()
+        .filter(has_usable_key)
+        .count()
+        .saturating_sub(1);
     u32::try_from(spare_voters.min(spare_signers)).unwrap_or(u32::MAX)
 }
 
+/// Leaves out the node with the most broken links, until all that remain reach each other.
+fn linked(mut nodes: Vec<&Node>) -> Vec<&Node> {
+    loop {
+        let broken_links = nodes.iter().map(|node| {
+            let apart = nodes.iter().filter(|other| {
+                node.cannot_reach.contains(&other.id) || other.cannot_reach.contains(&node.id)
+            });
+            (apart.count(), node.id)
+        });
+        let Some((1.., worst)) = broken_links.max() else {
+            return nodes;
+        };
+        nodes.retain(|node| node.id != worst);
+    }
+}
+
+/// A voter that is too far away stores entries, but its vote arrives too late to count.
 fn is_working(node: &&Node) -> bool {
-    state(node) == "up" && node.flush_us < Some(FLUSH_HANGS_MS * 1_000)
+    state(node) == "up"
+        && node.flush_us < Some(FLUSH_HANGS_MS * 1_000)
+        && node.round_trip_us <= Some(ROUND_TRIP_MS_MAX * 1_000)
 }
 
 fn has_usable_key(node: &&Node) -> bool {
-    !node.key_missing && !node.key_too_new()
+    // The cluster learns of a lost key only once its node has stored a new one.
+    let is_missing = node.key_missing || node.cannot_sign && node.keys_unwritable;
+    !is_missing && !node.key_too_new()
 }
 
 /// Why the cluster would tolerate no failure even with all its voters up.

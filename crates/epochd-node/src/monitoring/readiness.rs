@@ -52,6 +52,11 @@ pub enum Unready {
     #[error("this node has not caught up with the leader: stop no other node yet")]
     Behind,
     #[error(
+        "this node and node {0} do not reach each other yet: stop no other node. If this lasts, check \
+         their firewalls and name servers"
+    )]
+    Unlinked(NodeId),
+    #[error(
         "this node is a learner, and has no vote: run epochctl cluster form again, or epochctl \
          member promote {0}"
     )]
@@ -61,7 +66,7 @@ pub enum Unready {
 impl Unready {
     /// Whether acquires through the node succeed all the same.
     pub fn forwards(self) -> bool {
-        matches!(self, Self::Behind | Self::Learner(_))
+        matches!(self, Self::Behind | Self::Unlinked(_) | Self::Learner(_))
     }
 
     /// The reason in the refusal of an acquire, or of `/readyz`.
@@ -71,7 +76,7 @@ impl Unready {
                 Reason::NoLeader
             }
             // No quorum can count on such a node. `NotReady` would make `/readyz` answer 412.
-            Self::Behind | Self::Learner(_) => Reason::NoQuorum,
+            Self::Behind | Self::Unlinked(_) | Self::Learner(_) => Reason::NoQuorum,
             Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,
             Self::TimeAhead => Reason::ClockPoisoned,
@@ -91,7 +96,10 @@ impl Node {
             return Err(Unready::Behind);
         }
         match self.consensus.view_now().members.get(&self.id) {
-            Some(member) if member.voter => Ok(()),
+            Some(member) if member.voter => {
+                let awaited = self.consensus.awaited_link();
+                awaited.map_or(Ok(()), |voter| Err(Unready::Unlinked(voter)))
+            }
             Some(_) => Err(Unready::Learner(self.id)),
             None => Err(Unready::Removed),
         }

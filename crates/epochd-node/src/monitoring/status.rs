@@ -91,6 +91,7 @@ impl Node {
             round_trip_us: consensus.round_trip_to(*id).map(clock::us),
             flush_us: consensus.usual_flush_of(*id).map(clock::us),
             cannot_connect: consensus.cannot_connect(*id),
+            cannot_reach: consensus.cannot_reach(*id),
             cannot_sign: consensus.key_report(*id).is_some_and(|keys| !keys.signs),
             key_missing: keyless.contains(id),
             keys_unwritable: consensus

@@ -203,3 +203,26 @@ async fn a_new_leader_resends_nothing_to_followers_that_have_caught_up() -> Resu
     JsonGrant::acquire(&cluster.leader_client().await?, "next").await?;
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broken_link_between_followers_is_found_and_holds_up_a_restart() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    let proxies = Proxies::install_between(&mut cluster)?;
+    cluster.start_all().await?;
+    let [leader, restarted, other] = cluster.roles().await?;
+    cluster.terminate(restarted).await?;
+    proxies.pass_between(&cluster, other, restarted, Pass::Nothing)?;
+    cluster.start_node(restarted)?;
+    becomes_unready(&cluster, restarted, "do not reach each other").await?;
+    wait::until("the leader reports the link", async || {
+        let status = cluster.client(leader)?.cluster().await?;
+        let health = &status["health"];
+        ensure!(health["findings"][0]["kind"] == "link_down", "{health}");
+        ensure!(health["tolerated_failures"] == 0, "{health}");
+        Ok(())
+    })
+    .await?;
+    proxies.pass(Pass::All);
+    cluster.ready(restarted).await?;
+    cluster.unharmed()
+}

@@ -1,6 +1,8 @@
-//! Whether a node is caught up.
+//! Whether a node is caught up, and has its links to the other voters.
 
 use std::ops::Range;
+
+use epoch_proto::raft::Unreached;
 
 use super::*;
 
@@ -19,6 +21,11 @@ impl Protocol {
         let mut changes = Vec::from_iter(entries.map(|index| self.ticks(index, index - lag)));
         changes.dedup();
         changes
+    }
+
+    fn gets_unreached(&mut self, peer: NodeId, voters: &[NodeId]) {
+        let voters = voters.to_vec();
+        self.gets_answer(peer, |answer| answer.unreached = Some(Unreached { voters }));
     }
 }
 
@@ -82,5 +89,34 @@ fn an_older_peer_is_judged_by_its_log() {
         });
         node.ticks(8, 8);
         assert_eq!(node.is_caught_up(3), is_caught_up, "{stored}");
+    }
+}
+
+#[test]
+fn a_started_node_waits_once_for_both_directions_of_each_link() {
+    let mut node = voter(2);
+    node.wait(SECOND);
+    node.follows(1);
+    assert!(node.ticks(8, 8));
+    assert_eq!(node.awaited_link(), Some(1));
+    node.gets_unreached(1, &[]);
+    assert_eq!(node.unreached().voters, [3]);
+    assert_eq!(node.awaited_link(), Some(3));
+    node.gets_unreached(3, &[2]);
+    assert_eq!(node.awaited_link(), Some(3));
+    node.gets_unreached(3, &[]);
+    assert_eq!(node.awaited_link(), None);
+    node.gets_unreached(3, &[2]);
+    assert_eq!(node.awaited_link(), None);
+}
+
+#[test]
+fn a_started_node_waits_for_no_voter_that_may_be_down() {
+    for of_leader in [Some(Unreached { voters: vec![3] }), None] {
+        let mut node = voter(2);
+        node.wait(SECOND);
+        node.follows(1);
+        node.gets_answer(1, |answer| answer.unreached = of_leader);
+        assert_eq!(node.awaited_link(), None);
     }
 }

@@ -69,6 +69,7 @@ async fn assess_older(cli: &Globals, status: &mut v1::StatusResponse) -> v1::Hea
         if health::state(node) == "up" {
             node.state = seen.state;
         }
+        node.cannot_reach = seen.cannot_reach;
         node.disks = seen.disks;
         node.key_missing = seen.key_missing;
         node.key_too_new = seen.key_too_new;

@@ -1,0 +1,75 @@
+//! Which voters do not reach each other.
+//!
+//! Replication uses only the leader's links. A broken link between two followers shows nowhere until
+//! the leader stops, and then they may elect nobody. So each answer to a ping names the voters that
+//! its sender does not reach.
+//!
+//! Invariant: a process waits for its links only once, after its start. Otherwise one node's firewall
+//! could take all followers out of their load balancer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::NodeId;
+use epoch_proto::raft::{PingResponse, Unreached};
+
+use super::Protocol;
+use crate::timing::LINK_DOWN_AFTER;
+
+#[derive(Debug, Default)]
+pub(super) struct Links {
+    /// From each peer's last answer; `None` for an older node.
+    reported: BTreeMap<NodeId, Option<Unreached>>,
+    /// Whether this process has been a caught-up voter with all its links.
+    were_complete: bool,
+}
+
+impl Links {
+    pub(super) fn record(&mut self, answer: &PingResponse) {
+        self.reported.insert(answer.node, answer.unreached.clone());
+    }
+}
+
+impl Protocol {
+    /// The other voters that do not answer this node, or are lost.
+    pub(crate) fn unreached(&self) -> Unreached {
+        let voters = self.other_voters().filter(|voter| !self.reaches(*voter));
+        Unreached {
+            voters: voters.collect(),
+        }
+    }
+
+    /// The same of a peer. `None` if it does not answer, or is an older node.
+    pub(crate) fn unreached_by(&self, peer: NodeId) -> Option<&[NodeId]> {
+        let reported = self.links.reported.get(&peer)?.as_ref()?;
+        self.reaches(peer).then_some(&reported.voters)
+    }
+
+    /// A running voter with which this process still waits for contact in both directions.
+    pub(crate) fn awaited_link(&mut self) -> Option<NodeId> {
+        self.links.were_complete |= self.leads();
+        if self.links.were_complete {
+            return None;
+        }
+        let leader = self.followed?.node;
+        let has_link = |from, to| Some(!self.unreached_by(from)?.contains(&to));
+        let awaited = self.other_voters().find(|voter| {
+            if self.reaches(*voter) {
+                has_link(*voter, self.me) == Some(false) && has_link(leader, *voter) != Some(false)
+            } else {
+                *voter == leader || has_link(leader, *voter) == Some(true)
+            }
+        });
+        self.links.were_complete =
+            awaited.is_none() && self.voters.contains(self.me) && self.is_caught_up(self.me);
+        awaited
+    }
+
+    fn reaches(&self, peer: NodeId) -> bool {
+        self.answered_since(peer, self.now.boot.saturating_sub(LINK_DOWN_AFTER))
+    }
+
+    fn other_voters(&self) -> impl Iterator<Item = NodeId> {
+        let all = BTreeSet::from_iter(self.voters.sets().iter().flatten().copied());
+        all.into_iter().filter(|voter| *voter != self.me)
+    }
+}
