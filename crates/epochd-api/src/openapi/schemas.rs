@@ -8,9 +8,12 @@ use serde_json::{Value, json};
 use super::proto::{Field, Proto};
 
 const DURATION: &str = ".google.protobuf.Duration";
-/// The lists that JSON leaves out when they are empty.
-const OMITTED_IF_EMPTY: [(&str, &str); 2] = [
+/// The lists that JSON leaves out when they are empty, or always.
+const OMITTED_IF_EMPTY: [(&str, &str); 5] = [
     ("KeepAliveResponse", "lost"),
+    ("MembersResponse", "peer_cas"),
+    ("Node", "cannot_reach"),
+    ("Node", "disks"),
     ("StatusResponse", "records_near_limit"),
 ];
 
