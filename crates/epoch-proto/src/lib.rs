@@ -8,7 +8,7 @@
 //! | Subject | Files |
 //! | --- | --- |
 //! | Errors | `status.rs` maps reasons to gRPC and HTTP codes. |
-//! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`) and TLS certificates (`health/tls.rs`). |
+//! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`), the room on disks (`health/space.rs`), and certificates and tokens that expire (`health/expiry.rs`). `health/tolerance.rs` counts the tolerated failures. |
 //! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `codec.rs` is the codec of the generated code. |
 //! | Values in JSON and settings | Durations (`duration.rs`), sizes (`size.rs`), bytes (`base64url.rs`), and quoted numbers and `null` (`json.rs`). |
 //!

@@ -51,6 +51,9 @@ async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
         let nodes = array(&status, "nodes")?.iter();
         let heard = nodes.filter(|it| it["formats"].is_object() && it["round_trip_us"].is_u64());
         ensure!(heard.count() >= 2 && status["leader"].is_u64(), "{status}");
+        let is_settled =
+            |it: &serde_json::Value| it["disks"].is_array() && it["cannot_reach"].is_null();
+        ensure!(array(&status, "nodes")?.iter().all(is_settled), "{status}");
         Ok(status)
     })
     .await?;
@@ -62,7 +65,7 @@ async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
         let leads = node["id"] == number(&status, "leader")?;
         let mut fields =
             "id client peer admin role formats stalled state tls_certificates version history_findings cannot_connect \
-             cannot_sign key_missing keys_unwritable".to_owned();
+             cannot_sign key_missing keys_unwritable disks".to_owned();
         if node["id"] != status["node"] {
             fields += " round_trip_us";
         }
