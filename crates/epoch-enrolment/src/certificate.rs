@@ -1,6 +1,7 @@
 //! Reading a TLS certificate, and the names in it.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -45,6 +46,15 @@ impl HostName {
         match self {
             Self::Dns(name) => name == "localhost",
             Self::Ip(address) => address.is_loopback() || address.is_unspecified(),
+        }
+    }
+}
+
+impl fmt::Display for HostName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Dns(name) => name.fmt(f),
+            Self::Ip(address) => address.fmt(f),
         }
     }
 }

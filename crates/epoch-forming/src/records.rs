@@ -1,8 +1,9 @@
 //! What a key store remembers of the runs so far. The records hold nothing secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::{ClusterId, Incarnation, NodeId};
+use epoch_enrolment::HostName;
 use epoch_enrolment::messages::{Candidate, Founding, Identity, PublicKeys};
 use epoch_enrolment::secrets::hash_of;
 use serde::de::DeserializeOwned;
@@ -82,6 +83,26 @@ impl KeyStore {
 
     pub(crate) async fn settle_binding(&self, id: Identity, new: Binding) -> Result<Binding> {
         self.settle(&binding_entry(id), new).await
+    }
+
+    /// Adds names for all server certificates, and returns them with the earlier ones. A store cannot
+    /// list its entries, so they are numbered.
+    pub(crate) async fn add_server_names(&self, new: &[HostName]) -> Result<BTreeSet<HostName>> {
+        let mut names = BTreeSet::new();
+        for number in 1_u32.. {
+            let entry = format!("formation-names-{number}.json");
+            let missing = new.iter().filter(|name| !names.contains(*name));
+            let missing = Vec::from_iter(missing.map(HostName::to_string));
+            let stored = match missing.is_empty() {
+                true => self.record(&entry).await?,
+                false => Some(self.settle(&entry, missing).await?),
+            };
+            let Some(stored) = stored else { break };
+            for name in stored {
+                names.insert(name.parse().map_err(|why| self.damaged(&entry, why))?);
+            }
+        }
+        Ok(names)
     }
 
     pub(crate) async fn knows(&self, fact: Fact<'_>) -> Result<bool> {

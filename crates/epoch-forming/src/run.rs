@@ -172,7 +172,7 @@ impl Run<'_> {
         }
         let pin = cluster.pin().await?;
         for worker in &self.goal.workers {
-            self.check_worker(&cluster.client, worker).await?;
+            self.check_worker(survey, &cluster.client, worker).await?;
         }
         if cluster.is_open {
             let open = "the cluster has no permissions, so anyone who reaches it may do everything: \

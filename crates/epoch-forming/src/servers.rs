@@ -35,7 +35,7 @@ impl Run<'_> {
             .as_ref()
             .map_or(client, |[_peer, admin]| admin);
         let mut names = HostName::of_server(&[client, admin])?;
-        names.extend(self.goal.names.iter().cloned());
+        names.extend(self.store.add_server_names(&self.goal.names).await?);
         let ca = self.store.read(CLIENT_CA.certificate).await?;
         if !current.is_provisional() {
             let mut cas = Certificate::parse_all(ca.as_deref().unwrap_or_default());

@@ -204,6 +204,7 @@ fn sole_signer(
     let signers = Vec::from_iter(members.iter().filter(|member| signs(member.id)));
     let young = keys
         .iter()
+        .filter(|key| members.iter().any(|member| member.id == key.node))
         .filter(|key| key.state == "aging" && !signs(key.node));
     let left_s = young.map(|key| key.since_s.saturating_sub(now_s)).min();
     match (signers.as_slice(), left_s) {

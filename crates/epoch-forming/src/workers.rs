@@ -4,7 +4,7 @@
 use std::str::FromStr;
 
 use epoch_client::Client;
-use epoch_core::Principal;
+use epoch_core::{Principal, Reason};
 use epoch_enrolment::secrets::hash_of;
 use epoch_proto::v1;
 
@@ -12,6 +12,7 @@ use crate::entries::OPERATOR_TOKEN;
 use crate::error::{Refusal, Result};
 use crate::records::Fact;
 use crate::run::{Event, Run};
+use crate::survey::Survey;
 
 const TOKEN_LABEL: &str = "form";
 const OPERATOR_VERBS: [&str; 3] = ["operate", "read", "revoke"];
@@ -30,8 +31,10 @@ pub struct Worker {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum WorkerError {
-    #[error("write PRINCIPAL=PREFIX, as in agent=reports/. An empty prefix covers all scopes")]
+    #[error("write PRINCIPAL=PREFIX, as in agent=reports/. For all scopes, write 'agent=*'")]
     Form,
+    #[error("this looks like several workers: give each its own --worker")]
+    Several,
     #[error(transparent)]
     Principal(<Principal as FromStr>::Err),
     #[error("the principal is too long for the name of its token's file")]
@@ -45,9 +48,22 @@ impl FromStr for Worker {
 
     fn from_str(text: &str) -> std::result::Result<Self, WorkerError> {
         let (principal, prefix) = text.split_once('=').ok_or(WorkerError::Form)?;
+        let prefix = match prefix.trim() {
+            // An unset variable must not open all scopes.
+            "" => return Err(WorkerError::Form),
+            "*" => "",
+            prefix => prefix,
+        };
+        if prefix
+            .split([',', ' '])
+            .skip(1)
+            .any(|part| part.contains('='))
+        {
+            return Err(WorkerError::Several);
+        }
         let worker = Self {
             principal: principal.trim().parse().map_err(WorkerError::Principal)?,
-            prefix: prefix.trim().to_owned(),
+            prefix: prefix.to_owned(),
         };
         if worker.prefix.ends_with('*') {
             return Err(WorkerError::Wildcard);
@@ -149,10 +165,15 @@ impl Run<'_> {
     }
 
     /// Says what a worker has lost since it was admitted: to an operator, or in a restore.
-    pub(crate) async fn check_worker(&self, client: &Client, worker: &Worker) -> Result {
+    pub(crate) async fn check_worker(
+        &self,
+        survey: &Survey,
+        client: &Client,
+        worker: &Worker,
+    ) -> Result {
         let name = worker.principal.as_str();
         let known = principal(client, name).await?;
-        if !known.tokens.iter().any(|token| token.label == TOKEN_LABEL) {
+        if known.tokens.is_empty() || self.is_token_refused(survey, worker).await? {
             (self.report)(Event::Warning(format!(
                 "the token in {} is no longer valid, and is not added again: if {name} needs one, \
                  see `epochctl permission token add`",
@@ -171,6 +192,23 @@ impl Run<'_> {
             )));
         }
         Ok(())
+    }
+
+    /// Tries the stored token, which the operator may have replaced, or moved to the worker.
+    async fn is_token_refused(&self, survey: &Survey, worker: &Worker) -> Result<bool> {
+        let Some(token) = self.store.read(&worker.token_entry()).await? else {
+            return Ok(false);
+        };
+        let token = epoch_core::trimmed(&token);
+        let Ok(client) = self.client_with(survey.seen(), token).await else {
+            // The operator's client has the same options, so the text is no token.
+            return Ok(true);
+        };
+        match client.who_am_i(v1::WhoAmIRequest::default()).await {
+            Ok(caller) => Ok(caller.principal() != worker.principal.as_str()),
+            Err(error) if error.reason() == Some(Reason::Unauthenticated) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
@@ -200,9 +238,16 @@ mod tests {
     fn a_principal_never_leads_out_of_the_store_or_to_the_token_of_another() {
         let entry = |text: &str| text.parse::<Worker>().unwrap().token_entry();
         assert_eq!(entry(" agent = reports/"), "worker-agent.token");
-        assert_eq!(entry("../a="), "worker-.._2Fa.token");
-        assert_eq!(entry(".._2Fa="), "worker-.._5F2Fa.token");
-        for text in ["agent", "=reports/", "agent=reports/*"] {
+        assert_eq!(entry("../a=*"), "worker-.._2Fa.token");
+        assert_eq!(entry(".._2Fa=*"), "worker-.._5F2Fa.token");
+    }
+
+    #[test]
+    fn only_a_lone_star_covers_all_scopes_and_a_list_is_no_prefix() {
+        let prefix = |text: &str| text.parse::<Worker>().unwrap().prefix;
+        assert_eq!(prefix("a=*"), "");
+        assert_eq!(prefix("a=tenant=7/"), "tenant=7/");
+        for text in ["a", "a= ", "=a/", "a=a/*", "a=a/,b=b/", "a=a/ b=b/"] {
             assert!(text.parse::<Worker>().is_err(), "{text}");
         }
     }

@@ -10,7 +10,7 @@ mod signers;
 use std::fs;
 
 use anyhow::{Result, ensure};
-use epoch_enrolment::{Authority, HostName, TlsKey};
+use epoch_enrolment::{Authority, Certificate, HostName, TlsKey};
 use epoch_tests::folder;
 
 use self::hosts::Hosts;
@@ -18,7 +18,7 @@ use self::hosts::Hosts;
 #[tokio::test(flavor = "multi_thread")]
 async fn one_command_forms_heals_and_never_forms_a_second_cluster() -> Result<()> {
     let mut hosts = Hosts::waiting(3).await?;
-    let formed = hosts.formed("").await?;
+    let formed = hosts.formed("--name lb.example").await?;
     assert_eq!(formed["changed"], true);
     let mut epoch = hosts.grant().await?;
     hosts
@@ -36,6 +36,9 @@ async fn one_command_forms_heals_and_never_forms_a_second_cluster() -> Result<()
         hosts.grant().await?;
         hosts.form("").await?.exits(2, &["is gone", "--replace"])?;
         assert_eq!(hosts.formed("--replace").await?["pin"], formed["pin"]);
+        let server = fs::read_to_string(hosts.local.folder(host).join("tls/server.pem"))?;
+        let names = Certificate::parse(&server)?.names;
+        ensure!(names.contains(&"lb.example".parse()?), "{names:?}");
         let next = hosts.grant().await?;
         ensure!(next > epoch);
         epoch = next;
@@ -68,12 +71,22 @@ async fn a_repeat_revives_neither_a_removed_token_nor_a_rolled_back_disk() -> Re
     let image = hosts.local.path().join("image");
     folder::copy(&hosts.local.folder(1), &image)?;
     hosts.formed("").await?;
+    hosts
+        .operate("permission token add agent --label next --out next.token")
+        .await?;
     hosts.operate("permission token remove agent form").await?;
     hosts
         .form("")
         .await?
         .exits(0, &["worker-agent.token is no longer valid"])?;
     ensure!(hosts.grant().await.is_err());
+    let rotated = hosts.local.path().join("next.token");
+    fs::rename(rotated, hosts.keys().join("worker-agent.token"))?;
+    let repeat = hosts.form("").await?;
+    ensure!(
+        repeat.code == Some(0) && !repeat.stderr.contains("no longer"),
+        "{repeat:?}"
+    );
 
     // A folder that has served never waits.
     hosts.local.kill(1)?;

@@ -59,10 +59,12 @@ pub(crate) struct FormArgs {
     #[arg(long)]
     replace: bool,
     /// Let a principal acquire and read the scopes under a prefix, with a token that is stored with
-    /// the keys. On an open cluster, this turns permissions on. Repeatable.
+    /// the keys. The prefix * means all scopes. On an open cluster, this turns permissions on.
+    /// Repeatable.
     #[arg(long, value_name = "PRINCIPAL=PREFIX")]
     worker: Vec<Worker>,
-    /// A further name for every server certificate, such as a load balancer's. Repeatable.
+    /// A further name for every server certificate, such as a load balancer's. Later runs keep it.
+    /// Repeatable.
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     name: Vec<HostName>,
     /// The first operator, whose token is stored as operator.token.

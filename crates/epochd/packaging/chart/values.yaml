@@ -17,7 +17,7 @@ clusterDomain: cluster.local
 replicas: 3
 
 # Each gets a token in the Secret NAME-worker-WORKER, and may acquire and read the scopes with its prefix.
-# A prefix has no wildcards, and "" covers all scopes. Removing an entry revokes nothing: use `epochctl permission`.
+# A prefix has no wildcards, but "*" alone covers all scopes. Removing an entry revokes nothing: use `epochctl permission`.
 workers:
   - name: worker
     prefix: jobs/

@@ -140,7 +140,7 @@ check_data
 refused NotFound kubectl get -n epochd secret/epochd-root-key
 
 step "an upgrade adds a worker"
-upgrade --set-json 'workers=[{"name": "worker", "prefix": "jobs/"}, {"name": "team-b", "prefix": ""}]' >/dev/null
+upgrade --set-json 'workers=[{"name": "worker", "prefix": "jobs/"}, {"name": "team-b", "prefix": "*"}]' >/dev/null
 has secret/epochd-worker-team-b '.data | keys[]' worker-team-b.token
 
 step "a service account logs in"
