@@ -79,6 +79,9 @@ export function unavailable(failures: Map<string, Failure>): Unavailable {
     step = "use an address that the node's certificate lists, or add this one to its subjectAltName";
   } else if (!reason && /certificate|SSL|TLS|fatal alert|Parse Error/.test(causes)) {
     step = 'check whether the nodes serve TLS, and the options ca, cert and key';
+    if (causes.includes('self-signed')) {
+      step += '; an empty node waits for `epochctl cluster form`';
+    }
   }
   return new Unavailable(`no epochd node served the call: ${causes}; ${step}`, reason ? { reason } : {});
 }

@@ -352,6 +352,9 @@ impl Api {
         if !consensus.is_caught_up(node) {
             let last = progress.last;
             return not_yet(match matched {
+                Some(matched) if matched >= last => {
+                    format!("node {node} is catching up: it has the log, and is applying it")
+                }
                 Some(matched) => {
                     format!("node {node} is catching up: it has entry {matched} of {last}")
                 }
