@@ -158,10 +158,10 @@ impl Hosts {
         let as_worker = async |line: &str| self.with_token("worker-agent.token", line).await;
         let opened = as_worker("session open --holder agent --ttl 10m").await?;
         let session = text(&opened, "session_id")?;
-        let grant = as_worker(&format!("acquire jobs/1 --session {session}")).await?;
+        let grant = as_worker(&format!("acquire jobs/formed --session {session}")).await?;
         let epoch = number(&grant, "epoch")?;
         as_worker(&format!(
-            "release jobs/1 --session {session} --epoch {epoch}"
+            "release jobs/formed --session {session} --epoch {epoch}"
         ))
         .await?;
         Ok(epoch)
