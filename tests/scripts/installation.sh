@@ -96,7 +96,7 @@ for part in "${parts[@]}"; do
         ;;
     hosts)
         "$checkout/scripts/package" --binaries "$binaries" --out new deb
-        clean_system systemd-sysv,openssh-server,python3-apt
+        clean_system systemd-sysv,openssh-server,python3-apt,sudo
         # debootstrap cannot resolve Ansible's virtual dependencies.
         DEBIAN_FRONTEND=noninteractive chroot root sh -ec \
             'apt-get update; apt-get install -y --no-install-recommends ansible-core' &>ansible.log ||

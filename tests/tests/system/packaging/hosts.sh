@@ -90,7 +90,7 @@ all_keys_stay() {
 
 mkdir /sys/fs/cgroup/test
 echo $$ >/sys/fs/cgroup/test/cgroup.procs
-trap '(($? == 0)) || { tail -n 30 ./*.log; on node-a journalctl --unit epochd --lines 20 --no-pager; }' EXIT
+trap '(($? == 0)) || { tail -n 30 ./*.log; on node-a journalctl --unit epochd --lines 20 --no-pager; } >&2' EXIT
 install -d -m 700 root/root/.ssh
 chroot root ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
 cp root/root/.ssh/{id_ed25519.pub,authorized_keys}
