@@ -7,8 +7,11 @@ use super::node::{CrashingNode, ExtraDamage, RunCoverage, StorageBug};
 use crate::testing::number_from_env;
 
 const CRASHES_PER_NODE: u64 = 12;
-/// Enough for a run to reach every case in [`RunCoverage`].
+/// A run of this length must reach every case in [`RunCoverage`].
 const CRASHES: u64 = 36;
+/// The seed does not fix sled's files, and so not what their damage leads to. A run that has missed a
+/// case goes on with up to this many further nodes.
+const EXTRA_NODES_MAX: u64 = 20;
 
 /// Crashes nodes one after the other. The error is the first violation.
 fn crash(
@@ -18,7 +21,11 @@ fn crash(
 ) -> Result<RunCoverage, String> {
     let first = number_from_env("EPOCH_SEED", 1);
     let mut coverage = RunCoverage::default();
-    for seed in first..first + crashes.div_ceil(CRASHES_PER_NODE) {
+    let end = first + crashes.div_ceil(CRASHES_PER_NODE);
+    for seed in first..end + EXTRA_NODES_MAX {
+        if seed >= end && (crashes < CRASHES || coverage.is_complete(damage)) {
+            break;
+        }
         let mut node = CrashingNode::new(seed, bug, damage, &mut coverage);
         let run = (0..CRASHES_PER_NODE).try_for_each(|_| node.run_process());
         run.map_err(|violation| format!("EPOCH_SEED={seed}: {violation}"))?;
@@ -29,11 +36,7 @@ fn crash(
 fn assert_recovers(damage: ExtraDamage) {
     let crashes = number_from_env("EPOCH_NODE_CRASHES", CRASHES);
     let seen = crash(crashes, None, damage).unwrap();
-    if crashes >= CRASHES {
-        assert!(seen.from_snapshot && seen.from_state_cache && seen.crashed_start);
-        assert!(seen.chain_begun && seen.chain_extended);
-        assert_eq!(seen.damaged_snapshot, damage == ExtraDamage::NewestSnapshot);
-    }
+    assert!(crashes < CRASHES || seen.is_complete(damage), "{seen:?}");
 }
 
 #[test]

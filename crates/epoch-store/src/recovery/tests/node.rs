@@ -40,12 +40,24 @@ pub(super) enum ExtraDamage {
 /// The cases that a run has reached. A run that misses one proves nothing about it.
 #[derive(Debug, Default)]
 pub(super) struct RunCoverage {
-    pub(super) from_state_cache: bool,
-    pub(super) from_snapshot: bool,
-    pub(super) crashed_start: bool,
-    pub(super) damaged_snapshot: bool,
-    pub(super) chain_begun: bool,
-    pub(super) chain_extended: bool,
+    from_state_cache: bool,
+    from_snapshot: bool,
+    crashed_start: bool,
+    damaged_snapshot: bool,
+    chain_begun: bool,
+    chain_extended: bool,
+}
+
+impl RunCoverage {
+    /// Whether it has exactly the cases that `damage` allows.
+    pub(super) fn is_complete(&self, damage: ExtraDamage) -> bool {
+        self.from_state_cache
+            && self.from_snapshot
+            && self.crashed_start
+            && self.chain_begun
+            && self.chain_extended
+            && self.damaged_snapshot == (damage == ExtraDamage::NewestSnapshot)
+    }
 }
 
 pub(super) struct CrashingNode<'a> {
