@@ -76,7 +76,7 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
             "" => "restore a backup: `epochd restore --help`".to_owned(),
             down => format!(
                 "start {down}, or check the network; if they run, ask them whether this node was \
-                 removed; if their disks are lost, see `epochd restore --help`"
+                 removed"
             ),
         };
         let problem = "a majority of the voters is down or out of reach";
