@@ -211,8 +211,8 @@ fn next_step_after(error: &rustls::Error) -> &'static str {
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {
             "give the CA that signs the nodes' certificates; the one given, or those that the \
-             system trusts, did not sign this one. If the CA is right, the node may be empty, and \
-             wait for `epochctl cluster form`"
+             system trusts, did not sign this one. If the CA is right, the node may still be \
+             waiting for `epochctl cluster form`"
         }
         Tls::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
