@@ -29,30 +29,31 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use epoch_client::{Client, Endpoint, Holder, Options, Scope};
+//! use epoch_client::{Client, Endpoint, Holder, OpenOptions, Options, Scope};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let endpoints: [Endpoint; 2] = ["127.0.0.1:7600".parse()?, "127.0.0.1:7601".parse()?];
 //! let client = Client::connect(endpoints, Options::default())?;
 //!
 //! let holder: Holder = "agent-7".parse()?;
-//! let session = client.open_session(&holder, Duration::from_secs(10)).await?;
 //! let scope: Scope = "reports/research-note".parse()?;
-//! let grant = session.acquire(&scope).await?;
+//! let lease = OpenOptions::new(Duration::from_secs(10));
+//! let grant = client.hold(&scope, &holder, lease).send().await?;
 //!
 //! let certificate = grant.certificate();
 //! tokio::select! {
-//!     () = write_report(&certificate) => {
-//!         grant.release().await?;
-//!     }
+//!     () = write_report(&certificate) => {}
 //!     // Another session may hold the scope now: stop, and write nothing more under this grant.
 //!     () = grant.lost() => {}
 //! }
-//! session.close().await?;
+//! grant.session().close().await?;
 //! # Ok(())
 //! # }
 //! # async fn write_report(certificate: &str) {}
 //! ```
+//!
+//! [`Client::hold`] opens a session for this one grant. For many grants under one lease, use
+//! [`Client::open_session`] and [`Session::acquire`].
 //!
 //! Keep the grant for as long as the work runs: dropping its last clone releases the scope.
 //! [`Grant::keep`] drops the handle and leaves the scope held until the session ends;
@@ -380,7 +381,7 @@
 //! | Leases and the loss signal | `session_state/` calls no node. `session_state/lease.rs` computes when a lease ends and a keepalive is due, and `session_state/session.rs` signals the loss. `session_state/registry.rs` has a session's grants (`session_state/grant.rs`, `session_state/holding.rs`). `session_state/listing.rs` decides when to list them, and `session_state/certificate.rs` when to refresh a certificate. `session_state/open_sessions.rs` has a client's sessions, and `session_state/keepalive_handle.rs` the commands to their task. |
 //! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/wait.rs` splits a long wait into several calls. `client/replacement.rs` asks whether an attempt of a task was replaced. |
 //! | Background work | `session/keepalive.rs` renews all leases, on its own thread (`session/keepalive_thread.rs`). It lists grants (`session/holdings.rs`), and replaces certificates that are old (`session/refresh.rs`) or whose key was retired (`session/signers.rs`). |
-//! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, `session/transfer.rs`, `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
+//! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, both in one call (`session/hold.rs`), `session/transfer.rs`, `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
 //! | Watches | `watch.rs`, with `watch/compaction.rs`. |
 //! | Trust | `trust.rs` follows bundles for a resource. `trust/` fetches and stores them. |
 //! | Gateways | `gateway.rs`, with the `tower` layer (`gateway/layer.rs`), barriers (`gateway/barrier.rs`) and MCP tool calls (`gateway/tool.rs`). |
@@ -420,7 +421,8 @@ pub use event::{Ending, Event, EventKind};
 pub use gateway::{GatewayLayer, GatewayService};
 pub use loss::{GrantLoss, Loss};
 pub use session::{
-    Acquire, Grant, OpenOptions, Record, RecordDeleted, RecordOptions, RecordWritten, Session,
+    Acquire, Grant, NewSession, OpenOptions, PendingGrant, Record, RecordDeleted, RecordOptions, RecordWritten,
+    Session,
 };
 pub use session_state::holding::{Holding, Waiting};
 #[doc(hidden)]

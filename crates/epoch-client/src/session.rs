@@ -8,12 +8,13 @@
 //! | Steps that need no handle | `give_back.rs`, `holdings.rs`, `refresh.rs`, `signers.rs`, `request_id.rs` |
 //! | The keepalive task | `keepalive.rs`, `keepalive_thread.rs` |
 //! | The user's handles | `handle.rs`, `grant.rs` |
-//! | What users do with them | `open.rs`, `acquire.rs`, `request_guard.rs`, `transfer.rs`, `record.rs`, `shutdown.rs` |
+//! | What users do with them | `open.rs`, `acquire.rs`, `hold.rs`, `request_guard.rs`, `transfer.rs`, `record.rs`, `shutdown.rs` |
 
 mod acquire;
 mod give_back;
 mod grant;
 mod handle;
+mod hold;
 mod holdings;
 mod keepalive;
 mod keepalive_thread;
@@ -29,5 +30,6 @@ mod transfer;
 pub use self::acquire::Acquire;
 pub use self::grant::Grant;
 pub use self::handle::Session;
+pub use self::hold::{NewSession, PendingGrant};
 pub use self::open::OpenOptions;
 pub use self::record::{Record, RecordDeleted, RecordOptions, RecordWritten};

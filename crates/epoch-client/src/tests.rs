@@ -10,6 +10,7 @@ mod clusters;
 mod fake_node;
 mod gateway;
 mod grants;
+mod hold;
 mod lease;
 mod proxies;
 mod reconcile;

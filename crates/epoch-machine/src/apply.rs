@@ -76,10 +76,11 @@ pub fn apply(
     Ok(Applied { outcomes, events })
 }
 
-/// Removes the rows of free scopes, tasks and ended records that replicated time has made needless.
+/// Removes the rows of free scopes, tasks, opens and ended records that replicated time has made needless.
 fn forget_old_rows(state: &mut State, most: usize) {
     state.forget_records(most);
     state.forget_old_tasks(most);
+    state.forget_old_opens(most);
     for _ in 0..most {
         let oldest = state.rows.scopes.index.free.first();
         let passed = oldest.filter(|(epoch, _)| epoch_rule::forgettable(*epoch, state.now_ms));

@@ -27,7 +27,8 @@ impl Format {
     /// A log entry ends a bounded part of a session, and [`Sweep`](crate::commands::Sweep) the rest. Lock
     /// delays count against their principal's limit, and tenants have their own share of the audit log.
     /// Records have an owner, a limit for each owner, and a lifetime.
-    /// A session can belong to [an attempt of a task](crate::AttemptTerms).
+    /// A session can belong to [an attempt of a task](crate::AttemptTerms), and be
+    /// [opened with its first grant](crate::commands::OpenAndAcquire).
     pub const FOURTH: Self = Self(4);
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::FOURTH;

@@ -97,6 +97,7 @@ mod rows {
     pub(crate) mod node;
     pub(crate) mod offer;
     pub(crate) mod permission;
+    pub(crate) mod recent_open;
     pub(crate) mod record;
     pub(crate) mod retired;
     pub(crate) mod rotation;
@@ -132,6 +133,7 @@ table::tables! {
     identity_rules: IdentityRule(identity_rule::IdentityRule),
     history: History(history::HistoryRow),
     tasks: Task(task::TaskRow),
+    recent_opens: RecentOpen(recent_open::RecentOpenRow),
 }
 
 /// The commands. Each value is already checked for form; [`apply`] checks it against the state.
@@ -150,6 +152,7 @@ pub mod commands {
     mod grant_permission;
     mod offer_key;
     mod open;
+    mod open_and_acquire;
     mod put_bundle;
     mod put_identity_rule;
     mod put_issuer_keys;
@@ -178,7 +181,7 @@ pub mod commands {
         transfer::Transfer, transfer_leader::TransferLeader, write_record::WriteRecord,
         put_identity_rule::PutIdentityRule, put_issuer_keys::PutIssuerKeys,
         remove_identity_rule::RemoveIdentityRule, begin_history::BeginHistory, sweep::Sweep,
-        clear_task::ClearTask,
+        clear_task::ClearTask, open_and_acquire::OpenAndAcquire,
     }
 }
 

@@ -55,6 +55,15 @@ pub enum Outcome {
         /// False when the open id's session was there already.
         new: bool,
     },
+    /// The session of an OpenAndAcquire, new or found by its open id.
+    OpenedAndAcquired {
+        /// Its id.
+        session: SessionId,
+        /// False when the open id's session was there already.
+        new: bool,
+        /// The request id's grant, if it has one.
+        grant: Option<Box<IssuedGrant>>,
+    },
     /// A Close took effect, or found nothing to do.
     Closed {
         /// False when there was no such session.

@@ -49,7 +49,7 @@ pub struct Counts {
     pub records: usize,
     /// Bytes of all records, as their bound counts them.
     pub record_bytes: usize,
-    /// All other rows: permissions, tokens, limits, audit records, keys and tasks.
+    /// All other rows: permissions, tokens, limits, audit records, keys, tasks and recent opens.
     pub admin: usize,
 }
 

@@ -20,6 +20,7 @@ mod keys;
 mod load;
 mod machine;
 mod mutants;
+mod open_and_acquire;
 mod oracle;
 mod promises;
 pub(crate) mod random;

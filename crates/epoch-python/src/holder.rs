@@ -2,8 +2,8 @@
 
 use std::sync::Mutex;
 
-use epoch_client::{Client, Error, ErrorKind, OpenOptions, Session, v1};
-use epoch_core::{Holder, Reason, TaskAttempt};
+use epoch_client::{Acquire, Client, Error, ErrorKind, NewSession, PendingGrant, Scope, v1};
+use epoch_core::{Holder, Reason};
 
 use crate::sync::lock;
 
@@ -26,15 +26,15 @@ impl HolderName {
         }
     }
 
+    /// Opens the session of the acquire that `hold` makes for a name.
     pub(crate) async fn open(
         &self,
         client: &Client,
-        options: &OpenOptions,
-        attempt: Option<&TaskAttempt>,
-    ) -> Result<(Session, Holder), Error> {
+        hold: impl Fn(&Holder) -> Acquire<Scope, NewSession>,
+    ) -> Result<(PendingGrant, Holder), Error> {
         let known = lock(&self.known).clone();
         if let Some(holder) = known {
-            match open_as(client, &holder, options, attempt).await {
+            match hold(&holder).open().await {
                 // Permissions were switched on, or the credential now has another principal.
                 Err(error)
                     if self.may_prefix && error.reason() == Some(Reason::PermissionDenied) => {}
@@ -42,9 +42,9 @@ impl HolderName {
             }
         }
         let holder = self.ask(client).await?;
-        let session = open_as(client, &holder, options, attempt).await?;
+        let pending = hold(&holder).open().await?;
         *lock(&self.known) = Some(holder.clone());
-        Ok((session, holder))
+        Ok((pending, holder))
     }
 
     async fn ask(&self, client: &Client) -> Result<Holder, Error> {
@@ -56,18 +56,5 @@ impl HolderName {
         };
         let prefixed = principal.and_then(|who| format!("{who}/{}", self.plain).parse().ok());
         Ok(prefixed.unwrap_or_else(|| self.plain.clone()))
-    }
-}
-
-async fn open_as(
-    client: &Client,
-    holder: &Holder,
-    options: &OpenOptions,
-    attempt: Option<&TaskAttempt>,
-) -> Result<Session, Error> {
-    let options = options.clone();
-    match attempt {
-        Some(attempt) => client.open_attempt(holder, options, attempt.clone()).await,
-        None => client.open_session_with(holder, options).await,
     }
 }

@@ -6,10 +6,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use epoch_client::{Error, Grant, OpenOptions, Scope, Session};
+use epoch_client::{Error, Grant, OpenOptions, PendingGrant, Scope, Session};
 use epoch_core::{Holder, HolderKey, TaskAttempt};
 use pyo3::prelude::*;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::cluster::SharedNativeClient;
@@ -17,8 +17,9 @@ use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::runtime::Ticket;
 
-/// How often a session reports progress while it waits for its scope: a stall limit is 1 s at least.
-const PROGRESS_EVERY: Duration = Duration::from_millis(250);
+/// How long an interrupted block still waits for the answer to its open. That call may have acquired the
+/// scope, and the process may exit before a close in the background.
+const OPEN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct LeaseRequest {
@@ -120,7 +121,16 @@ impl NativeLease {
         client.runtime.clone().spawn(async move {
             let mut session = None;
             let Tickets(granted, lost, closed) = tickets;
-            let acquiring = Box::pin(acquire(&client, &request, &mut session));
+            let mut opening = Box::pin(open(&client, &request));
+            let mut is_opening = false;
+            let acquiring = Box::pin(async {
+                is_opening = true;
+                let opened = opening.as_mut().await;
+                is_opening = false;
+                let (pending, holder) = opened?;
+                session = Some(pending.session().clone());
+                Ok::<_, Error>((pending.granted().await?, holder))
+            });
             match state.ending.run_until_cancelled(acquiring).await {
                 Some(Ok(grant)) => {
                     let (grant, _) = state.grant.get_or_init(|| grant);
@@ -134,6 +144,9 @@ impl NativeLease {
                 }
             }
             client.mailbox.post(lost, Ok(String::new()));
+            if is_opening && let Ok(Ok((pending, _))) = timeout(OPEN_GRACE, opening).await {
+                session = Some(pending.session().clone());
+            }
             let result = match session {
                 Some(session) => close(session).await,
                 None => Ok(()),
@@ -158,36 +171,25 @@ impl NativeLease {
     }
 }
 
-/// Leaves the session in `opened`, so that it can be closed also when this future is dropped.
-async fn acquire(
+async fn open(
     client: &SharedNativeClient,
     request: &LeaseRequest,
-    opened: &mut Option<Session>,
-) -> Result<(Grant, Holder), Error> {
-    let (session, holder) = client
-        .holder
-        .open(&client.client, &request.open, request.attempt.as_ref())
-        .await?;
-    let session = &*opened.insert(session);
-    let acquire = session
-        .request(&request.scope)
-        .wait(request.wait)
-        .lock_delay(request.lock_delay)
-        .metadata(request.metadata.as_str())
-        .audience(&request.audience)
-        .signatures(request.signatures);
-    let mut acquiring = Box::pin(acquire.send());
-    loop {
-        // Waiting is not stalling, and the stall limit counts from the grant.
-        let answer = tokio::select! {
-            answer = &mut acquiring => Some(answer),
-            () = sleep(PROGRESS_EVERY), if request.open.stall_limit.is_some() => None,
-        };
-        session.progress();
-        if let Some(answer) = answer {
-            return Ok((answer?, holder));
+) -> Result<(PendingGrant, Holder), Error> {
+    let hold = |holder: &Holder| {
+        let acquire = client
+            .client
+            .hold(&request.scope, holder, request.open.clone())
+            .wait(request.wait)
+            .lock_delay(request.lock_delay)
+            .metadata(request.metadata.as_str())
+            .audience(&request.audience)
+            .signatures(request.signatures);
+        match request.attempt.clone() {
+            Some(attempt) => acquire.attempt(attempt),
+            None => acquire,
         }
-    }
+    };
+    client.holder.open(&client.client, hold).await
 }
 
 /// Waits for the close no longer than the session would have lasted anyway.

@@ -4,6 +4,7 @@ pub(crate) mod acquire;
 pub(crate) mod addresses;
 pub(crate) mod certify;
 pub(crate) mod cluster;
+pub(crate) mod first_acquire;
 pub(crate) mod grants;
 pub(crate) mod history;
 pub(crate) mod identity;

@@ -22,6 +22,7 @@
 //! | | `handlers/tasks.rs` | What an attempt adds to an open; reading and clearing a task. |
 //! | | `handlers/losses.rs`, `handlers/notified.rs` | The loss stream over HTTP; who gets a keepalive stream's notices. |
 //! | | `handlers/records.rs`, `handlers/watches.rs`, `handlers/history.rs` | Records; watches; the history of grants. |
+//! | | `handlers/first_acquire.rs` | The acquire that an Open can carry. |
 //! | | `handlers/rollback.rs` | The alarm when a caller's certificate proves a rollback. |
 //! | Operators' calls | `handlers/cluster.rs`, `handlers/members.rs` | Status, leader transfer, format, audit and backup; membership. |
 //! | | `handlers/addresses.rs` | Changing a member's addresses. |

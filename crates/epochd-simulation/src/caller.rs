@@ -177,8 +177,7 @@ impl Caller {
                     // Tenants report no progress, so every fourth session stalls.
                     stall_limit: (open_id.0.as_u128() % 4 == 3).then(|| duration::from_ms(1_000)),
                     holder_key: has_key.then(|| URL_SAFE_NO_PAD.encode([1; 32])),
-                    task: None,
-                    attempt: None,
+                    ..v1::OpenRequest::default()
                 };
                 let opened = sessions.open(request).await?.into_inner();
                 Ok(Answer::Opened(opened.session_id.parse().unwrap()))

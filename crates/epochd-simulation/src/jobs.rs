@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use crate::caller::{Caller, Connection, keep_alive};
 use crate::cluster::OPERATOR;
-use crate::{Millis, recording};
+use crate::{Millis, one_call, recording};
 
 const TASKS: usize = 3;
 /// Fewer than the tasks, so that attempts also wait for other tasks.
@@ -57,8 +57,11 @@ struct Delivery {
 
 impl Delivery {
     async fn work(self) {
-        let Some(id) = self.open().await else { return };
-        join(self.acquire(id), self.renew(id)).await;
+        let scope = Scope::parse(&format!("jobs/{}", fastrand::u64(0..SCOPES))).unwrap();
+        let Some(id) = self.open(&scope).await else {
+            return;
+        };
+        join(self.acquire(id, &scope), self.renew(id)).await;
         if fastrand::bool() {
             let request = v1::CloseRequest {
                 session_id: id.to_string(),
@@ -80,13 +83,16 @@ impl Delivery {
         answer.map_err(|status| reason_of(&status))
     }
 
-    async fn open(&self) -> Option<SessionId> {
+    /// Every other one tries the scope in the same call.
+    async fn open(&self, scope: &Scope) -> Option<SessionId> {
+        let first = || one_call::first_acquire(&self.caller, scope.as_str());
         let request = v1::OpenRequest {
             holder: OPERATOR.to_owned(),
             ttl: Some(duration::from_ms(self.caller.ttl)),
             open_id: Some(Uuid::from_u64_pair(self.caller.machine, fastrand::u64(..)).to_string()),
             task: Some(self.attempt.task.to_string()),
             attempt: Some(self.attempt.number.get()),
+            acquire: fastrand::bool().then(first),
             ..v1::OpenRequest::default()
         };
         let sent = self.now();
@@ -98,6 +104,9 @@ impl Delivery {
             Ok(opened) => {
                 let id: SessionId = opened.get_ref().session_id.parse().unwrap();
                 self.succeeded(id, AttemptGain::Session, sent, Some(id.index));
+                if let Some(grant) = opened.into_inner().grant {
+                    self.granted(id, scope, &grant, sent);
+                }
                 Some(id)
             }
             Err(Some(Reason::AttemptReplaced)) => {
@@ -109,9 +118,8 @@ impl Delivery {
         }
     }
 
-    async fn acquire(&self, id: SessionId) {
+    async fn acquire(&self, id: SessionId, scope: &Scope) {
         pause().await;
-        let scope = Scope::parse(&format!("jobs/{}", fastrand::u64(0..SCOPES))).unwrap();
         let request = v1::AcquireRequest {
             scope: scope.to_string(),
             session_id: id.to_string(),
@@ -124,11 +132,7 @@ impl Delivery {
             .call(|to| async { EpochServiceClient::new(to).acquire(request).await })
             .await
         {
-            Ok(grant) => {
-                let grant = grant.into_inner();
-                let gain = AttemptGain::Grant(scope, Epoch::new(grant.epoch).unwrap());
-                self.succeeded(id, gain, sent, Some(grant.position.unwrap().index));
-            }
+            Ok(grant) => self.granted(id, scope, grant.get_ref(), sent),
             Err(Some(Reason::SessionExpired)) => self.ended(id),
             Err(_) => {}
         }
@@ -145,6 +149,11 @@ impl Delivery {
                 Err(_) => {}
             }
         }
+    }
+
+    fn granted(&self, id: SessionId, scope: &Scope, grant: &v1::Grant, sent: Millis) {
+        let gain = AttemptGain::Grant(scope.clone(), Epoch::new(grant.epoch).unwrap());
+        self.succeeded(id, gain, sent, Some(grant.position.unwrap().index));
     }
 
     fn succeeded(&self, id: SessionId, gain: AttemptGain, sent: Millis, index: Option<u64>) {

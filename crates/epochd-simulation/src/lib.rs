@@ -16,6 +16,7 @@
 //! | `workers.rs` | Users of the client library, and an operator. |
 //! | `tenants.rs`, `hoarder.rs`, `probe.rs` | Clients that make single calls, through `caller.rs`. |
 //! | `jobs.rs`, `attempts.rs` | A job queue that delivers tasks repeatedly; the checks of what their attempts saw. |
+//! | `one_call.rs` | Workers that repeat the call that opens and acquires, and the check of their epochs. |
 //! | `recording.rs` | What happened in a run, and the checks of the promises. |
 //! | `operations.rs`, `model.rs`, `ledger.rs` | The tenants' calls; what they should do; the comparison. |
 //! | `raft_rules.rs`, `history.rs` | Raft's own invariants; the check of each node's history of grants. |
@@ -33,6 +34,7 @@ mod jobs;
 mod ledger;
 mod model;
 mod network;
+mod one_call;
 mod operations;
 mod outcome;
 mod planted;

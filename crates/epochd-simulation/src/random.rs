@@ -31,6 +31,8 @@ const RARE: &[&str] = &[
     "an attempt with a grant",
     "an attempt that is ended",
     "an attempt that is refused",
+    "a grant from an Open",
+    "a copy of an Open after its close",
     "service beside a lasting fault",
     "a lasting outage",
     "Acquire: AlreadyHeld",

@@ -21,6 +21,7 @@ use crate::Millis;
 use crate::attempts::Attempts;
 use crate::constants::{FIRST_WALL, INCARNATION, WORK_PREFIX};
 use crate::ledger::Ledger;
+use crate::one_call::{self, OneCallGrants};
 use crate::raft_rules::RaftRules;
 
 /// More grants than this must not end in one log entry.
@@ -58,6 +59,7 @@ pub(crate) struct Recording {
     pub(crate) raft: RaftRules,
     pub(crate) ledger: Ledger,
     pub(crate) attempts: Attempts,
+    pub(crate) one_call: OneCallGrants,
     pub(crate) probes: Probes,
     /// The operator's last backup.
     pub(crate) backup: Option<Vec<u8>>,
@@ -154,6 +156,14 @@ impl Recording {
 
     fn applied(&mut self, event: &StateEvent) {
         match event {
+            StateEvent::Grant(event)
+                if event.kind == GrantEventKind::Granted
+                    && event.scope.as_str().starts_with(one_call::PREFIX) =>
+            {
+                let incarnation = self.restored.unwrap_or(INCARNATION);
+                self.one_call
+                    .applied(incarnation, &event.scope, event.epoch);
+            }
             StateEvent::Grant(event) if !event.scope.as_str().starts_with(WORK_PREFIX) => {}
             StateEvent::SessionEnded {
                 session,

@@ -154,7 +154,7 @@ pub(crate) struct Scenario {
     pub(crate) tenants: u64,
     /// Whether a client holds more scopes than one log entry may end.
     pub(crate) has_hoarder: bool,
-    /// Whether a job queue opens sessions for the attempts of its tasks.
+    /// Whether a job queue opens sessions for the attempts of its tasks, and workers get a grant in one call.
     pub(crate) has_jobs: bool,
     pub(crate) faults: Vec<Fault>,
     /// The run lasts until then, and further until a new acquire has been granted. Aimed faults end by

@@ -20,7 +20,7 @@ use crate::process::{Process, STOPS};
 use crate::recording::{self, Recording};
 use crate::scenario::{Fault, Moment, Pace, Scenario};
 use crate::tenants::{self, Board, Tenant};
-use crate::{MachineId, Millis, history, hoarder, jobs, workers};
+use crate::{MachineId, Millis, history, hoarder, jobs, one_call, workers};
 
 /// What a node says when it stops because a majority has lost what it has applied.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
@@ -53,6 +53,7 @@ pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, St
         recording.check_grants()?;
         if !scenario.has_rollback() {
             recording.check_retries()?;
+            recording.one_call.check()?;
             recording.attempts.check(scenario.work.ttl)?;
             recording.reached.extend(recording.attempts.reached());
         }
@@ -154,6 +155,7 @@ impl<'a> World<'a> {
         }
         if scenario.has_jobs {
             world.add_client(|caller| jobs::deliver(caller, until));
+            world.add_client(|caller| one_call::work(caller, until));
         }
         world.apply_faults();
         world

@@ -36,7 +36,7 @@ impl Session {
 
     /// Starts an acquire with options, such as how long to wait.
     pub fn request(&self, scope: &Scope) -> Acquire {
-        Acquire::new(self, scope.clone())
+        Acquire::new(self.clone(), scope.clone())
     }
 
     /// Acquires 1 to 64 scopes, all or none, without waiting. The grants are in the order of
@@ -50,27 +50,28 @@ impl Session {
 
     /// Starts an acquire of many scopes with options, which apply to each grant.
     pub fn request_many(&self, scopes: &[Scope]) -> Acquire<Vec<Scope>> {
-        Acquire::new(self, scopes.to_vec())
+        Acquire::new(self.clone(), scopes.to_vec())
     }
 }
 
 /// An acquire of one or many scopes that has not been sent yet. By default it does not wait; an
-/// acquire of one scope can [`wait`](Acquire::wait).
+/// acquire of one scope can [`wait`](Acquire::wait). It acts in a [`Session`], or in the
+/// [`NewSession`](crate::NewSession) of [`Client::hold`](crate::Client::hold).
 #[derive(Debug, Clone)]
 #[must_use = "nothing is acquired until it is sent"]
-pub struct Acquire<Of = Scope> {
-    session: Session,
-    of: Of,
-    options: GrantOptions,
-    wait: Duration,
-    reissue: bool,
-    seen: Option<String>,
+pub struct Acquire<Of = Scope, In = Session> {
+    pub(super) session: In,
+    pub(super) of: Of,
+    pub(super) options: GrantOptions,
+    pub(super) wait: Duration,
+    pub(super) reissue: bool,
+    pub(super) seen: Option<String>,
 }
 
-impl<Of> Acquire<Of> {
-    fn new(session: &Session, of: Of) -> Self {
+impl<Of, In> Acquire<Of, In> {
+    pub(super) fn new(session: In, of: Of) -> Self {
         Self {
-            session: session.clone(),
+            session,
             of,
             options: GrantOptions::default(),
             wait: Duration::ZERO,
@@ -106,17 +107,10 @@ impl<Of> Acquire<Of> {
     }
 }
 
-impl Acquire {
+impl<In> Acquire<Scope, In> {
     /// Waits up to this long, at most 24 h, in the scope's first-come, first-served queue.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
-        self
-    }
-
-    /// If the session already holds the scope, ends that grant and takes the next epoch. This
-    /// fences the session's own stale threads.
-    pub fn reissue(mut self) -> Self {
-        self.reissue = true;
         self
     }
 
@@ -124,6 +118,24 @@ impl Acquire {
     /// not know that epoch, its disks were rolled back, and it alerts its operators.
     pub fn seen(mut self, certificate: impl Into<String>) -> Self {
         self.seen = Some(certificate.into());
+        self
+    }
+
+    pub(super) fn key(&self) -> AcquireKey {
+        AcquireKey {
+            scopes: vec![self.of.clone()],
+            many: false,
+            options: self.options.clone(),
+            reissue: self.reissue,
+        }
+    }
+}
+
+impl Acquire {
+    /// If the session already holds the scope, ends that grant and takes the next epoch. This
+    /// fences the session's own stale threads.
+    pub fn reissue(mut self) -> Self {
+        self.reissue = true;
         self
     }
 
@@ -144,12 +156,7 @@ impl Acquire {
         let session = &self.session;
         session.check_not_lost()?;
         let wait_ms = duration::ceil_ms(self.wait);
-        let key = AcquireKey {
-            scopes: vec![self.of.clone()],
-            many: false,
-            options: self.options.clone(),
-            reissue: self.reissue,
-        };
+        let key = self.key();
         let id = RequestIdGuard::take(session, &key, wait_ms > 0);
         let request = v1::AcquireRequest {
             scope: self.of.as_str().to_owned(),

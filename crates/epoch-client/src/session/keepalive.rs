@@ -36,7 +36,7 @@ use super::{holdings, refresh};
 use crate::client::{Client, keepalive_refusal};
 use crate::clock::Clock;
 use crate::loss::Loss;
-use crate::session_state::keepalive_handle::KeepaliveCommand;
+use crate::session_state::keepalive_handle::{FirstKeepalive, KeepaliveCommand};
 use crate::session_state::lease::{KeepalivePace, LocalLease};
 use crate::session_state::session::SharedSession;
 use crate::transport::options::Options;
@@ -74,8 +74,8 @@ struct TrackedSession {
     shared: Arc<SharedSession>,
     pace: KeepalivePace,
     stage: KeepaliveStage,
-    /// The first keepalive is sent at once, and without a digest: an acquire may be in flight.
-    has_sent: bool,
+    /// False until a [`FirstKeepalive::AtOnce`] is sent.
+    sends_digest: bool,
 }
 
 impl KeepaliveTask {
@@ -174,7 +174,7 @@ impl KeepaliveTask {
 
     fn handle_command(&mut self, command: KeepaliveCommand<Arc<SharedSession>>) {
         match command {
-            KeepaliveCommand::Track(shared) => self.track(shared),
+            KeepaliveCommand::Track(shared, first) => self.track(shared, first),
             KeepaliveCommand::Forget(id) => self.remove(id),
             KeepaliveCommand::Wake(id) => {
                 let Some(session) = self.sessions.get(&id) else {
@@ -194,20 +194,22 @@ impl KeepaliveTask {
         }
     }
 
-    fn track(&mut self, shared: Arc<SharedSession>) {
+    fn track(&mut self, shared: Arc<SharedSession>, first: FirstKeepalive) {
         if shared.current_loss().is_some() {
             return;
         }
         let id = shared.id;
         let (draw, _) = id.open_id.0.as_u64_pair();
         let pace = KeepalivePace::new(shared.lease().ttl_ms(), draw);
-        // Ready at once: a stream carries loss notices only for sessions that have used it.
-        let stage = KeepaliveStage::Ready;
+        let stage = match first {
+            FirstKeepalive::AtOnce => KeepaliveStage::Ready,
+            FirstKeepalive::WithDigest { due_ms } => KeepaliveStage::idle(due_ms),
+        };
         let session = TrackedSession {
             shared,
             pace,
             stage,
-            has_sent: false,
+            sends_digest: first != FirstKeepalive::AtOnce,
         };
         self.sessions.insert(id, session);
         self.set_stage(id, stage);
@@ -441,9 +443,9 @@ impl KeepaliveTask {
                 continue;
             }
             let digest = session
-                .has_sent
+                .sends_digest
                 .then(|| session.shared.registry().digest_to_send());
-            session.has_sent = true;
+            session.sends_digest = true;
             let sent = SentKeepalive {
                 stream,
                 sent_ms: now_ms,
@@ -466,7 +468,7 @@ impl Drop for KeepaliveTask {
     fn drop(&mut self) {
         self.commands.close();
         while let Ok(command) = self.commands.try_recv() {
-            if let KeepaliveCommand::Track(shared) = command {
+            if let KeepaliveCommand::Track(shared, _) = command {
                 shared.lose(Loss::Lapsed);
             }
         }

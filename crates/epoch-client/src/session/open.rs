@@ -11,6 +11,7 @@ use super::handle::Session;
 use super::keepalive_thread;
 use crate::client::Client;
 use crate::error::Error;
+use crate::session_state::keepalive_handle::FirstKeepalive;
 use crate::session_state::lease::LocalLease;
 use crate::session_state::session::SharedSession;
 use crate::sync::spawn_cleanup;
@@ -125,6 +126,15 @@ impl Client {
     }
 }
 
+/// A session that the cluster has opened, and that nothing renews yet.
+pub(super) struct OpenedSession {
+    pub(super) session: Session,
+    /// The answer to the Open's acquire.
+    pub(super) grant: Option<v1::Grant>,
+    /// When the Open was first sent, by the lease clock.
+    pub(super) sent_ms: u64,
+}
+
 impl Session {
     async fn open(
         client: Client,
@@ -133,11 +143,23 @@ impl Session {
         resumed: Option<OpenId>,
         attempt: Option<TaskAttempt>,
     ) -> Result<Self, Error> {
+        let opened = Self::send_open(client, holder, options, resumed, attempt, None).await?;
+        opened.session.start(FirstKeepalive::AtOnce).await
+    }
+
+    pub(super) async fn send_open(
+        client: Client,
+        holder: &Holder,
+        options: OpenOptions,
+        resumed: Option<OpenId>,
+        attempt: Option<TaskAttempt>,
+        acquire: Option<v1::FirstAcquire>,
+    ) -> Result<OpenedSession, Error> {
         client.sessions().check_not_shut_down()?;
         let ttl_ms = whole_ms("TTL", options.ttl)?;
         let stall_limit = options.stall_limit;
         let stall_limit_ms = stall_limit.map(|limit| whole_ms("stall limit", limit));
-        let request = v1::OpenRequest {
+        let mut request = v1::OpenRequest {
             holder: holder.as_str().to_owned(),
             ttl: Some(duration::from_ms(ttl_ms)),
             open_id: Some(resumed.map_or_else(Uuid::new_v4, |id| id.0).to_string()),
@@ -145,8 +167,12 @@ impl Session {
             holder_key: options.holder_key.map(|key| key.to_string()),
             task: attempt.as_ref().map(|attempt| attempt.task.to_string()),
             attempt: attempt.as_ref().map(|attempt| attempt.number.get()),
+            acquire,
         };
         client.look_up_endpoints().await?;
+        if let Some(acquire) = &mut request.acquire {
+            acquire.first_sent_ms = epoch_clock::unix_ms();
+        }
         // The lease counts from the first attempt, which may be the one that opens the session.
         let sent_ms = client.transport().options.clock.now_ms();
         let opened = match resumed {
@@ -164,15 +190,20 @@ impl Session {
             .sessions()
             .keepalives(|| keepalive_thread::start(&client));
         let shared = SharedSession::new(id, lease, stall_limit.is_some(), clock, keepalives);
-        let shared = Arc::new(shared);
-        shared.start_keepalives();
-        let session = Self::new(client, shared, resumed.is_some(), attempt);
+        Ok(OpenedSession {
+            session: Self::new(client, Arc::new(shared), resumed.is_some(), attempt),
+            grant: opened.grant,
+            sent_ms,
+        })
+    }
+
+    /// Begins to renew a session that was just opened.
+    pub(super) async fn start(self, first: FirstKeepalive) -> Result<Self, Error> {
+        self.shared().start_keepalives(first);
         // After a concurrent shutdown this fails, and the drop closes the session.
-        session.client().sessions().insert(session.shared())?;
-        session
-            .explain_replacement(session.check_not_lost())
-            .await?;
-        Ok(session)
+        self.client().sessions().insert(self.shared())?;
+        self.explain_replacement(self.check_not_lost()).await?;
+        Ok(self)
     }
 }
 
@@ -210,6 +241,7 @@ impl Drop for UndoOpen<'_> {
                 "an abandoned session was not closed; it expires",
                 async move {
                     // Only an answer has the session's id. The same open id gives the same session.
+                    // The request keeps its acquire, so that a late first copy cannot make a grant.
                     let session_id = client.open(request).await?.session_id;
                     client.close(v1::CloseRequest { session_id }).await
                 },

@@ -17,6 +17,9 @@ use crate::sync::lock;
 /// request ids for a session.
 const PENDING_MAX: usize = 1_024;
 
+/// The first id of a new session.
+pub(super) const FIRST_REQUEST_ID: u64 = 1;
+
 /// Exactly what one request id stands for. The wait is not part of it, because it shrinks with
 /// every attempt.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,8 +50,9 @@ impl RequestIds {
     /// above any id that earlier processes used.
     pub(super) fn new(resumed: bool) -> Self {
         let now_us = u64::try_from(epoch_clock::wall().as_micros()).unwrap_or(1);
+        let first = if resumed { now_us } else { 0 };
         Self {
-            next: AtomicU64::new(if resumed { now_us.max(1) } else { 1 }),
+            next: AtomicU64::new(first.max(FIRST_REQUEST_ID)),
             pending: Mutex::default(),
         }
     }

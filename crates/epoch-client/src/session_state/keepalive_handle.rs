@@ -17,9 +17,18 @@ pub(crate) struct KeepaliveHandle<S> {
     denied: Arc<AtomicBool>,
 }
 
+/// When a session's first keepalive is sent. From then on its stream carries its loss notices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FirstKeepalive {
+    /// Without a digest, because an acquire may be in flight.
+    AtOnce,
+    /// For a session that was opened with its grant. The digest reveals a loss before this time.
+    WithDigest { due_ms: u64 },
+}
+
 #[derive(Debug)]
 pub(crate) enum KeepaliveCommand<S> {
-    Track(S),
+    Track(S, FirstKeepalive),
     Forget(SessionId),
     Wake(SessionId),
 }
@@ -47,8 +56,9 @@ impl<S> KeepaliveHandle<S> {
 
     /// Returns false if the task has ended.
     #[must_use]
-    pub(crate) fn track(&self, session: S) -> bool {
-        self.commands.send(KeepaliveCommand::Track(session)).is_ok()
+    pub(crate) fn track(&self, session: S, first: FirstKeepalive) -> bool {
+        let track = KeepaliveCommand::Track(session, first);
+        self.commands.send(track).is_ok()
     }
 
     pub(crate) fn forget(&self, id: SessionId) {

@@ -15,7 +15,7 @@ use epoch_core::{Reason, SessionId};
 use tokio_util::sync::CancellationToken;
 
 use super::grant::GrantKey;
-use super::keepalive_handle::KeepaliveHandle;
+use super::keepalive_handle::{FirstKeepalive, KeepaliveHandle};
 use super::lease::LocalLease;
 use super::registry::GrantRegistry;
 use crate::clock::Clock;
@@ -63,8 +63,8 @@ impl SharedSession {
 
     /// Hands the session to the keepalive task. If that has ended, nothing can renew the lease, so
     /// the session is lost.
-    pub(crate) fn start_keepalives(self: &Arc<Self>) {
-        let is_tracked = self.keepalives.track(Arc::clone(self));
+    pub(crate) fn start_keepalives(self: &Arc<Self>, first: FirstKeepalive) {
+        let is_tracked = self.keepalives.track(Arc::clone(self), first);
         if !is_tracked {
             self.lose(Loss::Lapsed);
         }

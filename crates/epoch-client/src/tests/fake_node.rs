@@ -84,6 +84,8 @@ pub(super) struct NodeScript {
     pub(super) connects: usize,
     /// Whether an open's answer lacks its task and attempt, as an older node's does.
     pub(super) ignores_attempts: bool,
+    /// Whether an open's acquire is granted. An older node ignores it.
+    pub(super) grants_at_open: bool,
     /// The highest attempt of every task.
     pub(super) attempt: u64,
     /// Whether answers have nginx's `server` header.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use epoch_core::{Holder, OpenId, Principal};
+use epoch_core::{Holder, OpenId, Principal, SessionId};
 
 use crate::{
     Applying, AttemptTerms, CommandError, CommandKind, CommandResult, Format, Outcome,
@@ -41,6 +41,23 @@ impl CommandKind for Open {
     }
 
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let (session, new) = self.find_or_create(cx)?;
+        Ok(Outcome::Opened {
+            session,
+            ttl: self.ttl,
+            stall_limit: self.stall_limit,
+            holder: self.holder.clone(),
+            new,
+        })
+    }
+}
+
+impl Open {
+    /// Returns the session, and whether it is new.
+    pub(super) fn find_or_create(
+        &self,
+        cx: &mut Applying<'_>,
+    ) -> Result<(SessionId, bool), CommandError> {
         let principal = self.principal.as_ref();
         let owns = principal.is_some_and(|principal| principal.owns(&self.holder));
         if !(cx.state.is_open() || (owns && cx.state.allows_somewhere(principal, Verb::Acquire))) {
@@ -67,17 +84,9 @@ impl CommandKind for Open {
             ttl: self.ttl,
             new,
         });
-        Ok(Outcome::Opened {
-            session: key.with(self.open_id),
-            ttl: self.ttl,
-            stall_limit: self.stall_limit,
-            holder: self.holder.clone(),
-            new,
-        })
+        Ok((key.with(self.open_id), new))
     }
-}
 
-impl Open {
     fn asks_for(&self, session: &SessionState) -> bool {
         // Not the retention: a retry may reach a leader with another setting.
         let named = |terms: &AttemptTerms| (terms.task.clone(), terms.number);

@@ -104,6 +104,7 @@ impl SessionOpenArgs {
             holder_key: self.holder_key.map(|key| key.to_string()),
             task: attempt.as_ref().map(|attempt| attempt.task.to_string()),
             attempt: attempt.as_ref().map(|attempt| attempt.number.get()),
+            acquire: None,
         };
         let session = client.open(request).await.map_err(failed)?;
         let text = pairs(&[

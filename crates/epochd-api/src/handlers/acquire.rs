@@ -148,7 +148,7 @@ impl Api {
         })
     }
 
-    async fn grant_reply(
+    pub(super) async fn grant_reply(
         &self,
         grant: &IssuedGrant,
         session_id: String,

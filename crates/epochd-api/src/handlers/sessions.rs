@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use epoch_consensus::clock;
-use epoch_core::{Holder, OpenId, Reason, SessionId, Thumbprint};
+use epoch_core::{AttemptNumber, Holder, OpenId, Reason, SessionId, Thumbprint};
 use epoch_machine::commands::{Close, Open};
 use epoch_machine::{
     CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, TaskKey, Ttl,
 };
 use epoch_proto::{duration, v1};
+use epochd_node::ProposeError;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -40,6 +41,9 @@ impl Api {
         let open_id = open_id.unwrap_or_else(|| OpenId(Uuid::new_v4()));
         request.open_id = Some(open_id.to_string());
         let attempt = self.parse_attempt(&request)?;
+        let first = request.acquire.as_ref();
+        let first = first.map(|first| self.parse_first_acquire(first));
+        let first = first.transpose()?;
         let arrived = clock::boot();
         if attempt.is_some() {
             self.require_tasks(rpcs::OPEN, Some(&holder)).await?;
@@ -65,40 +69,27 @@ impl Api {
         let open = Open {
             open_id,
             principal,
-            holder,
+            holder: holder.clone(),
             ttl,
             stall_limit,
             holder_key: holder_key.map(|key| *key.as_bytes()),
             attempt,
         };
-        let opened = self.propose(open).await?;
-        let Outcome::Opened {
-            session,
-            ttl,
-            stall_limit,
-            holder,
-            new,
-        } = opened
-        else {
-            return Err(unexpected(&opened));
+        let command = self.open_command(open, first.as_ref()).await?;
+        let (session, is_new, grant) = match self.propose(command).await? {
+            Outcome::Opened { session, new, .. } => (session, new, None),
+            Outcome::OpenedAndAcquired {
+                session,
+                new,
+                grant,
+            } => (session, new, grant),
+            other => return Err(unexpected(&other)),
         };
-        // The caller counts the TTL from this request, even if it is a retry and the session
-        // exists.
-        let leadership = self.node.serving().ok_or_else(ApiError::not_leader)?;
-        let renewed = {
-            let state = self.node.state.read();
-            let mut leases = self.node.leases();
-            leases.opened(SessionKey::from(&session), arrived);
-            renew(&state, &mut leases, leadership, &session, None, arrived)
+        self.begin_lease(&session, is_new, arrived, task).await?;
+        let grant = match first.zip(grant) {
+            Some((first, grant)) => self.first_grant_reply(&first, &grant, ttl).await,
+            None => None,
         };
-        if let Some((task, number)) = task {
-            Box::pin(self.await_replacement(&task, number)).await?;
-        }
-        renewed.ok_or(CommandError::SessionExpired)??;
-        if !new {
-            let renewed = vec![(SessionKey::from(&session), arrived)];
-            self.node.keepalives.confirm(renewed).await?;
-        }
         Ok(v1::Session {
             session_id: session.to_string(),
             ttl: Some(duration_of(ttl)),
@@ -108,7 +99,36 @@ impl Api {
             holder_key: holder_key.map(|key| key.to_string()),
             task: request.task,
             attempt: request.attempt,
+            grant,
         })
+    }
+
+    /// After an Open is applied. The caller counts the TTL from this request, even if it is a retry
+    /// and the session exists.
+    async fn begin_lease(
+        &self,
+        session: &SessionId,
+        is_new: bool,
+        arrived: Duration,
+        task: Option<(TaskKey, AttemptNumber)>,
+    ) -> Result<()> {
+        // The Open has taken effect, so a lost leadership must not be reported as if it had none.
+        let leadership = self.node.serving().ok_or(ProposeError::Unknown)?;
+        let renewed = {
+            let state = self.node.state.read();
+            let mut leases = self.node.leases();
+            leases.opened(SessionKey::from(session), arrived);
+            renew(&state, &mut leases, leadership, session, None, arrived)
+        };
+        if let Some((task, number)) = task {
+            Box::pin(self.await_replacement(&task, number)).await?;
+        }
+        renewed.ok_or(CommandError::SessionExpired)??;
+        if !is_new {
+            let renewed = vec![(SessionKey::from(session), arrived)];
+            self.node.keepalives.confirm(renewed).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn close(&self, request: v1::CloseRequest) -> Result<v1::CloseResponse> {

@@ -2,20 +2,19 @@
 
 use std::time::Duration;
 
-use epoch_client::{Client, Endpoint, Options};
+use epoch_client::{Client, Endpoint, OpenOptions, Options};
 
 pub(crate) async fn work(endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     let client = Client::connect(endpoints, Options::default())?;
-    let ttl = Duration::from_secs(10);
-    let session = client.open_session(&"worker-7".parse()?, ttl).await?;
-    let request = session.request(&"reports/note".parse()?);
+    let lease = OpenOptions::new(Duration::from_secs(10));
+    let request = client.hold(&"reports/note".parse()?, &"worker-7".parse()?, lease);
     let grant = request.wait(Duration::from_secs(30)).send().await?;
     let certificate = grant.certificate();
     tokio::select! {
         written = write_report(&certificate) => written?,
         () = grant.lost() => anyhow::bail!("another worker may hold the scope now"),
     }
-    session.close().await?;
+    grant.session().close().await?;
     Ok(())
 }
 

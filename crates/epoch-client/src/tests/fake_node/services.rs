@@ -11,8 +11,11 @@ use crate::v1::trust_service_server::TrustService;
 
 impl NodeScript {
     fn open(&self, request: OpenRequest) -> v1::Session {
+        let session_id = format!("{}.7.0", request.open_id.unwrap());
+        let first = request.acquire.filter(|_| self.grants_at_open);
         v1::Session {
-            session_id: format!("{}.7.0", request.open_id.unwrap()),
+            grant: first.map(|first| self.grant(first.scope, &session_id, self.epoch)),
+            session_id,
             ttl: request.ttl,
             task: request.task.filter(|_| !self.ignores_attempts),
             attempt: request.attempt.filter(|_| !self.ignores_attempts),

@@ -45,6 +45,11 @@ impl SessionNames {
                 let offset = session.offset;
                 format!("{opened}: {index}.{offset} for {holder}, ttl {ttl}{stall}")
             }
+            Outcome::OpenedAndAcquired { new, grant, .. } => {
+                let grant = grant.as_ref().map(|grant| self.grant(grant));
+                let grant = grant.unwrap_or_else(|| "no grant".to_owned());
+                format!("{}: {grant}", once("opened", *new))
+            }
             Outcome::Closed { closed, ended } => {
                 format!("{}, grants: {ended}", done("closed", *closed))
             }

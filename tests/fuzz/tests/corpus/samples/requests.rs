@@ -62,7 +62,8 @@ fn of_sessions() -> Vec<Sample> {
     let mut all = requests! {
         "SessionService/Open" "POST sessions" OpenRequest {
             "holder": "agent-a", "ttl": "60s", "open_id": session().open_id.to_string(),
-            "stall_limit": "3600s", "holder_key": thumbprint, "task": "job", "attempt": 2
+            "stall_limit": "3600s", "holder_key": thumbprint, "task": "job", "attempt": 2,
+            "acquire": {"scope": "first", "request_id": 1, "first_sent_ms": 1_800_000_000_000_u64}
         };
         "TaskService/Get" "GET task?task=job" GetTaskRequest {"task": "job"};
         "TaskService/Clear" "POST task/clear" ClearTaskRequest {"task": "job"};

@@ -1,0 +1,84 @@
+//! Opening a session, and acquiring its first scope in the same command.
+
+use epoch_core::{RequestId, Scope};
+
+use super::{Acquire, Open};
+use crate::rows::recent_open::RecentOpenKey;
+use crate::{
+    Applying, CommandKind, CommandResult, Format, GrantTerms, Outcome, RequestStatus, Wait,
+    stored_struct,
+};
+
+/// An [`Open`], and then an [`Acquire`] that does not wait.
+///
+/// Only the open can refuse it. If there is no grant, an ordinary acquire with the same request id waits
+/// or gives the reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenAndAcquire {
+    /// The session.
+    pub open: Open,
+    /// The scope.
+    pub scope: Scope,
+    /// The client's id for this acquire.
+    pub request_id: RequestId,
+    /// The lock delay and metadata.
+    pub terms: GrantTerms,
+    /// The client's clock at its first try, in milliseconds since 1970. With the open id, it tells a
+    /// late copy from a new call.
+    pub first_sent_ms: u64,
+}
+
+stored_struct!(OpenAndAcquire as OpenAndAcquire {
+    open,
+    scope,
+    request_id,
+    terms,
+    first_sent_ms
+});
+
+impl CommandKind for OpenAndAcquire {
+    fn format(&self) -> Format {
+        Format::FOURTH
+    }
+
+    fn scopes(&self) -> &[Scope] {
+        std::slice::from_ref(&self.scope)
+    }
+
+    fn weight(&self) -> usize {
+        self.open.weight()
+    }
+
+    fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let (session, new) = self.open.find_or_create(cx)?;
+        let acquire = Acquire {
+            scope: self.scope.clone(),
+            session,
+            request_id: self.request_id,
+            terms: self.terms.clone(),
+            wait: Wait::default(),
+            reissue: false,
+        };
+        let is_first_try = cx.state.take_first_try(RecentOpenKey {
+            first_sent_ms: self.first_sent_ms,
+            open_id: self.open.open_id,
+        });
+        // A retry gets its grant again, if the acquire's own checks still allow that.
+        let is_granted = || {
+            let status = cx
+                .state
+                .request(&self.scope, &session, self.request_id, &self.terms);
+            matches!(status, Ok(RequestStatus::Granted(_)))
+        };
+        let acquired = (is_first_try || is_granted()).then(|| acquire.apply(cx));
+        let grant = match acquired {
+            Some(Ok(Outcome::Granted { grant, .. })) => Some(Box::new(grant)),
+            Some(_) | None => None,
+        };
+        Ok(Outcome::OpenedAndAcquired {
+            session,
+            new,
+            grant,
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! The recent calls that open a session and acquire a scope.
+//!
+//! Invariant: such a call tries its scope at most once. A copy can arrive after the session has ended,
+//! and then opens a new one. If it acquired too, one call would yield two epochs, and the scope would be
+//! held for a TTL by a session that nobody knows.
+//!
+//! Each call names the time of its first try. It may acquire only while that is near replicated time,
+//! which never goes back. So its row is needed only for that long.
+
+use epoch_core::OpenId;
+
+use crate::map::{Direct, MapKey};
+use crate::{
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored as _, field, proto,
+};
+
+/// How far a call's first try may lie from replicated time, in milliseconds. It covers the error of a
+/// caller's clock, and its retries during an election.
+pub const FIRST_SENT_WITHIN_MS: u64 = 10_000;
+/// Most remembered calls. It bounds memory, far above what a cluster commits in that time.
+const RECENT_OPENS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
+
+/// One call, with all its retries. The oldest is first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RecentOpenKey {
+    pub(crate) first_sent_ms: u64,
+    pub(crate) open_id: OpenId,
+}
+
+impl MapKey for RecentOpenKey {
+    type Search = Direct;
+}
+
+impl RecentOpenKey {
+    fn is_too_old(&self, now_ms: u64) -> bool {
+        self.first_sent_ms < now_ms.saturating_sub(FIRST_SENT_WITHIN_MS)
+    }
+}
+
+/// The call has had its try.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RecentOpenRow;
+
+impl RowKind for RecentOpenRow {
+    type Key = RecentOpenKey;
+    type Message = proto::RecentOpenRow;
+    type Index = ();
+    const SURVIVES_RESTORE: bool = false;
+
+    fn to_message(&self, key: &RecentOpenKey) -> proto::RecentOpenRow {
+        proto::RecentOpenRow {
+            first_sent_ms: key.first_sent_ms,
+            open_id: key.open_id.store(),
+        }
+    }
+
+    fn from_message(row: proto::RecentOpenRow) -> Result<(RecentOpenKey, Self), DecodeError> {
+        let key = RecentOpenKey {
+            first_sent_ms: row.first_sent_ms,
+            open_id: field!(row.open_id),
+        };
+        Ok((key, Self))
+    }
+
+    fn key_bytes(key: &RecentOpenKey) -> Vec<u8> {
+        let time = key.first_sent_ms.to_be_bytes();
+        [&[6, 17][..], &time, key.open_id.0.as_bytes()].concat()
+    }
+
+    fn hash(&self, key: &RecentOpenKey, hasher: &mut RowHasher) {
+        hasher.bytes(&[4, 17]).u64(key.first_sent_ms);
+        hasher.bytes(key.open_id.0.as_bytes());
+    }
+
+    fn load(self, key: RecentOpenKey, loader: &mut Loader) -> Result<(), LoadError> {
+        let opens = &mut loader.state.rows.recent_opens;
+        LoadError::unless(opens.len() < RECENT_OPENS_MAX, "too many recent opens")?;
+        opens.put_new(key, self)
+    }
+
+    fn format(&self) -> Format {
+        Format::FOURTH
+    }
+}
+
+impl State {
+    /// Whether this call may try its scope. It returns true at most once for each.
+    pub(crate) fn take_first_try(&mut self, call: RecentOpenKey) -> bool {
+        let is_near = call.first_sent_ms.abs_diff(self.now_ms) <= FIRST_SENT_WITHIN_MS;
+        let opens = &mut self.rows.recent_opens;
+        is_near && opens.len() < RECENT_OPENS_MAX && opens.put(call, RecentOpenRow).is_none()
+    }
+
+    /// Removes up to `most` rows of calls that are too old to acquire.
+    pub(crate) fn forget_old_opens(&mut self, most: usize) {
+        let opens = &mut self.rows.recent_opens;
+        for _ in 0..most {
+            let oldest = opens.keys().next().copied();
+            match oldest.filter(|call| call.is_too_old(self.now_ms)) {
+                Some(call) => opens.remove(&call),
+                None => return,
+            };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::AnyRow;
+    use crate::tests::golden::{assert_row, session};
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        let key = RecentOpenKey {
+            first_sent_ms: 5,
+            open_id: session().open_id,
+        };
+        let row = AnyRow::RecentOpen(key, RecentOpenRow);
+        AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
+        assert_row(
+            &row,
+            "b201140805121000000000000000000000000000000007",
+            "0611000000000000000500000000000000000000000000000007",
+            "HASH",
+        );
+    }
+}

@@ -1,0 +1,96 @@
+//! The acquire that an Open can carry, so that a grant takes one commit.
+//!
+//! Invariant: without a grant in the answer, an ordinary acquire with the same request id settles the
+//! outcome. So no refusal needs a second form, and a node that ignores the acquire is merely slower.
+
+use std::time::Duration;
+
+use epoch_core::{RequestId, Scope};
+use epoch_machine::commands::{Open, OpenAndAcquire};
+use epoch_machine::{Command, Format, GrantTerms, IssuedGrant, Ttl};
+use epoch_proto::v1;
+use tokio::time::timeout;
+
+use crate::auth::access::AccessTarget;
+use crate::context::Api;
+use crate::error::{ApiError, Result};
+use crate::fields::parse;
+use crate::rpcs;
+
+/// The certificate may take one such part of the session's TTL.
+const SIGNING_PART_OF_TTL: u64 = 4;
+
+/// A parsed [`v1::FirstAcquire`].
+pub(super) struct FirstAcquire {
+    scope: Scope,
+    request_id: RequestId,
+    terms: GrantTerms,
+    first_sent_ms: u64,
+    audience: Vec<String>,
+    signatures: usize,
+    seen: Option<String>,
+}
+
+impl Api {
+    pub(super) fn parse_first_acquire(&self, request: &v1::FirstAcquire) -> Result<FirstAcquire> {
+        parse::audience(&request.audience)?;
+        if request.first_sent_ms == 0 {
+            let why = "give the time of the first try, in milliseconds since 1970";
+            return Err(ApiError::field("first_sent_ms", why));
+        }
+        Ok(FirstAcquire {
+            scope: parse::scope(&request.scope)?,
+            request_id: parse::request_id(request.request_id)?,
+            terms: parse::terms(request.lock_delay.as_ref(), &request.metadata)?,
+            first_sent_ms: request.first_sent_ms,
+            audience: request.audience.clone(),
+            signatures: self.signer_count(request.signatures)?,
+            seen: request.seen.clone(),
+        })
+    }
+
+    /// The command for an admitted Open. The state machine checks the permission for the scope.
+    pub(super) async fn open_command(
+        &self,
+        open: Open,
+        first: Option<&FirstAcquire>,
+    ) -> Result<Command> {
+        let Some(first) = first.filter(|_| self.node.state.read().format() >= Format::FOURTH)
+        else {
+            return Ok(open.into());
+        };
+        let target = AccessTarget::Scope(&first.scope);
+        self.describe_call(open.principal.as_ref(), target);
+        self.node.check_signer_reachable()?;
+        if let Some(seen) = &first.seen
+            && self.is_permitted(rpcs::ACQUIRE, target)
+        {
+            Box::pin(self.look_for_rollback(&first.scope, seen)).await?;
+        }
+        let both = OpenAndAcquire {
+            open,
+            scope: first.scope.clone(),
+            request_id: first.request_id,
+            terms: first.terms.clone(),
+            first_sent_ms: first.first_sent_ms,
+        };
+        Ok(both.into())
+    }
+
+    /// `None` if the grant cannot be handed out now. The caller's ordinary acquire then learns why.
+    pub(super) async fn first_grant_reply(
+        &self,
+        first: &FirstAcquire,
+        grant: &IssuedGrant,
+        ttl: Ttl,
+    ) -> Option<v1::Grant> {
+        if !self.claim(grant) {
+            return None;
+        }
+        let session_id = grant.session.to_string();
+        let reply = self.grant_reply(grant, session_id, &first.audience, first.signatures);
+        // Peers may have to sign, and the caller cannot renew its session before this answer.
+        let within = Duration::from_millis(ttl.ms() / SIGNING_PART_OF_TTL);
+        timeout(within, reply).await.ok()?.ok()
+    }
+}
