@@ -421,8 +421,8 @@ pub use event::{Ending, Event, EventKind};
 pub use gateway::{GatewayLayer, GatewayService};
 pub use loss::{GrantLoss, Loss};
 pub use session::{
-    Acquire, Grant, NewSession, OpenOptions, PendingGrant, Record, RecordDeleted, RecordOptions, RecordWritten,
-    Session,
+    Acquire, Grant, NewSession, OpenOptions, PendingGrant, Record, RecordDeleted, RecordOptions,
+    RecordWritten, Session,
 };
 pub use session_state::holding::{Holding, Waiting};
 #[doc(hidden)]

@@ -54,6 +54,7 @@ pub struct EncodedCommand {
     bytes: Vec<u8>,
     format: Format,
     weight: usize,
+    scope_count: usize,
 }
 
 impl EncodedCommand {
@@ -68,6 +69,12 @@ impl EncodedCommand {
     pub fn weight(&self) -> usize {
         self.weight
     }
+
+    /// How many scopes it asks for, and at least 1.
+    #[must_use]
+    pub fn scope_count(&self) -> usize {
+        self.scope_count
+    }
 }
 
 impl From<&Command> for EncodedCommand {
@@ -81,6 +88,7 @@ impl From<&Command> for EncodedCommand {
             bytes: alone.encode_to_vec(),
             format: command.format(),
             weight: command.weight(),
+            scope_count: command.scopes().len().max(1),
         }
     }
 }

@@ -1,12 +1,11 @@
 //! [`Api`], the context of one request, and how its handler proposes a command.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use axum::http::Extensions;
 use epoch_machine::{Command, Format, Outcome};
 use epochd_net::connections::{ConnectionHandle, LargeReply};
-use epochd_node::{Node, Urgency};
+use epochd_node::{Node, Source, Urgency};
 
 use crate::auth::access::AccessTarget;
 use crate::auth::credential::Credential;
@@ -24,6 +23,8 @@ pub struct Api {
     pub credential: Credential,
     /// `None` for a forwarded request.
     pub connection: Option<Arc<ConnectionHandle>>,
+    /// Whose turn its commands take.
+    pub(crate) source: Source,
     pub(crate) large_reply: LargeReply,
     /// Whether an acquire leaves its wait's deadline as it is. Set if the node itself makes the
     /// caller retry, as behind a proxy: the wait would otherwise never time out.
@@ -39,6 +40,7 @@ impl Api {
             forwarded: false,
             credential: Credential::None,
             connection: None,
+            source: Source::Node,
             large_reply: LargeReply::default(),
             keeps_wait_deadline: false,
             is_batched: false,
@@ -98,10 +100,6 @@ impl Api {
     }
 
     pub(crate) async fn propose_with(&self, command: Command, urgency: Urgency) -> Result<Outcome> {
-        if let Some(connection) = &self.connection {
-            connection.share.count_command();
-        }
-        self.node.commands.fetch_add(1, Ordering::Relaxed);
         let outcome = match command {
             Command::RemoveToken(_)
             | Command::PutIdentityRule(_)
@@ -114,7 +112,8 @@ impl Api {
                     None => None,
                 };
                 self.check_token_still_valid()?;
-                let proposing = self.node.proposer.propose(command, urgency);
+                let proposer = &self.node.proposer;
+                let proposing = proposer.propose_from(self.source, command, urgency);
                 drop(passing);
                 self.step("commit", proposing).await?
             }
@@ -135,7 +134,7 @@ impl Api {
             if let Command::PutIdentityRule(put) = &command {
                 api.check_shared_keys(put).await?;
             }
-            let outcome = api.node.proposer.propose(command, Urgency::Now).await;
+            let outcome = api.node.proposer.propose(command).await;
             api.node.wake_waiting_calls();
             Ok(outcome?)
         });

@@ -10,7 +10,6 @@
 //! - `budget.rs`: how many sockets each listener may have.
 //! - `open.rs`: [`Connections`], and the handles of a connection and of a request.
 //! - `table.rs`: which connections are open, and which to close.
-//! - `share.rs`: how many of a connection's batched calls run at once.
 //! - `large_reply.rs`: limits on replies that take much memory.
 //! - `reply_body.rs`: holding a request's reservations until its reply is sent.
 
@@ -22,7 +21,6 @@ mod metrics;
 mod open;
 mod reply_body;
 mod serve;
-mod share;
 mod table;
 
 pub use self::budget::FileBudget;
@@ -33,5 +31,4 @@ pub(crate) use self::open::ConnectionGuard;
 pub use self::open::{ConnectionHandle, Connections, UnprovenRequest};
 pub use self::reply_body::ReplyBody;
 pub use self::serve::{Http2Limits, serve};
-pub use self::share::{Participant, WriteLoad};
 pub(crate) use self::table::Evicted;

@@ -7,7 +7,7 @@
 //! | | `bootstrap.rs`, `bootstrap/join_token.rs`, `foundation.rs` | The file that says which node of which cluster a folder is; the join token; locking and reading the folder. |
 //! | | `config.rs`, `program.rs` | The settings, and what else a node needs of its program. |
 //! | Writes | `leader.rs` | Starting and ending service as leader. |
-//! | | `proposer.rs` | Batching commands into log entries, and the limits of that. |
+//! | | `proposer.rs`, `proposer/turns.rs` | Batching commands into log entries; each connection's part of an entry, and the limits of that. |
 //! | | `host.rs` | Where the events of an applied entry go. |
 //! | Reads | `reads/leadership_checks.rs`, `reads/catch_up.rs` | Confirming the leadership; making any node's state current (Raft's read index). |
 //! | Leases | `leases/` | Expiry of sessions, waits and lock delays; keepalives; renewals that survive a failover; a new leader's takeover. `leases.rs` lists its files. |
@@ -84,7 +84,7 @@ pub use self::monitoring::readiness::Unready;
 pub use self::monitoring::status::role;
 pub use self::node::Node;
 pub use self::program::Program;
-pub use self::proposer::{ProposeError, Proposer, Urgency};
+pub use self::proposer::{ProposeError, Proposer, Source, Urgency, calls_worth_running};
 pub use self::reads::leadership_checks::{CheckError, LeadershipChecks};
 pub use self::signing::cosigning::{Cosigner, verified};
 pub use self::signing::keys::{Keys, make_first_key, store_first_key, waiting_key};

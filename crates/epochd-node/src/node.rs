@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use epoch_consensus::{CommitError, Consensus, PeerStreams, SharedState, Traffic, clock};
 use epoch_core::NodeId;
@@ -11,7 +10,6 @@ use epoch_proto::raft::vouch_service_client::VouchServiceClient;
 use epoch_proto::raft::{NoteRequest, NoteResponse};
 use epoch_store::FolderLock;
 use epochd_login::{WorkloadToken, WorkloadTokens};
-use epochd_net::connections::WriteLoad;
 use epochd_net::tls::PeerTls;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
@@ -68,8 +66,6 @@ pub struct Node {
     pub proposer: Proposer,
     /// Keeps a write from entering the log behind the removal of its credential.
     pub access_gate: AccessGate,
-    /// How many commands callers have proposed here.
-    pub commands: AtomicU64,
     /// Leadership checks for reads.
     pub reads: LeadershipChecks<()>,
     /// Leadership checks for keepalives, which also replicate the renewals.
@@ -134,16 +130,6 @@ impl Node {
                 Err(ProposeError::NotLeader)
             }
             Err(CommitError::Unknown) => Err(ProposeError::Unknown),
-        }
-    }
-
-    /// What a connection's share of batched calls is computed from.
-    pub fn write_load(&self) -> WriteLoad {
-        let entries = self.state.read().index();
-        WriteLoad {
-            entries,
-            commit_time: self.consensus.least_commit_time(),
-            commands: self.commands.load(Ordering::Relaxed),
         }
     }
 

@@ -3,31 +3,28 @@
 //! openraft appends one entry at a time and waits for its flush, so throughput comes from putting
 //! many commands into one entry.
 //!
-//! Commands enter the log in the order in which they were queued, so a batch that was void goes back
-//! to the front. Otherwise a write could fall behind the removal of its credential (`access/gate.rs`).
+//! `proposer/turns.rs` chooses them, and keeps their order.
 //!
 //! A caller gets `NotLeader` or `Overloaded` only if its command certainly took no effect. Every doubt
 //! is `Unknown`, because the next leader may still commit the entry.
 
+mod turns;
+
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_consensus::{CommitError, Consensus, plant};
-use epoch_machine::{
-    BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, Batch, Command, EncodedCommand, Leadership, Outcome,
-};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use epoch_machine::{Batch, Command, EncodedCommand, Leadership, Outcome};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{Instant, timeout};
 
+pub use self::turns::Source;
+use self::turns::{BATCH_WEIGHT_MAX, Queued, Turns};
 use crate::monitoring::metrics::Metrics;
 #[cfg(feature = "planted-bugs")]
 use crate::planted;
-
-/// Most queued commands. More are refused at once, rather than after their callers have given up.
-const QUEUE_MAX: usize = 16_384;
-/// The commands of one batch [weigh](EncodedCommand::weight) at most this: offsets stay small, and applying
-/// one batch stays short.
-const BATCH_WEIGHT_MAX: usize = 4_096;
 
 /// How long commands that are in no hurry wait for one that is.
 const PATIENCE: Duration = Duration::from_millis(1);
@@ -66,34 +63,130 @@ type ProposeResult = Result<Outcome, ProposeError>;
 /// The channel to a command's caller. The caller may be gone; the command still counts.
 type Caller = oneshot::Sender<ProposeResult>;
 
-pub(crate) type QueuedCommand = (EncodedCommand, Caller, Urgency);
+type QueuedCommand = Queued<Caller>;
 
 /// The sending end of the proposer's queue.
 #[derive(Debug, Clone)]
-pub struct Proposer(mpsc::Sender<QueuedCommand>);
+pub struct Proposer(Arc<SharedQueue>);
+
+/// The receiving end. Dropping it refuses further commands.
+#[derive(Debug)]
+pub(crate) struct Proposals(Arc<SharedQueue>);
+
+#[derive(Debug)]
+struct SharedQueue {
+    waiting: Mutex<Waiting>,
+    arrived: Notify,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    turns: Turns<Caller>,
+    /// Whether one of the commands starts a batch.
+    is_urgent: bool,
+    is_closed: bool,
+}
 
 impl Proposer {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedCommand>) {
-        let (sender, receiver) = mpsc::channel(QUEUE_MAX);
-        (Self(sender), receiver)
+    pub(crate) fn new() -> (Self, Proposals) {
+        let queue = Arc::new(SharedQueue {
+            waiting: Mutex::new(Waiting {
+                turns: Turns::new(),
+                is_urgent: false,
+                is_closed: false,
+            }),
+            arrived: Notify::new(),
+        });
+        (Self(Arc::clone(&queue)), Proposals(queue))
+    }
+
+    /// Proposes a command that follows all queued ones: see [`Source::Node`].
+    pub fn propose(&self, command: Command) -> impl Future<Output = ProposeResult> + use<> {
+        self.propose_from(Source::Node, command, Urgency::Now)
     }
 
     /// Encodes a command, and queues it at once. The result waits until it is committed and applied.
-    pub fn propose(
+    pub fn propose_from(
         &self,
+        source: Source,
         command: Command,
         urgency: Urgency,
     ) -> impl Future<Output = ProposeResult> + use<> {
+        let queued = self.enqueue(source, (&command).into(), urgency);
+        async move { queued?.await.unwrap_or(Err(ProposeError::Unknown)) }
+    }
+
+    fn enqueue(
+        &self,
+        source: Source,
+        command: EncodedCommand,
+        urgency: Urgency,
+    ) -> Result<oneshot::Receiver<ProposeResult>, ProposeError> {
         let (caller, outcome) = oneshot::channel();
-        let queued = self.0.try_send(((&command).into(), caller, urgency));
-        let queued = queued.map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
-            mpsc::error::TrySendError::Closed(_) => ProposeError::NotLeader,
-        });
-        async move {
-            queued?;
-            outcome.await.unwrap_or(Err(ProposeError::Unknown))
+        let mut waiting = self.0.waiting.lock();
+        if waiting.is_closed {
+            return Err(ProposeError::NotLeader);
         }
+        if !waiting.turns.has_room_for(source) {
+            return Err(ProposeError::Overloaded);
+        }
+        waiting.turns.push(source, command, caller);
+        waiting.is_urgent |= urgency == Urgency::Now;
+        drop(waiting);
+        self.0.arrived.notify_one();
+        Ok(outcome)
+    }
+}
+
+/// How many calls of one connection are worth running at once: a part of the entry in flight, and one
+/// of the next.
+pub fn calls_worth_running(commit_time: Duration) -> usize {
+    turns::usual_part(commit_time).saturating_mul(2)
+}
+
+impl Proposals {
+    async fn until(&self, condition: impl Fn(&Waiting) -> bool) {
+        while !condition(&self.0.waiting.lock()) {
+            self.0.arrived.notified().await;
+        }
+    }
+
+    /// Waits until there is a reason to start a batch.
+    async fn until_due(&self) {
+        self.until(|waiting| waiting.turns.len() > 0).await;
+        let _patience_ended = timeout(PATIENCE, self.until(|waiting| waiting.is_urgent)).await;
+        // Calls that arrived at the same time belong in this batch.
+        tokio::task::yield_now().await;
+    }
+
+    /// Also returns whether commands are left over.
+    fn take_batch(&self, commit_time: Duration) -> (Vec<QueuedCommand>, bool) {
+        let mut waiting = self.0.waiting.lock();
+        let batch = waiting.turns.take_batch(Instant::now(), commit_time);
+        // They have waited for one batch already.
+        waiting.is_urgent = waiting.turns.len() > 0;
+        (batch, waiting.is_urgent)
+    }
+
+    fn put_back(&self, voided: Vec<QueuedCommand>) {
+        let mut waiting = self.0.waiting.lock();
+        waiting.turns.put_back(voided);
+        waiting.is_urgent = true;
+    }
+
+    /// Waits, for at most `within`, until `callers` more commands are queued.
+    async fn await_return(&self, callers: usize, within: Duration) {
+        let expected = (self.0.waiting.lock().turns.len() + callers).min(BATCH_WEIGHT_MAX);
+        let returning = self.until(|waiting| waiting.turns.len() >= expected);
+        let _all_are_back = timeout(within, returning).await;
+    }
+}
+
+impl Drop for Proposals {
+    fn drop(&mut self) {
+        let mut waiting = self.0.waiting.lock();
+        waiting.is_closed = true;
+        waiting.turns = Turns::new();
     }
 }
 
@@ -101,81 +194,32 @@ impl Proposer {
 pub(crate) async fn run(
     consensus: Consensus,
     serving: watch::Receiver<Option<Leadership>>,
-    mut queue: mpsc::Receiver<QueuedCommand>,
+    proposals: Proposals,
     metrics: Metrics,
 ) {
-    // Commands that did not fit into the previous batch, were voided with it, or came just after it.
-    let mut left = Vec::new();
     loop {
-        wait_for_commands(&mut left, &mut queue).await;
+        proposals.until_due().await;
         // During a leader transfer commands queue up. Afterwards their callers learn the new leader.
         consensus.leadership_settled().await;
-        let batch = gather(&mut left, &mut queue);
+        let commit_time = consensus.least_commit_time();
+        let (batch, has_more) = proposals.take_batch(commit_time);
         let Some(leadership) = *serving.borrow() else {
-            for (_, caller, _) in batch {
-                drop(caller.send(Err(ProposeError::NotLeader)));
+            for queued in batch {
+                drop(queued.caller.send(Err(ProposeError::NotLeader)));
             }
             continue;
         };
         metrics.batch_commands.record(batch.len() as f64);
         let callers = batch.len();
         let voided = commit(&consensus, serving.clone(), leadership, batch).await;
-        left.splice(0..0, voided);
-        let within = consensus.least_commit_time() / RETURN_PART;
-        if left.is_empty() && within >= *RETURN_WITHIN.start() {
-            let expected = (queue.len() + callers).min(BATCH_WEIGHT_MAX);
-            let returning = async {
-                while left.len() < expected && queue.recv_many(&mut left, expected).await > 0 {}
-            };
-            let _all_are_back = timeout(within.min(*RETURN_WITHIN.end()), returning).await;
+        let within = commit_time / RETURN_PART;
+        if !voided.is_empty() {
+            proposals.put_back(voided);
+        } else if !has_more && within >= *RETURN_WITHIN.start() {
+            let within = within.min(*RETURN_WITHIN.end());
+            proposals.await_return(callers, within).await;
         }
     }
-}
-
-/// Adds to `commands` until there is a reason to start a batch.
-async fn wait_for_commands(
-    commands: &mut Vec<QueuedCommand>,
-    queue: &mut mpsc::Receiver<QueuedCommand>,
-) {
-    if commands.is_empty() && queue.recv_many(commands, 1).await == 0 {
-        return std::future::pending().await;
-    }
-    let urgent = async {
-        let mut is_urgent = commands.iter().any(|queued| queued.2 == Urgency::Now);
-        while !is_urgent && let Some(next) = queue.recv().await {
-            is_urgent = next.2 == Urgency::Now;
-            commands.push(next);
-        }
-    };
-    let _patience_ended = timeout(PATIENCE, urgent).await;
-    // Calls that arrived at the same time belong in this batch.
-    tokio::task::yield_now().await;
-}
-
-/// Takes what fits into one batch from `left`, then from `queue`. The rest stays in `left`.
-fn gather(
-    left: &mut Vec<QueuedCommand>,
-    queue: &mut mpsc::Receiver<QueuedCommand>,
-) -> Vec<QueuedCommand> {
-    let mut room = BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX;
-    let mut batch = Vec::new();
-    let mut weight = 0;
-    let mut earlier = std::mem::take(left).into_iter();
-    while weight < BATCH_WEIGHT_MAX {
-        let Some(next) = earlier.next().or_else(|| queue.try_recv().ok()) else {
-            break;
-        };
-        // A single command is always far below the bound.
-        if next.0.size() > room && !batch.is_empty() {
-            left.push(next);
-            break;
-        }
-        room = room.saturating_sub(next.0.size());
-        weight += next.0.weight();
-        batch.push(next);
-    }
-    left.extend(earlier);
-    batch
 }
 
 /// Commits one batch and answers its callers. If the batch was void, returns it for another try.
@@ -187,8 +231,8 @@ async fn commit(
 ) -> Vec<QueuedCommand> {
     let queued = queued
         .into_iter()
-        .map(|(command, caller, _)| (command, caller));
-    let (commands, mut callers): (Vec<_>, Vec<_>) = queued.unzip();
+        .map(|queued| (queued.command, queued.caller, queued.place));
+    let (commands, mut callers, places): (Vec<_>, Vec<_>, Vec<_>) = queued.collect();
     let batch = Batch {
         leadership,
         wall_ms: consensus.time().known_ms(),
@@ -208,9 +252,13 @@ async fn commit(
     let (outcomes, error) = match written {
         Ok(Ok(outcomes)) => (outcomes, ProposeError::Unknown),
         Ok(Err(_foreign)) => {
-            let voided = batch.commands.into_iter().zip(callers);
+            let voided = batch.commands.into_iter().zip(callers).zip(places);
             return voided
-                .map(|(command, caller)| (command, caller, Urgency::Now))
+                .map(|((command, caller), place)| Queued {
+                    command,
+                    caller,
+                    place,
+                })
                 .collect();
         }
         Err(CommitError::NotLeader) => (Vec::new(), ProposeError::NotLeader),
@@ -230,16 +278,20 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_command_in_no_hurry_waits_for_the_next_one_but_not_forever() {
-        let (proposer, mut queue) = Proposer::new();
+    fn command() -> Command {
         let scope = Scope::parse("s").unwrap();
         let epoch = None;
         let by = None;
-        let command = EncodedCommand::from(&Revoke { scope, epoch, by }.into());
-        let send = |urgency| {
-            let queued = (command.clone(), oneshot::channel().0, urgency);
-            proposer.0.try_send(queued).unwrap();
+        Revoke { scope, epoch, by }.into()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_in_no_hurry_waits_for_the_next_one_but_not_forever() {
+        let (proposer, proposals) = Proposer::new();
+        let send = |urgency| drop(proposer.propose_from(Source::Node, command(), urgency));
+        let next_batch = async || {
+            proposals.until_due().await;
+            proposals.take_batch(Duration::ZERO).0.len()
         };
         let later = async {
             send(Urgency::WithNext);
@@ -247,33 +299,19 @@ mod tests {
                 tokio::task::yield_now().await;
             }
             send(Urgency::Now);
-            send(Urgency::WithNext);
         };
-        let mut first = Vec::new();
-        let mut second = Vec::new();
-        tokio::join!(wait_for_commands(&mut first, &mut queue), later);
-        let urgencies: Vec<_> = first.iter().map(|(.., urgency)| *urgency).collect();
-        assert_eq!(urgencies, [Urgency::WithNext, Urgency::Now]);
-        wait_for_commands(&mut second, &mut queue).await;
-        assert_eq!(second.len(), 1);
+        assert_eq!(tokio::join!(next_batch(), later).0, 2);
+        send(Urgency::WithNext);
+        assert_eq!(next_batch().await, 1);
     }
 
-    #[test]
-    fn a_batch_stays_within_its_bytes_and_nothing_is_left_out() {
-        let (proposer, mut queue) = Proposer::new();
-        let scope = Scope::parse(&"s".repeat(512)).unwrap();
-        let epoch = None;
-        let by = None;
-        let command = EncodedCommand::from(&Revoke { scope, epoch, by }.into());
-        for _ in 0..2_000 {
-            proposer
-                .0
-                .try_send((command.clone(), oneshot::channel().0, Urgency::Now))
-                .unwrap();
-        }
-        let mut left = Vec::new();
-        let counts = [(); 5].map(|()| gather(&mut left, &mut queue).len());
-        let full = (BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX) / command.size();
-        assert_eq!(counts, [full, full, full, 2_000 - 3 * full, 0]);
+    #[tokio::test]
+    async fn no_caller_waits_for_a_proposer_that_has_stopped() {
+        let (proposer, proposals) = Proposer::new();
+        let queued = proposer.propose(command());
+        drop(proposals);
+        assert_eq!(queued.await, Err(ProposeError::Unknown));
+        let later = proposer.propose(command());
+        assert_eq!(later.await, Err(ProposeError::NotLeader));
     }
 }

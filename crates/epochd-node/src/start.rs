@@ -1,7 +1,6 @@
 //! Builds a node from its parts, and spawns its background tasks.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use anyhow::Context as _;
 use epoch_consensus::{Config, Consensus, PeerStreams, Tasks};
@@ -86,7 +85,6 @@ impl Node {
             traces,
             proposer,
             access_gate: AccessGate::default(),
-            commands: AtomicU64::new(0),
             reads,
             keepalives,
             watches: host.watches.clone(),

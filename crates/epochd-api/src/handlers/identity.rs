@@ -8,7 +8,6 @@ use epoch_machine::{
 };
 use epoch_proto::v1;
 use epochd_login::{fetch, keys, rule, shared_keys};
-use epochd_node::Urgency;
 
 use crate::auth::access::AccessTarget;
 use crate::context::Api;
@@ -72,7 +71,7 @@ impl Api {
         };
         let keys = IssuerKeys::default();
         let command = PutIssuerKeys { issuer, keys }.into();
-        self.node.proposer.propose(command, Urgency::Now).await?;
+        self.node.proposer.propose(command).await?;
         Ok(())
     }
 

@@ -1,27 +1,26 @@
-//! The stream of batched calls. Each call runs through its usual handler, in a task of its own.
+//! The stream of batched calls. Each call runs through its usual handler. Calls that begin together
+//! share a task and a timer (`batches/unit.rs`).
 //!
 //! No call on a stream waits in a scope's queue: its caller is told to send it alone. So a stream
 //! needs no way to cancel a call, and a client can replace it at any time.
 
+mod unit;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use epoch_core::{Reason, Scope};
 use epoch_proto::batch::UNANSWERED_MAX;
 use epoch_proto::v1::batch_service_server::BatchService;
-use epoch_proto::v1::{self, AnswerBatch, BatchedAnswer, BatchedCall, CallBatch};
-use epochd_net::connections::Participant;
+use epoch_proto::v1::{AnswerBatch, BatchedAnswer, BatchedCall, CallBatch};
 use epochd_net::quotas::QuotaPermit;
-use epochd_node::monitoring::traces;
-use futures::future::BoxFuture;
-use prost::Message;
-use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, timeout_at};
+use epochd_node::calls_worth_running;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::Unary;
-use super::deadline;
 use crate::auth::access::AccessTarget;
 use crate::context::Api;
 use crate::error::ApiError;
@@ -46,10 +45,7 @@ impl BatchService for Api {
         let caller = caller.ok_or_else(|| send_alone("this credential has no permission"))?;
         let permit = self.node.quotas.batch_streams.try_acquire(caller.as_ref());
         let permit = permit.ok_or_else(|| send_alone("this node has too many streams of calls"))?;
-        let share = self
-            .connection
-            .as_ref()
-            .map(|connection| Arc::clone(&connection.share));
+        let (answer_sender, answer_receiver) = mpsc::unbounded_channel();
         let stream = CallStream {
             api: Arc::new(Self {
                 is_batched: true,
@@ -59,8 +55,11 @@ impl BatchService for Api {
             end: None,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            running: JoinSet::new(),
-            share: Participant::new(share.unwrap_or_default()),
+            running: 0,
+            units: JoinSet::new(),
+            answer_sender,
+            answer_receiver,
+            unsent: VecDeque::new(),
             _permit: permit,
         };
         let answers = futures::stream::try_unfold(Box::new(stream), |mut stream| async {
@@ -95,22 +94,27 @@ struct CallStream {
     requests: Streaming<CallBatch>,
     /// Once no more is read: how the stream ends after its last answer.
     end: Option<tonic::Result<()>>,
-    /// Calls beyond the connection's share, with when they were read.
+    /// Calls that have not begun, with when they were read.
     waiting: VecDeque<(BatchedCall, Instant)>,
     waiting_bytes: usize,
-    running: JoinSet<BatchedAnswer>,
-    share: Participant,
+    /// How many calls have begun, and have no answer in a message yet. This bounds the channel.
+    running: usize,
+    units: JoinSet<()>,
+    answer_sender: mpsc::UnboundedSender<Vec<BatchedAnswer>>,
+    answer_receiver: mpsc::UnboundedReceiver<Vec<BatchedAnswer>>,
+    /// Answers that did not fit into the last message.
+    unsent: VecDeque<BatchedAnswer>,
     _permit: QuotaPermit,
 }
 
 impl CallStream {
     async fn next_answers(&mut self) -> tonic::Result<Option<AnswerBatch>> {
-        let first = loop {
-            self.begin_calls();
-            if let Some(end) = self.end.take_if(|_| self.running.is_empty()) {
+        self.begin_calls();
+        while self.unsent.is_empty() {
+            if let Some(end) = self.end.take_if(|_| self.running == 0) {
                 return end.map(|()| None);
             }
-            let has_room = self.waiting.len() + self.running.len() < UNANSWERED_MAX
+            let has_room = self.waiting.len() + self.running < UNANSWERED_MAX
                 && self.waiting_bytes < WAITING_BYTES_MAX;
             tokio::select! {
                 biased;
@@ -126,26 +130,29 @@ impl CallStream {
                     Ok(Some(batch)) => self.enqueue(batch),
                     ended => self.end = Some(ended.map(drop)),
                 },
-                Some(answer) = self.running.join_next() => break answer,
+                Some(answers) = self.answer_receiver.recv() => self.unsent.extend(answers),
+                Some(ended) = self.units.join_next() => {
+                    ended.map_err(|error| Status::unavailable(error.to_string()))?;
+                }
             }
-        };
+            self.begin_calls();
+        }
+        while let Ok(answers) = self.answer_receiver.try_recv() {
+            self.unsent.extend(answers);
+        }
+        // The wait above may never get as far as the units that have ended.
+        while let Some(ended) = self.units.try_join_next() {
+            ended.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
         let mut answers = Vec::new();
         let mut bytes = 0;
-        let mut next = Some(first);
-        while let Some(answer) = next.take() {
-            let answer = answer.map_err(|error| Status::unavailable(error.to_string()))?;
+        while bytes < ANSWER_BYTES
+            && let Some(answer) = self.unsent.pop_front()
+        {
             bytes += answer.encoded_len();
             answers.push(answer);
-            if bytes >= ANSWER_BYTES || self.running.is_empty() {
-                break;
-            }
-            next = self.running.try_join_next();
-            if next.is_none() {
-                // The calls of one log entry are ready to run now.
-                yield_now().await;
-                next = self.running.try_join_next();
-            }
         }
+        self.running -= answers.len();
         let leader = self.api.node.consensus.leader();
         let leader = leader.map_or_else(String::new, |(_, addresses)| addresses.client);
         Ok(Some(AnswerBatch { answers, leader }))
@@ -165,54 +172,23 @@ impl CallStream {
     }
 
     fn begin_calls(&mut self) {
-        let unanswered = self.waiting.len() + self.running.len();
-        let running_max = self
-            .share
-            .calls_max(unanswered, || self.api.node.write_load());
-        while self.running.len() < running_max
-            && let Some((call, read)) = self.waiting.pop_front()
-        {
-            self.waiting_bytes -= call.encoded_len();
-            self.running
-                .spawn(answer(Arc::clone(&self.api), call, read));
+        if self.waiting.is_empty() {
+            return;
         }
-    }
-}
-
-async fn answer(api: Arc<Api>, call: BatchedCall, read: Instant) -> BatchedAnswer {
-    let parent = api.node.traces.parent_named(&call.traceparent);
-    let running = traces::within(parent, route(&api, &call));
-    let ends = read + Duration::from_millis(call.timeout_ms.into());
-    let result = match call.timeout_ms {
-        0 => Some(running.await),
-        _ if ends <= Instant::now() => None,
-        _ => timeout_at(ends, running).await.ok(),
-    };
-    BatchedAnswer::new(call.id, result.unwrap_or_else(|| Err(deadline::exceeded())))
-}
-
-fn route<'a>(api: &'a Api, call: &'a BatchedCall) -> BoxFuture<'a, tonic::Result<Vec<u8>>> {
-    macro_rules! by_method {
-        ($($request:ident $method:literal)*) => {
-            match call.method.as_str() {
-                $($method => Box::pin(run::<v1::$request>(api, &call.request)),)*
-                _ => Box::pin(async { Err(send_alone("this method is not batched").into()) }),
+        let running_max = calls_worth_running(self.api.node.consensus.least_commit_time());
+        loop {
+            let room = running_max.saturating_sub(self.running);
+            let count = room.min(self.waiting.len()).min(unit::CALLS_MAX);
+            if count == 0 {
+                return;
             }
-        };
-    }
-    epoch_proto::with_batchable!(by_method)
-}
-
-async fn run<R>(api: &Api, request: &[u8]) -> tonic::Result<Vec<u8>>
-where
-    R: Unary<Reply: Message> + Message + Default,
-{
-    let reply = match R::decode(request) {
-        Ok(request) => request.handle(api).await,
-        Err(error) => Err(ApiError::field("request", error)),
-    };
-    match reply {
-        Err(error) if error.reason == Reason::Unimplemented => Err(error.into()),
-        reply => Ok(api.count_refusal(reply)?.encode_to_vec()),
+            let calls = Vec::from_iter(self.waiting.drain(..count));
+            let bytes = calls.iter().map(|(call, _)| call.encoded_len());
+            self.waiting_bytes -= bytes.sum::<usize>();
+            self.running += count;
+            let answers = self.answer_sender.clone();
+            self.units
+                .spawn(unit::run(Arc::clone(&self.api), calls, answers));
+        }
     }
 }

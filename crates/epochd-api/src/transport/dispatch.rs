@@ -18,14 +18,14 @@ use epoch_proto::raft::vouch_service_server::VouchServiceServer;
 use epochd_net::connections::{LargeReply, ReplyBody};
 use epochd_net::tls::{ClientIdentity, PeerName};
 use epochd_node::monitoring::traces;
-use epochd_node::{Cosigner, HistoryServer, Node, RenewalServer};
+use epochd_node::{Cosigner, HistoryServer, Node, RenewalServer, Source};
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service as _, ServiceExt as _};
 
 use super::call::{Request, Response};
 use super::deadline::Deadline;
-use super::{proxies, routers};
+use super::{forward, proxies, routers};
 use crate::auth::credential::Credential;
 use crate::context::Api;
 use crate::error::ApiError;
@@ -166,6 +166,10 @@ async fn answer_client(
         node: Arc::clone(node),
         forwarded: false,
         credential,
+        source: Source::Connection {
+            via: None,
+            id: connection.as_ref().map_or(0, |connection| connection.id()),
+        },
         connection,
         large_reply: large_reply.clone(),
         keeps_wait_deadline: false,
@@ -226,6 +230,7 @@ impl PeerService {
             let jwt = |text: &str| self.node.workload_token(text);
             let mut api = Api {
                 forwarded: true,
+                source: forward::source(peer.node, request.headers()),
                 credential: Credential::of_peer(request.headers(), &jwt),
                 keeps_wait_deadline: proxies::keeps_wait_deadline(request.headers()),
                 ..Api::new(&self.node)

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use epoch_consensus::Traffic;
 use epoch_consensus::timing::OUTCOME_WITHIN;
 use epoch_core::{NodeId, Reason};
 use epoch_proto::v1;
 use epoch_proto::v1::session_service_client::SessionServiceClient;
+use epochd_node::Source;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
@@ -20,6 +22,19 @@ use crate::error::{ApiError, Result};
 const TIMEOUT: Duration = OUTCOME_WITHIN.saturating_add(Duration::from_secs(1));
 /// When a call first looks whether its leader has vanished, and how often from then on.
 const VANISHED_POLL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(20));
+
+/// The number of the client's connection at the follower. With it, that client has turns of its own.
+const CONNECTION_HEADER: &str = "epochd-connection";
+
+/// Whose turn a request from `follower` takes. All clients of an older follower share one.
+pub(super) fn source(follower: NodeId, headers: &HeaderMap) -> Source {
+    let header = headers.get(CONNECTION_HEADER);
+    let id = header.and_then(|value| value.to_str().ok()?.parse().ok());
+    Source::Connection {
+        via: Some(follower),
+        id: id.unwrap_or(0),
+    }
+}
 
 /// The way to the leader, for one request of one caller.
 #[derive(Debug)]
@@ -86,6 +101,10 @@ impl RemoteLeader<'_> {
     pub(crate) async fn forward<R: Unary>(self, request: R) -> Result<R::Reply> {
         let mut request = self.api.credential.forwarded_with(request);
         request.set_timeout(self.timeout);
+        if let Some(connection) = &self.api.connection {
+            let id = connection.id().into();
+            request.metadata_mut().insert(CONNECTION_HEADER, id);
+        }
         if self.api.keeps_wait_deadline {
             proxies::keep_wait_deadline(request.metadata_mut());
         }

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::ConnectionMetrics;
-use super::share::Share;
 use super::table::{ConnectionTable, Evicted};
 use crate::quotas::{Quota, QuotaPermit};
 
@@ -69,7 +68,6 @@ impl Connections {
             connections: Arc::clone(self),
             proven: AtomicBool::new(false),
             large_replies: Arc::new(Semaphore::new(LARGE_REPLIES_PER_CONNECTION_MAX)),
-            share: Arc::default(),
             closing: slot.closing,
         });
         (
@@ -121,13 +119,17 @@ pub struct ConnectionHandle {
     /// A copy of the table's state, so that requests on proven connections take no lock.
     proven: AtomicBool,
     pub(super) large_replies: Arc<Semaphore>,
-    /// How many of its batched calls may run at once.
-    pub share: Arc<Share>,
     /// Cancelled when the connection must close.
     pub(crate) closing: CancellationToken,
 }
 
 impl ConnectionHandle {
+    /// Its number among its listener's connections.
+    #[inline]
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Whether [`prove`](Self::prove) has succeeded.
     #[inline]
     pub fn is_proven(&self) -> bool {

@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::key_fetches::{FetchReport, FetchState, REFRESH_INTERVAL};
 use crate::node::Node;
-use crate::proposer::Urgency;
 
 /// The least time between two fetches that strangers or failures cause. Clients retry for longer.
 pub const COOL_DOWN: Duration = Duration::from_secs(5);
@@ -156,7 +155,7 @@ impl Node {
                 issuer: issuer.clone(),
                 keys,
             };
-            self.proposer.propose(command.into(), Urgency::Now).await?;
+            self.proposer.propose(command.into()).await?;
         }
         Ok(())
     }

@@ -20,7 +20,6 @@ use epoch_proto::raft::{
 use tonic::{Request, Response, Status};
 
 use crate::node::Node;
-use crate::proposer::Urgency;
 
 /// How far the requester's clock may differ from this node's, in seconds.
 const CLOCKS_APART_S_MAX: u64 = 30;
@@ -204,7 +203,7 @@ pub(crate) async fn propose_offer(node: &Node, offer: KeyOffer) -> anyhow::Resul
     let command = Command::OfferKey(OfferKey {
         offer: Arc::new(offer),
     });
-    match node.proposer.propose(command, Urgency::Now).await? {
+    match node.proposer.propose(command).await? {
         Outcome::Done { .. } => Ok(()),
         other => bail!("the key offer had the outcome {other:?}"),
     }

@@ -20,7 +20,6 @@ use futures::stream::FuturesUnordered;
 use super::cosigning::{own_signature, propose_offer, verified};
 use super::keys::KeysError;
 use crate::node::Node;
-use crate::proposer::Urgency;
 
 const INTERVAL: Duration = Duration::from_millis(300);
 /// How long peers have to sign.
@@ -194,7 +193,7 @@ async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
         by: None,
         bundle: Arc::new(bundle),
     });
-    match node.proposer.propose(put, Urgency::Now).await? {
+    match node.proposer.propose(put).await? {
         Outcome::Done { .. } => tracing::info!(node = node.id, sequence, "trust bundle renewed"),
         other => bail!("bundle {sequence} had the outcome {other:?}"),
     }

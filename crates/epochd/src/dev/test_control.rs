@@ -11,7 +11,7 @@ use epoch_machine::commands::{Acquire, ClearTask, Close, EndDelay, Expire, Open,
 use epoch_machine::{
     Command, GrantTerms, INTENTS_KEPT, IntentDigest, Outcome, TTL_MS_MAX, Ttl, Wait,
 };
-use epochd_node::{Node, Urgency};
+use epochd_node::Node;
 use futures::future::try_join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -176,7 +176,7 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
 }
 
 async fn apply(leader: &Node, command: Command) -> Result<Outcome> {
-    match leader.proposer.propose(command, Urgency::Now).await? {
+    match leader.proposer.propose(command).await? {
         Outcome::Refused(error) => bail!("the cluster refused: {error}"),
         outcome => Ok(outcome),
     }

@@ -1,0 +1,115 @@
+//! Batched calls that run in one task, under one timer.
+//!
+//! Invariant: a unit runs whether or not its client reads answers. A call that nobody polled could hold
+//! the access gate, and keep a credential from being removed.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use epoch_core::Reason;
+use epoch_proto::v1::{self, BatchedAnswer, BatchedCall};
+use epochd_node::monitoring::traces;
+use futures::future::BoxFuture;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use super::send_alone;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::transport::call::Unary;
+use crate::transport::deadline;
+
+/// Most calls of a unit. Each wake-up polls them all, and their signatures keep one thread busy.
+pub(super) const CALLS_MAX: usize = 32;
+
+struct RunningCall<'a> {
+    id: u64,
+    ends: Option<Instant>,
+    reply: BoxFuture<'a, tonic::Result<Vec<u8>>>,
+}
+
+/// Runs `calls`, each with the time when it was read. Answers that are ready together are sent together.
+pub(super) async fn run(
+    api: Arc<Api>,
+    calls: Vec<(BatchedCall, Instant)>,
+    answers: mpsc::UnboundedSender<Vec<BatchedAnswer>>,
+) {
+    let mut running = Vec::from_iter(calls.iter().map(|(call, read)| {
+        let timeout = Duration::from_millis(call.timeout_ms.into());
+        RunningCall {
+            id: call.id,
+            ends: (!timeout.is_zero()).then(|| *read + timeout),
+            reply: route(&api, call),
+        }
+    }));
+    let mut timer = pin!(sleep_until(Instant::now()));
+    poll_fn(|cx| {
+        let ready = take_ready(&mut running, cx);
+        if !ready.is_empty() {
+            // If the stream is gone, this task is being cancelled.
+            drop(answers.send(ready));
+        }
+        if let Some(first_end) = running.iter().filter_map(|call| call.ends).min() {
+            if timer.deadline() != first_end {
+                timer.as_mut().reset(first_end);
+            }
+            if timer.as_mut().poll(cx).is_ready() {
+                cx.waker().wake_by_ref();
+            }
+        }
+        match running.is_empty() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    })
+    .await;
+}
+
+/// Removes the calls that have a reply, or whose deadline has passed. The latter may never have begun.
+fn take_ready(running: &mut Vec<RunningCall<'_>>, cx: &mut Context<'_>) -> Vec<BatchedAnswer> {
+    let now = Instant::now();
+    let mut ready = Vec::new();
+    running.retain_mut(|call| {
+        let polled = match call.ends.is_some_and(|ends| ends <= now) {
+            true => Poll::Ready(Err(deadline::exceeded())),
+            false => call.reply.as_mut().poll(cx),
+        };
+        let Poll::Ready(reply) = polled else {
+            return true;
+        };
+        ready.push(BatchedAnswer::new(call.id, reply));
+        false
+    });
+    ready
+}
+
+fn route<'a>(api: &'a Api, call: &'a BatchedCall) -> BoxFuture<'a, tonic::Result<Vec<u8>>> {
+    let parent = api.node.traces.parent_named(&call.traceparent);
+    macro_rules! by_method {
+        ($($request:ident $method:literal)*) => {
+            match call.method.as_str() {
+                $($method => Box::pin(traces::within(parent, handle::<v1::$request>(api, &call.request))),)*
+                _ => Box::pin(async { Err(send_alone("this method is not batched").into()) }),
+            }
+        };
+    }
+    epoch_proto::with_batchable!(by_method)
+}
+
+async fn handle<R>(api: &Api, request: &[u8]) -> tonic::Result<Vec<u8>>
+where
+    R: Unary<Reply: Message> + Message + Default,
+{
+    let reply = match R::decode(request) {
+        Ok(request) => request.handle(api).await,
+        Err(error) => Err(ApiError::field("request", error)),
+    };
+    match reply {
+        Err(error) if error.reason == Reason::Unimplemented => Err(error.into()),
+        reply => Ok(api.count_refusal(reply)?.encode_to_vec()),
+    }
+}
