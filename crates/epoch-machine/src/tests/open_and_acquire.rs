@@ -47,7 +47,12 @@ fn the_stored_form_never_changes() {
         terms: grant_terms(),
         ..call(7, "a")
     };
-    assert_command_since(Format::FOURTH, command, "STORED");
+    assert_command_since(
+        Format::FOURTH,
+        command,
+        "22398202360a1c0a100000000000000000000000000000000712056167656e7418904e1201611801\
+         220a088827120572756e20372880a0f1c2b134",
+    );
 }
 
 #[test]
@@ -83,7 +88,7 @@ fn copies_that_arrive_after_the_close_acquire_nothing_however_late() {
         for _ in 0..2 {
             assert_eq!(send(&mut machine, &call(1, "a")).1, None, "{late_ms}");
         }
-        let is_remembered = machine.state.rows.recent_opens.len() > 0;
+        let is_remembered = machine.state.rows.recent_opens.keys().count() == 1;
         assert_eq!(is_remembered, late_ms <= FIRST_SENT_WITHIN_MS);
     }
 }
