@@ -2,6 +2,7 @@
 
 mod clusters;
 mod late;
+mod one_call;
 mod relay;
 mod release;
 mod removals;
