@@ -115,8 +115,14 @@ impl Acquire<Scope, NewSession> {
             session.request_ids().put_back(&key, request_id);
             FirstKeepalive::AtOnce
         };
+        if let Err(error) = session.clone().start(first_keepalive).await {
+            // A lapsed session is usually left to expire. This one may hold the scope, and nobody has
+            // worked under it. The task goes on if this future is dropped.
+            let _closed = tokio::spawn(async move { session.close().await }).await;
+            return Err(error);
+        }
         let acquire = Acquire {
-            session: session.start(first_keepalive).await?,
+            session,
             of: self.of,
             options: self.options,
             wait: self.wait,

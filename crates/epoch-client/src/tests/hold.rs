@@ -74,3 +74,15 @@ async fn a_grant_that_ends_before_the_first_keepalive_is_lost_with_that_keepaliv
     assert_eq!(grant.loss(), Some(GrantLoss::Superseded));
     assert_eq!(node.count::<KeepAliveRequest>(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_that_arrives_after_its_ttl_is_given_back() {
+    let node = granting_node();
+    node.reply::<OpenRequest>(&[Late(1_500)]);
+    let acquire = client(&[&node]).hold(&scope("s"), &holder(), OpenOptions::new(SECOND));
+    assert_eq!(
+        kind(acquire.send().await),
+        ErrorKind::SessionLost(Loss::Lapsed)
+    );
+    assert_eq!(node.count::<CloseRequest>(), 1);
+}
