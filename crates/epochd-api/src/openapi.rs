@@ -33,6 +33,8 @@ fn build() -> Option<Value> {
     for route in rpcs::JSON_ROUTES {
         paths[route.path][route.method] = rpc_operation(&proto, route, &mut schemas)?;
     }
+    paths[rpcs::KEEP_ALIVE_MANY]["post"] = keep_alive_many(&proto, &mut schemas)?;
+    paths[rpcs::LOSSES_OF_MANY.name]["post"] = losses_of_many(&mut schemas);
     let tags = proto.services.iter();
     let tags = tags.map(|(name, comment)| json!({"name": name, "description": comment}));
     let node = json!({"name": "Node", "description": "The node that answers."});
@@ -107,7 +109,50 @@ fn rpc_operation(proto: &Proto, route: &JsonRoute, schemas: &mut Value) -> Optio
     Some(operation)
 }
 
-/// The routes that are not in the proto.
+fn keep_alive_many(proto: &Proto, schemas: &mut Value) -> Option<Value> {
+    let fields = proto.messages.get("KeepAliveRequest")?.fields.iter();
+    let fields: Vec<_> = fields.filter(|field| field.name() != "notify").collect();
+    schemas["SessionKeepAlive"] = schemas::request(proto, &fields);
+    let list_of = |item| schemas::for_each_session("keepalives", &schemas::reference(item));
+    schemas["KeepAliveManyRequest"] = list_of("SessionKeepAlive");
+    schemas["KeepAliveManyResponse"] = list_of("KeepAliveResponse");
+    let operation = operation(
+        "SessionService.KeepAliveMany",
+        rpcs::KEEP_ALIVE.needs,
+        "Renews several sessions. Each keepalive gets one response, in order: with `ttl` if its \
+         session was renewed, and otherwise with `reason`. If all are refused for one reason other \
+         than SESSION_EXPIRED and SESSION_STALLED, the call fails with it. Older nodes answer 404.",
+        JSON,
+        &schemas::reference("KeepAliveManyResponse"),
+    );
+    Some(with_body(operation, "KeepAliveManyRequest", schemas))
+}
+
+fn losses_of_many(schemas: &mut Value) -> Value {
+    let id = json!({"type": "string"});
+    schemas["LossesOfManyRequest"] = schemas::for_each_session("session_ids", &id);
+    let operation = operation(
+        "SessionService.LossesOfMany",
+        rpcs::LOSSES_OF_MANY.needs,
+        "Streams the losses of several sessions. The lines are those of one session's stream. \
+         SESSION_EXPIRED concerns only the line's session, which may have ended before the call. \
+         The stream ends with its last session, or after a line with another reason. That line and \
+         the heartbeats have an empty `session_id`. Older nodes answer 404.",
+        NDJSON,
+        &schemas::reference("KeepAliveResponse"),
+    );
+    with_body(operation, "LossesOfManyRequest", schemas)
+}
+
+/// Gives an operation a required body, in which a node refuses unknown fields.
+fn with_body(mut operation: Value, request: &str, schemas: &mut Value) -> Value {
+    schemas[request]["additionalProperties"] = false.into();
+    let content = json!({JSON: {"schema": schemas::reference(request)}});
+    operation["requestBody"] = json!({"required": true, "content": content});
+    operation
+}
+
+/// The routes without a body that are not in the proto.
 fn other_paths() -> Value {
     let public = |name, description, media_type, reply| json!({"get": operation(name, Needs::Nothing, description, media_type, &reply)});
     let mut losses = operation(

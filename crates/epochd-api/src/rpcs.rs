@@ -285,6 +285,12 @@ pub(crate) const LOSSES: Rpc = Rpc {
     name: "/v1/sessions/{id}/losses",
     needs: OwnSession,
 };
+pub(crate) const LOSSES_OF_MANY: Rpc = Rpc {
+    name: "/v1/losses",
+    needs: OwnSession,
+};
+/// What a batch on the keepalive stream is to gRPC. It is checked and counted as [`KEEP_ALIVE`].
+pub(crate) const KEEP_ALIVE_MANY: &str = "/v1/keepalives";
 pub(crate) const JWKS: &str = "/.well-known/jwks.json";
 pub(crate) const LIVE: &str = "/livez";
 pub(crate) const READY: &str = "/readyz";
@@ -294,6 +300,8 @@ pub(crate) const OPENAPI: &str = "/openapi.json";
 pub(crate) fn json_routes() -> Router<Api> {
     rpc_json_routes()
         .route(LOSSES.name, get(http::losses))
+        .route(LOSSES_OF_MANY.name, post(http::losses_of_many))
+        .route(KEEP_ALIVE_MANY, post(http::keep_alive_many))
         .route(OPENAPI, get(http::openapi))
         .route(JWKS, get(http::jwks))
         .route(LIVE, get(|| async { "ok" }))

@@ -17,7 +17,7 @@ import requests
 
 HERE = Path(__file__).parent
 TOKEN = "the-operator-of-this-test"
-STREAMS = ["EpochService_Watch", "SessionService_Losses"]
+STREAMS = ["EpochService_Watch", "SessionService_Losses", "SessionService_LossesOfMany"]
 
 
 def token_hash(token):
@@ -105,6 +105,8 @@ def work(node):
     a, b = (node("SessionService_Open", holder="ops", ttl="10m") for _ in range(2))
     in_a, of_b = {"session_id": a["session_id"]}, {"id": b["session_id"]}
     events, losses = node("EpochService_Watch"), node("SessionService_Losses", **of_b)
+    of_many = node("SessionService_LossesOfMany", session_ids=[b["session_id"]])
+    node("SessionService_KeepAliveMany", keepalives=[in_a, {"session_id": "malformed"}])
     grant = node("EpochService_Acquire", {"metadata": "m"}, scope="7", request_id=1, **in_a)
     held = {"scope": "7", "epoch": grant["epoch"], **in_a}
     node("EpochService_Certify", **held)
@@ -128,6 +130,7 @@ def work(node):
     node("TaskService_Get", task="job")
     node("TaskService_Clear", task="job")
     assert any("lost" in line for line in list(losses))
+    assert any("lost" in line for line in list(of_many))
     assert any(event["kind"] == "revoked" for line in events for event in line["events"])
 
 

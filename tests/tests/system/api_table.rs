@@ -13,12 +13,14 @@ use serde_json::json;
 const DOCUMENT: &str = include_str!("../../../crates/epochd/docs/reference/api.md");
 const ERRORS: &str = include_str!("../../../crates/epochd/docs/reference/errors.md");
 /// Routes that no proto describes.
-const PLAIN: [&str; 5] = [
-    "/.well-known/jwks.json",
-    "/livez",
-    "/openapi.json",
-    "/readyz",
-    "/v1/sessions/{id}/losses",
+const PLAIN: [(&str, &str); 7] = [
+    ("GET", "/.well-known/jwks.json"),
+    ("GET", "/livez"),
+    ("GET", "/openapi.json"),
+    ("GET", "/readyz"),
+    ("GET", "/v1/sessions/{id}/losses"),
+    ("POST", "/v1/keepalives"),
+    ("POST", "/v1/losses"),
 ];
 
 /// A row of the table.
@@ -160,7 +162,7 @@ async fn a_node_has_exactly_the_routes_methods_and_fields_of_the_table() -> Resu
     let routes: BTreeSet<_> = routes.filter(|text| text.starts_with('/')).collect();
     let rows = rows()?;
     let in_table: BTreeSet<_> = rows.iter().map(|row| row.path.as_str()).collect();
-    let plain = PLAIN.into_iter().collect();
+    let plain = PLAIN.into_iter().map(|(_, path)| path).collect();
     assert_eq!(
         routes,
         &in_table | &plain,
@@ -193,8 +195,8 @@ async fn a_node_has_exactly_the_routes_methods_and_fields_of_the_table() -> Resu
         }
         assert_eq!(allowed, methods, "the methods of {path}");
     }
-    for path in PLAIN {
-        assert!(DOCUMENT.contains(&format!("`GET {path}`")), "{path}");
+    for (method, path) in PLAIN {
+        assert!(DOCUMENT.contains(&format!("`{method} {path}`")), "{path}");
     }
     shell.cluster.unharmed()
 }

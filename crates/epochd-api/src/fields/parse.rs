@@ -22,6 +22,8 @@ const TOKEN_TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 /// Rows in one page of a list.
 const PAGE_ROWS_DEFAULT: usize = 100;
 const PAGE_ROWS_MAX: u32 = 1_000;
+/// Sessions in one JSON request. So many keepalives fit into a body, with every field at its longest.
+pub(crate) const SESSIONS_MAX: usize = 400;
 
 /// Blames an error on a field of the request.
 pub(crate) trait InField<T> {
@@ -65,6 +67,15 @@ pub fn prefix(text: &str) -> Result<&str> {
 /// `None` for an empty field, which matches every holder.
 pub(crate) fn holder_filter(text: &str) -> Result<Option<Holder>> {
     optional("holder", Some(text).filter(|text| !text.is_empty()))
+}
+
+/// Checks the length of a list that has an item for each session.
+pub(crate) fn session_count(name: &str, count: usize) -> Result<()> {
+    if (1..=SESSIONS_MAX).contains(&count) {
+        return Ok(());
+    }
+    let why = format!("it has {count} items; give 1 to {SESSIONS_MAX} in each request");
+    Err(ApiError::field(name, why))
 }
 
 pub(crate) fn session_id(text: &str) -> Result<SessionId> {

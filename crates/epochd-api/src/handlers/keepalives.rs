@@ -122,6 +122,35 @@ impl Api {
         reply.unwrap_or_else(missing_reply)
     }
 
+    /// Returns one reply for each request, in the same order. A refusal of one session is its reply.
+    pub(crate) async fn keep_alive_many(
+        &self,
+        requests: Vec<v1::KeepAliveRequest>,
+    ) -> Result<Vec<v1::KeepAliveResponse>> {
+        parse::session_count("keepalives", requests.len())?;
+        let mut keepalives = Vec::with_capacity(requests.len());
+        let accept = |request| Ok(keepalives.push_mut(Keepalive::try_from(request)?).session);
+        let sessions: Vec<Result<SessionId>> = requests.into_iter().map(accept).collect();
+        // Otherwise a caller that was never admitted could get a long reply.
+        if keepalives.is_empty()
+            && let Some(Err(malformed)) = sessions.first()
+        {
+            return Err(malformed.clone());
+        }
+        let results = self.renew_all(keepalives).await;
+        if let Some(refusal) = refusal_of_call(&results) {
+            return Err(refusal.clone());
+        }
+        let mut results = results.into_iter();
+        let replies = sessions.into_iter().map(|session| {
+            let id = session.as_ref().ok().copied();
+            let result = session.and_then(|_| results.next().unwrap_or_else(missing_reply));
+            let result = self.count_refusal(result);
+            result.unwrap_or_else(|error| refusal_reply(id, error))
+        });
+        Ok(replies.collect())
+    }
+
     /// Renews a batch of sessions. Returns one result for each keepalive, in the same order.
     async fn renew_all(&self, keepalives: Vec<Keepalive>) -> Vec<Result<v1::KeepAliveResponse>> {
         let _timer = self.node.metrics.time_call(rpcs::KEEP_ALIVE.name);
@@ -211,6 +240,18 @@ fn in_batches<T>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = Vec
         }
         Poll::Ready((!batch.is_empty()).then_some(batch))
     })
+}
+
+/// The refusal that all results share, unless it is about their sessions. As the call's own error, it
+/// makes clients and load balancers try another node or credential, as after a single keepalive.
+fn refusal_of_call(results: &[Result<v1::KeepAliveResponse>]) -> Option<&ApiError> {
+    let first = results.first()?.as_ref().err()?;
+    let is_same = |result: &Result<_>| matches!(result, Err(error) if error.reason == first.reason);
+    let is_about_session = matches!(
+        first.reason,
+        Reason::SessionExpired | Reason::SessionStalled
+    );
+    (!is_about_session && results.iter().all(is_same)).then_some(first)
 }
 
 /// Every keepalive gets a reply, so this would be a bug.

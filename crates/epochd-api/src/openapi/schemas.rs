@@ -6,6 +6,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use serde_json::{Value, json};
 
 use super::proto::{Field, Proto};
+use crate::fields::parse::SESSIONS_MAX;
 
 const DURATION: &str = ".google.protobuf.Duration";
 /// The lists that JSON leaves out when they are empty, or always.
@@ -55,6 +56,12 @@ pub(super) fn request(proto: &Proto, fields: &[&Field]) -> Value {
     let mut schema = object(fields, Field::is_required, |field| of_field(proto, field));
     schema["additionalProperties"] = false.into();
     schema
+}
+
+/// An object whose only field is a list with an `item` for each session.
+pub(super) fn for_each_session(field: &str, item: &Value) -> Value {
+    let list = json!({"type": "array", "items": item, "minItems": 1, "maxItems": SESSIONS_MAX});
+    json!({"type": "object", "required": [field], "properties": {field: list}})
 }
 
 fn object(

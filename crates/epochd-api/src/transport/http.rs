@@ -12,8 +12,8 @@ use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use epoch_proto::{duration, v1};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 use super::body::JsonBody;
 use super::call::Unary;
@@ -111,6 +111,20 @@ pub(crate) async fn keep_alive(api: Api, path: SessionPath, body: JsonBody) -> R
     api.count_refusal(reply.await).map(Json).into_response()
 }
 
+pub(crate) async fn keep_alive_many(api: Api, body: JsonBody) -> Result<impl IntoResponse> {
+    #[derive(Deserialize, Serialize)]
+    #[serde(deny_unknown_fields)]
+    struct Many<T> {
+        keepalives: Vec<T>,
+    }
+    let replies = async {
+        let Many { keepalives } = body.parse()?;
+        api.keep_alive_many(keepalives).await
+    };
+    let keepalives = api.count_refusal(replies.await)?;
+    Ok(Json(Many { keepalives }))
+}
+
 pub(crate) async fn close(api: Api, path: SessionPath) -> Response {
     let request = session_id(path).map(|session_id| v1::CloseRequest { session_id });
     reply(&api, request).await
@@ -177,6 +191,21 @@ pub(crate) async fn watch(api: Api, uri: Uri) -> Result<impl IntoResponse> {
 
 pub(crate) async fn losses(api: Api, path: SessionPath) -> Result<impl IntoResponse> {
     let lines = api.count_refusal(async { api.losses(&session_id(path)?).await }.await)?;
+    Ok(ndjson(lines.map(|line| serde_json::to_string(&line))))
+}
+
+pub(crate) async fn losses_of_many(api: Api, body: JsonBody) -> Result<impl IntoResponse> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Sessions {
+        #[serde(alias = "sessionIds")]
+        session_ids: Vec<String>,
+    }
+    let lines = async {
+        let Sessions { session_ids } = body.parse()?;
+        api.losses_of_many(session_ids).await
+    };
+    let lines = api.count_refusal(lines.await)?;
     Ok(ndjson(lines.map(|line| serde_json::to_string(&line))))
 }
 

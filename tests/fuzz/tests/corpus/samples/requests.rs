@@ -78,6 +78,14 @@ fn of_sessions() -> Vec<Sample> {
     let [mut http, grpc] = both::<v1::KeepAliveRequest>("SessionService/KeepAlive", "", fields);
     http.2 = format!("POST /v1/sessions/{id}/keepalive\n\n{{\"progress\":7}}").into();
     all.extend([http, grpc]);
+    let keepalives = json!({"keepalives": [{"progress": 7, "session_id": id}, {}]});
+    let losses = json!({"session_ids": [id]});
+    all.extend(
+        [("keepalives", keepalives), ("losses", losses)].map(|(route, body)| {
+            let request = format!("POST /v1/{route}\n\n{body}");
+            sample("http", &format!("valid-{route}"), request)
+        }),
+    );
     all
 }
 
