@@ -23,22 +23,33 @@ export function jwtPart(token: string, index: 0 | 1): Record<string, unknown> {
   }
 }
 
-/** `keys` are the ids of the keys in the newest bundle, if they are known. */
-export function needsRenewal(certificate: string, ageMs: number, keys?: unknown[]): boolean {
+/** What decides a certificate's renewal. It is read once, since each round looks at every grant. */
+interface Summary {
+  certificate: string;
+  lifetimeMs: number;
+  keys: unknown[];
+}
+
+export function summaryOf(certificate: string): Summary {
   const { iat, exp } = jwtPart(certificate, 1);
-  if (ageMs >= (Number(exp) - Number(iat)) * 1000 * 0.75) return true;
-  // One such key spoils a certificate with several signatures.
-  return keys !== undefined && certificate.split(',').some((part) => !keys.includes(jwtPart(part, 0).kid));
+  const keys = certificate.split(',').map((part) => jwtPart(part, 0).kid);
+  return { certificate, lifetimeMs: (Number(exp) - Number(iat)) * 1000, keys };
+}
+
+/** `trusted` are the ids of the keys in the newest bundle, if they are known. */
+export function needsRenewal({ lifetimeMs, keys }: Summary, ageMs: number, trusted?: unknown[]): boolean {
+  // One other key spoils a certificate with several signatures.
+  return ageMs >= lifetimeMs * 0.75 || (trusted !== undefined && keys.some((key) => !trusted.includes(key)));
 }
 
 export class CertificateWatch {
-  readonly #grants = new Set<Certified>();
+  readonly #grants = new Map<Certified, Summary | undefined>();
   #isRunning = false;
 
   constructor(readonly pool: Pool) {}
 
   add(grant: Certified): void {
-    this.#grants.add(grant);
+    this.#grants.set(grant, undefined);
     if (!this.#isRunning) void this.#run();
   }
 
@@ -53,8 +64,10 @@ export class CertificateWatch {
       await pause(CHECK_INTERVAL_MS, { isBackground: true });
       if (this.#grants.size === 0) break;
       const keys = await this.#keys().catch(() => undefined);
-      for (const grant of this.#grants) {
-        if (needsRenewal(grant.certificate, nowMs() - grant.certifiedMs, keys)) {
+      for (const [grant, known] of this.#grants) {
+        const summary = known?.certificate === grant.certificate ? known : summaryOf(grant.certificate);
+        if (summary !== known) this.#grants.set(grant, summary);
+        if (needsRenewal(summary, nowMs() - grant.certifiedMs, keys)) {
           await grant.certify().catch(() => undefined);
         }
       }

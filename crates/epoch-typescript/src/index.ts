@@ -10,6 +10,7 @@
 // | Calls | `transport/` picks nodes (`transport/pool.ts`) and retries (`transport/call.ts`). |
 // | Host names | `transport/resolver.ts` keeps a slow name server from delaying new connections. |
 // | Keepalives | `keepalive/` is the thread, which is built into a string. `clock.ts` is the lease clock. |
+// | Many sessions | They share their keepalives (`keepalive/link.ts`) and streams (`keepalive/losses.ts`). |
 // | A lease's end | `keepalive/cell.ts` keeps it in shared memory, so a check needs no event loop. |
 // | Taking a grant | `acquire.ts` opens a session (`session.ts`), on which a block has a hold (`hold.ts`). |
 // | Using a grant | For users (`grant.ts`) and for drivers (`lease.ts`). Records (`records.ts`). |

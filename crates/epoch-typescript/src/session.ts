@@ -72,7 +72,7 @@ export class Session implements Certified {
 
   get address(): Address {
     const { id: client, pool } = this.cluster;
-    return { path: this.path, client, route: pool.route, preferred: pool.preferred };
+    return { id: this.#id, client, route: pool.route, preferred: pool.preferred };
   }
 
   async acquire(): Promise<void> {
@@ -90,7 +90,7 @@ export class Session implements Certified {
     this.certifiedMs = answer.sentMs;
     // The stall limit counts from the grant.
     this.cell.advance();
-    this.#keepalives?.order({ kind: 'hold', path: this.path, held: { scope, epoch: this.epoch } });
+    this.#keepalives?.order({ kind: 'hold', id: this.#id, held: { scope, epoch: this.epoch } });
     this.cluster.certificates.add(this);
     const loss = this.loss();
     if (loss) throw loss;
@@ -199,10 +199,10 @@ export class Session implements Certified {
 
   #keepAlive(): void {
     const { settings } = this.cluster;
-    const { path, request } = this;
-    const terms = { ttlMs: request.ttlMs, cell: this.cell.buffer };
+    const { request } = this;
+    const terms = { ttlMs: request.ttlMs, cell: this.cell.buffer, held: undefined };
     const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
-    this.#keepalives = new Keepalives(path, settings.wantsThread, settings.fetch, () => this.loss());
+    this.#keepalives = new Keepalives(this.#id, settings.wantsThread, settings.fetch, () => this.loss());
     this.#keepalives.order({ kind: 'track', ...this.address, waitEndMs, ...terms });
   }
 

@@ -14,7 +14,7 @@ const START_MS = 10_000;
 const IDLE_MS = 60_000;
 
 const tracked = new Map<string, Keepalives>();
-const announce = (path: string) => tracked.get(path)?.onLoss();
+const announce = (id: string) => tracked.get(id)?.onLoss();
 const timers = new Keeper(announce);
 let thread: { worker: threads.Worker; ready: Promise<void> } | undefined;
 let hasFailed = false;
@@ -50,7 +50,7 @@ function spawn() {
       if (thread?.worker === worker) fallBack(cause);
       settle();
     };
-    worker.on('message', (path: string) => (path ? announce(path) : settle()));
+    worker.on('message', (id: string) => (id ? announce(id) : settle()));
     worker.on('error', ended).on('exit', () => ended('it was stopped'));
   });
   return { worker, ready: pause(START_MS, { event }).then(() => worker.unref()) };
@@ -90,7 +90,7 @@ export class Keepalives {
   readonly #orders: Order[] = [];
 
   constructor(
-    private readonly path: string,
+    private readonly id: string,
     wantsThread: boolean,
     private readonly fetch: Fetch | undefined,
     readonly onLoss: () => void,
@@ -98,7 +98,7 @@ export class Keepalives {
     // The thread may have ended while the session was being opened.
     if (wantsThread && !thread) void startThread();
     this.isInThread = wantsThread && thread !== undefined;
-    tracked.set(path, this);
+    tracked.set(id, this);
   }
 
   order(order: Order): void {
@@ -114,8 +114,8 @@ export class Keepalives {
   }
 
   stop(): void {
-    if (!tracked.delete(this.path)) return;
-    this.order({ kind: 'forget', path: this.path });
+    if (!tracked.delete(this.id)) return;
+    this.order({ kind: 'forget', id: this.id });
     if (thread && tracked.size === 0) endWhenIdle();
   }
 }

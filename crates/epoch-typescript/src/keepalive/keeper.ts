@@ -3,6 +3,7 @@
 import { after, nowMs } from '../clock.js';
 import type { Fetch } from '../options.js';
 import { call } from '../transport/call.js';
+import { Gate } from '../transport/gate.js';
 import { Pool } from '../transport/pool.js';
 import type { Route } from '../transport/route.js';
 import { Link } from './link.js';
@@ -10,14 +11,16 @@ import { type Held, Renewal, type Schedule, type Terms } from './renewal.js';
 
 /** Timers stop in a suspend and leases do not: after a resume, a lapse is noticed within this time. */
 const TICK_MS_MAX = 250;
-/** Each tick looks at every session. This is below the lease's margin. */
+/** A tick with work looks at every session of a link. This is below the lease's margin. */
 const TICK_MS_MIN = 15;
 /** How long the process's exit waits for its sessions to be closed. */
 export const EXIT_MS = 3000;
+/** For each client. */
+const CLOSES_IN_FLIGHT_MAX = 128;
 
 /** A session, and the way to its cluster. */
 export interface Address {
-  path: string;
+  id: string;
   client: string;
   route: Route;
   preferred: string;
@@ -25,8 +28,8 @@ export interface Address {
 
 export type Order =
   | ({ kind: 'track' } & Address & Terms)
-  | { kind: 'hold'; path: string; held: Held }
-  | { kind: 'forget'; path: string }
+  | { kind: 'hold'; id: string; held: Held }
+  | { kind: 'forget'; id: string }
   | { kind: 'exit'; sessions: Address[]; done: Int32Array };
 
 export class Keeper implements Schedule {
@@ -35,14 +38,14 @@ export class Keeper implements Schedule {
   readonly #links = new Map<string, Link>();
   #timer: { atMs: number; cancel(): void } | undefined;
 
-  constructor(private readonly onLoss: (path: string) => void) {}
+  constructor(private readonly onLoss: (id: string) => void) {}
 
   /** `sentMs` is on the sender's clock. The order's delay only makes leases end sooner. */
   obey(order: Order, sentMs: number, fetch?: Fetch): void {
     this.offsetMs = Math.max(sentMs - nowMs(), this.#renewals.size > 0 ? this.offsetMs : -Infinity);
     if (order.kind === 'track') this.#track(order, fetch);
-    else if (order.kind === 'hold') this.#renewals.get(order.path)?.renewal.hold(order.held);
-    else if (order.kind === 'forget') this.#forget(order.path);
+    else if (order.kind === 'hold') this.#renewals.get(order.id)?.renewal.hold(order.held);
+    else if (order.kind === 'forget') this.#forget(order.id);
     else void this.#closeAll(order.sessions, order.done);
   }
 
@@ -59,57 +62,62 @@ export class Keeper implements Schedule {
     this.#timer = { atMs, cancel: after(delayMs, () => this.#tick(), true) };
   }
 
-  lost(path: string): void {
-    this.#forget(path);
-    this.onLoss(path);
+  lost(id: string): void {
+    this.#forget(id);
+    this.onLoss(id);
   }
 
   #tick(): void {
     this.#timer = undefined;
     const now = this.nowMs();
-    for (const { renewal } of this.#renewals.values()) renewal.tick(now);
+    for (const link of this.#links.values()) link.tick(now);
   }
 
   #track(order: Order & { kind: 'track' }, fetch?: Fetch): void {
     // By TTL too, so that a short lease never queues behind the patient calls of long ones.
     const key = [order.client, order.route.home, order.ttlMs].join();
-    const link = this.#links.get(key) ?? new Link(new Pool(order.route, fetch, true));
-    if (link.sessions++ === 0) link.pool.preferred = order.preferred;
+    const link = this.#links.get(key) ?? new Link(poolFor(order, fetch), order.ttlMs, this);
     this.#links.set(key, link);
     const renewal = new Renewal(order, link, this);
-    this.#renewals.set(order.path, { renewal, key });
-    renewal.tick(this.nowMs());
+    link.renewals.add(renewal);
+    this.#renewals.set(order.id, { renewal, key });
+    link.wakeAt(renewal.wakeMs);
   }
 
-  #forget(path: string): void {
-    const tracked = this.#renewals.get(path);
+  #forget(id: string): void {
+    const tracked = this.#renewals.get(id);
     if (!tracked) return;
-    this.#renewals.delete(path);
-    tracked.renewal.stop();
-    const link = this.#links.get(tracked.key);
-    if (link && --link.sessions === 0) {
-      this.#links.delete(tracked.key);
-      link.pool.close();
-    }
+    const { renewal, key } = tracked;
+    this.#renewals.delete(id);
+    renewal.stop();
+    renewal.link.renewals.delete(renewal);
+    if (renewal.link.renewals.size > 0) return;
+    this.#links.delete(key);
+    renewal.link.pool.close();
   }
 
   async #closeAll(sessions: Address[], done: Int32Array): Promise<void> {
-    const links = new Map<string, Link>();
-    const close = async ({ path, client, route, preferred }: Address) => {
-      const renewal = this.#renewals.get(path)?.renewal;
+    const pools = new Map<string, Pool>();
+    const gates = new Map<string, Gate>();
+    const close = async (address: Address) => {
+      const renewal = this.#renewals.get(address.id)?.renewal;
       renewal?.stop();
       // A session whose release has begun is no longer tracked.
-      let link = renewal?.link ?? links.get(client);
-      if (!link) {
-        link = new Link(new Pool(route, undefined, true));
-        link.pool.preferred = preferred;
-        links.set(client, link);
-      }
-      const { pool, keepalives } = link;
-      await keepalives.pass(() => call(pool, { method: 'DELETE', path }, { deadlineMs: EXIT_MS }));
+      const pool = renewal?.link.pool ?? pools.get(address.client) ?? poolFor(address);
+      if (!renewal) pools.set(address.client, pool);
+      const gate = gates.get(address.client) ?? new Gate(CLOSES_IN_FLIGHT_MAX);
+      gates.set(address.client, gate);
+      const request = { method: 'DELETE', path: `/v1/sessions/${address.id}` } as const;
+      await gate.pass(() => call(pool, request, { deadlineMs: EXIT_MS }));
     };
     await Promise.allSettled(sessions.map(close));
     Atomics.store(done, 0, 1);
     Atomics.notify(done, 0);
   }
+}
+
+function poolFor({ route, preferred }: Address, fetch?: Fetch): Pool {
+  const pool = new Pool(route, fetch, true);
+  pool.preferred = preferred;
+  return pool;
 }

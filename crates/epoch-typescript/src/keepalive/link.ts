@@ -1,22 +1,136 @@
+// The sessions of one client and TTL, which share their keepalives and their streams of losses.
+
+import { after, pause } from '../clock.js';
+import { EpochError, Unavailable } from '../errors.js';
+import { ATTEMPT_MS, call, type Limits } from '../transport/call.js';
+import { Fallback } from '../transport/fallback.js';
 import { Gate } from '../transport/gate.js';
 import type { Pool } from '../transport/pool.js';
+import { LossStreams, SESSIONS_MAX } from './losses.js';
+import type { Renewal, Reply, Schedule } from './renewal.js';
 
 const KEEPALIVES_IN_FLIGHT_MAX = 128;
-const STREAMS_OPENING_MAX = 16;
+const KEEPALIVES_PER_TTL = 4;
+/** After a failure they follow faster: a load balancer may pick a frozen node several times. */
+const RETRIES_PER_TTL = 16;
+const RETRY_MS_MIN = 250;
+/** A request for many sessions is overdue after this, or after a period. */
+const OVERDUE_MS_MAX = 5000;
 
-/** What the sessions of one client and TTL share. */
 export class Link {
-  sessions = 0;
+  readonly renewals = new Set<Renewal>();
   readonly keepalives = new Gate(KEEPALIVES_IN_FLIGHT_MAX);
-  readonly #streams = new Gate(STREAMS_OPENING_MAX);
+  readonly losses: LossStreams;
+  readonly periodMs: number;
+  readonly retryMs: number;
+  readonly #limits: Limits;
+  readonly #singles = new Fallback();
+  /** Before this, no lease ends and no keepalive is due. */
+  #wakeMs = Infinity;
 
-  constructor(readonly pool: Pool) {}
+  constructor(
+    readonly pool: Pool,
+    ttlMs: number,
+    private readonly schedule: Schedule,
+  ) {
+    this.losses = new LossStreams(pool, this.keepalives);
+    this.periodMs = ttlMs / KEEPALIVES_PER_TTL;
+    this.retryMs = Math.min(Math.max(ttlMs / RETRIES_PER_TTL, RETRY_MS_MIN), ATTEMPT_MS);
+    this.#limits = { deadlineMs: ttlMs, attemptMs: Math.min(this.periodMs, ATTEMPT_MS), retryMs: this.retryMs };
+  }
 
-  /** After a failover all streams open again. Leases depend on keepalives, so those that are queued go first. */
-  openStream<T>(open: () => Promise<T>): Promise<T> {
-    return this.#streams.pass(async () => {
-      await this.keepalives.pass(() => Promise.resolve());
-      return open();
-    });
+  wakeAt(ms: number): void {
+    this.#wakeMs = Math.min(this.#wakeMs, ms);
+    this.schedule.wakeAt(this.#wakeMs);
+  }
+
+  /** Does what is due, and asks to be woken for what comes next. */
+  tick(nowMs: number): void {
+    if (nowMs >= this.#wakeMs) {
+      this.#sendDue(nowMs);
+      this.#wakeMs = Infinity;
+      for (const renewal of this.renewals) this.#wakeMs = Math.min(this.#wakeMs, renewal.wakeMs);
+    }
+    if (this.renewals.size > 0) this.schedule.wakeAt(this.#wakeMs);
+  }
+
+  #sendDue(nowMs: number): void {
+    const isShared = !this.#singles.isActive;
+    // Keepalives that are half due go along with one that is, so all sessions soon fall into step.
+    const earlyMs = isShared ? this.periodMs / 2 : 0;
+    const ready: Renewal[] = [];
+    for (const renewal of this.renewals) {
+      if (renewal.checkLease(nowMs) && renewal.isDue(nowMs + earlyMs)) ready.push(renewal);
+    }
+    if (!ready.some((renewal) => renewal.isDue(nowMs))) return;
+    for (const renewal of ready) renewal.isSending = true;
+    const size = isShared ? SESSIONS_MAX : 1;
+    for (let at = 0; at < ready.length; at += size) void this.#send(ready.slice(at, at + size));
+  }
+
+  async #send(renewals: Renewal[]): Promise<void> {
+    if (renewals.length > 1 && (await this.keepalives.pass(() => this.#sendTogether(renewals)))) return;
+    for (const renewal of renewals) void this.keepalives.pass(() => this.#sendAlone(renewal));
+  }
+
+  async #sendAlone(renewal: Renewal): Promise<void> {
+    renewal.begin();
+    try {
+      const request = { method: 'POST', path: `${renewal.path}/keepalive`, body: renewal.keepalive() } as const;
+      const { body, sentMs } = await call<Reply>(this.pool, request, { ...this.#limits, signal: renewal.stopped });
+      void renewal.answered(body, sentMs);
+    } catch (error) {
+      renewal.failed(error instanceof EpochError ? error.reason : undefined);
+    }
+  }
+
+  /** Returns false if each session must send its own keepalive. */
+  async #sendTogether(renewals: Renewal[]): Promise<boolean> {
+    const over = new AbortController();
+    const { signal } = over;
+    const body = {
+      // Each attempt reads it anew, so that none prolongs a session that was lost or closed meanwhile.
+      get keepalives() {
+        const live = renewals.filter(({ isStopped }) => !isStopped);
+        return live.map((renewal) => ({ session_id: renewal.id, ...renewal.keepalive() }));
+      },
+    };
+    let liveCount = renewals.length;
+    for (const renewal of renewals) renewal.begin(() => --liveCount === 0 && over.abort());
+    const overdue = () => void this.#endIfSwallowed(renewals[0]?.path ?? '', over);
+    const cancelTimer = after(Math.min(this.periodMs, OVERDUE_MS_MAX), overdue, true);
+    try {
+      const request = { method: 'POST', path: '/v1/keepalives', body, isOptional: true } as const;
+      const answer = await call<{ keepalives: Reply[] }>(this.pool, request, { ...this.#limits, signal });
+      const replies = new Map(answer.body.keepalives.map((reply) => [reply.session_id, reply]));
+      for (const renewal of renewals) void renewal.answered(replies.get(renewal.id) ?? {}, answer.sentMs);
+      return true;
+    } catch (error) {
+      if (liveCount > 0 && !(error instanceof Unavailable)) {
+        this.#singles.activate();
+        return false;
+      }
+      // Single keepalives would only add to the load of a cluster that cannot serve.
+      for (const renewal of renewals) renewal.failed(undefined);
+      return true;
+    } finally {
+      cancelTimer();
+      over.abort();
+    }
+  }
+
+  /**
+   * A proxy may swallow only the request for many sessions. To tell that from a slow cluster or an
+   * election, this reads one session. If that is answered and the request still is not, it ends the request.
+   */
+  async #endIfSwallowed(path: string, over: AbortController): Promise<void> {
+    const { signal } = over;
+    try {
+      await call(this.pool, { method: 'GET', path }, { ...this.#limits, signal });
+    } catch (error) {
+      if (error instanceof Unavailable) return;
+    }
+    await pause(this.retryMs, { signal, isBackground: true });
+    over.abort();
   }
 }

@@ -1,78 +1,210 @@
-// A session's stream of losses. It only makes a loss known sooner: keepalives find each one too.
+// The streams of losses. They only make a loss known sooner: keepalives find each one too.
+//
+// A stream's sessions are fixed when it connects. So new sessions get a new stream, which takes over
+// the streams that are no larger. Then there are few streams, and a session seldom moves.
 
-import { after, pause } from '../clock.js';
+import { after, nowMs, pause } from '../clock.js';
+import { lacksRoute } from '../transport/attempt.js';
 import { ATTEMPT_MS } from '../transport/call.js';
-import { BODY_LENGTH_MAX, readJson } from '../transport/http.js';
-import type { Link } from './link.js';
+import { Fallback } from '../transport/fallback.js';
+import { Gate } from '../transport/gate.js';
+import { BODY_LENGTH_MAX, type HttpResponse, readJson } from '../transport/http.js';
+import type { Call, Pool } from '../transport/pool.js';
 
+/** A node's limit for one stream, and for one request of keepalives. */
+export const SESSIONS_MAX = 400;
+const OPENING_MAX = 16;
 /** A node sends a line every 5 s. */
 const SILENCE_MS = 15_000;
-/** The pause also comes before the first stream, so that a short block needs no connection for one. */
+/** A grant gets its stream between these ages, so a short block needs none. */
+const AGE_MS_MIN = 50;
+const AGE_MS_MAX = 75;
 const PAUSE_MS_MIN = 50;
 const PAUSE_MS_MAX = 2000;
 /** For nodes that are too old for the stream, or at their limit. */
 const REFUSED_PAUSE_MS_MAX = 30_000;
 
 export interface Notice {
+  session_id?: string;
   reason?: string;
   lost?: { scope: string; epoch: number; kind: string }[];
 }
 
 export interface Listener {
-  readonly path: string;
-  readonly stopped: AbortSignal;
-  /** The stream reports each loss from now on, but none from before. */
+  readonly id: string;
+  /** A stream reports each loss from now on, but none from before. */
   subscribed(): void;
   notified(notice: Notice): void;
 }
 
-/** Keeps a stream open until the listener stops. */
-export async function followLosses(link: Link, listener: Listener): Promise<void> {
-  let pauseMs = PAUSE_MS_MIN;
-  let origin: string | undefined;
-  for (;;) {
-    await pause(pauseMs * (1 + Math.random()), { signal: listener.stopped, isBackground: true });
-    if (listener.stopped.aborted) return;
-    origin = origin === undefined ? link.pool.preferred : link.pool.next(origin);
-    const pauseMsMax = await readStream(link, origin, listener);
-    pauseMs = Math.min(pauseMs * (pauseMsMax === REFUSED_PAUSE_MS_MAX ? 8 : 1.5), pauseMsMax);
+/** It connects again and again, until it has no session left. */
+interface Stream {
+  readonly ids: Set<string>;
+  readonly emptied: AbortController;
+}
+
+/** One connection of a stream, and what has become of it. */
+interface Connection {
+  /** Its stream's sessions, and those that it takes over. */
+  ids: string[];
+  ending: 'no answer' | 'no route' | 'at its limit' | 'refused' | 'served';
+}
+
+export class LossStreams {
+  readonly #listeners = new Map<string, Listener>();
+  /** When each session without a stream was added, oldest first. */
+  readonly #fresh = new Map<string, number>();
+  readonly #streams = new Set<Stream>();
+  readonly #streamOf = new Map<string, Stream>();
+  readonly #opening = new Gate(OPENING_MAX);
+  readonly #singles = new Fallback();
+  #hasTimer = false;
+
+  constructor(
+    private readonly pool: Pool,
+    private readonly keepalives: Gate,
+  ) {}
+
+  add(listener: Listener): void {
+    this.#listeners.set(listener.id, listener);
+    this.#fresh.set(listener.id, nowMs());
+    if (!this.#hasTimer) after(AGE_MS_MAX, () => this.#startFresh(), true);
+    this.#hasTimer = true;
+  }
+
+  delete(id: string): void {
+    this.#listeners.delete(id);
+    this.#fresh.delete(id);
+    this.#move(id, undefined);
+  }
+
+  #startFresh(): void {
+    const now = nowMs();
+    const ids = [...this.#fresh].filter(([, addedMs]) => now - addedMs >= AGE_MS_MIN).map(([id]) => id);
+    for (const id of ids) this.#fresh.delete(id);
+    this.#start(ids);
+    const [oldestMs] = this.#fresh.values();
+    this.#hasTimer = oldestMs !== undefined;
+    if (oldestMs !== undefined) after(oldestMs + AGE_MS_MAX - now, () => this.#startFresh(), true);
+  }
+
+  #start(ids: string[]): void {
+    const size = this.#singles.isActive ? 1 : SESSIONS_MAX;
+    for (let at = 0; at < ids.length; at += size) {
+      const stream = { ids: new Set<string>(), emptied: new AbortController() };
+      this.#streams.add(stream);
+      for (const id of ids.slice(at, at + size)) this.#move(id, stream);
+      void this.#follow(stream);
+    }
+  }
+
+  #move(id: string, to: Stream | undefined): void {
+    const from = this.#streamOf.get(id);
+    if (from === to) return;
+    if (to) this.#streamOf.set(id, to);
+    else this.#streamOf.delete(id);
+    to?.ids.add(id);
+    if (!from?.ids.delete(id) || from.ids.size > 0) return;
+    this.#streams.delete(from);
+    from.emptied.abort();
+  }
+
+  async #follow(stream: Stream): Promise<void> {
+    const { signal } = stream.emptied;
+    let pauseMs = PAUSE_MS_MIN;
+    for (let origin = this.pool.preferred; !signal.aborted; origin = this.pool.next(origin)) {
+      const { ids, ending } = await this.#connect(stream, origin);
+      // A proxy may swallow only the request for many sessions.
+      const isSwallowed = ending === 'no answer' && pauseMs === PAUSE_MS_MAX && stream.ids.size > 0;
+      if (ids.length > 1 && (ending === 'no route' || isSwallowed)) {
+        this.#singles.activate();
+        this.#start([...stream.ids]);
+        return;
+      }
+      if (ending === 'served') pauseMs = PAUSE_MS_MIN;
+      else if (ending === 'no answer' || ending === 'refused') pauseMs = Math.min(pauseMs * 1.5, PAUSE_MS_MAX);
+      else pauseMs = Math.min(pauseMs * 8, REFUSED_PAUSE_MS_MAX);
+      await pause(pauseMs * (1 + Math.random()), { signal, isBackground: true });
+    }
+  }
+
+  async #connect(stream: Stream, origin: string): Promise<Connection> {
+    const connection: Connection = { ids: [], ending: 'no answer' };
+    const open = new AbortController();
+    const stop = () => open.abort();
+    stream.emptied.signal.addEventListener('abort', stop);
+    let cancelTimeout: (() => void) | undefined;
+    try {
+      const response = await this.#opening.pass(async () => {
+        // After a failover all streams open again. Leases depend on keepalives, so those that are queued go first.
+        await this.keepalives.pass(() => Promise.resolve());
+        open.signal.throwIfAborted();
+        cancelTimeout = after(2 * ATTEMPT_MS, stop, true);
+        connection.ids = this.#withSmallerStreams(stream);
+        return this.pool.send(origin, requestFor(connection.ids), open.signal);
+      });
+      if (response.status !== 200) return { ...connection, ending: await this.#refused(connection.ids, response) };
+      let rest = '';
+      await response.read((piece) => {
+        cancelTimeout?.();
+        cancelTimeout = after(SILENCE_MS, stop, true);
+        const lines = (rest + piece).split('\n');
+        rest = lines.pop() ?? '';
+        if (rest.length > BODY_LENGTH_MAX) stop();
+        for (const line of lines) {
+          const notice = JSON.parse(line) as Notice;
+          this.#listeners.get(notice.session_id ?? '')?.notified(notice);
+          if (open.signal.aborted) return;
+          if (connection.ending !== 'served') this.#subscribed(stream, connection);
+          else if (connection.ids.length === 1 && this.#mayJoinAnother(stream)) stop();
+        }
+      });
+    } catch {
+      // Whatever has ended the stream, the next node gets its turn.
+    } finally {
+      cancelTimeout?.();
+      stream.emptied.signal.removeEventListener('abort', stop);
+      stop();
+    }
+    return connection;
+  }
+
+  #withSmallerStreams(stream: Stream): string[] {
+    const ids = [...stream.ids];
+    if (this.#singles.isActive) return ids;
+    for (const other of [...this.#streams].sort((one, two) => one.ids.size - two.ids.size)) {
+      if (other.ids.size > Math.min(ids.length, SESSIONS_MAX - ids.length)) break;
+      if (other !== stream) ids.push(...other.ids);
+    }
+    return ids;
+  }
+
+  /** A session leaves its previous stream only now, so that it is never without one. */
+  #subscribed(stream: Stream, connection: Connection): void {
+    connection.ending = 'served';
+    for (const id of connection.ids) {
+      const listener = this.#listeners.get(id);
+      if (listener) this.#move(id, stream);
+      listener?.subscribed();
+    }
+  }
+
+  /** After an upgrade of the cluster, the streams of single sessions come together. */
+  #mayJoinAnother(stream: Stream): boolean {
+    return !this.#singles.isActive && [...this.#streams].some((other) => other !== stream && other.ids.size === 1);
+  }
+
+  async #refused([id = '', ...others]: string[], response: HttpResponse): Promise<Connection['ending']> {
+    const { reason } = ((await readJson(response)) ?? {}) as Notice;
+    if (others.length === 0) this.#listeners.get(id)?.notified({ reason });
+    if (response.status === 429) return 'at its limit';
+    if (response.status === 404) return 'no route';
+    if (reason !== undefined) return 'refused';
+    return others.length > 0 && lacksRoute(response.status) ? 'no route' : 'no answer';
   }
 }
 
-/** Returns the longest pause before the next stream. */
-async function readStream(link: Link, origin: string, listener: Listener): Promise<number> {
-  const stream = new AbortController();
-  const stop = () => stream.abort();
-  listener.stopped.addEventListener('abort', stop);
-  let cancelTimeout: (() => void) | undefined;
-  let lineCount = 0;
-  try {
-    const response = await link.openStream(() => {
-      cancelTimeout = after(2 * ATTEMPT_MS, stop, true);
-      return link.pool.send(origin, { method: 'GET', path: `${listener.path}/losses` }, stream.signal);
-    });
-    if (response.status !== 200) {
-      listener.notified((await readJson(response)) ?? {});
-      return response.status === 404 || response.status === 429 ? REFUSED_PAUSE_MS_MAX : PAUSE_MS_MAX;
-    }
-    let rest = '';
-    await response.read((piece) => {
-      cancelTimeout?.();
-      cancelTimeout = after(SILENCE_MS, stop, true);
-      const lines = (rest + piece).split('\n');
-      rest = lines.pop() ?? '';
-      if (rest.length > BODY_LENGTH_MAX) stop();
-      for (const line of lines) {
-        listener.notified(JSON.parse(line) as Notice);
-        if (lineCount++ === 0) listener.subscribed();
-      }
-    });
-  } catch {
-    // Whatever has ended the stream, the next node gets its turn.
-  } finally {
-    cancelTimeout?.();
-    listener.stopped.removeEventListener('abort', stop);
-    stop();
-  }
-  return lineCount > 0 ? PAUSE_MS_MIN : PAUSE_MS_MAX;
+function requestFor(ids: string[]): Call {
+  if (ids.length > 1) return { method: 'POST', path: '/v1/losses', body: { session_ids: ids } };
+  return { method: 'GET', path: `/v1/sessions/${ids.join()}/losses` };
 }

@@ -1,26 +1,24 @@
-// The keepalives of one session.
+// One session's keepalives: when the next is due, what it says, and what its answer means.
 
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
-import { ATTEMPT_MS, call } from '../transport/call.js';
+import { call } from '../transport/call.js';
 import { LeaseCell, type Loss } from './cell.js';
 import type { Link } from './link.js';
-import { followLosses, type Listener, type Notice } from './losses.js';
+import type { Listener, Notice } from './losses.js';
 
-const KEEPALIVES_PER_TTL = 4;
-/** After a failure they follow faster: a load balancer may pick a frozen node several times. */
-const RETRIES_PER_TTL = 16;
-const RETRY_MS_MIN = 250;
-/** Keepalives are due at multiples of this, so that those of many sessions are sent together. */
+/** Keepalives are due at multiples of this, so that those of many sessions need few timers. */
 const SLOT_MS = 100;
 
 export interface Terms {
-  /** The session's path, which contains its secret id. */
-  path: string;
+  /** The session's secret id. */
+  id: string;
   ttlMs: number;
   cell: ArrayBufferLike;
   /** Waiting for the scope is not stalling, until this time. */
   waitEndMs: number;
+  /** The grant, if it came with the session. */
+  held: Held | undefined;
 }
 
 export interface Held {
@@ -28,54 +26,113 @@ export interface Held {
   epoch: number;
 }
 
+/** The answer to one session's keepalive. Only one with `ttl` renews. */
+export interface Reply {
+  session_id?: string;
+  ttl?: string;
+  grants_differ?: boolean;
+  reason?: string;
+}
+
 export interface Schedule {
   /** The clock of the thread that holds the grants, minus this thread's. Never too high. */
   readonly offsetMs: number;
   nowMs(): number;
   wakeAt(ms: number): void;
-  lost(path: string): void;
+  lost(id: string): void;
 }
 
 export class Renewal implements Listener {
   readonly #stop = new AbortController();
   readonly stopped: AbortSignal = this.#stop.signal;
+  /** As `stopped.aborted`, which is slow to read for thousands of sessions. */
+  isStopped = false;
+  readonly id: string;
   readonly path: string;
+  /** From when a keepalive is queued until it is `answered` or has `failed`. */
+  isSending = false;
   readonly #cell: LeaseCell;
-  readonly #periodMs: number;
   #held: Held | undefined;
+  #digest: string | undefined;
   #dueMs: number;
-  #isSending = false;
+  #onStop: (() => void) | undefined;
 
   constructor(
     private readonly terms: Terms,
     readonly link: Link,
     private readonly schedule: Schedule,
   ) {
-    this.path = terms.path;
+    this.id = terms.id;
+    this.path = `/v1/sessions/${terms.id}`;
     this.#cell = new LeaseCell(terms.cell);
-    this.#periodMs = terms.ttlMs / KEEPALIVES_PER_TTL;
     this.#dueMs = this.#nextAfter(this.#cell.endMs - terms.ttlMs);
+    if (terms.held) this.hold(terms.held);
+  }
+
+  /** When the lease ends, or the next keepalive is due. */
+  get wakeMs(): number {
+    return Math.min(this.#cell.endMs, this.isSending ? Infinity : this.#dueMs);
   }
 
   hold(held: Held): void {
     this.#held = held;
-    void followLosses(this.link, this);
+    this.link.losses.add(this);
   }
 
-  /** Does what is due, and asks to be woken for what comes next. */
-  tick(nowMs: number): void {
+  /** Reports the loss if the lease has run out. Returns whether it lasts. */
+  checkLease(nowMs: number): boolean {
     const loss = this.#cell.loss(nowMs);
-    if (loss) {
-      this.#lose(loss);
+    if (loss) this.#lose(loss);
+    return !this.isStopped;
+  }
+
+  isDue(byMs: number): boolean {
+    return !this.isSending && this.#dueMs <= byMs;
+  }
+
+  /** Call it before a keepalive's first attempt. `onStop` runs if the session is stopped, also at once. */
+  begin(onStop?: () => void): void {
+    // A stream that opens from here on needs a later keepalive than this one.
+    this.#dueMs = Infinity;
+    this.#onStop = onStop;
+    if (this.isStopped) onStop?.();
+  }
+
+  keepalive(): { grants: string | undefined; progress: number } {
+    if (this.#held) this.#digest ??= digest(this.#held);
+    else if (this.schedule.nowMs() < this.terms.waitEndMs) this.#cell.advance();
+    return { grants: this.#digest, progress: this.#cell.progress };
+  }
+
+  /** `sentMs` is when the answered attempt was sent, on this thread's clock. */
+  async answered({ ttl, reason, grants_differ }: Reply, sentMs: number): Promise<void> {
+    if (!ttl || this.isStopped) {
+      this.failed(reason);
       return;
     }
-    if (!this.#isSending && this.#dueMs <= nowMs) void this.#send();
-    this.schedule.wakeAt(Math.min(this.#cell.endMs, this.#isSending ? Infinity : this.#dueMs));
+    const { schedule } = this;
+    const renewedMs = sentMs + schedule.offsetMs;
+    // A loss is final, even if the cluster has kept the session.
+    if (!this.#cell.loss(schedule.nowMs())) this.#cell.renew(renewedMs, this.terms.ttlMs);
+    try {
+      if (grants_differ) await this.link.keepalives.pass(() => this.#compareGrants());
+      this.#continueAt(this.#nextAfter(renewedMs));
+    } catch (error) {
+      this.failed(error instanceof EpochError ? error.reason : undefined);
+    }
+  }
+
+  failed(reason: string | undefined): void {
+    if (this.isStopped) return;
+    if (reason === 'SESSION_STALLED') this.#cell.blame('stalled');
+    if (reason === 'UNAUTHENTICATED' || reason === 'PERMISSION_DENIED') this.#cell.blame('denied');
+    this.notified({ reason });
+    this.#continueAt(this.schedule.nowMs() + this.link.retryMs);
   }
 
   subscribed(): void {
     this.#dueMs = 0;
-    this.tick(this.schedule.nowMs());
+    this.link.wakeAt(this.wakeMs);
   }
 
   notified({ reason, lost }: Notice): void {
@@ -84,48 +141,23 @@ export class Renewal implements Listener {
   }
 
   stop(): void {
+    if (this.isStopped) return;
+    this.isStopped = true;
     this.#stop.abort();
+    this.#onStop?.();
+    this.link.losses.delete(this.id);
   }
 
-  async #send(): Promise<void> {
-    this.#isSending = true;
-    const nextMs = await this.link.keepalives.pass(() => this.#keepAlive());
+  #continueAt(nextMs: number): void {
     this.#dueMs = Math.min(this.#dueMs, nextMs);
-    this.#isSending = false;
-    if (!this.stopped.aborted) this.tick(this.schedule.nowMs());
-  }
-
-  /** Returns when the next one is due. */
-  async #keepAlive(): Promise<number> {
-    const { path, schedule } = this;
-    const { ttlMs, waitEndMs } = this.terms;
-    const retryMs = Math.min(Math.max(ttlMs / RETRIES_PER_TTL, RETRY_MS_MIN), ATTEMPT_MS);
-    const attemptMs = Math.min(this.#periodMs, ATTEMPT_MS);
-    const limits = { deadlineMs: ttlMs, attemptMs, retryMs, signal: this.stopped };
-    // A stream that opens from here on needs a later keepalive than this one.
-    this.#dueMs = Infinity;
-    if (!this.#held && schedule.nowMs() < waitEndMs) this.#cell.advance();
-    const body = { grants: this.#held && digest(this.#held), progress: this.#cell.progress };
-    try {
-      const request = { method: 'POST', path: `${path}/keepalive`, body } as const;
-      const answer = await call<{ ttl?: string; grants_differ?: boolean }>(this.link.pool, request, limits);
-      const sentMs = answer.sentMs + schedule.offsetMs;
-      // A loss is final, even if the cluster has kept the session.
-      if (answer.body.ttl && !this.#cell.loss(schedule.nowMs())) this.#cell.renew(sentMs, ttlMs);
-      if (answer.body.grants_differ) await this.#compareGrants();
-      return this.#nextAfter(sentMs);
-    } catch (error) {
-      const reason = error instanceof EpochError ? error.reason : undefined;
-      if (reason === 'SESSION_STALLED') this.#cell.blame('stalled');
-      if (reason === 'UNAUTHENTICATED' || reason === 'PERMISSION_DENIED') this.#cell.blame('denied');
-      this.notified({ reason });
-      return schedule.nowMs() + retryMs;
-    }
+    this.isSending = false;
+    this.#onStop = undefined;
+    if (!this.isStopped) this.link.wakeAt(this.wakeMs);
   }
 
   /** The digest also differs after somebody has transferred another scope to the session. */
   async #compareGrants(): Promise<void> {
-    const limits = { deadlineMs: this.#periodMs, signal: this.stopped };
+    const limits = { deadlineMs: this.link.periodMs, signal: this.stopped };
     const request = { method: 'GET', path: this.path } as const;
     const { body } = await call<{ grants?: Held[] }>(this.link.pool, request, limits);
     if (!this.#isAmong(body.grants)) this.#lose('superseded');
@@ -135,16 +167,16 @@ export class Renewal implements Listener {
     return grants.some(({ scope, epoch }) => scope === this.#held?.scope && epoch === this.#held.epoch);
   }
 
-  /** With jitter, so that sessions spread out again after a failover. */
+  /** With jitter, so that single keepalives spread out again after a failover. */
   #nextAfter(sentMs: number): number {
-    const dueMs = sentMs + this.#periodMs * (1 - Math.random() / 10);
+    const dueMs = sentMs + this.link.periodMs * (1 - Math.random() / 10);
     return dueMs - (dueMs % SLOT_MS);
   }
 
   #lose(cause: Loss): void {
-    if (this.stopped.aborted) return;
+    if (this.isStopped) return;
     this.#cell.lose(cause, this.schedule.nowMs());
-    this.schedule.lost(this.path);
+    this.schedule.lost(this.id);
   }
 }
 

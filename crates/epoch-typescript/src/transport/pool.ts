@@ -18,6 +18,8 @@ export interface Call {
   method: 'GET' | 'POST' | 'PUT' | 'DELETE';
   path: string;
   body?: object;
+  /** The caller has another way, so the call is not repeated if a proxy refuses it. */
+  isOptional?: boolean;
 }
 
 export class Pool {

@@ -2,17 +2,12 @@ import assert from 'node:assert/strict';
 import { copyFileSync } from 'node:fs';
 import { syncBuiltinESMExports } from 'node:module';
 import { join } from 'node:path';
-import { describe, test, type TestContext } from 'node:test';
+import { describe, test } from 'node:test';
 import tls from 'node:tls';
-import { connect, type ConnectOptions, type Fetch } from 'epochd';
+import { connect, type Fetch } from 'epochd';
 import { IS_LONG, Nodes, run, until } from '../support/cluster.js';
 import { Proxy } from '../support/proxy.js';
-import { client, endpoints, lossOf, nodes, queued, sessionsOf, stateOf } from './stage.js';
-
-async function proxied(t: TestContext, options: ConnectOptions = {}) {
-  const proxy = await Proxy.start(t, endpoints[0]);
-  return { proxy, behind: connect({ endpoints: proxy.endpoint, ttl: '10m', ...options }) };
-}
+import { client, endpoints, lossOf, nodes, proxied, queued, sessionsOf, stateOf } from './stage.js';
 
 describe('a client', { concurrency: true }, () => {
   test('repeats a call whose answer is lost, with one effect', async (t) => {
@@ -67,6 +62,8 @@ describe('a client', { concurrency: true }, () => {
 
   test('keeps a grant when a load balancer picks a frozen node for it four times in a row', async (t) => {
     const { proxy, behind } = await proxied(t, { ttl: '10s' });
+    // So each grant has keepalives of its own.
+    proxy.isOlder = true;
     const g = await behind.grant('unlucky');
     await until(() => proxy.count('/keepalive'));
     const unlucky = proxy.requests.splice(0).find(({ url }) => url?.endsWith('/keepalive'))?.url ?? '';
@@ -103,13 +100,16 @@ describe('a client', { concurrency: true }, () => {
     });
   }
 
-  test('holds more grants than it may open files', { skip: !IS_LONG || process.platform !== 'linux' }, async () => {
+  test('holds more grants than it may open files', { skip: !IS_LONG || process.platform !== 'linux' }, async (t) => {
+    // Only with an older node does each grant need a connection.
+    const { proxy } = await proxied(t);
+    proxy.isOlder = true;
     const source = `
       const client = (await import('${import.meta.resolve('epochd')}')).connect({ ttl: '10m' });
       for (let count = 0; count < 300; count++) await client.grant('files/' + count);
       for (let count = 0; count < 20; count++) (await import('node:fs')).openSync('/dev/null');`;
     const args = ['--nofile=256', process.execPath, '--input-type=module', '--eval', source];
-    const { stderr } = await run('prlimit', args, { env: { PATH: process.env.PATH, ...nodes.env } });
+    const { stderr } = await run('prlimit', args, { env: { PATH: process.env.PATH, EPOCHCTL_ENDPOINTS: proxy.endpoint } });
     assert.equal(stderr.match(/only 256 files, so grants beyond 64/g)?.length, 1);
   });
 

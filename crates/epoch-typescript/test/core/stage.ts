@@ -5,8 +5,9 @@ import { once } from 'node:events';
 import { createInterface } from 'node:readline';
 import { after, type TestContext } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { connect, type Grant, type GrantLost } from 'epochd';
+import { connect, type ConnectOptions, type Grant, type GrantLost } from 'epochd';
 import { Nodes, until } from '../support/cluster.js';
+import { Proxy } from '../support/proxy.js';
 
 export const nodes = await Nodes.start();
 export const { endpoints } = nodes;
@@ -24,6 +25,11 @@ export const queued = (scope: string, count: number) => until(async () => (await
 export const sessionsOf = async (holder: string) =>
   (await nodes.get(`/v1/sessions?holder=${holder}`)).sessions as unknown[];
 export const program = (name: string) => fileURLToPath(new URL(`programs/${name}.js`, import.meta.url));
+
+export async function proxied(t: TestContext, options: ConnectOptions = {}) {
+  const proxy = await Proxy.start(t, endpoints[0]);
+  return { proxy, behind: connect({ endpoints: proxy.endpoint, ttl: '10m', ...options }) };
+}
 
 /** Waits for the signal's event, without polling the grant. */
 export async function lossOf({ signal }: Grant): Promise<GrantLost> {

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { type ConnectOptions, GrantLost, Refused, scope, ScopeHeld, type ScopeValue, Superseded } from 'epochd';
-import { needsRenewal } from '../../src/certificates.js';
+import { needsRenewal, summaryOf } from '../../src/certificates.js';
 import { leaseClock } from '../../src/clock.js';
 import { LeaseCell } from '../../src/keepalive/cell.js';
 import { requestOf, routeOf, settingsOf } from '../../src/settings.js';
@@ -47,7 +47,7 @@ test('a lease keeps the first cause of its loss', () => {
 });
 
 test('a certificate is renewed after three quarters of its lifetime', () => {
-  const certificate = `e30.${Buffer.from('{"iat":100,"exp":200}').toString('base64url')}.x`;
+  const certificate = summaryOf(`e30.${Buffer.from('{"iat":100,"exp":200}').toString('base64url')}.x`);
   assert.deepEqual([needsRenewal(certificate, 74_999), needsRenewal(certificate, 75_000)], [false, true]);
 });
 

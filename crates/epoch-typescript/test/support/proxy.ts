@@ -10,11 +10,14 @@ type Action = 'pass' | 'hang' | 'lose answer' | number;
 
 export class Proxy {
   endpoint = '';
+  /** Answers as a node that lacks the routes for many sessions. */
+  isOlder = false;
   rule: (path: string) => Action = () => 'pass';
   /** Replaces the leader's address, so that clients do not go around the proxy. */
   leader = '';
   delayMs = 0;
   readonly requests: IncomingMessage[] = [];
+  readonly #open = new Set<IncomingMessage>();
   readonly #server = createServer((incoming, outgoing) => this.#serve(incoming, outgoing));
 
   private constructor(public target: string) {}
@@ -31,6 +34,11 @@ export class Proxy {
     return this.requests.filter(({ url }) => url?.endsWith(pathEnd)).length;
   }
 
+  /** The streams of losses that are open. */
+  get streams(): IncomingMessage[] {
+    return [...this.#open].filter(({ url }) => url?.endsWith('/losses'));
+  }
+
   cut(): void {
     this.#server.closeAllConnections();
   }
@@ -38,10 +46,13 @@ export class Proxy {
   #serve(incoming: IncomingMessage, outgoing: ServerResponse): void {
     const { url = '', method, headers } = incoming;
     this.requests.push(incoming);
+    this.#open.add(incoming);
+    outgoing.on('close', () => this.#open.delete(incoming));
     const action = this.rule(url);
     if (typeof action === 'number') outgoing.writeHead(action).end('<html>');
     if (typeof action === 'number' || action === 'hang') return;
-    const onward = request(`http://${this.target}${url}`, { method, headers, agent: false }, (answer) => {
+    const path = this.isOlder ? url.replace(/^\/v1\/(keepalives|losses)$/, '/v1/no-$1') : url;
+    const onward = request(`http://${this.target}${path}`, { method, headers, agent: false }, (answer) => {
       outgoing.writeHead(answer.statusCode ?? 0, { ...answer.headers, 'epochd-leader': this.leader });
       if (action === 'pass') setTimeout(() => answer.pipe(outgoing), this.delayMs);
       else outgoing.destroy();
