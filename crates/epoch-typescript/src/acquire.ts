@@ -11,6 +11,8 @@ import { advance, type Database } from './postgres/index.js';
 
 /** How long a call waits for a release that it only follows, or that follows its failure. */
 const RELEASE_MS = 3000;
+/** An open without an answer is given back in the background. A healthy cluster has done that by then. */
+const DOUBT_MS = 250;
 /** The end of a transaction may be reported a moment after its commit has returned. */
 const COMMIT_NOTICE_MS = 100;
 
@@ -23,7 +25,8 @@ export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOption
     await Promise.race([take(hold, barriers), cancelled]);
     signal?.throwIfAborted();
   } catch (error) {
-    await pause(hold.session.isOpen ? RELEASE_MS : 0, { event: hold.end('before it was handed out') });
+    const { isOpen, mayHoldUnseen } = hold.session;
+    await pause(isOpen ? RELEASE_MS : mayHoldUnseen ? DOUBT_MS : 0, { event: hold.end('before it was handed out') });
     throw error;
   } finally {
     stopListening?.();
@@ -51,6 +54,8 @@ async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
     if (earlier.state === 'kept') await pause(COMMIT_NOTICE_MS, { event: earlier.closed });
     if (earlier.state === 'closing') await pause(RELEASE_MS, { event: earlier.closed });
   }
+  const unseen = holdsOf(hold.scope).filter(({ state, session }) => state === 'closing' && session.mayHoldUnseen);
+  if (unseen.length > 0) await pause(RELEASE_MS, { event: Promise.all(unseen.map(({ closed }) => closed)) });
   try {
     await hold.session.acquire();
   } catch (error) {

@@ -7,6 +7,7 @@ import { HolderName } from './holder-name.js';
 import type { Settings } from './settings.js';
 import type { Answer } from './transport/attempt.js';
 import { call, type Limits } from './transport/call.js';
+import { Fallback } from './transport/fallback.js';
 import { Gate } from './transport/gate.js';
 import { type Call, Pool } from './transport/pool.js';
 import type { Route } from './transport/route.js';
@@ -22,6 +23,8 @@ export class Cluster {
   readonly pool: Pool;
   readonly certificates: CertificateWatch;
   readonly holder: HolderName;
+  /** For nodes that cannot acquire within an open. */
+  readonly plainOpens = new Fallback();
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
   #servedMs = 0;
 

@@ -13,6 +13,7 @@
 // | Many sessions | They share their keepalives (`keepalive/link.ts`) and streams (`keepalive/losses.ts`). |
 // | A lease's end | `keepalive/cell.ts` keeps it in shared memory, so a check needs no event loop. |
 // | Taking a grant | `acquire.ts` opens a session (`session.ts`), on which a block has a hold (`hold.ts`). |
+// | The open | `opening.ts` opens and acquires in one call, and knows if that is in doubt. |
 // | Using a grant | For users (`grant.ts`) and for drivers (`lease.ts`). Records (`records.ts`). |
 // | Certificates | `certificates.ts` replaces them before they expire, and when their key is retired. |
 // | Ending | A block's error (`ending.ts`), and the holds that the process gives back (`holds.ts`). |

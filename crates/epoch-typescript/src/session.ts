@@ -3,17 +3,17 @@
 // With a session each, two blocks of one process queue for a scope as two processes do. Closing the
 // session undoes a wait and a grant alike, wherever the caller was interrupted.
 
-import { randomUUID } from 'node:crypto';
 import { setMaxListeners } from 'node:events';
-import { replacementOf } from './attempts/replacement.js';
 import type { Certified } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
-import { EpochError, GrantLost, Unavailable } from './errors.js';
+import { EpochError, GrantLost } from './errors.js';
 import { HolderKey } from './holder-key.js';
 import { LeaseCell, type Loss } from './keepalive/cell.js';
 import { Keepalives, startThread } from './keepalive/index.js';
 import type { Address } from './keepalive/keeper.js';
+import type { Held } from './keepalive/renewal.js';
+import { acquireFields, FIRST_REQUEST_ID, type Granted, type Opened, Opening, withoutAttempts } from './opening.js';
 import type { GrantRequest } from './settings.js';
 import type { Answer } from './transport/attempt.js';
 import type { Call } from './transport/pool.js';
@@ -31,9 +31,6 @@ const OPENS_MAX = 3;
 /** With less of its wait left, a waiter that has lost its place does not queue again. */
 const REQUEUE_MS_MIN = 1000;
 
-type Granted = Pick<Session, 'epoch' | 'incarnation' | 'certificate'>;
-type Opened = Partial<Record<'session_id' | 'task' | 'attempt', unknown>>;
-
 export class Session implements Certified {
   holder = '';
   epoch = 0;
@@ -45,7 +42,10 @@ export class Session implements Certified {
   /** Ends the session's calls when it is lost or closed. */
   readonly #over = new AbortController();
   #id = '';
-  #opening: Promise<string> | undefined;
+  #opening: Opening | undefined;
+  #opened: Promise<string> | undefined;
+  /** The grant that came with the last answer to the open. */
+  #firstGrant: Answer<Granted> | undefined;
   #keepalives: Keepalives | undefined;
   #loss: GrantLost | undefined;
 
@@ -62,6 +62,11 @@ export class Session implements Certified {
     return this.#id !== '';
   }
 
+  /** Whether an open without an answer may have taken the scope, or did so after the caller had given up. */
+  get mayHoldUnseen(): boolean {
+    return this.epoch === 0 && (this.#firstGrant !== undefined || this.#opening?.isInDoubt === true);
+  }
+
   get path(): string {
     return `/v1/sessions/${this.#id}`;
   }
@@ -76,21 +81,19 @@ export class Session implements Certified {
   }
 
   async acquire(): Promise<void> {
-    const { scope } = this.request;
     const { signal } = this.#over;
     if (this.cluster.settings.wantsThread) await startThread();
     signal.throwIfAborted();
-    this.#opening = this.cluster.holder.use((holder) => this.#open(holder));
-    this.holder = await this.#opening;
+    this.#opened = this.cluster.holder.use((holder) => this.#open(holder));
+    this.holder = await this.#opened;
     signal.throwIfAborted();
-    this.#keepAlive();
-    const answer = await this.#queue(1, this.request.waitMs);
-    signal.throwIfAborted();
-    ({ epoch: this.epoch, incarnation: this.incarnation, certificate: this.certificate } = answer.body);
-    this.certifiedMs = answer.sentMs;
-    // The stall limit counts from the grant.
-    this.cell.advance();
-    this.#keepalives?.order({ kind: 'hold', id: this.#id, held: { scope, epoch: this.epoch } });
+    this.#keepAlive(this.#firstGrant && this.#accept(this.#firstGrant));
+    if (!this.#firstGrant) {
+      const answer = await this.#queue(FIRST_REQUEST_ID, this.request.waitMs);
+      signal.throwIfAborted();
+      const held = this.#accept(answer);
+      this.#keepalives?.order({ kind: 'hold', id: this.#id, held });
+    }
     this.cluster.certificates.add(this);
     const loss = this.loss();
     if (loss) throw loss;
@@ -133,9 +136,11 @@ export class Session implements Certified {
   async close(cause: GrantLost): Promise<void> {
     const wasHeld = !this.loss() && this.epoch > 0;
     this.#stop(cause);
+    this.#opening?.giveUp();
     try {
-      // Only the answer to the open has the session's id.
-      await this.#opening?.catch(() => undefined);
+      // Only an answer to the open has the session's id.
+      await this.#opened?.catch(() => undefined);
+      if (this.#opening?.isInDoubt) await this.#sendOpen(this.#opening, this.request.ttlMs);
       const deadlineMs = this.cell.endMs - nowMs();
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
@@ -143,50 +148,33 @@ export class Session implements Certified {
       if (wasHeld) warn(`${scope} was not released, and is freed when its TTL ends: ${String(error)}`);
     }
     // The promise keeps the caller's async context.
-    this.#opening = undefined;
+    this.#opened = undefined;
   }
 
   async #open(holder: string): Promise<void> {
-    const { ttlMs, stallLimitMs, attempt } = this.request;
-    const body = {
-      holder,
-      ttl: `${ttlMs}ms`,
-      open_id: randomUUID(),
-      stall_limit: stallLimitMs && `${stallLimitMs}ms`,
-      holder_key: this.key?.thumbprint,
-      ...attempt,
-    };
+    const { ttlMs, attempt } = this.request;
+    this.#over.signal.throwIfAborted();
+    const opening = new Opening(this.cluster, this.request, { holder, holder_key: this.key?.thumbprint });
+    this.#opening = opening;
     for (let count = 0; count < OPENS_MAX && this.cell.endMs - nowMs() < ttlMs / 2; count++) {
-      const answer = await this.#sendOpen(body);
-      if (typeof answer.body.session_id !== 'string') {
-        throw new Unavailable("the answer is not an epochd node's; check that the endpoints are client addresses");
-      }
-      this.#id = answer.body.session_id;
-      this.cell.renew(answer.sentMs, ttlMs);
+      const body = await this.#sendOpen(opening);
       // An older node drops fields that it does not know.
-      if (attempt && (answer.body.task !== attempt.task || answer.body.attempt !== attempt.attempt)) {
-        throw withoutAttempts();
-      }
+      if (attempt && (body.task !== attempt.task || body.attempt !== attempt.attempt)) throw withoutAttempts();
     }
   }
 
-  async #sendOpen(body: Call['body']): Promise<Answer<Opened>> {
-    const { attempt } = this.request;
-    try {
-      return await this.cluster.call<Opened>({ method: 'POST', path: '/v1/sessions', body });
-    } catch (error) {
-      if (!attempt || !(error instanceof EpochError)) throw error;
-      if (error.reason === 'ATTEMPT_REPLACED') throw replacementOf(attempt, Number(error.detail.attempt));
-      throw /unknown field `(task|attempt)`/.test(error.message) ? withoutAttempts() : error;
-    }
+  async #sendOpen(opening: Opening, deadlineMs?: number): Promise<Opened> {
+    const { body, sentMs } = await opening.send(deadlineMs);
+    this.#id = body.session_id;
+    this.#firstGrant = body.grant ? { body: body.grant, sentMs } : undefined;
+    this.cell.renew(sentMs, this.request.ttlMs);
+    return body;
   }
 
   /** The cluster ends a wait early if no repeat of its call arrives for 10 s. */
   async #queue(requestId: number, waitMs: number): Promise<Answer<Granted>> {
-    const { scope, lockDelayMs, metadata, audience, signatures } = this.request;
     const { signal } = this.#over;
-    const terms = { lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
-    const body = { scope, session_id: this.#id, request_id: requestId, ...terms };
+    const body = { session_id: this.#id, ...acquireFields(this.request, requestId) };
     const endMs = nowMs() + waitMs;
     try {
       return await this.cluster.call<Granted>({ method: 'POST', path: '/v1/acquire', body }, { waitMs, signal });
@@ -197,10 +185,18 @@ export class Session implements Certified {
     }
   }
 
-  #keepAlive(): void {
+  #accept({ body, sentMs }: Answer<Granted>): Held {
+    ({ epoch: this.epoch, incarnation: this.incarnation, certificate: this.certificate } = body);
+    this.certifiedMs = sentMs;
+    // The stall limit counts from the grant.
+    this.cell.advance();
+    return { scope: this.request.scope, epoch: this.epoch };
+  }
+
+  #keepAlive(held: Held | undefined): void {
     const { settings } = this.cluster;
     const { request } = this;
-    const terms = { ttlMs: request.ttlMs, cell: this.cell.buffer, held: undefined };
+    const terms = { ttlMs: request.ttlMs, cell: this.cell.buffer, held };
     const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
     this.#keepalives = new Keepalives(this.#id, settings.wantsThread, settings.fetch, () => this.loss());
     this.#keepalives.order({ kind: 'track', ...this.address, waitEndMs, ...terms });
@@ -228,9 +224,4 @@ export class Session implements Certified {
     this.cluster.certificates.delete(this);
     this.#over.abort(cause);
   }
-}
-
-function withoutAttempts(): EpochError {
-  const message = "a node is too old for task and attempt; upgrade all nodes, and then raise the cluster's format";
-  return new EpochError(message, { reason: 'UNIMPLEMENTED' });
 }

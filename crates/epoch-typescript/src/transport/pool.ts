@@ -20,6 +20,8 @@ export interface Call {
   body?: object;
   /** The caller has another way, so the call is not repeated if a proxy refuses it. */
   isOptional?: boolean;
+  /** Counts the attempts that were sent and not refused. Each may have taken effect. */
+  doubts?: { count: number };
 }
 
 export class Pool {
@@ -50,7 +52,7 @@ export class Pool {
   }
 
   /** A node gets a call, and with it the token, only after it has named its cluster. */
-  async send(origin: string, { method, path, body }: Call, signal: AbortSignal): Promise<HttpResponse> {
+  async send(origin: string, { method, path, body, doubts }: Call, signal: AbortSignal): Promise<HttpResponse> {
     if (LOSSES_PATH.test(path)) reserveStream(signal);
     if (!this.#isKnown(origin)) await this.#greet(origin, signal);
     const { home, token } = this.route;
@@ -60,7 +62,9 @@ export class Pool {
     if (body) headers['content-type'] = 'application/json';
     const request = { method, headers, body: body && JSON.stringify(body), signal };
     const sentMs = nowMs();
+    if (doubts) doubts.count++;
     const response = await this.#http.send(origin + path, request);
+    if (doubts && response.status >= 400 && response.status < 500) doubts.count--;
     this.latencyMs = nowMs() - sentMs;
     this.#admit(origin, response);
     if (response.status === 200) this.#follow(origin, response.header('epochd-leader'));

@@ -8,10 +8,17 @@ import type { TestContext } from 'node:test';
 /** A number is a status to answer with. */
 type Action = 'pass' | 'hang' | 'lose answer' | number;
 
+const UNKNOWN_ACQUIRE = {
+  reason: 'INVALID_ARGUMENT',
+  field: 'acquire',
+  detail: 'acquire: unknown field `acquire`, expected one of `holder`, `ttl`, `open_id`, `openId`',
+};
+
 export class Proxy {
   endpoint = '';
-  /** Answers as a node that lacks the routes for many sessions. */
+  /** Answers as a node that lacks the routes for many sessions, and an open's `acquire`. */
   isOlder = false;
+  refusedAcquires = 0;
   rule: (path: string) => Action = () => 'pass';
   /** Replaces the leader's address, so that clients do not go around the proxy. */
   leader = '';
@@ -44,20 +51,33 @@ export class Proxy {
   }
 
   #serve(incoming: IncomingMessage, outgoing: ServerResponse): void {
-    const { url = '', method, headers } = incoming;
     this.requests.push(incoming);
     this.#open.add(incoming);
     outgoing.on('close', () => this.#open.delete(incoming));
-    const action = this.rule(url);
+    const action = this.rule(incoming.url ?? '');
     if (typeof action === 'number') outgoing.writeHead(action).end('<html>');
     if (typeof action === 'number' || action === 'hang') return;
+    const pieces: Buffer[] = [];
+    incoming.on('data', (piece: Buffer) => pieces.push(piece));
+    incoming.on('end', () => {
+      const body = Buffer.concat(pieces);
+      if (this.isOlder && body.includes('"acquire":')) {
+        this.refusedAcquires++;
+        outgoing.writeHead(400).end(JSON.stringify(UNKNOWN_ACQUIRE));
+      } else {
+        this.#forward(incoming, body, outgoing, action);
+      }
+    });
+  }
+
+  #forward({ url = '', method, headers }: IncomingMessage, body: Buffer, outgoing: ServerResponse, action: Action) {
     const path = this.isOlder ? url.replace(/^\/v1\/(keepalives|losses)$/, '/v1/no-$1') : url;
     const onward = request(`http://${this.target}${path}`, { method, headers, agent: false }, (answer) => {
       outgoing.writeHead(answer.statusCode ?? 0, { ...answer.headers, 'epochd-leader': this.leader });
       if (action === 'pass') setTimeout(() => answer.pipe(outgoing), this.delayMs);
       else outgoing.destroy();
     });
-    incoming.pipe(onward).on('error', () => outgoing.destroy());
+    onward.end(body).on('error', () => outgoing.destroy());
     outgoing.on('close', () => onward.destroy());
   }
 }

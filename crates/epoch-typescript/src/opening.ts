@@ -1,0 +1,93 @@
+// The call that opens a session, and acquires its scope if that is free.
+
+import { randomUUID } from 'node:crypto';
+import { replacementOf } from './attempts/replacement.js';
+import { wallMs } from './clock.js';
+import type { Cluster } from './cluster.js';
+import { EpochError, Unavailable } from './errors.js';
+import type { GrantRequest } from './settings.js';
+import type { Answer } from './transport/attempt.js';
+
+/** An acquire that follows an open without a grant must repeat it: the cluster may have made the grant. */
+export const FIRST_REQUEST_ID = 1;
+
+export interface Granted {
+  epoch: number;
+  incarnation: string;
+  certificate: string;
+}
+
+export interface Opened {
+  session_id: string;
+  task?: unknown;
+  attempt?: unknown;
+  grant?: Granted | null;
+}
+
+/** The fields that an acquire has by itself, and within an open. */
+export function acquireFields({ scope, lockDelayMs, metadata, audience, signatures }: GrantRequest, id: number) {
+  return { scope, request_id: id, lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
+}
+
+/** One open. However often it is sent, it makes one session at a time, and at most one grant. */
+export class Opening {
+  readonly #body: { acquire: object | undefined };
+  #doubts = { count: 0 };
+  /** Whether the attempts in doubt may have carried the acquire. */
+  #mayAcquire = false;
+
+  constructor(
+    private readonly cluster: Cluster,
+    private readonly request: GrantRequest,
+    holder: { holder: string; holder_key: string | undefined },
+  ) {
+    const { ttlMs, stallLimitMs, attempt } = request;
+    const acquire = { ...acquireFields(request, FIRST_REQUEST_ID), first_sent_ms: wallMs() };
+    const terms = { ttl: `${ttlMs}ms`, open_id: randomUUID(), stall_limit: stallLimitMs && `${stallLimitMs}ms` };
+    this.#body = { ...holder, ...terms, ...attempt, acquire: cluster.plainOpens.isActive ? undefined : acquire };
+  }
+
+  /** Whether the cluster may have made a grant, in a session whose id no answer has brought. */
+  get isInDoubt(): boolean {
+    return this.#mayAcquire && this.#doubts.count > 0;
+  }
+
+  /** A repeat renews the session, and returns the same grant. */
+  async send(deadlineMs?: number): Promise<Answer<Opened>> {
+    const { cluster } = this;
+    const { attempt } = this.request;
+    const hasAcquire = this.#body.acquire !== undefined;
+    this.#mayAcquire = this.isInDoubt || hasAcquire;
+    try {
+      const request = { method: 'POST', path: '/v1/sessions', body: this.#body, doubts: this.#doubts } as const;
+      const answer = await cluster.call<Opened>(request, { deadlineMs });
+      // Attempts that are still under way belong to this session.
+      this.#doubts = { count: 0 };
+      if (typeof answer.body.session_id === 'string') return answer;
+    } catch (error) {
+      if (!(error instanceof EpochError)) throw error;
+      if (hasAcquire && error.reason === 'INVALID_ARGUMENT' && error.message.includes('unknown field `acquire`')) {
+        cluster.plainOpens.activate();
+        this.#body.acquire = undefined;
+        return this.send(deadlineMs);
+      }
+      if (!attempt) throw error;
+      if (error.reason === 'ATTEMPT_REPLACED') throw replacementOf(attempt, Number(error.detail.attempt));
+      throw /unknown field `(task|attempt)`/.test(error.message) ? withoutAttempts() : error;
+    }
+    throw new Unavailable("the answer is not an epochd node's; check that the endpoints are client addresses");
+  }
+
+  /**
+   * The caller wants the scope no longer. An acquire in doubt stays in each repeat, because the cluster
+   * tries it only once: so a late copy cannot take the scope after the close.
+   */
+  giveUp(): void {
+    if (!this.isInDoubt) this.#body.acquire = undefined;
+  }
+}
+
+export function withoutAttempts(): EpochError {
+  const message = "a node is too old for task and attempt; upgrade all nodes, and then raise the cluster's format";
+  return new EpochError(message, { reason: 'UNIMPLEMENTED' });
+}
