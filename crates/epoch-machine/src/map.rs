@@ -4,7 +4,10 @@
 //! They are our own for two measured reasons. A node's memory follows its number of entries, where
 //! nodes of a fixed size stay half empty under rising keys. And a [`search`] among scopes does
 //! not follow a pointer for each comparison.
+//!
+//! A map also knows which entries were written in its current period, for two bits each ([`marks`]).
 
+mod marks;
 mod node;
 mod search;
 #[cfg(test)]
@@ -62,12 +65,17 @@ impl<A: Clone + Ord, B: Clone + Ord, C: Clone + Ord> MapKey for (A, B, C) {
 pub(crate) struct OrdMap<K: MapKey, V> {
     root: Node<K, V>,
     len: usize,
+    period: u64,
 }
 
 impl<K: MapKey, V> Default for OrdMap<K, V> {
     fn default() -> Self {
         let root = Node::default();
-        Self { root, len: 0 }
+        Self {
+            root,
+            len: 0,
+            period: 0,
+        }
     }
 }
 
@@ -97,22 +105,17 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         }
     }
 
-    /// Like [`get`](Self::get) for each key, but faster in a large map.
-    pub(crate) fn get_each<'k>(
-        &self,
-        mut keys: impl Iterator<Item = &'k K>,
-    ) -> impl Iterator<Item = (&'k K, Option<&V>)>
-    where
-        K: 'k,
-    {
-        let groups = std::iter::from_fn(move || {
-            let group = Vec::from_iter(keys.by_ref().take(PREFETCH_KEYS));
-            self.prefetch(&group);
-            (!group.is_empty()).then_some(group)
-        });
-        groups.flatten().map(|key| (key, self.get(key)))
+    /// From now on, no entry counts as written or added.
+    pub(crate) fn begin_period(&mut self) {
+        self.period += 1;
     }
 
+    /// The entries that [`insert`](Self::insert) has written in this period, in order.
+    pub(crate) fn written(&self) -> impl Iterator<Item = &(K, V)> {
+        self.root.written(self.period)
+    }
+
+    /// A change through this does not count as [written](Self::written).
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.root.get_mut(key)
     }
@@ -123,14 +126,19 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
 
     /// Returns the value that it replaces. The map then keeps its own copy of the key.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let old = self.root.insert(key, value);
+        let old = self.root.insert(key, value, self.period);
         self.len += usize::from(old.is_none());
         self.root.adjust_height();
         old
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        let old = self.root.remove(key)?;
+        self.take(key).map(|(value, _)| value)
+    }
+
+    /// Like [`remove`](Self::remove), and also returns whether the key was added in this period.
+    pub(crate) fn take(&mut self, key: &K) -> Option<(V, bool)> {
+        let old = self.root.remove(key, self.period)?;
         self.len -= 1;
         self.root.adjust_height();
         Some(old)
@@ -234,7 +242,6 @@ impl<K: MapKey> OrdSet<K> {
         self.0.iter_from(wanted).map(|(key, ())| key)
     }
 
-    #[cfg(test)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &K> {
         self.0.keys()
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use epoch_core::{ClusterId, Incarnation};
 
-use crate::{Changes, GrantOrigin, Leadership, RowChange, Tables};
+use crate::{Changes, GrantOrigin, Leadership, Tables};
 
 /// Replaces, in this crate's tests, the bounds that a test could not reach in reasonable time. All
 /// bounds on rows are replicated behaviour: changing one needs a new [`Format`](crate::Format).
@@ -124,8 +124,9 @@ impl State {
         self.rows.iter().map(|row| row.encode())
     }
 
-    /// Starts recording which rows change, from none. It is off at first, because the record grows
-    /// by one key for each changed row until [`take_changes`](Self::take_changes) is called.
+    /// Starts recording which rows change, from none. It is off at first, because the record keeps the
+    /// key of each removed row until [`take_changes`](Self::take_changes) is called. A written row is only
+    /// marked in its map.
     ///
     /// Comparing with an old clone instead would keep a second copy of every changed leaf alive.
     pub fn track_changes(&mut self) {
@@ -135,10 +136,5 @@ impl State {
     /// The rows that changed since the last call. Empty unless changes are tracked.
     pub fn take_changes(&mut self) -> Changes {
         self.rows.take_changes()
-    }
-
-    /// The current form of the rows in `changes`, in the order of their keys.
-    pub fn changed_rows(&self, changes: &Changes) -> impl Iterator<Item = RowChange> {
-        self.rows.changed(changes)
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Deref;
 
 use epoch_core::ClusterId;
 
-use crate::map::{MapKey, OrdMap};
+use crate::map::{MapKey, OrdMap, OrdSet};
 use crate::{DecodeError, Format, LoadError, Loader, RowHasher, State};
 
 /// Largest stored row, in bytes. The tests of the large kinds (record, bundle, statement) check it.
@@ -85,13 +85,40 @@ pub(crate) struct Table<R: RowKind> {
     cluster_id: ClusterId,
     /// The sum of the rows' hashes, modulo 2^128.
     pub(crate) sum: u128,
-    /// `None` while changes are not tracked.
-    pub(crate) changed: Option<ChangedKeys<R::Key>>,
+    /// The keys that were removed since changes were last taken; `None` while they are not tracked. A
+    /// row that came and went is left out, because the state cache has never held it.
+    pub(crate) removed: Option<OrdSet<R::Key>>,
 }
 
-/// The keys of the rows that changed, and for each whether its row is new. A row that came and went
-/// is left out, because the state cache has never held it.
-pub(crate) type ChangedKeys<K> = OrdMap<K, bool>;
+/// The changes of one table.
+#[derive(Debug, Clone)]
+pub(crate) struct TableChanges<R: RowKind> {
+    /// All rows, in a map that knows which were written.
+    rows: OrdMap<R::Key, R>,
+    removed: OrdSet<R::Key>,
+}
+
+impl<R: RowKind> Default for TableChanges<R> {
+    fn default() -> Self {
+        let (rows, removed) = Default::default();
+        Self { rows, removed }
+    }
+}
+
+impl<R: RowKind> TableChanges<R> {
+    pub(crate) fn rows(
+        &self,
+        encode: impl Fn(R::Message) -> Vec<u8>,
+    ) -> impl Iterator<Item = RowChange> {
+        let gone = self
+            .removed
+            .iter()
+            .filter(|key| !self.rows.contains_key(key));
+        let written = self.rows.written();
+        gone.map(|key| RowChange::Removed(R::key_bytes(key)))
+            .chain(written.map(move |(key, row)| RowChange::Put(encode(row.to_message(key)))))
+    }
+}
 
 impl<R: RowKind> Deref for Table<R> {
     type Target = OrdMap<R::Key, R>;
@@ -115,7 +142,7 @@ impl<R: RowKind> Table<R> {
             index: R::Index::default(),
             cluster_id,
             sum: 0,
-            changed: None,
+            removed: None,
         }
     }
 
@@ -131,7 +158,10 @@ impl<R: RowKind> Table<R> {
     }
 
     pub(crate) fn remove(&mut self, key: &R::Key) -> Option<R> {
-        let old = self.rows.remove(key)?;
+        let (old, is_new) = self.rows.take(key)?;
+        if !is_new && let Some(removed) = &mut self.removed {
+            removed.insert(key.clone());
+        }
         self.index.remove(key, &old);
         self.account(key, Some(&old), None);
         Some(old)
@@ -139,11 +169,10 @@ impl<R: RowKind> Table<R> {
 
     /// Changes fields of a row that no index reads, which saves rebuilding its index entries.
     pub(crate) fn update(&mut self, key: &R::Key, change: impl FnOnce(&mut R)) {
-        if let Some(row) = self.rows.get_mut(key) {
-            let old = row.clone();
-            change(row);
-            let new = row.clone();
-            self.account(key, Some(&old), Some(&new));
+        if let Some(mut row) = self.rows.get(key).cloned() {
+            change(&mut row);
+            let old = self.rows.insert(key.clone(), row.clone());
+            self.account(key, old.as_ref(), Some(&row));
         }
     }
 
@@ -160,19 +189,38 @@ impl<R: RowKind> Table<R> {
         }
     }
 
-    /// Brings the hash and the record of changes up to date.
+    pub(crate) fn track_changes(&mut self) {
+        self.rows.begin_period();
+        self.removed = Some(OrdSet::default());
+    }
+
+    pub(crate) fn take_changes(&mut self) -> TableChanges<R> {
+        let Some(removed) = self.removed.take() else {
+            return TableChanges::default();
+        };
+        let rows = self.rows.clone();
+        self.track_changes();
+        TableChanges { rows, removed }
+    }
+
+    /// A planted bug: only the keys that had changed in `earlier` count as changed.
+    #[cfg(test)]
+    pub(crate) fn keep_changes_of(&mut self, earlier: &Self) {
+        self.track_changes();
+        let written = earlier.rows.written().map(|(key, _)| key);
+        for key in written.chain(earlier.removed.iter().flat_map(OrdSet::iter)) {
+            match self.rows.get(key).cloned() {
+                Some(row) => drop(self.rows.insert(key.clone(), row)),
+                None => self.removed.get_or_insert_default().insert(key.clone()),
+            }
+        }
+    }
+
+    /// Brings the hash up to date.
     fn account(&mut self, key: &R::Key, old: Option<&R>, new: Option<&R>) {
         let hash = |row: &R| RowHasher::digest(self.cluster_id, |hasher| row.hash(key, hasher));
         self.sum = self.sum.wrapping_sub(old.map_or(0, hash));
         self.sum = self.sum.wrapping_add(new.map_or(0, hash));
-        if let Some(changed) = &mut self.changed {
-            // The first change decides whether the row is new. Most are first, and take one lookup.
-            match changed.insert(key.clone(), old.is_none()) {
-                Some(true) if new.is_none() => changed.remove(key),
-                Some(is_new) if is_new != old.is_none() => changed.insert(key.clone(), is_new),
-                Some(_) | None => None,
-            };
-        }
     }
 }
 
@@ -199,24 +247,16 @@ macro_rules! tables {
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub(crate) enum AnyRow { $($kind(<$row as RowKind>::Key, $row),)* }
 
-        /// The keys of the rows that have changed. See [`State::track_changes`].
+        /// The rows that have changed. See [`State::track_changes`]. Like a clone of the state, it keeps
+        /// the rows that are replaced later in memory.
         #[derive(Debug, Clone, Default)]
-        pub struct Changes { $($table: table::ChangedKeys<<$row as RowKind>::Key>,)* }
+        pub struct Changes { $($table: table::TableChanges<$row>,)* }
 
         impl Changes {
-            /// How many rows have changed.
-            #[must_use]
-            pub fn count(&self) -> usize {
-                0 $(+ self.$table.len())*
-            }
-
-            /// Adds the changes of another period, such as those of a save that failed.
-            pub fn merge(&mut self, other: Self) {
-                $(for (key, is_new) in other.$table.iter() {
-                    if !self.$table.contains_key(key) {
-                        self.$table.insert(key.clone(), *is_new);
-                    }
-                })*
+            /// Each changed row once, as it was when the changes were taken.
+            pub fn rows(&self) -> impl Iterator<Item = RowChange> {
+                std::iter::empty()
+                $(.chain(self.$table.rows(|row| AnyRow::framed(proto::snapshot_row::Row::$kind(row)))))*
             }
         }
 
@@ -234,11 +274,11 @@ macro_rules! tables {
             }
 
             pub(crate) fn track_changes(&mut self) {
-                $(self.$table.changed = Some(table::ChangedKeys::default());)*
+                $(self.$table.track_changes();)*
             }
 
             pub(crate) fn take_changes(&mut self) -> Changes {
-                Changes { $($table: self.$table.changed.as_mut().map(std::mem::take).unwrap_or_default(),)* }
+                Changes { $($table: self.$table.take_changes(),)* }
             }
 
             /// All rows, in the order of a snapshot.
@@ -247,24 +287,16 @@ macro_rules! tables {
                 $(.chain(self.$table.iter().map(|(key, row)| AnyRow::$kind(key.clone(), row.clone()))))*
             }
 
-            pub(crate) fn changed(&self, changes: &Changes) -> impl Iterator<Item = RowChange> {
-                std::iter::empty()
-                $(.chain(self.$table.get_each(changes.$table.keys()).map(|(key, row)| match row {
-                    Some(row) => RowChange::Put(AnyRow::$kind(key.clone(), row.clone()).encode()),
-                    None => RowChange::Removed($row::key_bytes(key)),
-                })))*
-            }
-
             #[cfg(test)]
             pub(crate) fn keep_changes_of(&mut self, earlier: &Self) {
-                $(self.$table.changed.clone_from(&earlier.$table.changed);)*
+                $(self.$table.keep_changes_of(&earlier.$table);)*
             }
 
             /// Copies the tables that survive a restore.
             pub(crate) fn restore_from(&mut self, backup: &Self) {
                 $(if $row::SURVIVES_RESTORE {
                     self.$table = backup.$table.clone();
-                    self.$table.changed = None;
+                    self.$table.removed = None;
                 })*
             }
 
@@ -276,9 +308,12 @@ macro_rules! tables {
 
         impl AnyRow {
             pub(crate) fn encode(&self) -> Vec<u8> {
-                let row = match self {
+                Self::framed(match self {
                     $(Self::$kind(key, row) => proto::snapshot_row::Row::$kind(row.to_message(key)),)*
-                };
+                })
+            }
+
+            fn framed(row: proto::snapshot_row::Row) -> Vec<u8> {
                 prost::Message::encode_to_vec(&proto::SnapshotRow { row: Some(row) })
             }
 

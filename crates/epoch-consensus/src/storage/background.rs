@@ -110,8 +110,7 @@ impl BackgroundWriter {
         match state_cache.save(&frozen.state, &meta, frozen.since, changes, base, pace) {
             Ok(saved) => {
                 let index = applied.index();
-                let rows = changes.count();
-                tracing::debug!(index, rows, ?saved, "checkpoint saved");
+                tracing::debug!(index, ?saved, "checkpoint saved");
                 Some(saved)
             }
             Err(StateCacheError::Off(reason)) => {

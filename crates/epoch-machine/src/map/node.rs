@@ -4,6 +4,7 @@ use std::fmt::{Debug, DebugMap};
 use std::sync::Arc;
 
 use super::MapKey;
+use super::marks::Marks;
 use super::search::{Search as _, count_while};
 use super::width::{GROWTH, MERGE_BELOW, SPLIT_AT};
 
@@ -17,7 +18,7 @@ pub(super) enum Node<K: MapKey, V> {
 
 impl<K: MapKey, V> Default for Node<K, V> {
     fn default() -> Self {
-        Self::Leaf(Arc::new(Sorted::new(Vec::new())))
+        Self::Leaf(Arc::new(Sorted::new(Vec::new(), Marks::default())))
     }
 }
 
@@ -96,15 +97,42 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
+    /// The entries that were written in `period`, in order.
+    pub(super) fn written(&self, period: u64) -> impl Iterator<Item = &(K, V)> {
+        let mut unvisited = vec![self];
+        let leaves = std::iter::from_fn(move || {
+            loop {
+                match unvisited.pop()? {
+                    Self::Leaf(leaf) => return Some(leaf),
+                    Self::Branch(branch) => {
+                        unvisited.extend(branch.entries.iter().rev().map(|(_, child)| child));
+                    }
+                }
+            }
+        });
+        leaves.flat_map(move |leaf| {
+            let written = move || {
+                let positions = leaf.marks.written(period);
+                positions.filter_map(move |at| leaf.entries.get(at))
+            };
+            written().for_each(|(key, _)| K::Search::touch_key(key));
+            written()
+        })
+    }
+
     /// The caller splits this node afterwards, if it is full.
-    pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub(super) fn insert(&mut self, key: K, value: V, period: u64) -> Option<V> {
         match self {
             Self::Leaf(leaf) => {
                 let leaf = Arc::make_mut(leaf);
                 match leaf.search(&key) {
-                    Ok(at) => Some(std::mem::replace(leaf.value_mut(at)?, value)),
+                    Ok(at) => {
+                        leaf.marks.mark(period, at, false);
+                        Some(std::mem::replace(leaf.value_mut(at)?, value))
+                    }
                     Err(at) => {
                         leaf.insert(at, key, value);
+                        leaf.marks.mark(period, at, true);
                         None
                     }
                 }
@@ -117,7 +145,7 @@ impl<K: MapKey, V: Clone> Node<K, V> {
                     0
                 });
                 let child = branch.value_mut(at)?;
-                let old = child.insert(key, value);
+                let old = child.insert(key, value, period);
                 if let Some((key, upper)) = child.split_if_full() {
                     branch.insert(at + 1, key, upper);
                 }
@@ -126,18 +154,20 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
-    /// The caller merges this node afterwards, if it is too small.
-    pub(super) fn remove(&mut self, key: &K) -> Option<V> {
+    /// Also returns whether the key was added in `period`. The caller merges this node afterwards, if
+    /// it is too small.
+    pub(super) fn remove(&mut self, key: &K, period: u64) -> Option<(V, bool)> {
         match self {
             Self::Leaf(leaf) => {
                 let at = leaf.search(key).ok()?;
-                Some(Arc::make_mut(leaf).remove(at))
+                let is_added = leaf.marks.is_added(period, at);
+                Some((Arc::make_mut(leaf).remove(at), is_added))
             }
             Self::Branch(branch) => {
                 let at = branch.floor(key)?;
                 let branch = Arc::make_mut(branch);
                 let child = branch.value_mut(at)?;
-                let old = child.remove(key);
+                let old = child.remove(key, period);
                 if child.len() < MERGE_BELOW {
                     let at = at.saturating_sub(1);
                     let upper = branch.remove(at + 1);
@@ -162,7 +192,7 @@ impl<K: MapKey, V: Clone> Node<K, V> {
             && let Some(lowest) = self.first_key()
         {
             let children = vec![(lowest, self.clone()), upper];
-            *self = Self::Branch(Arc::new(Sorted::new(children)));
+            *self = Self::Branch(Arc::new(Sorted::new(children, Marks::default())));
         }
     }
 
@@ -243,16 +273,22 @@ impl<K: MapKey + Debug, V: Debug> Node<K, V> {
 pub(super) struct Sorted<K: MapKey, T> {
     entries: Vec<(K, T)>,
     search: K::Search,
+    /// A branch has none set.
+    marks: Marks,
 }
 
 impl<K: MapKey, T> Sorted<K, T> {
-    fn new(entries: Vec<(K, T)>) -> Self {
+    fn new(entries: Vec<(K, T)>, marks: Marks) -> Self {
         let search = K::Search::of(&entries);
-        Self { entries, search }
+        Self {
+            entries,
+            search,
+            marks,
+        }
     }
 
     fn touch(&self) {
-        std::hint::black_box(self.entries.len());
+        std::hint::black_box((self.entries.len(), self.marks));
         self.search.touch();
     }
 
@@ -277,7 +313,12 @@ impl<K: MapKey, T: Clone> Clone for Sorted<K, T> {
         let mut entries = Vec::with_capacity((self.entries.len() + 1).next_multiple_of(GROWTH));
         entries.extend_from_slice(&self.entries);
         let search = self.search.clone();
-        Self { entries, search }
+        let marks = self.marks;
+        Self {
+            entries,
+            search,
+            marks,
+        }
     }
 }
 
@@ -303,11 +344,13 @@ impl<K: MapKey, T: Clone> Sorted<K, T> {
 
         self.entries.insert(at, (key, value));
         self.search.inserted(&self.entries, at);
+        self.marks.insert(at);
     }
 
     fn remove(&mut self, at: usize) -> T {
         let (_, value) = self.entries.remove(at);
         self.search.removed(at);
+        self.marks.remove(at);
         if self.entries.capacity() > self.entries.len() + 2 * GROWTH {
             self.entries.shrink_to(self.entries.len() + GROWTH);
         }
@@ -319,14 +362,16 @@ impl<K: MapKey, T: Clone> Sorted<K, T> {
         let upper = self.entries.split_off(self.entries.len() / 2);
         let mut lower = Vec::with_capacity(self.entries.len());
         lower.append(&mut self.entries);
-        *self = Self::new(lower);
-        Self::new(upper)
+        let (lower_marks, upper_marks) = self.marks.split(lower.len());
+        *self = Self::new(lower, lower_marks);
+        Self::new(upper, upper_marks)
     }
 
     fn append(&mut self, upper: Arc<Self>) {
         let mut entries = std::mem::take(&mut self.entries);
+        let marks = self.marks.joined(entries.len(), upper.marks);
         entries.reserve_exact(upper.entries.len());
         entries.append(&mut Arc::unwrap_or_clone(upper).entries);
-        *self = Self::new(entries);
+        *self = Self::new(entries, marks);
     }
 }

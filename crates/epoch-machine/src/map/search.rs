@@ -6,10 +6,10 @@ use std::hint::black_box;
 
 use epoch_core::Scope;
 
-use super::width::ENTRIES_MAX;
+use super::width::SPLIT_AT;
 
 /// A longer shared start leaves the heads equal, and the names themselves are compared. With this
-/// bound, a node's header takes 256 bytes.
+/// bound, a node's header fits into 256 bytes.
 const PREFIX_BYTES_MAX: usize = 40;
 
 /// How a node searches its entries, and what it keeps for that.
@@ -67,8 +67,9 @@ pub(crate) struct ByHeads {
     /// A start that all names share.
     prefix: [u8; PREFIX_BYTES_MAX],
     prefix_len: usize,
-    /// The next four bytes of each name; `u32::MAX`, which no UTF-8 gives, after the last.
-    heads: [u32; ENTRIES_MAX],
+    /// The next four bytes of each name; `u32::MAX`, which no UTF-8 gives, after the last. A node
+    /// with more entries is split before its next search.
+    heads: [u32; SPLIT_AT],
 }
 
 impl ByHeads {
@@ -123,7 +124,7 @@ impl Search<Scope> for ByHeads {
     fn inserted<T>(&mut self, entries: &[(Scope, T)], at: usize) {
         let new = entries.get(at).map(|(scope, _)| name(scope));
         let rest = new.and_then(|name| name.strip_prefix(self.prefix()));
-        self.heads.copy_within(at..ENTRIES_MAX - 1, at + 1);
+        self.heads.copy_within(at..SPLIT_AT - 1, at + 1);
         match (rest, self.heads.get_mut(at)) {
             (Some(rest), Some(to)) => *to = head(rest),
             _ => *self = Self::of(entries),
@@ -132,7 +133,7 @@ impl Search<Scope> for ByHeads {
 
     fn removed(&mut self, at: usize) {
         self.heads.copy_within(at + 1.., at);
-        self.heads[ENTRIES_MAX - 1] = u32::MAX;
+        self.heads[SPLIT_AT - 1] = u32::MAX;
     }
 
     fn touch(&self) {

@@ -23,9 +23,7 @@ fn assert_same<K: MapKey + Debug>(map: &OrdMap<K, u64>, model: &BTreeMap<K, u64>
     assert!(map.iter_from(|key| key >= at).eq(model.range(at..)));
     let below = map.iter_below(at.clone()).map(|(key, value)| (key, value));
     assert!(below.eq(model.range(..at).rev()));
-    let wanted = || model.keys().chain([at]);
-    let found = wanted().map(|key| (key, model.get(key)));
-    assert!(map.get_each(wanted()).eq(found));
+    map.prefetch(&Vec::from_iter(model.keys().chain([at])));
     assert_eq!(map.first().map(|(key, _)| key), model.keys().next());
     assert_eq!(map.last().map(|(key, _)| key), model.keys().last());
 }
@@ -79,6 +77,33 @@ fn a_map_of_names_follows_the_model() {
     follows_the_model(4, |_, random| name(5 + random));
     follows_the_model(5, |step, _| name(5 + step));
     follows_the_model(6, |step, _| name(5 + 2 * STEPS - step));
+}
+
+#[test]
+fn a_map_knows_which_entries_were_written_and_added_in_its_period() {
+    let mut random = Random::new(7);
+    let mut map = OrdMap::default();
+    // Whether each written key was added.
+    let mut written = BTreeMap::new();
+    for step in 0..4 * STEPS {
+        let key = name(5 + random.below(300));
+        // It grows and shrinks in turn, so leaves of different periods are split and merged.
+        let shrinks = step / 1_000 % 2 == 1;
+        if shrinks != random.one_in(8) {
+            let is_added = map.take(&key).is_some_and(|(_, is_added)| is_added);
+            assert_eq!(is_added, written.remove(&key).unwrap_or(false));
+        } else {
+            let is_added = map.insert(key.clone(), step).is_none();
+            written.entry(key).or_insert(is_added);
+        }
+        assert!(map.written().map(|(key, _)| key).eq(written.keys()));
+        if random.one_in(100) {
+            let earlier = map.clone();
+            map.begin_period();
+            assert_eq!(earlier.written().count(), written.len());
+            written.clear();
+        }
+    }
 }
 
 #[test]

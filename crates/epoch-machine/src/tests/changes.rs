@@ -3,14 +3,17 @@
 use super::consistent::consistent;
 use super::machine::TestMachine;
 use super::shadow::Shadow;
-use crate::{Row, RowChange, SPENT_IDS_KEPT};
+use crate::{Row, RowChange, SPENT_IDS_KEPT, State};
 
 /// The kinds of the rows that changed since the last call, with `-` before a removed one.
 fn changed(machine: &mut TestMachine) -> String {
-    let changes = machine.state.take_changes();
-    let state = &machine.state;
+    kinds(&mut machine.state)
+}
+
+fn kinds(state: &mut State) -> String {
+    let changes = state.take_changes();
     let kind = |key: &[u8]| ["session", "scope", "spent"][usize::from(key[0]) - 1];
-    let words = state.changed_rows(&changes).map(|change| match change {
+    let words = changes.rows().map(|change| match change {
         RowChange::Put(row) => kind(&Row::decode(&row, state.format()).unwrap().key()).to_owned(),
         RowChange::Removed(key) => format!("-{}", kind(&key)),
     });
@@ -50,6 +53,22 @@ fn a_row_that_came_and_went_is_not_recorded() {
     machine.wall_ms += 1;
     machine.close(session);
     assert_eq!(changed(&mut machine), "");
+}
+
+#[test]
+fn a_row_that_went_and_came_back_is_recorded_once() {
+    let mut machine = TestMachine::new();
+    let first = machine.open(1);
+    let second = machine.open(2);
+    machine.acquire("a", first, 1);
+    machine.state.track_changes();
+    machine.wall_ms += 1;
+    machine.close(first);
+    machine.acquire("a", second, 1);
+    assert_eq!(kinds(&mut machine.state.clone()), "-session scope");
+    machine.wall_ms += 1;
+    machine.close(second);
+    assert_eq!(changed(&mut machine), "-session -session -scope");
 }
 
 /// Random runs are too short for a session to forget an id.

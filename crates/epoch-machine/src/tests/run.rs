@@ -45,7 +45,7 @@ pub(super) struct RandomRun<'a> {
     /// What the state cache holds.
     shadow: Shadow,
     /// Changes that no save has written yet.
-    unwritten: Changes,
+    unwritten: Vec<Changes>,
     rare_events: RareEvents,
 }
 
@@ -75,7 +75,7 @@ impl<'a> RandomRun<'a> {
             pending: Vec::new(),
             recording: RunRecording::default(),
             rollback_point: None,
-            unwritten: Changes::default(),
+            unwritten: Vec::new(),
             rare_events: RareEvents::new(),
         }
     }
@@ -250,7 +250,7 @@ impl<'a> RandomRun<'a> {
         self.state.track_changes();
         self.shadow = Shadow::of(&self.state);
         self.oracle = Oracle::of(&self.state);
-        self.unwritten = Changes::default();
+        self.unwritten.clear();
         // Time can stand still here, so over 1,024 handovers a millisecond can carry a scope's
         // epochs ahead of it. Real clocks would have passed them.
         let later = self.now_ms_max.max(self.recording.highest_epoch_ms()) + 1;
@@ -269,18 +269,19 @@ impl<'a> RandomRun<'a> {
         let loaded = named("reload", reloaded(&self.state))?;
         let same = loaded == self.state && loaded.hash() == self.state.hash();
         ensure!(same, "reload: the state changed");
-        self.unwritten.merge(self.state.take_changes());
+        self.unwritten.push(self.state.take_changes());
         self.state = loaded;
         self.state.track_changes();
         Ok(())
     }
 
-    /// One save in four fails, and the next one writes its changes too.
+    /// One save in four is put off until the next.
     fn save_to_cache(&mut self) -> CheckResult {
-        self.unwritten.merge(self.state.take_changes());
+        self.unwritten.push(self.state.take_changes());
         if !self.random.one_in(4) {
-            let changes = std::mem::take(&mut self.unwritten);
-            self.shadow.follow(&self.state, &changes);
+            for changes in self.unwritten.drain(..) {
+                self.shadow.follow(&self.state, &changes);
+            }
             let complete = self.shadow == Shadow::of(&self.state);
             ensure!(complete, "changes: a changed row was not recorded");
         }

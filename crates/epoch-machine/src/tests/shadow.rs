@@ -15,7 +15,7 @@ impl Shadow {
     }
 
     pub(super) fn follow(&mut self, state: &State, changes: &Changes) {
-        for change in state.changed_rows(changes) {
+        for change in changes.rows() {
             match change {
                 RowChange::Put(row) => self.0.insert(
                     AnyRow::decode(&row, state.format()).unwrap().key_bytes(),

@@ -80,12 +80,11 @@ impl StateCache {
             base: chain_base,
             index: meta.index,
         };
-        self.write(state, changes, &head, chain, begins, pace)
+        self.write(changes, &head, chain, begins, pace)
     }
 
     fn write(
         &mut self,
-        state: &State,
         changes: &Changes,
         head: &HeadBytes,
         chain: Chain,
@@ -97,7 +96,6 @@ impl StateCache {
         let replaced = begins && (self.inherited || self.is_bloated(&old_chunks));
         let old = self.table.take();
         let has_leftovers = std::mem::replace(&mut self.has_leftovers, false);
-        let state = state.clone();
         let changes = changes.clone();
         let head = head.clone();
         let folder = self.folder.clone();
@@ -118,7 +116,7 @@ impl StateCache {
                     table.remove_others(&old_chunks, steps)?;
                 }
                 let after = if begins { next..next } else { old_chunks };
-                let written = table.write(&state, &changes, &head, after, steps)?;
+                let written = table.write(&changes, &head, after, steps)?;
                 if begins && !is_new {
                     table.remove_others(&written.chunks, steps)?;
                 }

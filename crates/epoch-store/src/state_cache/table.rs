@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use epoch_machine::{Changes, Format, State};
+use epoch_machine::{Changes, Format};
 use sled::{Batch, IVec};
 
 use super::changed::ChangedRows;
@@ -116,7 +116,6 @@ impl SledTable {
     /// this returns. If it is interrupted, the previous head stays valid.
     pub(super) fn write(
         &self,
-        state: &State,
         changes: &Changes,
         head: &HeadBytes,
         chunks: Range<u64>,
@@ -130,7 +129,7 @@ impl SledTable {
             written: ChunksWritten { chunks, bytes: 0 },
         };
         let mut packer = Packer::default();
-        for change in state.changed_rows(changes) {
+        for change in changes.rows() {
             if let Some(chunk) = packer.add(&change)? {
                 writer.put(chunk)?;
             }
