@@ -18,8 +18,8 @@
 //! - A finished save survives a power failure. One during a save may cost the whole state cache,
 //!   because sled reuses space that it has not synced yet.
 //! - Saves on top of a damaged file may be lost: sled can mistake damage for the end of the file,
-//!   and meet the old tail at a later start. An older saved state is then loaded, or none. This
-//!   ends with the next chain, because a process's first chain gets a new table.
+//!   and meet the old tail later. An older saved state is then loaded, or none. This ends with the
+//!   next chain, because each chain gets a new table.
 //!
 //! # Chains
 //!
@@ -28,8 +28,12 @@
 //!
 //! One sled key for each row would need no base, but costs too much. For 1M held scopes (150 MB of
 //! rows) it took 660 MiB to 3 GiB of memory, 640 to 750 MB of disk, 10 s to write and 4 s to load;
-//! a snapshot loads in 0.7 s. Chunks under rising keys take 15 to 35 MiB of memory, about twice
-//! their size on disk, and 0.5 s for 100 MB.
+//! a snapshot loads in 0.7 s. Chunks under rising keys take about twice their size on disk, and 0.5 s
+//! for 100 MB.
+//!
+//! The table is open only during a call, because an open one holds far more memory than its cache size:
+//! each of sled's 256 cache shards evicts only after 64 accesses, and never its last leaf. To open it
+//! again, sled replays only what the last save wrote.
 //!
 //! # Table
 //!
@@ -41,8 +45,7 @@
 //! | 1, number (8, big-endian) | a chunk of changed rows |
 //!
 //! A chunk has about 2 KiB, or one item of at most 6 KiB. A sled leaf holds up to 16 values, and from
-//! 128 KiB on it would go into a blob file, which sled never syncs. Each of sled's 256 cache shards
-//! also keeps a leaf or two in memory, whatever the cache size.
+//! 128 KiB on it would go into a blob file, which sled never syncs.
 //!
 //! A chunk is a sequence of items, each after its length (2, little-endian). An item is the byte 0
 //! and a stored row, or the key of a removed row, which never begins with 0.
@@ -65,8 +68,7 @@
 //! | 8 | how many chunks there are |
 //!
 //! The head is written in one batch with the last chunks of a save. Chunks that it does not count are
-//! leftovers of an interrupted save, and the next save removes them. Chunk numbers rise across chains,
-//! so no chunk is mistaken for one of another chain.
+//! leftovers: of an interrupted save, or of an earlier version's previous chain. Nothing reads them.
 
 mod bounds;
 mod chain;
@@ -97,12 +99,8 @@ pub use self::load::Loaded;
 pub use self::save::Saved;
 
 use self::chain::StoredChain;
-use self::contained::contained;
 use self::folder::Marker;
-use self::table::SledTable;
 
-/// A file of up to this many bytes is never rebuilt for its size.
-const REBUILD_BYTES_MIN: u64 = 256 << 20;
 /// How long sled may take for a step, plus ...
 const STEP_TIME: Duration = Duration::from_secs(30);
 /// ... one second for this many bytes of its file, which opening reads at a slow disk's pace.
@@ -111,16 +109,7 @@ const STEP_BYTES_PER_S: u64 = 4 << 20;
 /// A node's state cache. Calls block.
 pub struct StateCache {
     folder: PathBuf,
-    table: Option<SledTable>,
     held: Option<StoredChain>,
-    /// The number of the next chunk.
-    next: u64,
-    /// Whether there may be chunks that the head does not count.
-    has_leftovers: bool,
-    /// Whether an earlier process made the table.
-    inherited: bool,
-    /// [`REBUILD_BYTES_MIN`], which tests lower.
-    rebuild_bytes_min: u64,
     /// Whether sled has hung or panicked: it is not called again.
     off: bool,
 }
@@ -140,12 +129,7 @@ impl StateCache {
     pub(crate) fn off() -> Self {
         Self {
             folder: PathBuf::new(),
-            table: None,
             held: None,
-            next: 0,
-            has_leftovers: false,
-            inherited: false,
-            rebuild_bytes_min: REBUILD_BYTES_MIN,
             off: true,
         }
     }
@@ -156,7 +140,7 @@ impl StateCache {
             target: "epoch_store::checkpoint",
             checkpoint = %self.folder.display(),
             error = error_chain(&why),
-            "the checkpoint is unusable; starting without it"
+            "the checkpoint is unusable; continuing without it"
         );
         // A panic affects only this table. A hung or dead sled thread affects all of them.
         if let Unusable::Gone(OffReason::Stalled(_) | OffReason::ThreadDied | OffReason::Earlier) =
@@ -173,14 +157,6 @@ impl StateCache {
         self.held = None;
         let marker = Marker::beside(&self.folder);
         marker.set()?;
-        if let Some(table) = self.table.take() {
-            // Dropping it runs sled's code too. However that ends, the table is gone.
-            let let_go = move |_: &_| {
-                drop(table);
-                Ok(())
-            };
-            drop(contained(self.step_time_max(), &mut || (), let_go));
-        }
         folder::clear(&self.folder)?;
         marker.remove()
     }

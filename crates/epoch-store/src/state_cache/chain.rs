@@ -39,7 +39,7 @@ pub struct Chain {
 }
 
 /// A chain and its chunks.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredChain {
     pub(super) chain: Chain,
     pub(super) chunks: Range<u64>,

@@ -57,7 +57,7 @@ pub enum OffReason {
     Earlier,
 }
 
-/// Why an existing state cache is unusable. It is removed, and the node starts without it.
+/// Why an existing state cache is unusable. It is removed, and the node continues without it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
     /// The last process left its marker.
@@ -112,6 +112,9 @@ pub enum TableError {
     /// Its head is damaged.
     #[error("its head is damaged")]
     Head(#[from] Box<DamageKind>),
+    /// It has another head than this process wrote or found.
+    #[error("it has lost a save, or was replaced")]
+    OtherHead,
     /// The head names chunks beyond all numbers.
     #[error("its head names impossible chunk numbers")]
     ChunkNumbers,

@@ -45,7 +45,7 @@ pub(super) fn has_blobs(folder: &Path) -> Result<bool, TableError> {
     }
 }
 
-/// Makes what sled creates once durable: its settings, and all names.
+/// Makes sled's settings durable, and the names of all its files.
 pub(super) fn sync_names(folder: &Path) -> Result<(), TableError> {
     let conf = folder.join(CONF);
     for path in [conf.as_path(), folder] {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use epoch_machine::{LoadError, State, StateHeader};
 
 use super::bounds::HEAD_BYTES_MAX;
-use super::chain::Base;
+use super::chain::{Base, Chain, StoredChain};
 use super::error::TableError;
 use crate::snapshot::header::{begin, put_meta, read_array, read_begin, read_meta};
 use crate::snapshot::{DamageKind, SnapshotMeta};
@@ -51,6 +51,14 @@ impl HeadBytes {
 }
 
 impl StateCacheHead {
+    pub(super) fn stored_chain(&self) -> StoredChain {
+        let (base, index) = (self.base, self.meta.index);
+        StoredChain {
+            chain: Chain { base, index },
+            chunks: self.chunks.clone(),
+        }
+    }
+
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, TableError> {
         let damaged = |kind: DamageKind| TableError::Head(Box::new(kind));
         let chunks_at = bytes.len().saturating_sub(CHUNKS_BYTES);

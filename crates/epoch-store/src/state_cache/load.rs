@@ -3,12 +3,10 @@
 //! Invariant: a state is returned only if it has the hash that the head names. sled may lose chunks
 //! without an error, and a node that started from such a state would diverge from its peers.
 
-use std::ops::Range;
-
 use epoch_machine::State;
 
 use super::StateCache;
-use super::chain::{Base, Chain, StoredChain};
+use super::chain::{Base, StoredChain};
 use super::contained::{SledFailure, contained};
 use super::error::{StateCacheError, TableError, Unusable};
 use super::folder::Marker;
@@ -33,40 +31,38 @@ impl StateCache {
         fs: &dyn FileSystem,
         base: Option<&SnapshotFile>,
     ) -> Result<Loaded, StateCacheError> {
-        let Some(StoredChain { chain, chunks }) = self.held.clone() else {
+        let Some(held) = self.held.clone() else {
             return Ok(Ok(None));
         };
-        match self.load_chain(fs, base, chain, chunks) {
+        match self.load_chain(fs, base, held) {
             Ok(loaded) => Ok(Ok(Some(loaded))),
             Err(failure) => self.give_up(failure.into()).map(Err),
         }
     }
 
     fn load_chain(
-        &mut self,
+        &self,
         fs: &dyn FileSystem,
         base: Option<&SnapshotFile>,
-        chain: Chain,
-        chunks: Range<u64>,
+        held: StoredChain,
     ) -> Result<(State, SnapshotMeta), SledFailure> {
-        let base = match (chain.base, base) {
+        let base = match (held.chain.base, base) {
             (None, _) => None,
             (Some(named), Some(file)) if named == Base::from(&file.meta) => Some(file),
             (Some(named), _) => return Err(SledFailure::Failed(TableError::NoBase(named))),
         };
-        let table = self.table.take().ok_or(TableError::NoHead);
-        let table = table.map_err(SledFailure::Failed)?;
+        let folder = self.folder.clone();
         let marker = Marker::beside(&self.folder);
         marker.set().map_err(in_folder)?;
         let read = contained(self.step_time_max(), &mut || (), move |steps| {
-            let head = table.guarded(SledTable::head)?;
-            let format = head.state.format;
-            let changed = table.guarded(|table| table.changed(chunks, format, steps))?;
-            Ok((table, head, changed))
+            SledTable::with(&folder, |table| {
+                let head = table.head_of(&held)?;
+                let changed = table.changed(held.chunks, head.state.format, steps)?;
+                Ok((head, changed))
+            })
         });
         marker.remove().map_err(in_folder)?;
-        let (table, head, changed) = read?;
-        self.table = Some(table);
+        let (head, changed) = read?;
         let meta = head.meta.clone();
         let rows = base.map(|file| open_rows(fs, file)).transpose();
         let state = rows

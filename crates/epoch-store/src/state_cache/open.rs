@@ -7,7 +7,7 @@ use std::path::Path;
 
 use epoch_machine::{State, Unreadable};
 
-use super::chain::{Chain, StoredChain};
+use super::chain::Chain;
 use super::contained::{SledFailure, contained};
 use super::error::{StateCacheError, TableError, Unusable};
 use super::folder::{self, Marker};
@@ -16,7 +16,7 @@ use super::table::SledTable;
 use super::{StateCache, step_time_max};
 
 impl StateCache {
-    /// Opens the state cache in `folder`, which is created if missing, and reads which chain it
+    /// Finds the state cache in `folder`, which is created if missing, and reads which chain it
     /// holds. An unusable one, or one of another group than `fresh`, is logged and removed.
     ///
     /// # Errors
@@ -42,12 +42,9 @@ impl StateCache {
         }
         folder::remove_unfinished(folder)?;
         marker.set()?;
-        let found = match open_table(folder, fresh) {
-            Ok((table, head, has_leftovers)) => {
-                cache.table = Some(table);
-                cache.has_leftovers = has_leftovers;
-                cache.inherited = true;
-                cache.hold(&head);
+        let found = match read_head(folder, fresh) {
+            Ok(head) => {
+                cache.held = Some(head.stored_chain());
                 marker.remove()?;
                 Ok(cache.chain())
             }
@@ -67,36 +64,19 @@ impl StateCache {
         };
         Ok((cache, found))
     }
-
-    fn hold(&mut self, head: &StateCacheHead) {
-        self.next = head.chunks.end;
-        self.held = Some(StoredChain {
-            chain: Chain {
-                base: head.base,
-                index: head.meta.index,
-            },
-            chunks: head.chunks.clone(),
-        });
-    }
 }
 
-/// The table, its head, and whether there are chunks besides those that the head counts.
-fn open_table(
-    folder: &Path,
-    fresh: &State,
-) -> Result<(SledTable, StateCacheHead, bool), SledFailure> {
+fn read_head(folder: &Path, fresh: &State) -> Result<StateCacheHead, SledFailure> {
     if folder::has_blobs(folder).map_err(SledFailure::Failed)? {
         return Err(SledFailure::Failed(TableError::Blobs));
     }
     let path = folder.to_path_buf();
     let fresh = fresh.clone();
     contained(step_time_max(folder), &mut || (), move |_| {
-        let table = SledTable::open(&path)?;
-        let head = table.guarded(SledTable::head)?;
+        let head = SledTable::with(&path, SledTable::head)?;
         if !head.state.empty.is_of_same_group(&fresh) {
             return Err(TableError::Foreign);
         }
-        let has_leftovers = table.guarded(|table| table.has_others(&head.chunks))?;
-        Ok((table, head, has_leftovers))
+        Ok(head)
     })
 }

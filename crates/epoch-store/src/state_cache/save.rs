@@ -3,22 +3,18 @@
 //! Invariant: a chain has every change since its base. So a save must start where the last one ended,
 //! or at a snapshot. Any other save ends the chain: with a gap, it could never yield the saved state.
 
-use std::ops::Range;
+use std::path::Path;
 
 use epoch_machine::{Changes, State};
 
 use super::StateCache;
-use super::bounds::CHUNK_BYTES;
 use super::chain::{Base, Chain, StoredChain};
-use super::contained::{SledFailure, contained};
-use super::error::{OffReason, StateCacheError, TableError};
+use super::contained::{SledFailure, Steps, contained};
+use super::error::{OffReason, StateCacheError, TableError, Unusable};
 use super::folder::{self, Marker};
 use super::head::HeadBytes;
-use super::table::SledTable;
+use super::table::{ChunksWritten, SledTable};
 use crate::snapshot::SnapshotMeta;
-
-/// A new chain gets a new table if a large file is this many times as large as its content.
-const REBUILD_FACTOR: u64 = 8;
 
 /// What a save did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +29,8 @@ pub enum Saved {
         /// Bytes of the chunks written.
         bytes: u64,
     },
-    /// The changes continue neither the chain nor a snapshot. There is no state cache until the next
-    /// snapshot.
+    /// The changes continue neither the chain nor a snapshot, or the chain is damaged. There is no state
+    /// cache until the next snapshot.
     Nothing,
 }
 
@@ -45,7 +41,7 @@ impl StateCache {
     /// If `changes` start at `base`, they begin a chain. If they start at the last save, they continue
     /// its chain. Otherwise there is no state cache until the next snapshot.
     ///
-    /// `pace` is called between batches of 768 KiB: a caller that sleeps there leaves processor
+    /// `pace` is called between batches of 256 KiB: a caller that sleeps there leaves processor
     /// and disk to the log.
     ///
     /// # Errors
@@ -91,47 +87,21 @@ impl StateCache {
         begins: bool,
         pace: &mut dyn FnMut(),
     ) -> Result<Saved, StateCacheError> {
-        let next = self.next;
-        let old_chunks = self.held.take().map_or(next..next, |held| held.chunks);
-        let replaced = begins && (self.inherited || self.is_bloated(&old_chunks));
-        let old = self.table.take();
-        let has_leftovers = std::mem::replace(&mut self.has_leftovers, false);
+        let continued = self.held.take().filter(|_| !begins);
         let changes = changes.clone();
         let head = head.clone();
         let folder = self.folder.clone();
-        let written = contained(self.step_time_max(), pace, move |steps| {
-            let old = old.filter(|_| !replaced);
-            let is_new = old.is_none();
-            let marker = Marker::beside(&folder);
-            let table = match old {
-                Some(table) => table,
-                None => {
-                    marker.set().map_err(Box::new)?;
-                    folder::clear(&folder).map_err(Box::new)?;
-                    SledTable::open(&folder)?
-                }
-            };
-            let written = table.guarded(|table| {
-                if has_leftovers && !is_new {
-                    table.remove_others(&old_chunks, steps)?;
-                }
-                let after = if begins { next..next } else { old_chunks };
-                let written = table.write(&changes, &head, after, steps)?;
-                if begins && !is_new {
-                    table.remove_others(&written.chunks, steps)?;
-                }
-                Ok::<_, TableError>(written)
-            })?;
-            if is_new {
-                folder::sync_names(&folder)?;
-                marker.remove().map_err(Box::new)?;
-            }
-            Ok((table, written))
+        let attempt = contained(self.step_time_max(), pace, move |steps| match continued {
+            Some(held) => append(&folder, held, &changes, &head, steps),
+            None => begin(&folder, &changes, &head, steps).map(Attempt::Written),
         });
-        let (table, written) = written.map_err(|failure| self.stop(failure))?;
-        self.table = Some(table);
-        self.inherited &= !begins;
-        self.next = written.chunks.end;
+        let written = match attempt.map_err(|failure| self.stop(failure))? {
+            Attempt::Written(written) => written,
+            Attempt::Damaged(error) => {
+                self.give_up(Unusable::Table(error))?;
+                return Ok(Saved::Nothing);
+            }
+        };
         self.held = Some(StoredChain {
             chain,
             chunks: written.chunks,
@@ -157,10 +127,50 @@ impl StateCache {
             Err(error) => error,
         }
     }
+}
 
-    fn is_bloated(&self, chunks: &Range<u64>) -> bool {
-        let bytes = folder::db_bytes(&self.folder);
-        let held = (chunks.end - chunks.start).saturating_mul(CHUNK_BYTES as u64);
-        bytes > self.rebuild_bytes_min && bytes / REBUILD_FACTOR > held
+enum Attempt {
+    Written(ChunksWritten),
+    /// The table no longer holds the chain. Nothing was written.
+    Damaged(TableError),
+}
+
+/// Writes the first save of a chain into a new table. That costs less than removing the old chunks,
+/// each of which sled would read first.
+fn begin(
+    folder: &Path,
+    changes: &Changes,
+    head: &HeadBytes,
+    steps: &Steps,
+) -> Result<ChunksWritten, TableError> {
+    let marker = Marker::beside(folder);
+    marker.set().map_err(Box::new)?;
+    folder::clear(folder).map_err(Box::new)?;
+    let written = SledTable::with(folder, |table| table.write(changes, head, 0..0, steps))?;
+    folder::sync_names(folder)?;
+    marker.remove().map_err(Box::new)?;
+    Ok(written)
+}
+
+/// It sets no marker, so that a crash during a save keeps the earlier saves. If opening the table kills
+/// the process, it also kills the next start, which does set one.
+fn append(
+    folder: &Path,
+    held: StoredChain,
+    changes: &Changes,
+    head: &HeadBytes,
+    steps: &Steps,
+) -> Result<Attempt, TableError> {
+    let mut is_intact = false;
+    let written = SledTable::with(folder, |table| {
+        table.head_of(&held)?;
+        is_intact = true;
+        // In opening, sled has replaced its snapshot of pages.
+        folder::sync_names(folder)?;
+        table.write(changes, head, held.chunks, steps)
+    });
+    match written {
+        Err(error) if !is_intact => Ok(Attempt::Damaged(error)),
+        written => written.map(Attempt::Written),
     }
 }

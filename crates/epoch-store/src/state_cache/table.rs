@@ -1,15 +1,16 @@
 //! The state cache's table in sled. Everything here is called in a contained thread.
 
 use std::fs::File;
+use std::mem::ManuallyDrop;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
 use epoch_machine::{Changes, Format};
-use sled::{Batch, IVec};
+use sled::Batch;
 
+use super::chain::StoredChain;
 use super::changed::ChangedRows;
 use super::chunk::Packer;
 use super::contained::Steps;
@@ -21,7 +22,7 @@ use super::head::{HeadBytes, StateCacheHead};
 const HEAD_KEY: [u8; 1] = [0];
 /// What sled keeps in memory of the table, in bytes. Its default is 1 GiB.
 const CACHE_BYTES: u64 = 4 << 20;
-/// Chunks written or removed in one batch, which is atomic.
+/// Chunks written in one batch, which is atomic.
 pub(super) const BATCH_CHUNKS: usize = 128;
 /// Chunks read between two steps.
 const READ_CHUNKS: usize = 128;
@@ -34,17 +35,29 @@ const LOCK_LOOKS: u32 = 1_000;
 /// How sled's message begins when a folder is open elsewhere.
 const LOCK_MESSAGE: &str = "could not acquire lock";
 
-/// An open table. Clones are the same one.
-#[derive(Clone)]
+/// An open table.
 pub(super) struct SledTable {
     db: sled::Db,
     folder: PathBuf,
 }
 
 impl SledTable {
-    /// Opens the table in `folder`, or makes an empty one. It waits for the lock, because sled's
-    /// threads release it some time after a table is dropped.
-    pub(super) fn open(folder: &Path) -> Result<Self, TableError> {
+    /// Opens the table in `folder` or makes an empty one, runs `work`, and closes it.
+    pub(super) fn with<T>(
+        folder: &Path,
+        work: impl FnOnce(&Self) -> Result<T, TableError>,
+    ) -> Result<T, TableError> {
+        // A panic must not drop sled's handles: they would write, and a second panic would end the
+        // process.
+        let table = ManuallyDrop::new(Self::open(folder)?);
+        let result = work(&table);
+        drop(ManuallyDrop::into_inner(table));
+        free_garbage();
+        result
+    }
+
+    /// It waits for the lock, because sled's threads release it some time after a table is dropped.
+    fn open(folder: &Path) -> Result<Self, TableError> {
         let mut looks = 0..LOCK_LOOKS;
         let db = loop {
             let config = sled::Config::new()
@@ -65,24 +78,16 @@ impl SledTable {
         })
     }
 
-    /// Runs `work` so that a panic in it does not drop sled's handles: they would write, and a
-    /// second panic would end the process.
-    pub(super) fn guarded<T>(&self, work: impl FnOnce(&Self) -> T) -> T {
-        let handles = self.clone();
-        catch_unwind(AssertUnwindSafe(|| work(self))).unwrap_or_else(|panic| {
-            std::mem::forget(handles);
-            resume_unwind(panic)
-        })
-    }
-
     pub(super) fn head(&self) -> Result<StateCacheHead, TableError> {
         let head = self.db.get(HEAD_KEY)?;
         StateCacheHead::decode(&head.ok_or(TableError::NoHead)?)
     }
 
-    /// Whether there are other chunks, left by an interrupted save.
-    pub(super) fn has_others(&self, chunks: &Range<u64>) -> Result<bool, TableError> {
-        Ok(self.others(chunks).next().transpose()?.is_some())
+    /// The head, which must be that of `held`.
+    pub(super) fn head_of(&self, held: &StoredChain) -> Result<StateCacheHead, TableError> {
+        let head = self.head()?;
+        let is_same = head.stored_chain() == *held;
+        is_same.then_some(head).ok_or(TableError::OtherHead)
     }
 
     /// Reads chunks, of a state of `format`.
@@ -140,38 +145,10 @@ impl SledTable {
         writer.finish(head)
     }
 
-    /// Removes all chunks but these, durably.
-    pub(super) fn remove_others(
-        &self,
-        chunks: &Range<u64>,
-        steps: &Steps,
-    ) -> Result<(), TableError> {
-        loop {
-            let mut batch = Batch::default();
-            let mut removed = 0;
-            for other in self.others(chunks).take(BATCH_CHUNKS) {
-                batch.remove(other?.0);
-                removed += 1;
-            }
-            self.db.apply_batch(batch)?;
-            free_garbage();
-            if removed < BATCH_CHUNKS {
-                return self.sync();
-            }
-            steps.step()?;
-        }
-    }
-
     /// A chunk that no head counts.
     #[cfg(test)]
     pub(super) fn put_chunk(&self, number: u64, chunk: &[u8]) {
         self.db.insert(chunk_key(number), chunk).unwrap();
-    }
-
-    fn others(&self, chunks: &Range<u64>) -> impl Iterator<Item = sled::Result<(IVec, IVec)>> {
-        let before = self.db.range(chunk_key(0)..chunk_key(chunks.start));
-        let behind = self.db.range(chunk_key(chunks.end)..);
-        before.chain(behind)
     }
 
     /// Makes everything written durable. sled's own flush only hands it to the device, without

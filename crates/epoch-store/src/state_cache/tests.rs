@@ -20,6 +20,7 @@ use uuid::Uuid;
 
 use super::bounds::HEAD_BYTES_MAX;
 use super::contained::SledFailure;
+use super::table::SledTable;
 use super::*;
 use crate::RealFs;
 use crate::snapshot::{SnapshotMeta, Snapshots};
@@ -229,43 +230,32 @@ fn a_chain_from_a_snapshot_on_is_loaded_with_it_and_only_changes_are_written() {
 }
 
 #[test]
-fn the_next_snapshot_begins_another_chain_and_the_old_one_is_removed() {
+fn the_next_snapshot_begins_another_chain() {
     let (mut running, mut cache) = Running::begun(14);
     for _ in 0..3 {
         // A last delta of the old chain, as before every snapshot.
         let old = running.base();
         assert!(is_appended(running.save(&mut cache, 50)));
         assert_eq!(cache.chain().unwrap().base, old);
-        let before = cache.held.clone().unwrap().chunks;
         running.snapshot();
         assert!(is_begun(running.save(&mut cache, 2)));
         let chain = cache.chain().unwrap();
         assert_eq!(chain.base, running.base());
         assert_ne!(chain.base, old);
-        let held = cache.held.clone().unwrap();
-        assert_eq!(held.chunks.start, before.end, "numbers keep rising");
-        let table = cache.table.clone().unwrap();
-        assert!(!table.has_others(&held.chunks).unwrap());
     }
     running.restart(cache);
 }
 
 #[test]
-fn the_first_chain_of_a_process_gets_a_new_table() {
+fn a_new_chain_gets_a_new_table() {
     let (mut running, mut cache) = Running::begun(25);
     for _ in 0..20 {
         running.save(&mut cache, 20);
     }
-    drop(cache);
     let grown = folder::db_bytes(&running.folder());
-    let mut cache = running.assert_loads();
-    assert!(is_appended(running.save(&mut cache, 1)));
-    assert!(folder::db_bytes(&running.folder()) >= grown);
-    let next = cache.next;
     running.snapshot();
     assert!(is_begun(running.save(&mut cache, 1)));
     assert!(folder::db_bytes(&running.folder()) < grown);
-    assert_eq!(cache.held.clone().unwrap().chunks.start, next);
     running.restart(cache);
 }
 
@@ -299,7 +289,6 @@ fn a_save_of_many_changes_is_loaded_too() {
     assert!(chunks > 2 * table::BATCH_CHUNKS, "{chunks}");
     assert_eq!(steps, (chunks - 1) / table::BATCH_CHUNKS);
     let mut cache = running.restart(cache);
-    // They are as many to remove.
     running.snapshot();
     assert!(is_begun(running.save(&mut cache, 1)));
     running.restart(cache);
@@ -330,22 +319,15 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
     running.snapshot();
     assert!(is_begun(running.save(&mut cache, 1)));
     let held = cache.held.clone().unwrap();
-    let table = cache.table.take().unwrap();
-    drop(cache);
-    // As before an old chain was removed, and after the first batches of a save.
-    table.put_chunk(held.chunks.start - 1, b"old");
-    table.put_chunk(held.chunks.end, b"cut off");
-    table.put_chunk(held.chunks.end + 1, b"cut off");
-    drop(table);
-    let mut cache = running.assert_loads();
-    assert!(cache.has_leftovers);
+    // As after the first batches of a save.
+    let cut_off = SledTable::with(&running.folder(), |table| {
+        (held.chunks.end..held.chunks.end + 3).for_each(|at| table.put_chunk(at, b"cut off"));
+        Ok(())
+    });
+    cut_off.unwrap();
+    let mut cache = running.restart(cache);
     assert!(is_appended(running.save(&mut cache, 1)));
-    let held = cache.held.clone().unwrap();
-    let table = cache.table.clone().unwrap();
-    assert!(!table.has_others(&held.chunks).unwrap());
-    drop(table);
-    drop(cache);
-    running.assert_loads();
+    running.restart(cache);
 }
 
 #[test]
@@ -386,9 +368,11 @@ fn a_table_without_a_head_is_removed() {
     // One that sled takes for empty, and one that has lost only its head.
     for chunks in 0..2 {
         let folder = tempfile::tempdir().unwrap();
-        let table = SledTable::open(folder.path()).unwrap();
-        (0..chunks).for_each(|number| table.put_chunk(number, b"cut off"));
-        drop(table);
+        let made = SledTable::with(folder.path(), |table| {
+            (0..chunks).for_each(|number| table.put_chunk(number, b"cut off"));
+            Ok(())
+        });
+        made.unwrap();
         assert_matches!(unusable(folder.path()), Unusable::Table(TableError::NoHead));
         assert_eq!(entries(folder.path()), 0);
     }
@@ -464,7 +448,9 @@ fn a_marker_from_the_last_start_removes_the_state_cache_unread() {
 #[test]
 fn a_state_cache_that_is_open_is_not_removed() {
     let (running, cache) = Running::begun(9);
-    let refused = StateCache::open(&running.folder(), &fresh_state()).unwrap_err();
+    let folder = running.folder();
+    let second = SledTable::with(&folder, |_| Ok(StateCache::open(&folder, &fresh_state())));
+    let refused = second.unwrap().unwrap_err();
     assert_matches!(refused, StateCacheError::InUse(_));
     running.restart(cache);
 }
@@ -501,24 +487,30 @@ fn a_table_that_was_given_up_is_not_called_again_nor_opened_by_the_next_process(
 }
 
 #[test]
-fn a_new_chain_gets_a_new_table_when_the_file_has_grown_far_beyond_what_is_in_it() {
+fn a_table_that_has_lost_a_save_is_removed_by_the_next_one() {
     let (mut running, mut cache) = Running::begun(12);
-    for _ in 0..40 {
-        running.save(&mut cache, 10);
-    }
-    let grown = folder::db_bytes(&running.folder());
-    cache.rebuild_bytes_min = grown - 1;
-    // As if there were nothing in it.
-    let held = cache.held.as_mut().unwrap();
-    held.chunks.start = held.chunks.end;
-    let next = cache.next;
+    let earlier = running.root.path().join("earlier");
+    copy_folder(&running.folder(), &earlier);
+    assert!(is_appended(running.save(&mut cache, 5)));
+    fs::remove_dir_all(running.folder()).unwrap();
+    fs::rename(&earlier, running.folder()).unwrap();
+    assert_eq!(running.save(&mut cache, 5), Saved::Nothing);
+    assert_eq!((cache.chain(), entries(&running.folder())), (None, 0));
     running.snapshot();
-    assert!(is_begun(running.save(&mut cache, 1)));
-    assert!(folder::db_bytes(&running.folder()) < grown);
-    assert_eq!(cache.held.clone().unwrap().chunks.start, next);
-    let mut cache = running.restart(cache);
-    assert!(is_appended(running.save(&mut cache, 1)));
+    assert!(is_begun(running.save(&mut cache, 5)));
     running.restart(cache);
+}
+
+#[test]
+fn the_table_is_closed_between_calls() {
+    let (mut running, mut cache) = Running::begun(28);
+    for _ in 0..2 {
+        // An open table would be locked.
+        let mut other = running.assert_loads();
+        assert!(running.load_from(&mut cache).unwrap().is_some());
+        assert!(running.load_from(&mut other).unwrap().is_some());
+        assert!(is_appended(running.save(&mut cache, 5)));
+    }
 }
 
 #[test]
