@@ -15,3 +15,14 @@ pub(crate) fn before_termination(cleanup: impl FnOnce() + Send + 'static) -> Cli
     });
     Ok(())
 }
+
+/// Runs `work`, which cleans up when it is dropped. A terminating signal drops it and ends the process.
+#[expect(clippy::exit, reason = "stands in for the signal's own action")]
+pub(crate) async fn dropped_at_termination<T>(work: impl Future<Output = T>) -> CliResult<T> {
+    let mut signals = CaughtSignals::terminating()?;
+    let number = tokio::select! {
+        result = work => return Ok(result),
+        number = signals.next_number() => number,
+    };
+    std::process::exit(128 + number)
+}

@@ -3,9 +3,11 @@
 mod certificate;
 mod files;
 mod intents;
+mod many;
 mod probe;
 mod prune;
 mod readers;
+mod recursive;
 mod s3;
 mod sample;
 mod site;

@@ -4,20 +4,25 @@
 //! pointer that the decision was made on. Without the condition, a write that was decided before a
 //! takeover could land after it, and lower the fence.
 
-use std::time::UNIX_EPOCH;
+use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use epoch_core::{Certificate, Scope};
 use futures::{StreamExt as _, stream};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
 use super::pointer::{
-    DATA, DataName, Key, LISTING_BYTES_MAX, Listing, NOTICE, POINTER, REPLACED, StoredObject,
+    DATA, DataName, Key, LISTING_BYTES_MAX, Listing, NOTICE, Objects, POINTER, REPLACED,
+    StoredObject,
 };
+use super::progress::Progress;
 use super::retention;
 use super::store::{Store, Versioned};
+use super::sweep;
 use crate::document::{
     Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Retention, Transition, backoff, stored_name,
 };
@@ -28,8 +33,15 @@ const WRITES_KEPT: usize = 256;
 const ATTEMPTS_MAX: u64 = 500;
 /// Attempts that fail although nobody else has written.
 const FAILURES_MAX: u32 = 5;
-/// How many objects are marked or removed at once.
+/// How many objects are transferred, marked or removed at once.
 pub(super) const PARALLEL_REQUESTS: usize = 16;
+/// Within this time, a further attempt keeps the earlier ones' markers. A write that marked thousands
+/// of contents between each read and its swap would lose every race. Readers' grace ends that much earlier.
+const MARKERS_FRESH: Duration = Duration::from_secs(60);
+/// Room in a pointer for intents and the fence, so that a barrier or a delete always fits.
+const RESERVE_BYTES: u64 = 1 << 20;
+/// More than an object takes in a pointer, apart from its key.
+const ENTRY_BYTES_MAX: usize = 320;
 
 /// A scope's pointer as it was read. It has no listing before the scope's first certificate.
 #[derive(Debug)]
@@ -98,6 +110,76 @@ impl ReadPointer {
         self.stored.as_ref().map(|stored| &stored.bytes)
     }
 
+    /// Refuses a write for which the pointer has no room, before it uploads anything.
+    pub(super) fn check_room(
+        &self,
+        state: &FenceDocument,
+        certificate: &Certificate,
+        sizes: &[(&Key, u64)],
+    ) -> ObjectResult<()> {
+        // JSON can double a key's length.
+        let added = sizes
+            .iter()
+            .map(|(key, _)| 2 * key.as_str().len() + ENTRY_BYTES_MAX);
+        let most = self.bytes().map_or(0, Bytes::len) + added.sum::<usize>();
+        if most as u64 + 2 * RESERVE_BYTES <= LISTING_BYTES_MAX {
+            return Ok(());
+        }
+        let data = DataName::new(certificate);
+        let objects = Objects::from_iter(sizes.iter().map(|&(key, size)| {
+            let object = StoredObject {
+                data,
+                size,
+                sha256: [0; 32],
+                revision: 0,
+            };
+            (key.clone(), object)
+        }));
+        let edit = Edit::Put(&objects, &Progress::default());
+        self.next_pointer(state, Some((Uuid::new_v4(), &edit)))
+            .map(drop)
+    }
+
+    /// The pointer's bytes, and the contents that it stops naming. Only a write has an id and an edit.
+    fn next_pointer(
+        &self,
+        state: &FenceDocument,
+        write: Option<(Uuid, &Edit<'_>)>,
+    ) -> ObjectResult<(Bytes, Vec<DataName>)> {
+        let (id, edit) = write.unzip();
+        let kept = self
+            .listing
+            .clone()
+            .map(|listing| (listing.write_ids(), listing.objects));
+        let (mut writes, mut objects) = kept.unwrap_or_default();
+        // A first barrier gets an id too: after a prune, its pointer must not come back.
+        writes.extend(id.or_else(|| self.listing.is_none().then(Uuid::new_v4)));
+        writes.drain(..writes.len().saturating_sub(WRITES_KEPT));
+        let revision = state.revision;
+        let replaced: Vec<StoredObject> = match edit {
+            Some(Edit::Put(uploaded, _)) => {
+                Vec::from_iter(uploaded.iter().filter_map(|(key, object)| {
+                    objects.insert(
+                        key.clone(),
+                        StoredObject {
+                            revision,
+                            ..*object
+                        },
+                    )
+                }))
+            }
+            Some(Edit::Delete(keys)) => keys.iter().filter_map(|key| objects.remove(key)).collect(),
+            Some(Edit::Nothing) | None => Vec::new(),
+        };
+        let bytes = Listing::new(state.clone(), writes, objects).to_bytes()?;
+        let fits = |len: usize| len as u64 + RESERVE_BYTES <= LISTING_BYTES_MAX;
+        let has_room = fits(bytes.len()) || fits(bytes.len() - state.older_intents_bytes());
+        if matches!(edit, Some(Edit::Put(..))) && !has_room {
+            return Err(ObjectError::Full);
+        }
+        Ok((bytes, replaced.iter().map(|object| object.data).collect()))
+    }
+
     pub(super) fn state(&self) -> Option<&FenceDocument> {
         self.listing.as_ref().map(|listing| &listing.state)
     }
@@ -121,10 +203,17 @@ where
 /// What an admitted write does to the objects.
 #[derive(Debug)]
 pub(super) enum Edit<'a> {
-    Put(&'a Key, StoredObject),
+    Put(&'a Objects, &'a Progress),
     Delete(&'a [Key]),
     /// For a barrier, and for a put that was not uploaded because it could not be admitted.
     Nothing,
+}
+
+/// The contents that a write has marked as replaced, and when it had first finished that.
+#[derive(Debug, Default)]
+struct Marked {
+    contents: BTreeSet<DataName>,
+    since: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -144,6 +233,7 @@ impl Commit<'_> {
         let unknown = |why: &dyn std::fmt::Display| ObjectError::Unknown(why.to_string());
         let mut failures = 0;
         let mut may_have_landed = false;
+        let mut marked = Marked::default();
         let mut retention = self.retention(&read).await?;
         for attempt in 1..=ATTEMPTS_MAX {
             // No notice counts while a request of this write may be on its way.
@@ -160,9 +250,14 @@ impl Commit<'_> {
                 retention = self.retention(&read).await?;
                 continue;
             }
-            let (bytes, replaced) =
-                self.next_pointer(&read, &next, decided.writes.then_some(id))?;
-            self.mark(replaced).await;
+            let write = decided.writes.then_some((id, &self.edit));
+            let pointer = read.next_pointer(&next, write);
+            // Unless a request of this write may be on its way.
+            if pointer.is_err() && failures == 0 {
+                self.discard_upload(&read).await;
+            }
+            let (bytes, replaced) = pointer?;
+            self.mark(replaced, &mut marked).await;
             if attempt >= NOTICE_ATTEMPT
                 && read
                     .state()
@@ -243,7 +338,7 @@ impl Commit<'_> {
             .decide(self.scope, read.state(), self.certificate)
             .next
         {
-            let bytes = self.next_pointer(&read, &next, None)?.0;
+            let bytes = read.next_pointer(&next, None)?.0;
             self.store
                 .swap(&format!("{folder}/{NOTICE}"), read.stored.as_ref(), bytes)
                 .await?;
@@ -251,65 +346,51 @@ impl Commit<'_> {
         Ok(())
     }
 
-    /// The pointer's bytes, and the contents that it stops naming. Only a write has an id.
-    fn next_pointer(
-        &self,
-        read: &ReadPointer,
-        state: &FenceDocument,
-        write: Option<Uuid>,
-    ) -> ObjectResult<(Bytes, Vec<DataName>)> {
-        let kept = read
-            .listing
-            .clone()
-            .map(|listing| (listing.write_ids(), listing.objects));
-        let (mut writes, mut objects) = kept.unwrap_or_default();
-        // A first barrier gets an id too: after a prune, its pointer must not come back.
-        writes.extend(write.or_else(|| read.listing.is_none().then(Uuid::new_v4)));
-        writes.drain(..writes.len().saturating_sub(WRITES_KEPT));
-        let edit = write.map(|_| &self.edit);
-        let revision = state.revision;
-        let replaced = match edit {
-            Some(Edit::Put(key, object)) => Vec::from_iter(objects.insert(
-                (*key).clone(),
-                StoredObject {
-                    revision,
-                    ..*object
-                },
-            )),
-            Some(Edit::Delete(keys)) => keys.iter().filter_map(|key| objects.remove(key)).collect(),
-            Some(Edit::Nothing) | None => Vec::new(),
-        };
-        let bytes = Listing::new(state.clone(), writes, objects).to_bytes()?;
-        // The reserve is for intents and the fence, so that a barrier or a delete always fits.
-        let fits = |len: usize| len as u64 + (1 << 20) <= LISTING_BYTES_MAX;
-        let has_room = fits(bytes.len()) || fits(bytes.len() - state.older_intents_bytes());
-        if matches!(edit, Some(Edit::Put(..))) && !has_room {
-            return Err(ObjectError::Full);
-        }
-        Ok((bytes, replaced.iter().map(|object| object.data).collect()))
-    }
-
     /// Before the swap, so that no sweep takes them for uploads that were abandoned long ago.
-    async fn mark(&self, replaced: Vec<DataName>) {
-        let marking =
-            stream::iter(replaced).for_each_concurrent(PARALLEL_REQUESTS, |data| async move {
+    async fn mark(&self, mut replaced: Vec<DataName>, marked: &mut Marked) {
+        if marked
+            .since
+            .is_some_and(|time| time.elapsed() >= MARKERS_FRESH)
+        {
+            *marked = Marked::default();
+        }
+        replaced.retain(|data| !marked.contents.contains(data));
+        let mut marking = stream::iter(replaced)
+            .map(|data| async move {
                 let path = data.path(self.scope, REPLACED);
-                drop(self.store.upload(&path, &mut Content::from_bytes("")).await);
-            });
-        marking.await;
+                let stored = self.store.upload(&path, &mut Content::from_bytes("")).await;
+                stored.map(|()| data)
+            })
+            .buffer_unordered(PARALLEL_REQUESTS);
+        let mut failures = 0;
+        // A store that is down must not be waited for once for each content.
+        while failures < PARALLEL_REQUESTS
+            && let Some(result) = marking.next().await
+        {
+            failures += usize::from(result.is_err());
+            marked.contents.extend(result.ok());
+            if let Edit::Put(_, progress) = self.edit {
+                progress.report(0);
+            }
+        }
+        marked.since.get_or_insert_with(Instant::now);
     }
 
-    /// Removes the upload of a write that can no longer land, unless it landed long ago.
+    /// Removes the uploads of a write that can no longer land, unless it landed long ago.
     async fn discard_upload(&self, read: &ReadPointer) {
-        let Edit::Put(key, object) = &self.edit else {
+        let Edit::Put(uploaded, _) = self.edit else {
             return;
         };
-        let named = read
-            .listing
-            .as_ref()
-            .and_then(|listing| listing.objects.get(key));
-        if named.is_none_or(|named| named.data != object.data) {
-            drop(self.store.remove(&object.data.path(self.scope, DATA)).await);
+        let mut paths = Vec::new();
+        for (key, object) in uploaded {
+            let named = read
+                .listing
+                .as_ref()
+                .and_then(|listing| listing.objects.get(key));
+            if named.is_none_or(|named| named.data != object.data) {
+                paths.push(object.data.path(self.scope, DATA));
+            }
         }
+        drop(sweep::remove(self.store, paths).await);
     }
 }

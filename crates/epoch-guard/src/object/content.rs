@@ -3,6 +3,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
@@ -11,9 +12,10 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc;
 
 use super::error::{ObjectError, ObjectResult};
+use super::progress::Progress;
 
 /// Hashing this much holds up other tasks for about a millisecond.
-const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// How many chunks a reader's thread reads ahead.
 const CHUNKS_AHEAD: usize = 4;
 
@@ -24,6 +26,7 @@ pub struct Content {
     hash: Context,
     size: u64,
     pub(super) size_hint: u64,
+    pub(super) progress: Option<Arc<Progress>>,
 }
 
 impl Content {
@@ -34,6 +37,7 @@ impl Content {
             hash: Context::new(&SHA256),
             size: 0,
             size_hint: 0,
+            progress: None,
         }
     }
 
@@ -77,6 +81,9 @@ impl Content {
     pub(super) async fn next(&mut self) -> ObjectResult<Option<Bytes>> {
         // The same thread may renew the lease.
         tokio::task::yield_now().await;
+        if self.progress.as_deref().is_some_and(Progress::is_stopped) {
+            return Err(ObjectError::Content(io::ErrorKind::Interrupted.into()));
+        }
         while self.rest.is_empty() {
             match self.chunks.try_next().await? {
                 Some(chunk) => self.rest = chunk,
@@ -86,6 +93,9 @@ impl Content {
         let chunk = self.rest.split_to(self.rest.len().min(CHUNK_BYTES));
         self.hash.update(&chunk);
         self.size += chunk.len() as u64;
+        if let Some(progress) = &self.progress {
+            progress.report(chunk.len() as u64);
+        }
         Ok(Some(chunk))
     }
 

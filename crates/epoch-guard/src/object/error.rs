@@ -1,7 +1,10 @@
 //! The guard's errors.
 
+use std::path::PathBuf;
+
 use epoch_core::{Reason, Scope};
 
+use super::batch::BATCH_OBJECTS_MAX;
 use super::pointer::{Key, LISTING_BYTES_MAX};
 use crate::document::Denied;
 
@@ -20,7 +23,7 @@ pub enum ObjectError {
     /// The guard refused. The objects are unchanged, but a higher certificate has raised the fence.
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The URL, an option or a key is not valid.
+    /// The URL, an option, a key or a file of a batch is not valid.
     #[error("{0}")]
     Invalid(String),
     /// The scope has no such object.
@@ -76,6 +79,32 @@ pub enum ObjectError {
         /// The store's URL and endpoint.
         store: String,
     },
+    /// One write has more objects than a scope has room for.
+    #[error(
+        "the write has more than {BATCH_OBJECTS_MAX} objects; nothing was written; check the folder, \
+         pack the files into archives, or use more scopes"
+    )]
+    TooManyObjects,
+    /// The scope has no object below the prefix.
+    #[error("the scope {scope:?} has no object below {prefix:?}; list its keys, and check the URL")]
+    NothingBelow {
+        /// The scope.
+        scope: Scope,
+        /// The prefix.
+        prefix: String,
+        /// The scope's revision at that moment.
+        revision: u64,
+    },
+    /// A local file or folder could not be written.
+    #[error(
+        "cannot save to {path:?}: {source}; check that path, its permissions and the free space"
+    )]
+    Target {
+        /// The file or folder.
+        path: PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
 }
 
 impl ObjectError {
@@ -85,11 +114,11 @@ impl ObjectError {
         match self {
             Self::Denied(denied) => Some(denied.reason()),
             Self::Invalid(_) => Some(Reason::InvalidArgument),
-            Self::NotFound { .. } => Some(Reason::NotFound),
+            Self::NotFound { .. } | Self::NothingBelow { .. } => Some(Reason::NotFound),
             Self::Unconditional { .. } | Self::UnconditionalDelete { .. } => {
                 Some(Reason::Unimplemented)
             }
-            Self::Full => Some(Reason::TooLarge),
+            Self::Full | Self::TooManyObjects => Some(Reason::TooLarge),
             _ => None,
         }
     }

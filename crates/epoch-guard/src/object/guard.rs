@@ -3,22 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use epoch_core::{Certificate, Intent, IntentId, PayloadDigest, Scope};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::batch::{AcceptedBatch, Batch};
 use super::bucket::Bucket;
 use super::commit::{Commit, Edit, ReadPointer, now_s, twice};
 use super::content::Content;
+use super::download::Download;
 use super::error::ObjectError;
 use super::location::Location;
-use super::pointer::{DATA, DataName, Key, Listing, POINTER, StoredObject};
+use super::pointer::{DATA, Key, Listing, Objects, POINTER, folder_prefix};
+use super::progress::Progress;
 use super::prune;
 use super::retention::{self, RETENTION_FOLDER};
+use super::save::{self, SavedFolder};
+use super::source::{Source, Sources};
 use super::sweep::{self, Swept};
+use super::upload::{Upload, data_paths};
 use crate::document::{Accepted, Action, IntentLifetime, Prune, Pruned, Retention, stored_name};
 
 /// How long a passed probe counts. The server behind an endpoint can change under a running process.
@@ -45,7 +50,7 @@ pub struct Write<'a> {
     pub scope: &'a Scope,
     /// The writer's certificate. It may expire during a long upload: only the fence decides.
     pub certificate: &'a Certificate,
-    /// Names the action, so that a second call with the same key and content changes nothing.
+    /// Names the action, so that a second call with the same keys and contents changes nothing.
     pub intent: Option<&'a IntentId>,
     /// The scope's revision that the write is based on.
     pub expected_revision: Option<u64>,
@@ -98,67 +103,43 @@ impl ObjectGuard {
         }
     }
 
-    /// Stores an object, or replaces it. A replay, or a write that is late already, uploads nothing.
+    /// Stores an object, or replaces it. A replay, or a write that is refused already, uploads nothing.
+    ///
+    /// Each write stores the scope's whole list of objects again. For many objects, use
+    /// [`put_many`](Self::put_many).
     pub async fn put(
         &self,
         write: &Write<'_>,
         key: &Key,
-        mut content: Content,
+        content: Content,
     ) -> Result<Accepted, ObjectError> {
-        let Write {
-            scope, certificate, ..
-        } = *write;
-        let store = self.location.store();
-        let read = self.read_for_write(scope).await?;
-        let mut edit = Edit::Nothing;
-        let trial = write.action("");
-        let retention = retention::read_for(store, &trial, read.state()).await?;
-        let decided = trial.decide_at(scope, read.state(), certificate, &retention, now_s());
-        // A recorded intent that is admitted has expired.
-        if !decided.writes
-            && write.intent.is_some_and(|id| {
-                read.state()
-                    .is_some_and(|state| state.recorded(id).is_some())
-            })
-        {
-            // Only the digest tells a replay from a reused id.
-            while content.next().await?.is_some() {}
-        } else {
-            if let (None, Err(denied)) = (decided.next, decided.answer) {
-                return Err(denied.into());
-            }
-            read.create_if_missing(store, certificate).await?;
-            let data = DataName::new(certificate);
-            let path = data.path(scope, DATA);
-            if let Err(error) = store.upload(&path, &mut content).await {
-                drop(store.remove(&path).await);
-                return Err(error);
-            }
-            let (size, sha256) = content.measured();
-            edit = Edit::Put(
-                key,
-                StoredObject {
-                    data,
-                    size,
-                    sha256,
-                    revision: 0,
-                },
-            );
-        }
-        let sha256 = hex::encode(content.measured().1);
-        let action = write.action(&format!("put\n{}\n{sha256}", key.as_str()));
-        let turn = usize::from(PayloadDigest::of(scope.as_str().as_bytes()).0[0]);
-        let _turn = self.turns[turn].lock().await;
-        let read = self.read_after_upload(scope, &edit).await?;
-        Commit {
-            store,
-            scope,
-            certificate,
-            action,
-            edit,
-        }
-        .run(read)
-        .await
+        let sources = Sources::from([(key.clone(), Source::Stream(Box::new(content)))]);
+        let (accepted, _) = self.store(write, sources, Progress::default()).await?;
+        Ok(accepted)
+    }
+
+    /// Stores or replaces all objects of a batch in one write, or none. Other keys stay. A replay reads
+    /// the contents, to compare them, and uploads nothing.
+    ///
+    /// Before any upload, it refuses a key that occurs twice or a file that it cannot use
+    /// ([`ObjectError::Invalid`]), [too many objects](ObjectError::TooManyObjects), and a list that would be
+    /// [too long](ObjectError::Full). A file that changes or vanishes before it has been read fails the
+    /// write with [`ObjectError::Content`].
+    pub async fn put_many(
+        &self,
+        write: &Write<'_>,
+        batch: Batch,
+    ) -> Result<AcceptedBatch, ObjectError> {
+        let resolved = tokio::task::spawn_blocking(|| batch.resolve()).await;
+        let (sources, progress) =
+            resolved.map_err(|error| ObjectError::Content(error.into()))??;
+        let (accepted, objects) = self.store(write, sources, progress).await?;
+        Ok(AcceptedBatch {
+            revision: accepted.revision,
+            replayed: accepted.replayed,
+            objects: objects.len() as u64,
+            bytes: objects.values().map(|object| object.size).sum(),
+        })
     }
 
     /// Deletes objects in one write. A missing key is no error. The fence stays.
@@ -208,32 +189,87 @@ impl ObjectGuard {
     }
 
     /// Begins to read an object, or fails with [`ObjectError::NotFound`].
+    ///
+    /// Each call reads the scope's whole list of objects. For many objects, use
+    /// [`get_listed`](Self::get_listed) or [`get_folder`](Self::get_folder).
     pub async fn get(&self, scope: &Scope, key: &Key) -> Result<Download, ObjectError> {
         let mut missing = None;
         // Repeats only if the object was replaced and swept between the two reads.
         loop {
-            let listing = self.list(scope).await?;
-            let found = listing.and_then(|mut listing| {
-                Some((listing.objects.remove(key)?, listing.state.revision))
-            });
-            let Some((object, revision)) = found else {
-                return Err(ObjectError::NotFound {
+            let listing = self
+                .list(scope)
+                .await?
+                .ok_or_else(|| ObjectError::NotFound {
                     scope: scope.clone(),
                     key: key.clone(),
-                });
-            };
-            let path = object.data.path(scope, DATA);
-            if missing.replace(object.data) == Some(object.data) {
-                return Err(ObjectError::damaged(&path, "it is missing"));
+                })?;
+            let data = listing.object(key)?.data;
+            if missing.replace(data) == Some(data) {
+                return Err(ObjectError::damaged(
+                    &data.path(scope, DATA),
+                    "it is missing",
+                ));
             }
-            if let Some(content) = self.location.store().download(&path).await? {
-                return Ok(Download {
-                    object,
-                    revision,
-                    path,
-                    content,
-                });
+            if let Some(download) = Download::begin(self.location.store(), &listing, key).await? {
+                return Ok(download);
             }
+        }
+    }
+
+    /// Begins to read an object as a [`list`](Self::list) showed it, with one request. So all objects
+    /// that are read by one listing are of one revision.
+    ///
+    /// If the object has been replaced and swept since, it fails with [`ObjectError::Unavailable`]. Then
+    /// list again.
+    pub async fn get_listed(&self, listing: &Listing, key: &Key) -> Result<Download, ObjectError> {
+        if let Some(download) = Download::begin(self.location.store(), listing, key).await? {
+            return Ok(download);
+        }
+        let scope = &listing.state.scope;
+        let data = listing.object(key)?.data;
+        let now = self.list(scope).await?;
+        if now.is_some_and(|now| now.object(key).is_ok_and(|object| object.data == data)) {
+            return Err(ObjectError::damaged(
+                &data.path(scope, DATA),
+                "it is missing",
+            ));
+        }
+        Err(ObjectError::Unavailable(format!(
+            "{:?} was replaced or deleted during the read, and a sweep has removed it",
+            key.as_str()
+        )))
+    }
+
+    /// Saves each object `PREFIX/PATH` as the file `PATH` below `folder`, which it creates. An empty prefix
+    /// means all objects. They are of one revision, and other files stay. It calls `on_progress` after each
+    /// step, with the bytes that it has read in that step.
+    ///
+    /// No file is replaced before all objects have arrived whole. It fails if [there is
+    /// none](ObjectError::NothingBelow), if a key is no path below the folder ([`ObjectError::Invalid`]), or
+    /// if a file [cannot be written](ObjectError::Target).
+    pub async fn get_folder(
+        &self,
+        scope: &Scope,
+        prefix: &str,
+        folder: &std::path::Path,
+        on_progress: impl Fn(u64) + Sync,
+    ) -> Result<SavedFolder, ObjectError> {
+        let prefix = folder_prefix(prefix);
+        let mut listing = self.list(scope).await?;
+        if let Some(listing) = &mut listing {
+            listing
+                .objects
+                .retain(|key, _| key.as_str().starts_with(&prefix));
+        }
+        match listing {
+            Some(listing) if !listing.objects.is_empty() => {
+                save::run(self, &listing, &prefix, folder, &on_progress).await
+            }
+            listing => Err(ObjectError::NothingBelow {
+                scope: scope.clone(),
+                prefix,
+                revision: listing.map_or(0, |listing| listing.state.revision),
+            }),
         }
     }
 
@@ -271,20 +307,94 @@ impl ObjectGuard {
         prune::run(&self.location, prune).await
     }
 
-    /// The upload may have taken hours. If the scope was pruned meanwhile, the content must go, or the
+    /// Uploads the contents unless the answer is known already, and commits them in one write.
+    async fn store(
+        &self,
+        write: &Write<'_>,
+        sources: Sources,
+        progress: Progress,
+    ) -> Result<(Accepted, Objects), ObjectError> {
+        let Write {
+            scope, certificate, ..
+        } = *write;
+        let store = self.location.store();
+        let progress = Arc::new(progress);
+        let sizes = Vec::from_iter(sources.iter().map(|(key, source)| (key, source.size())));
+        let needs_upload = self.prepare(write, &sizes).await?;
+        let upload = Upload {
+            store: needs_upload.then_some(store),
+            write,
+            progress: &progress,
+        };
+        let objects = upload.run(sources).await?;
+        let edit = match needs_upload {
+            true => Edit::Put(&objects, &progress),
+            false => Edit::Nothing,
+        };
+        // In the order of the keys, none of which has a line break.
+        let mut payload = "put".to_owned();
+        for (key, object) in &objects {
+            payload.extend(["\n", key.as_str(), "\n", &hex::encode(object.sha256)]);
+        }
+        let action = write.action(&payload);
+        let turn = usize::from(PayloadDigest::of(scope.as_str().as_bytes()).0[0]);
+        let _turn = self.turns[turn].lock().await;
+        let read = self.read_after_upload(write, &edit).await?;
+        let commit = Commit {
+            store,
+            scope,
+            certificate,
+            action,
+            edit,
+        };
+        let accepted = commit.run(read).await?;
+        Ok((accepted, objects))
+    }
+
+    /// Refuses a put that cannot be admitted. Returns false if its intent is recorded: then only the
+    /// digests are needed, to tell a replay from a reused id.
+    async fn prepare(&self, write: &Write<'_>, sizes: &[(&Key, u64)]) -> Result<bool, ObjectError> {
+        let Write {
+            scope, certificate, ..
+        } = *write;
+        let store = self.location.store();
+        let read = self.read_for_write(scope).await?;
+        let trial = write.action("");
+        let retention = retention::read_for(store, &trial, read.state()).await?;
+        let decided = trial.decide_at(scope, read.state(), certificate, &retention, now_s());
+        let recorded = write.intent.and_then(|id| read.state()?.recorded(id));
+        // A recorded intent that is admitted has expired.
+        if !decided.writes && recorded.is_some() {
+            return Ok(false);
+        }
+        if let Err(denied) = decided.answer {
+            // A higher certificate raises the fence even if its write is refused.
+            if decided.next.is_some() {
+                Box::pin(self.advance(scope, certificate)).await?;
+            }
+            return Err(denied.into());
+        }
+        if let Some(next) = &decided.next {
+            read.check_room(next, certificate, sizes)?;
+        }
+        read.create_if_missing(store, certificate).await?;
+        Ok(true)
+    }
+
+    /// The upload may have taken hours. If the scope was pruned meanwhile, the contents must go, or the
     /// scope would look damaged for good.
     async fn read_after_upload(
         &self,
-        scope: &Scope,
+        write: &Write<'_>,
         edit: &Edit<'_>,
     ) -> Result<ReadPointer, ObjectError> {
         let store = self.location.store();
-        let folder = stored_name(scope);
+        let folder = stored_name(write.scope);
         let read = ReadPointer::of(store, &folder).await;
-        if let (Err(ObjectError::Damaged { .. }), Edit::Put(_, object)) = (&read, edit)
+        if let (Err(ObjectError::Damaged { .. }), Edit::Put(objects, _)) = (&read, edit)
             && store.read(&format!("{folder}/{POINTER}")).await?.is_none()
         {
-            store.remove(&object.data.path(scope, DATA)).await?;
+            sweep::remove(store, data_paths(write, objects)).await?;
             let cause = "the scope was pruned during the upload, and nothing was written";
             return Err(ObjectError::Unavailable(cause.to_owned()));
         }
@@ -321,30 +431,5 @@ impl ObjectGuard {
             *probed_at = Some(Instant::now());
         }
         Ok(read)
-    }
-}
-
-/// An object that is being read.
-#[derive(Debug)]
-pub struct Download {
-    /// What the pointer says about it.
-    pub object: StoredObject,
-    /// The scope's revision at that moment, for a write's `expected_revision`.
-    pub revision: u64,
-    path: String,
-    content: Content,
-}
-
-impl Download {
-    /// The next chunk. It returns `None` only after the whole content has matched its digest.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, ObjectError> {
-        let chunk = self.content.next().await?;
-        if chunk.is_none() && self.content.measured() != (self.object.size, self.object.sha256) {
-            return Err(ObjectError::damaged(
-                &self.path,
-                "its SHA-256 is not the pointer's",
-            ));
-        }
-        Ok(chunk)
     }
 }

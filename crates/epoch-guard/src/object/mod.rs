@@ -1,11 +1,11 @@
 //! The guard for object stores and folders.
 //!
-//! Each scope has one *pointer*: its fence, and the list of its objects. A write uploads its content
-//! under a new name, and then replaces the pointer if that is unchanged. The guard runs in the
+//! Each scope has one *pointer*: its fence, and the list of its objects. A write uploads its contents
+//! under new names, and then replaces the pointer if that is unchanged. The guard runs in the
 //! writer, so it binds only writers that use it.
 //!
 //! ```no_run
-//! use epoch_guard::object::{Content, ObjectGuard, Write};
+//! use epoch_guard::object::{Batch, Content, ObjectGuard, Symlinks, Write};
 //!
 //! # async fn run(certificate: &epoch_core::Certificate) -> Result<(), Box<dyn std::error::Error>> {
 //! let guard = ObjectGuard::open("s3://reports/epochd", [])?;
@@ -14,32 +14,47 @@
 //! guard.advance(&scope, certificate).await?; // before any read
 //! let write = Write { scope: &scope, certificate, intent: None, expected_revision: None };
 //! guard.put(&write, &key, Content::from_bytes("done")).await?;
+//!
+//! // Each write stores the whole pointer again, so give many objects to one write.
+//! let mut batch = Batch::new();
+//! batch.add_folder("pages", "build/pages", Symlinks::Refuse);
+//! guard.put_many(&write, batch).await?;
+//! guard.get_folder(&scope, "pages", "copy".as_ref(), |_bytes| {}).await?;
 //! # Ok(()) }
 //! ```
 //!
 //! A future that is dropped is like a writer that crashed: its write may still take effect.
 
+mod batch;
 mod bucket;
 mod commit;
 mod content;
+mod download;
 mod error;
 mod folder;
 mod guard;
 mod location;
 mod pointer;
 mod probe;
+mod progress;
 mod prune;
 mod race;
 mod retention;
+mod save;
+mod source;
 mod stamp;
 mod store;
 mod sweep;
 mod transport;
+mod upload;
 
 pub use object_store;
 
+pub use self::batch::{AcceptedBatch, Batch, Symlinks};
 pub use self::content::Content;
+pub use self::download::Download;
 pub use self::error::ObjectError;
-pub use self::guard::{Download, ObjectGuard, Write};
+pub use self::guard::{ObjectGuard, Write};
 pub use self::pointer::{Key, Listing, StoredObject};
+pub use self::save::SavedFolder;
 pub use self::sweep::{GRACE_DEFAULT, Swept};

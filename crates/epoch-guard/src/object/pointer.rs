@@ -35,12 +35,25 @@ pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
 const KEY_BYTES_MAX: usize = 1_024;
 
 /// An object's name within its scope: 1 to 1,024 bytes without control characters. It is stored only
-/// inside the pointer, and never becomes a path.
+/// inside the pointer, and never becomes a path in the store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Key(String);
 
 impl Key {
+    /// The key that a folder with this prefix gives its file: `PREFIX/PATH`, or `PATH` if the prefix is
+    /// empty. No part of it may be empty, `.` or `..`, so that it can be saved as a file again.
+    pub fn below(prefix: &str, path: &str) -> Result<Self, ObjectError> {
+        let text = folder_prefix(prefix) + path;
+        match is_relative_path(&text) {
+            true => text.try_into(),
+            false => Err(ObjectError::Invalid(format!(
+                "the key {text:?} has an empty part, `.` or `..`; write the prefix as \"a/b\", or as \
+                 \"\" for none"
+            ))),
+        }
+    }
+
     /// The key as it was given.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -67,6 +80,19 @@ impl FromStr for Key {
     fn from_str(text: &str) -> ObjectResult<Self> {
         text.to_owned().try_into()
     }
+}
+
+/// What the keys of a folder's files begin with: nothing, or a text that ends with a slash.
+pub(super) fn folder_prefix(given: &str) -> String {
+    match given.is_empty() || given.ends_with('/') {
+        true => given.to_owned(),
+        false => format!("{given}/"),
+    }
+}
+
+/// Whether the text, as a path, stays below a folder, and is the only such text for its file.
+pub(super) fn is_relative_path(text: &str) -> bool {
+    text.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
 /// The name of one upload. Its epoch tells a sweep whether its writer can still commit.
@@ -129,6 +155,8 @@ impl StoredObject {
     }
 }
 
+pub(super) type Objects = BTreeMap<Key, StoredObject>;
+
 /// A scope's pointer: its fence and its objects at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -152,11 +180,7 @@ impl Versioned {
 }
 
 impl Listing {
-    pub(super) fn new(
-        state: FenceDocument,
-        write_ids: Vec<Uuid>,
-        objects: BTreeMap<Key, StoredObject>,
-    ) -> Self {
+    pub(super) fn new(state: FenceDocument, write_ids: Vec<Uuid>, objects: Objects) -> Self {
         let stamps = state
             .intent_dates()
             .iter()
@@ -177,6 +201,13 @@ impl Listing {
     pub(super) fn placeholder(scope: &Scope, cluster: ClusterId) -> ObjectResult<Bytes> {
         let state = FenceDocument::placeholder(scope, cluster);
         Self::new(state, vec![Uuid::new_v4()], BTreeMap::new()).to_bytes()
+    }
+
+    pub(super) fn object(&self, key: &Key) -> ObjectResult<&StoredObject> {
+        self.objects.get(key).ok_or_else(|| ObjectError::NotFound {
+            scope: self.state.scope.clone(),
+            key: key.clone(),
+        })
     }
 
     pub(super) fn write_ids(&self) -> Vec<Uuid> {

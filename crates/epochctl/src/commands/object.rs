@@ -1,8 +1,9 @@
 //! `object`: a scope's objects in a bucket or a folder. `epoch_guard::object` does the work.
 
+mod put;
+
 use std::fs::{self, File, Permissions};
 use std::io::{self, IsTerminal as _, Write as _};
-use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,40 +11,37 @@ use std::time::Duration;
 use epoch_core::Scope;
 use epoch_guard::document::Denied;
 use epoch_guard::object::{
-    Content, Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write,
+    Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write,
 };
 use serde_json::{Value, json};
 
+use self::put::ObjectPutArgs;
 use crate::args::Globals;
 use crate::escape;
 use crate::exit::{CliError, CliResult};
-use crate::output::{self, remark, revision_text, table};
+use crate::output::{self, progress_bar, remark, revision_text, table};
 use crate::pruning::{self, IntentAgeArg, PruneArgs};
 use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, required_scope};
 
+const TRANSFER_TEMPLATE: &str = "{elapsed:>4}  {bytes} read";
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ObjectCommand {
-    /// Store an object, unless a later holder has reached the store.
-    Put {
-        #[command(flatten)]
-        store: StoreUrl,
-        /// The object's name within the scope.
-        #[arg(value_name = "KEY")]
-        name: Key,
-        /// The content. `-` reads it from stdin.
-        file: PathBuf,
-        #[command(flatten)]
-        write: FencedWriteArgs,
-    },
-    /// Read an object, and check its digest. It needs no grant; under `run`, it raises the barrier first.
+    /// Store an object, or a folder's files in one write, unless a later holder has reached the store.
+    Put(ObjectPutArgs),
+    /// Read an object or a folder, and check the digests. It needs no grant; under `run`, it raises the
+    /// barrier first.
     Get {
         #[command(flatten)]
         read: ObjectReadArgs,
-        /// The object's name within the scope.
+        /// The object's name within the scope. With --recursive, the keys' prefix, or "" for all.
         #[arg(value_name = "KEY")]
-        name: Key,
-        /// The file to create or replace. Default: stdout.
+        name: String,
+        /// The file to create or replace. Default: stdout. With --recursive, the folder.
         file: Option<PathBuf>,
+        /// Save each object KEY/PATH as FILE/PATH. All are of one revision.
+        #[arg(short, long, requires = "file")]
+        recursive: bool,
     },
     /// List a scope's objects. It needs no grant; under `run`, it raises the barrier first.
     List {
@@ -119,20 +117,8 @@ pub(crate) struct ObjectReadArgs {
 
 impl ObjectCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
-        let accepted = match self {
-            Self::Put {
-                store,
-                name,
-                file,
-                write,
-            } => {
-                let guard = store.open()?;
-                let file = source(&file, &write)?;
-                let writer = write.writer.verify(cli).await?;
-                guard
-                    .put(&request(&write, &writer), &name, Content::from_file(file))
-                    .await?
-            }
+        match self {
+            Self::Put(put) => put.run(cli).await,
             Self::Delete {
                 store,
                 names,
@@ -140,7 +126,10 @@ impl ObjectCommand {
             } => {
                 let guard = store.open()?;
                 let writer = write.writer.verify(cli).await?;
-                guard.delete(&request(&write, &writer), &names).await?
+                let accepted = guard.delete(&request(&write, &writer), &names).await?;
+                cli.printer.result(&accepted, || {
+                    revision_text(accepted.revision, accepted.replayed)
+                })
             }
             Self::Advance { store, barrier } => {
                 let guard = store.open()?;
@@ -153,23 +142,29 @@ impl ObjectCommand {
                     }
                     false => guard.advance(&writer.scope, &writer.certificate).await?,
                 };
-                return writer.print_receipt(cli, raised);
+                writer.print_receipt(cli, raised)
             }
-            Self::Get { read, name, file } => return read.get(cli, &name, file).await,
-            Self::List { read, prefix } => {
-                return read.list(cli, &prefix.unwrap_or_default()).await;
-            }
+            Self::Get {
+                read,
+                name,
+                file,
+                recursive,
+            } => match file {
+                Some(folder) if recursive => read.get_folder(cli, &name, &folder).await,
+                file => read.get(cli, &name.parse()?, file).await,
+            },
+            Self::List { read, prefix } => read.list(cli, &prefix.unwrap_or_default()).await,
             Self::Prune { store, args } => {
                 let guard = store.open()?;
                 let prune = args.ask_cluster(cli).await?;
-                return pruning::print_report(cli, &prune, &guard.prune(&prune).await?);
+                pruning::print_report(cli, &prune, &guard.prune(&prune).await?)
             }
             Self::Retention { store, change } => {
                 let guard = store.open()?;
                 if let Some(age) = change.intent_age {
                     guard.set_intent_age(age).await?;
                 }
-                return pruning::print_retention(cli, &guard.retention().await?);
+                pruning::print_retention(cli, &guard.retention().await?)
             }
             Self::Sweep {
                 store,
@@ -184,12 +179,9 @@ impl ObjectCommand {
                     "removed {} ({} bytes); kept {} that a reader or a running write may need",
                     swept.removed, swept.removed_bytes, swept.kept
                 );
-                return cli.printer.result(&swept, || text);
+                cli.printer.result(&swept, || text)
             }
-        };
-        cli.printer.result(&accepted, || {
-            revision_text(accepted.revision, accepted.replayed)
-        })
+        }
     }
 }
 
@@ -202,22 +194,9 @@ fn request<'a>(args: &'a FencedWriteArgs, writer: &'a VerifiedWriter) -> Write<'
     }
 }
 
-fn source(path: &Path, write: &FencedWriteArgs) -> CliResult<File> {
-    let others = [&write.writer.certificate, &write.writer.bundle];
-    let file = if path != "-" {
-        File::open(path)
-    } else if others
-        .iter()
-        .any(|given| matches!(given.as_deref(), Some("-" | "@-")))
-    {
-        return Err(CliError::usage(
-            "two arguments read stdin",
-            "give a file for one of them",
-        ));
-    } else {
-        io::stdin().as_fd().try_clone_to_owned().map(File::from)
-    };
-    file.map_err(|error| crate::files::unreadable("object", path.display(), &error))
+fn transfer_text(revision: &str, objects: u64, bytes: u64) -> String {
+    let noun = if objects == 1 { "object" } else { "objects" };
+    format!("{revision}: {objects} {noun}, {bytes} bytes")
 }
 
 /// Whether the caller's `put` would fail too, now and later. Such a reader can erase nothing, and
@@ -275,6 +254,28 @@ impl ObjectReadArgs {
             }
         }
         Ok(())
+    }
+
+    async fn get_folder(self, cli: &Globals, prefix: &str, folder: &Path) -> CliResult {
+        if folder == "-" || folder == "" {
+            return Err(CliError::usage(
+                "--recursive saves to a folder",
+                "give its path",
+            ));
+        }
+        let (guard, scope) = self.open(cli).await?;
+        let bar = progress_bar(TRANSFER_TEMPLATE);
+        let saving = guard.get_folder(&scope, prefix, folder, |bytes| bar.inc(bytes));
+        let saved = crate::termination::dropped_at_termination(saving).await?;
+        bar.finish_and_clear();
+        let saved = saved?;
+        cli.printer.result(&saved, || {
+            transfer_text(
+                &revision_text(saved.revision, false),
+                saved.objects,
+                saved.bytes,
+            )
+        })
     }
 
     async fn list(self, cli: &Globals, prefix: &str) -> CliResult {

@@ -9,7 +9,7 @@ use epoch_tests::shell::Shell;
 use serde_json::json;
 
 use super::site::{KEY, ObjectPoint, ObjectSite};
-use super::{prune, sweep};
+use super::{prune, recursive, sweep};
 use crate::writers::pruning::{self, FirstRequest};
 use crate::writers::{SCOPE, Site as _, Writer, checks, story, succeeds};
 
@@ -24,6 +24,13 @@ async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
     story::play_with_expiry(&shell, &site).await?;
     story::play(&shell, &site, &[ObjectPoint::Decided], &[], 0).await?;
     checks::awkward_scopes_get_distinct_fences(&shell, &site).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_folder_appears_at_once_and_a_replaced_holders_not_at_all() -> Result<()> {
+    let (mut shell, site) = seaweedfs().await?;
+    recursive::all_files_or_none(&shell, &site).await?;
     shell.cluster.unharmed()
 }
 

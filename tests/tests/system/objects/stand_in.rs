@@ -27,6 +27,26 @@ pub(super) struct Quirks {
     pub(super) is_read_only: bool,
     /// It answers this many overtaken writes with 503.
     pub(super) failures: u32,
+    /// It refuses this many writes of a pointer whose condition holds.
+    pub(super) conflicts: u32,
+}
+
+/// The method, the path and the body's length of each request.
+#[derive(Debug, Default)]
+pub(super) struct Requests(pub(super) Vec<(Method, String, usize)>);
+
+impl Requests {
+    pub(super) fn count(&self, wanted: &Method, part: &str) -> usize {
+        let requests = self.0.iter();
+        requests
+            .filter(|(method, path, _)| method == wanted && path.contains(part))
+            .count()
+    }
+
+    pub(super) fn bytes(&self, part: &str) -> usize {
+        let requests = self.0.iter().filter(|(_, path, _)| path.contains(part));
+        requests.map(|(.., bytes)| bytes).sum()
+    }
 }
 
 #[derive(Default)]
@@ -34,6 +54,7 @@ struct Memory {
     quirks: Quirks,
     /// The ETag and the content at each path.
     objects: BTreeMap<String, (String, Bytes)>,
+    requests: Requests,
 }
 
 pub(super) struct S3StandIn {
@@ -76,12 +97,25 @@ impl S3StandIn {
         self.memory.lock().await.quirks = quirks;
     }
 
+    /// The requests since the last call.
+    pub(super) async fn take_requests(&self) -> Requests {
+        std::mem::take(&mut self.memory.lock().await.requests)
+    }
+
     pub(super) async fn is_empty(&self) -> bool {
         self.memory.lock().await.objects.is_empty()
     }
 }
 
 async fn serve(State(shared): State<Arc<Mutex<Memory>>>, request: Request) -> Response {
+    let length = request.headers().get("content-length");
+    let length = length.and_then(|value| value.to_str().ok()?.parse().ok());
+    let seen = (
+        request.method().clone(),
+        request.uri().path().to_owned(),
+        length.unwrap_or(0),
+    );
+    shared.lock().await.requests.0.push(seen);
     if request.method() == Method::PUT {
         return put(&shared, request).await;
     }
@@ -138,6 +172,10 @@ async fn put(shared: &Mutex<Memory>, request: Request) -> Response {
             memory.quirks.failures -= 1;
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         }
+    }
+    if memory.quirks.conflicts > 0 && head.uri.path().ends_with("/pointer.json") {
+        memory.quirks.conflicts -= 1;
+        return StatusCode::PRECONDITION_FAILED.into_response();
     }
     let etag = format!("\"{}\"", Uuid::new_v4());
     memory
