@@ -96,13 +96,17 @@ impl From<ObjectError> for ErrorDetail {
     fn from(error: ObjectError) -> Self {
         let kind = match error {
             ObjectError::Denied(_) => Some("refused"),
-            ObjectError::NotFound { .. } => Some("no object"),
+            ObjectError::NotFound { .. } | ObjectError::NothingBelow { .. } => Some("no object"),
             ObjectError::Unconditional { .. } => Some("not ready"),
             ObjectError::Unavailable(_) => Some("unavailable"),
             ObjectError::Unknown(_) => Some("in doubt"),
             _ => None,
         };
-        Self::new(kind, error.reason(), &error.to_string(), "")
+        let detail = Self::new(kind, error.reason(), &error.to_string(), "");
+        match error {
+            ObjectError::NothingBelow { revision, .. } => detail.with("revision", revision),
+            _ => detail,
+        }
     }
 }
 

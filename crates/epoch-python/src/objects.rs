@@ -1,12 +1,14 @@
 //! The guard for object stores and folders. Each call answers its ticket with JSON.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{IntentId, Refusal, Scope};
 use epoch_guard::document::{Denied, IntentLifetime};
-use epoch_guard::object::{Key, ObjectError, ObjectGuard, Write};
+use epoch_guard::object::{Batch, Key, ObjectError, ObjectGuard, Symlinks, Write};
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
@@ -21,6 +23,13 @@ type Started = Result<ObjectTransfer, ErrorDetail>;
 #[pyclass(frozen, module = "epochd._native", name = "Store")]
 #[derive(Debug)]
 pub(crate) struct NativeStore(PerProcess<(Arc<ObjectGuard>, Handle, Arc<Mailbox>)>);
+
+/// Keys with bytes, keys with files, and prefixes with a folder and whether to follow its links.
+type BatchParts<'py> = (
+    Vec<(String, Bound<'py, PyBytes>)>,
+    Vec<(String, PathBuf)>,
+    Vec<(String, PathBuf, bool)>,
+);
 
 #[pymethods]
 impl NativeStore {
@@ -71,6 +80,32 @@ impl NativeStore {
         })
     }
 
+    /// A cancellation stops it at once, and leaves its uploads to a sweep.
+    fn put_many(
+        &self,
+        certificate: &NativeCertificate,
+        parts: BatchParts<'_>,
+        intent: Option<&str>,
+        expected_revision: Option<u64>,
+        ticket: Ticket,
+    ) -> Started {
+        let mut batch = batch_of(parts)?;
+        let intent = intent.map(IntentId::parse).transpose();
+        let intent = intent.map_err(ErrorDetail::usage)?;
+        let own = certificate.0.clone();
+        self.start(ticket, false, |guard, end| async move {
+            let write = Write {
+                scope: own.scope(),
+                certificate: &own,
+                intent: intent.as_ref(),
+                expected_revision,
+            };
+            batch.on_progress(end.into_progress());
+            let accepted = guard.put_many(&write, batch).await;
+            Ok(json!(accepted.map_err(|error| with_claims(own, error))?))
+        })
+    }
+
     fn advance(&self, certificate: &NativeCertificate, ticket: Ticket) -> Started {
         let own = certificate.0.clone();
         self.start(ticket, false, |guard, _| async move {
@@ -103,6 +138,42 @@ impl NativeStore {
             let revision = download.revision;
             end.serve(download).await?;
             Ok(json!(revision))
+        })
+    }
+
+    /// Answers with the scope's revision and the objects' sizes.
+    fn get_many(&self, scope: &str, keys: Vec<String>, ticket: Ticket) -> Started {
+        let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
+        let keys = keys.into_iter().map(Key::try_from);
+        let keys: Vec<Key> = keys.collect::<Result<_, _>>()?;
+        self.start(ticket, false, |guard, end| async move {
+            let listing = guard.list(&scope).await?;
+            let revision = listing.as_ref().map_or(0, |listing| listing.state.revision);
+            let mut sizes = Vec::new();
+            for key in &keys {
+                let Some(object) = listing
+                    .as_ref()
+                    .and_then(|listing| listing.objects.get(key))
+                else {
+                    let key = key.clone();
+                    let missing = ErrorDetail::from(ObjectError::NotFound { scope, key });
+                    return Err(missing.with("revision", revision));
+                };
+                sizes.push(object.size);
+            }
+            if let Some(listing) = &listing {
+                end.collect(&guard, listing, keys).await?;
+            }
+            Ok(json!([revision, sizes]))
+        })
+    }
+
+    /// Answers with the scope's revision.
+    fn get_folder(&self, scope: &str, prefix: String, folder: PathBuf, ticket: Ticket) -> Started {
+        let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
+        self.start(ticket, false, |guard, end| async move {
+            let saving = guard.get_folder(&scope, &prefix, &folder, end.into_progress());
+            Ok(json!(saving.await?.revision))
         })
     }
 
@@ -155,6 +226,28 @@ impl NativeStore {
             runtime, mailbox, ticket, is_upload, call,
         ))
     }
+}
+
+fn batch_of((contents, files, folders): BatchParts<'_>) -> Result<Batch, ErrorDetail> {
+    let key = |text: String| {
+        let refused = |error| ErrorDetail::usage(format!("{text:?} cannot be stored: {error}"));
+        text.parse::<Key>().map_err(refused)
+    };
+    let mut batch = Batch::new();
+    for (name, content) in contents {
+        batch.add_bytes(key(name)?, content.as_bytes().to_vec());
+    }
+    for (name, path) in files {
+        batch.add_file(key(name)?, path);
+    }
+    for (prefix, path, follows_links) in folders {
+        let symlinks = match follows_links {
+            true => Symlinks::Follow,
+            false => Symlinks::Refuse,
+        };
+        batch.add_folder(&prefix, path, symlinks);
+    }
+    Ok(batch)
 }
 
 fn with_claims(certificate: epoch_core::Certificate, error: ObjectError) -> ErrorDetail {

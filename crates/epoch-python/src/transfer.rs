@@ -5,8 +5,8 @@ use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use epoch_guard::object::{Content, Download, ObjectError};
-use futures::stream;
+use epoch_guard::object::{Content, Download, Key, Listing, ObjectError, ObjectGuard};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pyo3::prelude::*;
 use serde_json::Value;
 use tokio::runtime::Handle;
@@ -21,6 +21,8 @@ use crate::sync::lock;
 
 /// A download collects this much before it wakes Python.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+/// How many objects are read into memory at once.
+const PARALLEL_READS: usize = 16;
 
 /// A chunk, and what wakes Python when it is dropped. Python waits for that, so one is queued at most.
 type Turn = (Vec<u8>, Tripwire);
@@ -59,7 +61,7 @@ impl ObjectTransfer {
         Ok(own.turns.send((chunk.to_vec(), wake)).is_ok())
     }
 
-    /// What a download has read in the last turn.
+    /// What a download has read in the last turn, or all that a read of many objects has collected.
     fn take(&self) -> Result<Vec<u8>, ErrorDetail> {
         let mut received = lock(&self.0.get()?.received);
         Ok(mem::take(&mut received))
@@ -125,6 +127,40 @@ impl StoreEnd {
             }
         });
         Content::from_stream(chunks)
+    }
+
+    /// For a call that reads or writes files itself. Each report ends Python's turn, which counts as
+    /// progress.
+    pub(crate) fn into_progress(self) -> impl Fn(u64) + Send + Sync + 'static {
+        let turns = Mutex::new(self.turns);
+        move |_bytes| drop(lock(&turns).try_recv())
+    }
+
+    /// Reads objects into memory, one after the other in `keys`' order. Python takes them at the end.
+    pub(crate) async fn collect(
+        self,
+        guard: &ObjectGuard,
+        listing: &Listing,
+        keys: Vec<Key>,
+    ) -> Result<(), ObjectError> {
+        let received = Arc::clone(&self.received);
+        let report = &self.into_progress();
+        let mut contents = stream::iter(keys)
+            .map(|key| async move {
+                let mut download = guard.get_listed(listing, &key).await?;
+                let mut content = Vec::new();
+                while let Some(chunk) = download.next().await? {
+                    content.extend_from_slice(&chunk);
+                    report(chunk.len() as u64);
+                }
+                report(0);
+                Ok::<_, ObjectError>(content)
+            })
+            .buffered(PARALLEL_READS);
+        while let Some(content) = contents.try_next().await? {
+            lock(&received).extend(content);
+        }
+        Ok(())
     }
 
     pub(crate) async fn serve(mut self, mut download: Download) -> Result<(), ObjectError> {

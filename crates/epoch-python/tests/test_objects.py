@@ -247,6 +247,97 @@ def test_bad_content_stores_nothing(
         assert g.objects(store).list() == epochd.Listing({}, 0)
 
 
+def test_many_objects_are_one_write_and_one_read(
+    client: Client, scope: str, store: ObjectStore, tmp_path: Path
+) -> None:
+    large = os.urandom(2 * MIB + 1)
+    (file := tmp_path / "file").write_bytes(large)
+    given: dict[str, Any] = {f"n/{n}": str(n) for n in range(40)}
+    given.update(empty=b"", file=file, buffer=array.array("B", b"small"))
+    stored = {**{f"n/{n}": b"%d" % n for n in range(40)}, "empty": b"", "file": large}
+    with client.grant(scope) as g:
+        objects = g.objects(store)
+        assert objects.put_many(given, intent="i", expected_revision=0) == Admission(False, 1)
+        assert objects.put_many(reversed([*given.items()]), intent="i") == Admission(True, 1)
+        with pytest.raises(epochd.IntentReused):
+            objects.put_many({"empty": b""}, intent="i")
+        with pytest.raises(epochd.RevisionMismatch):
+            objects.put_many(given, expected_revision=0)
+        assert objects.get_many(stored) == {k: ObjectContent(v, 1) for k, v in stored.items()}
+        assert (objects.put_many({}), objects.get_many([])) == (Admission(False, 2), {})
+    assert store.reader(scope).get_many(["buffer"]) == {"buffer": ObjectContent(b"small", 2)}
+    with pytest.raises(epochd.ObjectNotFound, match="never"):
+        store.reader(scope).get_many(["file", "never"])
+    with client.grant(scope, barriers=[store]), pytest.raises(epochd.Superseded):
+        objects.put_many({"late": "x", "later": "y"})
+    assert len(contents(tmp_path)) == len(given)
+
+
+@in_event_loop
+async def test_a_folder_is_stored_and_saved_and_shares_its_intent_with_the_command_line(
+    client: Client, scope: str, store: ObjectStore, tmp_path: Path
+) -> None:
+    (source := tmp_path / "source").mkdir()
+    (source / "é").mkdir()
+    (source / "é/page").write_text("page")
+    (source / "link").symlink_to("é/page")
+    async with client.grant(scope) as g:
+        objects = g.objects(store)
+        with pytest.raises(epochd.UsageError, match="symbolic link"):
+            await objects.aput_folder("site", source)
+        with pytest.raises(epochd.ObjectNotFound) as missing:
+            await objects.adownload_folder("site", tmp_path / "copy")
+        assert missing.value.detail["revision"] == 0
+        await objects.aput_folder("site", str(source), follow_symlinks=True, intent="i")
+        flags = f"--scope={scope}", f"--certificate={g.certificate}", "--intent=i", "-r"
+        put = "object", "put", store.url, "site/", str(source), "--follow-symlinks"
+        assert epochctl(*put, *flags)["replayed"]
+        assert await objects.adownload_folder("site", tmp_path / "copy") == 1
+    assert [(tmp_path / "copy" / name).read_text() for name in ["é/page", "link"]] == ["page"] * 2
+
+
+def test_a_bad_batch_stores_nothing(
+    client: Client, scope: str, store: ObjectStore, tmp_path: Path
+) -> None:
+    cases: list[Any] = [
+        ([("k", "a"), ("k", "b")], "twice"),
+        ({"good": "a", "b\nad": "b"}, "control character"),
+        ({"k": io.BytesIO()}, "open file"),
+        ({"k": None}, "NoneType"),
+        ({"k": tmp_path / "missing"}, "missing"),
+        ({"k": tmp_path}, "no regular file"),
+        (["ab"], "no pair"),
+        (tmp_path, "put_folder"),
+    ]
+    with client.grant(scope) as g:
+        for given, cause in cases:
+            with pytest.raises(epochd.UsageError, match=cause):
+                g.objects(store).put_many(given)
+        with pytest.raises(epochd.UsageError, match="must be a path"):
+            g.objects(store).put_folder("p", "")
+    assert not contents(tmp_path)
+
+
+def test_a_folders_download_reports_progress_and_ends_with_its_block(
+    client: Client, scope: str, store: ObjectStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reports: list[object] = []
+    copy = tmp_path / "copy"
+    with ThreadPoolExecutor() as pool:
+        with client.grant(scope) as g:
+            g.objects(store).put_many({"k": "text"})
+            # As a pipe, the content never ends.
+            (content := contents(tmp_path)[0]).unlink()
+            os.mkfifo(content)
+            pipe = io.FileIO(os.open(content, os.O_RDWR | os.O_NONBLOCK), "r+")
+            monkeypatch.setattr("epochd._lease.Lease.progress", lambda lease: reports.append(lease))
+            download = pool.submit(g.objects(store).download_folder, "", copy)
+            until(lambda: pipe.write(bytes(MIB)) and len(reports) > 1)
+        assert isinstance(download.exception(), epochd.GrantLost)
+    pipe.close()
+    until(lambda: not [*copy.iterdir()])
+
+
 def test_no_secret_is_shown() -> None:
     options = {"endpoint": "http://127.0.0.1:1", "access_key_id": "a", "secret_access_key": "hush"}
     assert "hush" not in repr(ObjectStore("s3://b/p", options))

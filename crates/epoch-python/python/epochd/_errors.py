@@ -140,7 +140,7 @@ class NotForwarded(Unavailable):
 
 
 class ObjectNotFound(Error, LookupError):
-    """The scope has no object with this key."""
+    """The scope has no object with this key, or below this prefix."""
 
 
 _BY_KIND: dict[str | None, type[Error]] = {

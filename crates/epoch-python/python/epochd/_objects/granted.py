@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import IO, Any
 
+from .. import _native
 from .._calls import log
-from .._errors import Error, GrantLost, Refused
+from .._errors import Error, GrantLost, Refused, UsageError
 from .._lease import Lease
-from .._settings import Duration, text
+from .._settings import Duration, Path, text
 from .._verify import verified
-from .._write import Admission, Write
+from .._write import Admission, Write, as_bytes
 from .steps import awaited, blocking, result
 from .store import ObjectReader, ObjectStore, Swept
-from .transfer import Chunks, Start, call, chunks_of, size_of
+from .transfer import Chunks, Start, absolute, call, chunks_of, size_of
 
 #: No scope reaches this revision, so a write that expects it is never admitted.
 _NO_REVISION = 2**64 - 1
+#: Starts a write with this certificate and expected revision.
+_StartWrite = Callable[[_native.Certificate, "int | None"], Start]
 
 
 class Objects(ObjectReader):
@@ -41,6 +44,36 @@ class Objects(ObjectReader):
         write = Write(self._scope, intent, None, expected_revision)
         return await self._write(write, [key], chunks_of(content), size_of(content))
 
+    async def _put_many(
+        self,
+        contents: Mapping[str, bytes | str | os.PathLike[str]]
+        | Iterable[tuple[str, bytes | str | os.PathLike[str]]],
+        *,
+        intent: str | None = None,
+        expected_revision: int | None = None,
+    ) -> Admission:
+        """Stores many objects in one write: all or none. A `str` is text; a `Path` is a file."""
+        write = Write(self._scope, intent, None, expected_revision)
+        pairs = contents.items() if isinstance(contents, Mapping) else contents
+        in_memory, files = _by_kind(pairs)
+        what = f"{len(in_memory) + len(files)} objects"
+        return await self._write_batch(write, what, (in_memory, files, []))
+
+    async def _put_folder(
+        self,
+        prefix: str,
+        folder: Path,
+        *,
+        follow_symlinks: bool = False,
+        intent: str | None = None,
+        expected_revision: int | None = None,
+    ) -> Admission:
+        """Stores each file below `folder` as `prefix/PATH`, in one write: all or none."""
+        write = Write(self._scope, intent, None, expected_revision)
+        path = absolute("folder", folder)
+        part = text("prefix", prefix), path, bool(follow_symlinks)
+        return await self._write_batch(write, repr(path), ([], [], [part]))
+
     async def _delete(
         self, *keys: str, intent: str | None = None, expected_revision: int | None = None
     ) -> Admission:
@@ -61,16 +94,18 @@ class Objects(ObjectReader):
         return await self._store._sweep(self._scope, grace=grace)
 
     put, aput = blocking(_put), awaited(_put)
+    put_many, aput_many = blocking(_put_many), awaited(_put_many)
+    put_folder, aput_folder = blocking(_put_folder), awaited(_put_folder)
     delete, adelete = blocking(_delete), awaited(_delete)
     advance, aadvance = blocking(_advance), awaited(_advance)
     sweep, asweep = blocking(_sweep), awaited(_sweep)
 
-    async def _read(self, start: Start, sink: object = None) -> Any:
+    async def _read(self, start: Start, sink: object = None, is_bulk: bool = False) -> Any:
         self._lease.check()
         if self._store not in self._lease.barriers:
             await self._advance()
         with self._held():
-            return await call(start, self._lease, sink=sink)
+            return await call(start, self._lease, sink=sink, is_bulk=is_bulk)
 
     async def _write(
         self,
@@ -80,18 +115,38 @@ class Objects(ObjectReader):
         size: int | None = None,
     ) -> Admission:
         keys = [text("key", key) for key in keys]
+
+        def start(certificate: _native.Certificate, expected: int | None) -> Start:
+            arguments = certificate, size, keys, write.intent, expected
+            return partial(self._store._open().write, *arguments)
+
+        return await self._admit(write, str(keys), start, source)
+
+    async def _write_batch(self, write: Write, what: str, parts: Any) -> Admission:
+        def start(certificate: _native.Certificate, expected: int | None) -> Start:
+            return partial(self._store._open().put_many, certificate, parts, write.intent, expected)
+
+        return await self._admit(write, what, start, is_bulk=True)
+
+    async def _admit(
+        self,
+        write: Write,
+        what: str,
+        start: _StartWrite,
+        source: Chunks | None = None,
+        is_bulk: bool = False,
+    ) -> Admission:
         try:
             with self._held(write.intent):
                 certificate = await verified(self._lease, result)
                 # A lost grant stores nothing, but only the store knows if its intent took effect.
                 lease = None if self._lease.loss() else self._lease
                 expected = write.expected_revision if lease else _NO_REVISION
-                arguments = certificate, size, keys, write.intent, expected
-                accepted = await call(partial(self._store._open().write, *arguments), lease, source)
+                accepted = await call(start(certificate, expected), lease, source, is_bulk=is_bulk)
         except GrantLost:
             # The caller may be a thread or task whose result nobody looks at.
             if self._lease.real_loss() is None:
-                log.warning("the block of %r ended before its write of %s", self._scope, keys)
+                log.warning("the block of %r ended before its write of %s", self._scope, what)
             raise
         return Admission(accepted["replayed"], accepted["revision"])
 
@@ -109,3 +164,24 @@ class Objects(ObjectReader):
                 raise loss from None
             raise
         self._lease.check()
+
+
+def _by_kind(pairs: object) -> tuple[list[tuple[str, bytes]], list[tuple[str, str]]]:
+    """The keys with their bytes, and the keys with their files."""
+    usage = "give a dict of keys and contents, or such pairs; for a folder, call put_folder"
+    if not isinstance(pairs, Iterable) or isinstance(pairs, (str, bytes)):
+        raise UsageError(f"contents is a {type(pairs).__name__}; {usage}")
+    in_memory, files = [], []
+    for pair in pairs:
+        if not isinstance(pair, (tuple, list)) or len(pair) != 2:
+            raise UsageError(f"contents has a {type(pair).__name__} that is no pair; {usage}")
+        key, content = text("key", pair[0]), pair[1]
+        if isinstance(content, os.PathLike):
+            files.append((key, absolute("content", content)))
+        elif hasattr(content, "read"):
+            raise UsageError(f"the content of {key!r} is an open file; give its Path, or its bytes")
+        else:
+            with suppress(TypeError):
+                content = content if isinstance(content, bytes) else memoryview(content)
+            in_memory.append((key, as_bytes(f"the content of {key!r}", content)))
+    return in_memory, files

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import os
 import pathlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import IO, Any
@@ -13,10 +13,10 @@ from typing import IO, Any
 from .. import _native, _settings
 from .._calls import Calls, calls
 from .._errors import ObjectNotFound, UsageError, translated
-from .._settings import Duration, Path, text
+from .._settings import Duration, Path, text, texts
 from .._write import as_bytes
 from .steps import awaited, blocking
-from .transfer import Start, call, destination
+from .transfer import Start, absolute, call, destination
 
 
 @dataclass(frozen=True)
@@ -125,6 +125,24 @@ class ObjectReader:
         async with destination(target) as file:
             return int(await self._read(start, file))
 
+    async def _get_many(self, keys: Iterable[str]) -> dict[str, ObjectContent]:
+        """Reads objects of one revision into memory. A missing one raises `ObjectNotFound`."""
+        names = [*dict.fromkeys(texts("key", keys))]
+        start = partial(self._store._open().get_many, self._scope, names)
+        taken: list[bytes] = []
+        revision, sizes = await self._read(start, taken, is_bulk=True)
+        joined = io.BytesIO(taken.pop())
+        return {key: ObjectContent(joined.read(size), revision) for key, size in zip(names, sizes)}
+
+    async def _download_folder(self, prefix: str, folder: Path) -> int:
+        """Saves each object `prefix/PATH` as `folder/PATH`. Returns the revision that all are of.
+
+        No file is replaced before all have arrived. Without any, it raises `ObjectNotFound`.
+        """
+        arguments = self._scope, text("prefix", prefix), absolute("folder", folder)
+        start = partial(self._store._open().get_folder, *arguments)
+        return int(await self._read(start, is_bulk=True))
+
     async def _list(self, prefix: str = "") -> Listing:
         """The objects whose keys begin with `prefix`."""
         start = partial(self._store._open().list, self._scope, text("prefix", prefix))
@@ -137,7 +155,9 @@ class ObjectReader:
 
     get, aget = blocking(_get), awaited(_get)
     download, adownload = blocking(_download), awaited(_download)
+    get_many, aget_many = blocking(_get_many), awaited(_get_many)
+    download_folder, adownload_folder = blocking(_download_folder), awaited(_download_folder)
     list, alist = blocking(_list), awaited(_list)
 
-    async def _read(self, start: Start, sink: object = None) -> Any:
-        return await call(start, None, sink=sink)
+    async def _read(self, start: Start, sink: object = None, is_bulk: bool = False) -> Any:
+        return await call(start, None, sink=sink, is_bulk=is_bulk)

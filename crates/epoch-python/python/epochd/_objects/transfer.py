@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import pathlib
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -28,8 +29,13 @@ async def call(
     lease: Lease | None,
     source: Chunks | None = None,
     sink: Any = None,
+    is_bulk: bool = False,
 ) -> Any:
-    """Runs a call to its answer. An exception, or the end of `lease`, cancels it."""
+    """Runs a call to its answer. An exception, or the end of `lease`, cancels it.
+
+    A bulk call moves its contents itself. Its turns only report progress, and its `sink` is a list
+    that gets all bytes at the end.
+    """
 
     async def turn(chunk: bytes) -> bool:
         if lease is not None:
@@ -55,12 +61,19 @@ async def call(
         while source is not None and await turn(chunk := await file_io(next, source, b"")):
             if not chunk:
                 break
-        while sink is not None and await turn(b"") and (chunk := transfer.take()):
-            await file_io(_write_all, sink, chunk)
+        if is_bulk:
+            while lease is not None and not done.done() and await turn(b""):
+                pass
+        else:
+            while sink is not None and await turn(b"") and (chunk := transfer.take()):
+                await file_io(_write_all, sink, chunk)
         await _first_of(done, over)
         if lease is not None and not done.done():
             lease.check()
-        return json.loads(await result(done))
+        answer = json.loads(await result(done))
+        if is_bulk and sink is not None:
+            sink.append(transfer.take())
+        return answer
     except BaseException as error:
         transfer.cancel()
         if not done.done() and not isinstance(error, GeneratorExit):
@@ -106,6 +119,13 @@ def chunks_of(content: Any) -> Chunks:
                 f'read() returned {type(chunk).__name__}; give a blocking file, opened with "rb"'
             )
         yield bytes(chunk)
+
+
+def absolute(name: str, path: object) -> str:
+    """Another thread opens the path, and the working folder may have changed by then."""
+    if not isinstance(path, (str, os.PathLike)) or not os.fspath(path):
+        raise UsageError(f"{name}={path!r} must be a path")
+    return str(pathlib.Path(os.fsdecode(path)).absolute())
 
 
 def size_of(content: Any) -> int:
