@@ -1,11 +1,11 @@
 # shellcheck shell=bash
 # What fencing costs a git push and a 1 GiB upload, beside plain ones in alternating order. Starts its own
 # cluster, git servers and SeaweedFS. Needs GNU time. Arguments: rounds of pushes (41) and of uploads (5).
+# With `files`, it measures only folders of small files. Arguments: rounds (3), and the most files (15000).
 set -euo pipefail
-pushes=${1:-41} uploads=${2:-5}
 
 PATH=$EPOCHD_STORES_BIN:$PATH
-hash weed rclone time
+hash weed rclone
 work=$(mktemp -d)
 cd "$work"
 trap '{ jobs -p | xargs -r kill -9; wait; } 2>/dev/null; rm -rf "$work"' EXIT
@@ -43,6 +43,51 @@ push() {
     head -c 4096 /dev/urandom >file && git add file && git commit -qm change
     timed "$@" push -q origin main
 }
+start_seaweedfs() {
+    mkdir seaweed
+    weed server -dir=seaweed -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=1024 \
+        -volume.max=30 -master.port=7740 -volume.port=7741 -filer.port=7742 -s3 -s3.port=7743 -s3.port.iceberg=0 &>weed.log &
+    until rclone -q copyto jwt :s3:bench/ready 2>/dev/null; do kill -0 $!; sleep 1; done
+}
+# small_files TITLE URL ROUNDS MOST: stores and reads folders of 150, 1500, … files of 1 kB, each in a new store.
+small_files() {
+    local count round url sizes=() pointers=()
+    for ((count = 150; count <= $4; count *= 10)); do
+        sizes+=("$count")
+        [[ -d in-$count ]] || { mkdir "in-$count" && head -c "${count}000" /dev/urandom | split -b 1000 -a 6 - "in-$count/"; }
+    done
+    for round in $(seq "$3"); do
+        for count in "${sizes[@]}"; do
+            url=$2/$round-$count
+            [[ $url != file://* ]] || mkdir -p "${url#file://}"
+            new_grant && sync
+            timed "put $count" epochctl object put "$url" in "in-$count" --recursive
+            timed "get $count" epochctl object get "$url" in "out-$1-$round-$count" --recursive
+            ((round == 1)) || continue
+            diff -r "in-$count" "out-$1-1-$count"
+            # One revision is one write of the pointer, so its size is what was written, but for a placeholder.
+            pointers+=("$(printf '%-38s %8s bytes, revision %s' "$1, pointer of $count" \
+                "$(rclone -q cat --include pointer.json "$(sed 's|^file://||; s|^s3://|:s3:|' <<<"$url")" | wc -c)" \
+                "$(epochctl -o json object list "$url" none | jq .revision)")")
+        done
+    done
+    report "$1" "${sizes[@]/#/put }"
+    report "$1" "${sizes[@]/#/get }"
+    printf '%s\n' "${pointers[@]}"
+}
+
+if [[ ${1:-} == files ]]; then
+    rounds=${2:-3} most=${3:-15000}
+    small_files folder "file://$work/stores" "$rounds" "$most"
+    start_seaweedfs
+    # A new SeaweedFS stalls while it creates its volumes.
+    rclone -q copy in-150 :s3:bench/warm
+    # A tenth of the files, because each takes a request.
+    small_files SeaweedFS s3://bench "$rounds" $((most < 1500 ? most : most < 15000 ? 1500 : most / 10))
+    exit
+fi
+pushes=${1:-41} uploads=${2:-5}
+hash time
 
 python3 - <<'PYTHON' 2>/dev/null &
 import http.server, os, subprocess
@@ -97,10 +142,7 @@ for _ in $(seq "$uploads"); do
 done
 report folder plain fenced
 
-mkdir seaweed
-weed server -dir=seaweed -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=1024 \
-    -volume.max=30 -master.port=7740 -volume.port=7741 -filer.port=7742 -s3 -s3.port=7743 -s3.port.iceberg=0 &>weed.log &
-until rclone -q copyto jwt :s3:bench/ready 2>/dev/null; do kill -0 $!; sleep 1; done
+start_seaweedfs
 # A new SeaweedFS stalls while it creates its volumes.
 rclone -q copyto large :s3:bench/plain
 for _ in $(seq "$uploads"); do
