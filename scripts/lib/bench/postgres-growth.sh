@@ -27,7 +27,7 @@ CREATE VIEW sizes AS
     SELECT format('%s fences, %s intents, %s guesses, %s kB with indexes',
         (SELECT count(*) FROM epoch_guard.fence), (SELECT count(*) FROM epoch_guard.intent),
         (SELECT count(*) FROM epoch_guard.guess), div(sum(pg_total_relation_size(oid)), 1024)) AS line
-    FROM pg_class WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind = 'r' AND relname <> 'multiples';
+    FROM pg_class WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind = 'r' AND relname <> 'comb_entry';
 SQL
 
 # Prints each job's SQL at its time.

@@ -2,6 +2,7 @@
 
 mod arrivals;
 mod command_line;
+mod first_use;
 mod migrations;
 mod patience;
 mod protect;

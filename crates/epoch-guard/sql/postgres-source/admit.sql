@@ -69,7 +69,8 @@ END $$;
 CREATE FUNCTION epoch_guard.verify_again(certificate text, scope text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM epoch_guard.lock_fence(certificate, scope, 'write', epoch_guard.pinned_config(), NULL, NULL);
+    PERFORM epoch_guard.lock_fence(
+        certificate, scope, 'write', epoch_guard.pinned_config(), NULL, NULL, at_once => false);
 END $$;
 
 -- admit() in every other case. All is NULL if the wait for the lock ran out.
@@ -116,7 +117,8 @@ BEGIN
     FOR UPDATE;
     IF (fence.verified_until > clock_timestamp()) IS NOT TRUE THEN
         SELECT * INTO locked FROM epoch_guard.lock_fence(
-            certificate, scope, 'write', epoch_guard.pinned_config(), intent, payload_sha256);
+            certificate, scope, 'write', epoch_guard.pinned_config(), intent, payload_sha256,
+            at_once => false);
         IF locked.raised IS NULL THEN
             RETURN;
         END IF;

@@ -25,15 +25,19 @@ DECLARE
     claims epoch_guard.claims;
 BEGIN
     certificate := epoch_guard.trimmed(certificate);
-    PERFORM epoch_guard.demand(certificate <> '', 'no_certificate',
-        'no certificate came with the write', 'acquire the scope and pass its certificate');
-    PERFORM epoch_guard.demand(config.bundle IS NOT NULL, 'no_bundle',
-        'the guard has no trust bundle yet', import, needs_bundles);
-    PERFORM epoch_guard.demand(
-        epoch_guard.as_time(config.bundle -> 'exp') + config.skew > clock_timestamp(),
-        'bundle_expired',
-        format('the trust bundle expired at %s', epoch_guard.as_time(config.bundle -> 'exp')),
-        import, needs_bundles);
+    IF (certificate <> '') IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('no_certificate',
+            'no certificate came with the write', 'acquire the scope and pass its certificate');
+    END IF;
+    IF config.bundle IS NULL THEN
+        PERFORM epoch_guard.reject('no_bundle',
+            'the guard has no trust bundle yet', import, needs_bundles);
+    END IF;
+    IF (epoch_guard.as_time(config.bundle -> 'exp') + config.skew > clock_timestamp()) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('bundle_expired',
+            format('the trust bundle expired at %s', epoch_guard.as_time(config.bundle -> 'exp')),
+            import, needs_bundles);
+    END IF;
     parts := epoch_guard.parts_of(certificate, 'epoch+jwt');
     payload := epoch_guard.decode_object(parts[1].payload);
 
@@ -43,23 +47,29 @@ BEGIN
         PERFORM epoch_guard.refuse_if_void(
             epoch_guard.as_uuid(payload #> '{fence,incarnation}'), trusted);
     END IF;
-    PERFORM epoch_guard.demand(epoch_guard.verify_parts(parts, config.keys) >= config.signatures,
-        'signatures', format('the guard needs signatures by %s nodes', config.signatures),
-        'ask for a quorum certificate');
-    PERFORM epoch_guard.demand(payload -> 'iss' = to_jsonb('epochd:' || config.cluster), 'issuer',
-        format('the certificate is not from the cluster %s', config.cluster), 'check the pin');
+    IF (epoch_guard.verify_parts(parts, config.keys) >= config.signatures) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('signatures',
+            format('the guard needs signatures by %s nodes', config.signatures),
+            'ask for a quorum certificate');
+    END IF;
+    IF (payload -> 'iss' = to_jsonb('epochd:' || config.cluster)) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('issuer',
+            format('the certificate is not from the cluster %s', config.cluster), 'check the pin');
+    END IF;
     claims := epoch_guard.read_claims(payload);
-    PERFORM epoch_guard.demand(
-        CASE WHEN config.audience IS NULL THEN NOT payload ? 'aud'
-            ELSE payload -> 'aud' ? config.audience END,
-        'audience', 'the certificate is for another audience',
-        CASE WHEN config.audience IS NULL THEN 'ask for one without an audience'
-            ELSE 'ask for one with the audience ' || epoch_guard.shown(config.audience) END);
+    IF (CASE WHEN config.audience IS NULL THEN NOT payload ? 'aud'
+        ELSE payload -> 'aud' ? config.audience END) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('audience', 'the certificate is for another audience',
+            CASE WHEN config.audience IS NULL THEN 'ask for one without an audience'
+                ELSE 'ask for one with the audience ' || epoch_guard.shown(config.audience) END);
+    END IF;
     claims.valid_until := epoch_guard.check_dates(payload, claims.epoch, config);
-    PERFORM epoch_guard.refuse_if_void(claims.incarnation, trusted);
-    PERFORM epoch_guard.demand(claims.incarnation = trusted, 'unknown_incarnation',
-        format('incarnation %s is above the bundle''s %s', claims.incarnation, trusted),
-        import, needs_bundles);
+    IF (claims.incarnation = trusted) IS NOT TRUE THEN
+        PERFORM epoch_guard.refuse_if_void(claims.incarnation, trusted);
+        PERFORM epoch_guard.reject('unknown_incarnation',
+            format('incarnation %s is above the bundle''s %s', claims.incarnation, trusted),
+            import, needs_bundles);
+    END IF;
     RETURN claims;
 END $$;
 
@@ -81,29 +91,31 @@ BEGIN
         || '/' || epoch_guard.as_integer(fence -> 'index')
         || '.' || epoch_guard.as_integer(fence -> 'offset', 32)
         || coalesce(' ' || (fence ->> 'grant'), '');
-    SELECT claim INTO malformed FROM (VALUES
-        ('fence', epoch_guard.has_only(fence, 'scope', 'incarnation', 'epoch', 'group', 'term',
-            'leader', 'index', 'offset', 'grant') AND claims.origin IS NOT NULL),
-        ('fence.scope', epoch_guard.is_name(claims.scope, 512)),
-        ('fence.incarnation', claims.incarnation IS NOT NULL),
-        ('fence.epoch', claims.epoch >= 1),
-        ('sub or fence.grant', NOT payload ? 'sub' AND NOT fence ? 'grant'
-            OR epoch_guard.is_name(claims.holder, 256)
-                AND epoch_guard.as_32_bytes(fence -> 'grant') IS NOT NULL),
-        ('iat or exp',
-            epoch_guard.as_integer(payload -> 'iat') < epoch_guard.as_integer(payload -> 'exp')),
-        ('nbf', NOT payload ? 'nbf' OR epoch_guard.as_integer(payload -> 'nbf') IS NOT NULL),
-        ('jti', octet_length(epoch_guard.as_text(payload -> 'jti')) BETWEEN 1 AND 64),
-        ('cnf', NOT payload ? 'cnf' OR epoch_guard.has_only(payload -> 'cnf', 'jkt')
-            AND epoch_guard.as_32_bytes(payload #> '{cnf,jkt}') IS NOT NULL),
+    malformed := CASE
+        WHEN (epoch_guard.has_only(fence, 'scope', 'incarnation', 'epoch', 'group', 'term', 'leader',
+            'index', 'offset', 'grant') AND claims.origin IS NOT NULL) IS NOT TRUE THEN 'fence'
+        WHEN epoch_guard.is_name(claims.scope, 512) IS NOT TRUE THEN 'fence.scope'
+        WHEN claims.incarnation IS NULL THEN 'fence.incarnation'
+        WHEN (claims.epoch >= 1) IS NOT TRUE THEN 'fence.epoch'
+        WHEN (NOT payload ? 'sub' AND NOT fence ? 'grant' OR epoch_guard.is_name(claims.holder, 256)
+            AND epoch_guard.as_32_bytes(fence -> 'grant') IS NOT NULL) IS NOT TRUE THEN 'sub or fence.grant'
+        WHEN (epoch_guard.as_integer(payload -> 'iat') < epoch_guard.as_integer(payload -> 'exp'))
+            IS NOT TRUE THEN 'iat or exp'
+        WHEN payload ? 'nbf' AND epoch_guard.as_integer(payload -> 'nbf') IS NULL THEN 'nbf'
+        WHEN (octet_length(epoch_guard.as_text(payload -> 'jti')) BETWEEN 1 AND 64) IS NOT TRUE THEN 'jti'
+        WHEN payload ? 'cnf' AND (epoch_guard.has_only(payload -> 'cnf', 'jkt')
+            AND epoch_guard.as_32_bytes(payload #> '{cnf,jkt}') IS NOT NULL) IS NOT TRUE THEN 'cnf'
+    END;
+    IF malformed IS NULL AND payload ? 'aud' THEN
         -- One audience may come without a list (RFC 7519, section 4.1.3).
-        ('aud', NOT payload ? 'aud' OR (
-            SELECT count(*) BETWEEN 1 AND 16 AND count(*) = count(DISTINCT audience)
-                FILTER (WHERE octet_length(epoch_guard.as_text(audience)) BETWEEN 1 AND 256)
-            FROM jsonb_array_elements('[]' || (payload -> 'aud')) audience))
-    ) checks (claim, holds) WHERE holds IS NOT TRUE LIMIT 1;
-    PERFORM epoch_guard.demand(malformed IS NULL, 'claims',
-        format('the claim %s is missing or malformed', malformed));
+        SELECT CASE WHEN count(*) BETWEEN 1 AND 16 AND count(*) = count(DISTINCT audience)
+            FILTER (WHERE octet_length(epoch_guard.as_text(audience)) BETWEEN 1 AND 256)
+            THEN NULL ELSE 'aud' END
+        INTO malformed FROM jsonb_array_elements('[]' || (payload -> 'aud')) audience;
+    END IF;
+    IF malformed IS NOT NULL THEN
+        PERFORM epoch_guard.reject('claims', format('the claim %s is missing or malformed', malformed));
+    END IF;
     RETURN claims;
 END $$;
 
@@ -118,18 +130,23 @@ DECLARE
     until timestamptz := least(expires, epoch_guard.as_time(config.bundle -> 'exp')) + config.skew;
     check_clocks CONSTANT text := 'check the clocks of the cluster and the database';
 BEGIN
-    PERFORM epoch_guard.demand(expires + config.skew > now, 'expired',
-        format('the certificate expired at %s', expires), 'ask the cluster for a fresh certificate');
-    PERFORM epoch_guard.demand(
-        greatest(epoch_guard.as_time(payload -> 'iat'), epoch_guard.as_time(payload -> 'nbf'))
-            <= now + config.skew,
-        'future', format('the certificate is not valid yet at %s', now), check_clocks);
+    IF (expires + config.skew > now) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('expired',
+            format('the certificate expired at %s', expires), 'ask the cluster for a fresh certificate');
+    END IF;
+    IF (greatest(epoch_guard.as_time(payload -> 'iat'), epoch_guard.as_time(payload -> 'nbf'))
+        <= now + config.skew) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('future',
+            format('the certificate is not valid yet at %s', now), check_clocks);
+    END IF;
     IF granted > now + config.max_future THEN
         until := least(until, epoch_guard.as_time(config.statement -> 'exp'));
-        PERFORM epoch_guard.demand(
-            until > now AND granted
-                <= now + (config.statement #> '{statement,seconds}')::bigint * interval '1 second',
-            'future', format('epoch %s is of %s, too far ahead', epoch, granted), check_clocks);
+        IF (until > now AND granted
+            <= now + (config.statement #> '{statement,seconds}')::bigint * interval '1 second'
+        ) IS NOT TRUE THEN
+            PERFORM epoch_guard.reject('future',
+                format('epoch %s is of %s, too far ahead', epoch, granted), check_clocks);
+        END IF;
     END IF;
     RETURN until;
 END $$;

@@ -80,10 +80,12 @@ BEGIN
     -- A certificate without a holder can only raise a fence, which is always safe.
     ELSIF proven_in = epoch_guard.start_id() OR (payload ? 'sub') IS NOT TRUE THEN
         RETURN 'good';
-    ELSIF proven_in IS NULL AND issued <= cutoff
-        AND cutoff > (SELECT r.cutoff FROM epoch_guard.last_reseed r WHERE r.single) THEN
-        RETURN 'unproven';
-    ELSIF issued <= epoch_guard.to_ms(pg_postmaster_start_time() + config.skew) THEN
+    ELSIF proven_in IS NULL AND issued <= cutoff THEN
+        IF cutoff > (SELECT r.cutoff FROM epoch_guard.last_reseed r WHERE r.single) THEN
+            RETURN 'unproven';
+        END IF;
+    END IF;
+    IF issued <= epoch_guard.to_ms(pg_postmaster_start_time() + config.skew) THEN
         RETURN 'restarted';
     END IF;
     RETURN 'good';

@@ -55,11 +55,12 @@ END $$;
 -- The cutoff of the whole database; 0 if there is none. The first call after an event sets it.
 CREATE FUNCTION epoch_guard.database_cutoff(config epoch_guard.config) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
-    checked CONSTANT bigint := (SELECT last_value FROM epoch_guard.checked_start);
+    checked CONSTANT bigint := pg_sequence_last_value('epoch_guard.checked_start');
     due regclass;
-    ms bigint := epoch_guard.to_ms(clock_timestamp() + config.skew);
+    ms bigint;
 BEGIN
-    IF checked <> epoch_guard.start_id() THEN
+    IF checked IS DISTINCT FROM epoch_guard.start_id() THEN
+        ms := epoch_guard.to_ms(clock_timestamp() + config.skew);
         due := epoch_guard.cutoff_due();
         IF checked = 0 THEN
             -- While rows keep coming, it moves in steps, so that a challenge can be answered.
@@ -94,8 +95,8 @@ END $$;
 CREATE FUNCTION epoch_guard.last_cutoff(trust_failover boolean DEFAULT false) RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN (SELECT greatest(c.last_value, CASE WHEN NOT trust_failover THEN r.last_value END)
-        FROM epoch_guard.copy_cutoff c, epoch_guard.recovery_cutoff r);
+    RETURN greatest(0, pg_sequence_last_value('epoch_guard.copy_cutoff'),
+        CASE WHEN NOT trust_failover THEN pg_sequence_last_value('epoch_guard.recovery_cutoff') END);
 END $$;
 
 -- Each new cutoff is above all before, whatever the clocks say, so no earlier proof counts.

@@ -45,10 +45,11 @@ CREATE VIEW epoch_guard.fences AS
 --   4. An epoch below the fence is refused. Without a fence, the floors decide (forgetting.sql).
 --   5. If fences may have been lost, the grant must prove that it is held (challenge.sql).
 --   6. A higher epoch raises the fence. An equal one must be of the same grant.
--- `intent` and `payload_sha256` only serve to word a refusal.
+-- `intent` and `payload_sha256` only serve to word a refusal. With `at_once` (at_once.sql), `raised`
+-- is also NULL if the client should first import bundles or answer a challenge.
 CREATE FUNCTION epoch_guard.lock_fence(
     certificate text, scope text, operation text, config epoch_guard.config,
-    intent text, payload_sha256 bytea, OUT fence epoch_guard.fence, OUT raised boolean
+    intent text, payload_sha256 bytea, at_once boolean, OUT fence epoch_guard.fence, OUT raised boolean
 ) LANGUAGE plpgsql SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
@@ -57,6 +58,7 @@ DECLARE
     generation CONSTANT bigint := config.generation # epoch_guard.start_id();
     claims epoch_guard.claims;
     payload jsonb;
+    answer text;
     cutoff bigint;
     standing text;
     locked record;
@@ -72,12 +74,24 @@ BEGIN
         RETURN;
     END IF;
 
-    PERFORM epoch_guard.require_name('scope', scope, 512);
+    IF NOT epoch_guard.is_name(scope, 512) THEN
+        PERFORM epoch_guard.require_name('scope', scope, 512);
+    END IF;
     facts := jsonb_build_object('operation', operation, 'scope', scope, 'intent', intent);
     payload := epoch_guard.unverified(certificate);
+    answer := epoch_guard.answer_in(payload);
+    IF at_once THEN
+        -- Before the signature, which would otherwise be verified in vain.
+        cutoff := epoch_guard.cutoff(config);
+        standing := epoch_guard.standing(payload, config, cutoff);
+        IF standing <> 'good' OR epoch_guard.as_time(config.bundle -> 'exp') <= clock_timestamp() THEN
+            raised := NULL;
+            RETURN;
+        END IF;
+    END IF;
     -- The challenge in an answer does not count as an audience. standing() checks it.
     IF config.audience IS NULL AND payload #> '{aud,1}' IS NULL THEN
-        config.audience := epoch_guard.answer_in(payload);
+        config.audience := answer;
     END IF;
     BEGIN
         claims := epoch_guard.verify(certificate, config);
@@ -88,28 +102,39 @@ BEGIN
     END;
     facts := facts || jsonb_build_object(
         'holder', claims.holder, 'incarnation', claims.incarnation, 'epoch', claims.epoch);
-    PERFORM epoch_guard.demand(claims.scope = scope COLLATE "C", 'scope',
-        format('the certificate is for the scope %s, the write for %s',
-            epoch_guard.shown(claims.scope), epoch_guard.shown(scope)),
-        'present the certificate of the scope that you write to', facts);
+    IF (claims.scope = scope COLLATE "C") IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('scope',
+            format('the certificate is for the scope %s, the write for %s',
+                epoch_guard.shown(claims.scope), epoch_guard.shown(scope)),
+            'present the certificate of the scope that you write to', facts);
+    END IF;
 
-    cutoff := epoch_guard.cutoff(config);
-    standing := epoch_guard.standing(payload, config, cutoff);
+    IF NOT at_once THEN
+        cutoff := epoch_guard.cutoff(config);
+        standing := epoch_guard.standing(payload, config, cutoff);
+    END IF;
     fence := ROW(scope, NULL, epoch_guard.now_ms(), 0, 0, generation, claims.valid_until, ARRAY[hash],
         claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
-    -- A grant that is refused below anyway ends nobody's transaction.
-    locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
+    IF at_once THEN
+        PERFORM epoch_guard.announce_epoch(scope, claims.epoch);
+        locked := epoch_guard.take_fence(fence);
+    ELSE
+        -- A grant that is refused below anyway ends nobody's transaction.
+        locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
+    END IF;
     fence := locked.fence;
     raised := locked.inserted;
     IF raised IS NULL THEN
         RETURN;
     END IF;
-    PERFORM epoch_guard.demand(claims.valid_until > clock_timestamp(), 'expired',
-        'the certificate expired during the wait for the fence',
-        'ask the cluster for a fresh certificate', facts);
+    IF (claims.valid_until > clock_timestamp()) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('expired',
+            'the certificate expired during the wait for the fence',
+            'ask the cluster for a fresh certificate', facts);
+    END IF;
 
-    PERFORM epoch_guard.refuse_if_void(claims.incarnation, fence.incarnation, facts);
     IF (claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch) THEN
+        PERFORM epoch_guard.refuse_if_void(claims.incarnation, fence.incarnation, facts);
         recorded := ((epoch_guard.live_intent(scope, intent)).payload_sha256 = payload_sha256) IS TRUE;
         PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'fence',
             format('epoch %s is below the fence at %s', claims.epoch, fence.epoch) || CASE
@@ -121,7 +146,7 @@ BEGIN
         PERFORM epoch_guard.require_above_floors(claims, facts);
     END IF;
     PERFORM epoch_guard.require_standing(standing, claims, cutoff, facts);
-    IF epoch_guard.answer_in(payload) IS NOT NULL THEN
+    IF answer IS NOT NULL THEN
         INSERT INTO epoch_guard.proof VALUES (scope, claims.epoch, cutoff, epoch_guard.start_id())
         ON CONFLICT ON CONSTRAINT proof_pkey DO UPDATE
         SET epoch = excluded.epoch, cutoff = excluded.cutoff, start_id = excluded.start_id;
@@ -166,6 +191,22 @@ BEGIN
     END IF;
 END $$;
 
+-- Locks the scope's fence, or inserts `first` if it has none.
+CREATE FUNCTION epoch_guard.take_fence(
+    first epoch_guard.fence, OUT fence epoch_guard.fence, OUT inserted boolean
+) LANGUAGE plpgsql AS $$
+BEGIN
+    LOOP
+        -- Before a scope's first write there is no row to lock: the insert is the lock.
+        INSERT INTO epoch_guard.fence AS f SELECT (first).* ON CONFLICT DO NOTHING RETURNING f.* INTO fence;
+        inserted := FOUND;
+        EXIT WHEN inserted;
+        SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE;
+        -- A sweep can delete the fence between the two.
+        EXIT WHEN FOUND;
+    END LOOP;
+END $$;
+
 -- The barrier: raises the fence without a write. It lets the transaction change no protected row.
 -- It runs with the caller's rights, which end_stalled() needs.
 CREATE FUNCTION epoch_guard.advance(
@@ -188,7 +229,7 @@ BEGIN
     PERFORM epoch_guard.announce(epoch_guard.mark(sha256(convert_to(certificate, 'UTF8'))));
     SELECT l.raised, (l.fence).incarnation, (l.fence).epoch INTO raised, incarnation, epoch
     FROM epoch_guard.lock_fence(
-        certificate, scope, 'barrier', epoch_guard.pinned_config(), NULL, NULL) l;
+        certificate, scope, 'barrier', epoch_guard.pinned_config(), NULL, NULL, at_once => false) l;
 END $$;
 
 -- The `verified_under` of certificates that need no verification now: the generation XOR

@@ -19,22 +19,28 @@ DECLARE
     header jsonb;
     kids text[] := '{}';
 BEGIN
-    PERFORM epoch_guard.demand(octet_length(signed_text) BETWEEN 1 AND 9 * 8193, 'malformed',
-        format('the signed text has %s bytes', coalesce(octet_length(signed_text), 0)));
+    IF (octet_length(signed_text) BETWEEN 1 AND 9 * 8193) IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('malformed',
+            format('the signed text has %s bytes', coalesce(octet_length(signed_text), 0)));
+    END IF;
     FOREACH compact IN ARRAY string_to_array(signed_text, ',') LOOP
         pieces := string_to_array(compact, '.');
-        PERFORM epoch_guard.demand(
-            cardinality(pieces) = 3 AND octet_length(compact) <= 8192 AND cardinality(parts) < 9,
-            'malformed', 'the text is not 1 to 9 JWTs of at most 8,192 bytes each');
-        PERFORM epoch_guard.demand(pieces[2] = coalesce(parts[1].payload, pieces[2]),
-            'malformed', 'the signatures are over different payloads');
+        IF (cardinality(pieces) = 3 AND octet_length(compact) <= 8192 AND cardinality(parts) < 9)
+            IS NOT TRUE THEN
+            PERFORM epoch_guard.reject('malformed', 'the text is not 1 to 9 JWTs of at most 8,192 bytes each');
+        END IF;
+        IF (pieces[2] = coalesce(parts[1].payload, pieces[2])) IS NOT TRUE THEN
+            PERFORM epoch_guard.reject('malformed', 'the signatures are over different payloads');
+        END IF;
         header := epoch_guard.decode_object(pieces[1]);
-        PERFORM epoch_guard.demand(
-            header - 'kid' = jsonb_build_object('alg', 'EdDSA', 'typ', typ)
-                AND epoch_guard.as_32_bytes(header -> 'kid') IS NOT NULL,
-            'header', format('the header must have alg EdDSA, typ %s, a kid and no more', typ));
-        PERFORM epoch_guard.demand(header ->> 'kid' <> ALL (kids),
-            'malformed', 'one key has signed twice');
+        IF (header - 'kid' = jsonb_build_object('alg', 'EdDSA', 'typ', typ)
+            AND epoch_guard.as_32_bytes(header -> 'kid') IS NOT NULL) IS NOT TRUE THEN
+            PERFORM epoch_guard.reject('header',
+                format('the header must have alg EdDSA, typ %s, a kid and no more', typ));
+        END IF;
+        IF (header ->> 'kid' <> ALL (kids)) IS NOT TRUE THEN
+            PERFORM epoch_guard.reject('malformed', 'one key has signed twice');
+        END IF;
         kids := kids || (header ->> 'kid');
         parts := parts || ROW(
             header ->> 'kid', convert_to(pieces[1] || '.' || pieces[2], 'UTF8'), pieces[2],
@@ -49,18 +55,27 @@ CREATE FUNCTION epoch_guard.verify_parts(parts epoch_guard.part[], keys jsonb) R
 LANGUAGE plpgsql AS $$
 DECLARE
     part epoch_guard.part;
+    nodes jsonb[] := '{}';
 BEGIN
     FOREACH part IN ARRAY parts LOOP
-        PERFORM epoch_guard.demand(keys ? part.kid, 'unknown_key',
-            format('the key %s is not in the trust bundle', part.kid),
-            'check that it is this cluster''s; import its bundles with `epochctl guard install`',
-            '{"needs_bundles": true}');
-        PERFORM epoch_guard.demand(
-            epoch_guard.ed25519_verify(
-                epoch_guard.as_32_bytes(keys -> part.kid -> 'x'), part.signed, part.signature),
-            'signature', format('the signature by the key %s does not verify', part.kid));
+        IF (keys ? part.kid) IS NOT TRUE THEN
+            PERFORM epoch_guard.reject('unknown_key',
+                format('the key %s is not in the trust bundle', part.kid),
+                'check that it is this cluster''s; import its bundles with `epochctl guard install`',
+                '{"needs_bundles": true}');
+        END IF;
+        IF epoch_guard.ed25519_verify(
+            epoch_guard.as_32_bytes(keys -> part.kid -> 'x'), part.signed, part.signature
+        ) IS NOT TRUE THEN
+            PERFORM epoch_guard.reject('signature',
+                format('the signature by the key %s does not verify', part.kid));
+        END IF;
+        -- The root is no node.
+        IF keys -> part.kid ? 'node' AND keys -> part.kid -> 'node' <> ALL (nodes) THEN
+            nodes := nodes || (keys -> part.kid -> 'node');
+        END IF;
     END LOOP;
-    RETURN (SELECT count(DISTINCT keys -> p.kid -> 'node') FROM unnest(parts) p);
+    RETURN cardinality(nodes);
 END $$;
 
 -- The key's thumbprint (RFC 7638).
@@ -73,21 +88,27 @@ $$;
 -- The JSON object in a header or payload.
 CREATE FUNCTION epoch_guard.decode_object(encoded text) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
+    decoded text;
     object jsonb;
 BEGIN
     BEGIN
-        object := epoch_guard.strict_json(
-            convert_from(epoch_guard.from_base64url(encoded), 'UTF8')::json);
+        decoded := convert_from(epoch_guard.from_base64url(encoded), 'UTF8');
+        object := epoch_guard.plain_json(decoded);
+        IF object IS NULL THEN
+            object := epoch_guard.strict_json(decoded::json);
+        END IF;
     EXCEPTION
         WHEN untranslatable_character THEN
-            PERFORM epoch_guard.demand(false, 'encoding',
+            PERFORM epoch_guard.reject('encoding',
                 'a name in it cannot be stored in the encoding ' || getdatabaseencoding(),
                 'use a database in UTF8, or other names for the scope and the holder');
         WHEN data_exception OR case_not_found OR statement_too_complex THEN
             object := NULL;
     END;
-    PERFORM epoch_guard.demand(jsonb_typeof(object) = 'object', 'malformed',
-        'the header or payload is not a JSON object in base64url');
+    IF (jsonb_typeof(object) = 'object') IS NOT TRUE THEN
+        PERFORM epoch_guard.reject('malformed',
+            'the header or payload is not a JSON object in base64url');
+    END IF;
     RETURN object;
 END $$;
 
@@ -116,6 +137,24 @@ BEGIN
     ELSE
         RETURN value::jsonb;
     END CASE;
+END $$;
+
+-- The same result at less cost, for JSON as the cluster writes it. NULL for any other text.
+--
+-- The pattern admits only strings without escapes, plain integers and punctuation. Then each quotation
+-- mark is a string's end, so jsonb has dropped no member if it has kept them all. And a text with
+-- fewer than 128 brackets is not nested too deeply.
+CREATE FUNCTION epoch_guard.plain_json(value text) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    plain CONSTANT text COLLATE "C" := value;
+    result jsonb;
+BEGIN
+    IF plain ~ E'^(?:"[^"\\\\]*"|[0-9]{0,16}[][{}:,])*$'
+        AND octet_length(plain) - octet_length(replace(replace(plain, '[', ''), '{', '')) < 128 THEN
+        result := plain::jsonb;
+    END IF;
+    RETURN CASE WHEN cardinality(string_to_array(result::text COLLATE "C", '"'))
+        = cardinality(string_to_array(plain, '"')) THEN result END;
 END $$;
 
 -- Whether it is an object without other members than these.

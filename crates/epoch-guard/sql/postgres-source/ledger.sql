@@ -128,7 +128,7 @@ BEGIN
         recorded := '';
     END IF;
     SELECT * INTO locked FROM epoch_guard.lock_fence(
-        certificate, scope, 'write', epoch_guard.pinned_config(), intent, recorded);
+        certificate, scope, 'write', epoch_guard.pinned_config(), intent, recorded, at_once => false);
     IF locked.raised IS NULL THEN
         RETURN NULL;
     END IF;

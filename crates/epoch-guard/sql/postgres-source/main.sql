@@ -17,6 +17,7 @@ CREATE SCHEMA epoch_guard;
 -- The way of a write: past the fence, and into a protected table.
 \ir fence.sql
 \ir admit.sql
+\ir at_once.sql
 \ir intents.sql
 \ir protect.sql
 \ir templates.sql
@@ -28,6 +29,7 @@ CREATE SCHEMA epoch_guard;
 \ir jws.sql
 \ir trust.sql
 \ir ed25519.sql
+\ir combs.sql
 
 -- When a replaced holder keeps the fence locked.
 \ir stalled_holders.sql

@@ -19,7 +19,8 @@ LANGUAGE sql IMMUTABLE AS $$
             'given_template', 'enforced_template') THEN 'everyone'
         WHEN object IN ('admit', 'finish', 'advance', 'record_refusal', 'import_bundles',
             'needs_bundles', 'fences', 'refusals', 'challenge', 'admit_known', 'try_admit',
-            'try_advance', 'keep_refusal', 'end_stalled', 'terminate', 'is_verified') THEN 'writers'
+            'try_advance', 'keep_refusal', 'end_stalled', 'terminate', 'is_verified',
+            'admit_at_once', 'advance_at_once') THEN 'writers'
     END
 $$;
 

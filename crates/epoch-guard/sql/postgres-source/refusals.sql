@@ -22,7 +22,16 @@ BEGIN
         ));
 END $$;
 
--- Refuses a signed text unless `holds` is true. NULL is not true.
+-- Refuses a signed text.
+CREATE FUNCTION epoch_guard.reject(
+    check_name text, message text,
+    next_step text DEFAULT 'pass it on exactly as the cluster issued it', facts jsonb DEFAULT '{}'
+) RETURNS void LANGUAGE sql AS $$
+    SELECT epoch_guard.refuse('CERTIFICATE_INVALID', check_name, message, next_step, facts)
+$$;
+
+-- The same unless `holds` is true. NULL is not true. A call costs a query and its message even if
+-- it passes, so the checks of each new certificate use IF and reject().
 CREATE FUNCTION epoch_guard.demand(
     holds boolean, check_name text, message text,
     next_step text DEFAULT 'pass it on exactly as the cluster issued it', facts jsonb DEFAULT '{}'

@@ -9,8 +9,8 @@
 -- transaction waits for a fence, it announces what it presents, as shared advisory locks that
 -- exclude nobody. Such a lock is called a mark.
 
--- Locks the scope's fence, or inserts `first` if it has none. If that takes longer than the
--- patience, `inserted` is NULL: the writer then runs end_stalled(), and tries again.
+-- take_fence() with a bounded wait. If it takes longer than the patience, `inserted` is NULL: the
+-- writer then runs end_stalled(), and tries again.
 CREATE FUNCTION epoch_guard.await_fence(
     first epoch_guard.fence, may_end boolean, OUT fence epoch_guard.fence, OUT inserted boolean
 ) LANGUAGE plpgsql AS $$
@@ -19,10 +19,10 @@ DECLARE
     patience interval;
     wait interval;
     share float8;
+    taken record;
     stalled text[];
 BEGIN
-    PERFORM epoch_guard.announce(-first.epoch),
-        epoch_guard.announce(epoch_guard.mark(int8send(-first.epoch) || convert_to(first.scope, 'UTF8')));
+    PERFORM epoch_guard.announce_epoch(first.scope, first.epoch);
     SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE SKIP LOCKED;
     IF FOUND THEN
         inserted := false;
@@ -36,14 +36,9 @@ BEGIN
     FOREACH share IN ARRAY ARRAY[0.1, 0.9] LOOP
         BEGIN
             PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000 * share)::text, true);
-            -- Before a scope's first write there is no row to lock: the insert is the lock.
-            LOOP
-                INSERT INTO epoch_guard.fence AS f SELECT (first).* ON CONFLICT DO NOTHING;
-                inserted := FOUND;
-                SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE;
-                -- A sweep can delete the fence between the two.
-                EXIT WHEN FOUND;
-            END LOOP;
+            taken := epoch_guard.take_fence(first);
+            fence := taken.fence;
+            inserted := taken.inserted;
             PERFORM set_config('lock_timeout', lock_timeout, true);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
@@ -134,6 +129,13 @@ CREATE FUNCTION epoch_guard.superseded(scope text, epoch bigint) RETURNS text[] 
     )
     SELECT ARRAY(SELECT virtualtransaction FROM presented GROUP BY 1 HAVING max(presented.epoch) < $2)
 $$;
+
+-- Announces a verified epoch, as superseded() reads it.
+CREATE FUNCTION epoch_guard.announce_epoch(scope text, epoch bigint) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM epoch_guard.announce(-epoch),
+        epoch_guard.announce(epoch_guard.mark(int8send(-epoch) || convert_to(scope, 'UTF8')));
+END $$;
 
 -- The lock that stands for these bytes, in this guard. Here and in announce_first(), every name has
 -- its schema, because admit_known() sets no search_path.

@@ -93,10 +93,9 @@ BEGIN
         -- Another import came first.
         RETURN epoch_guard.import_bundles(chain);
     END IF;
-    PERFORM epoch_guard.multiples_of(epoch_guard.as_32_bytes(value -> 'x'))
-    FROM jsonb_each(new.keys);
-    DELETE FROM epoch_guard.multiples WHERE NOT new.keys ? epoch_guard.key_id(public_key)
-        AND public_key NOT IN (old.root, epoch_guard.negated_base());
+    PERFORM epoch_guard.store_comb(epoch_guard.as_32_bytes(value -> 'x')) FROM jsonb_each(new.keys);
+    DELETE FROM epoch_guard.comb_entry WHERE public_key <> ALL (epoch_guard.negated_base()
+        || ARRAY(SELECT epoch_guard.as_32_bytes(value -> 'x') FROM jsonb_each(new.keys)));
     RETURN true;
 END $$;
 
@@ -141,6 +140,7 @@ CREATE FUNCTION epoch_guard.verify_successor(
 DECLARE
     next_step CONSTANT text := 'import the whole chain, as `epochctl key bundle` prints it';
     by_root CONSTANT boolean := epoch_guard.key_id(root) IN (SELECT kid FROM unnest(parts));
+    keys CONSTANT jsonb := epoch_guard.keys_of(trusted);
     nodes bigint;
 BEGIN
     PERFORM epoch_guard.demand(
@@ -149,8 +149,9 @@ BEGIN
             AND (bundle -> 'sequence')::bigint = (trusted -> 'sequence')::bigint + 1),
         'chain', format('bundle %s does not follow the trusted one', bundle -> 'sequence'),
         next_step);
-    nodes := epoch_guard.verify_parts(
-        parts, epoch_guard.keys_of(trusted) || epoch_guard.root_keys(root));
+    -- In a long chain, a node's key signs many bundles.
+    PERFORM epoch_guard.store_comb(epoch_guard.as_32_bytes(keys -> kid -> 'x')) FROM unnest(parts);
+    nodes := epoch_guard.verify_parts(parts, keys || epoch_guard.root_keys(root));
     IF by_root THEN
         RETURN;
     END IF;

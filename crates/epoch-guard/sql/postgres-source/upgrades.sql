@@ -1,4 +1,4 @@
--- What only an upgrade needs, and what remains of the guard of step 6.
+-- What only an upgrade needs, and what remains of earlier guards.
 
 -- Lets today's writers call the functions that a step has added for them.
 CREATE PROCEDURE epoch_guard.allow_added(VARIADIC names name[])
@@ -126,3 +126,33 @@ RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT database_id = epoch_guard.database_id()
         AND (trust_failover OR timeline = epoch_guard.timeline())
 $$;
+
+-- The rest is for a call that is in flight during step 18. Nothing newer uses it.
+CREATE TABLE epoch_guard.multiples (public_key bytea PRIMARY KEY, points epoch_guard.point[]);
+ALTER TABLE epoch_guard.multiples ALTER points SET STORAGE EXTERNAL;
+
+-- Entry 1 is -A, and comb_sum() reads no other.
+CREATE FUNCTION epoch_guard.multiples_of(key bytea) RETURNS epoch_guard.point[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN nullif(ARRAY[epoch_guard.negated(epoch_guard.point_decode(key))], '{NULL}');
+END $$;
+
+CREATE FUNCTION epoch_guard.comb_sum(
+    s numeric, of_base epoch_guard.point[], k numeric, of_key epoch_guard.point[],
+    OUT x numeric, OUT y numeric
+) LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    SELECT total.x, total.y INTO x, y FROM epoch_guard.sum_by_bits(s, k, of_key[1]) total;
+END $$;
+
+CREATE FUNCTION epoch_guard.lock_fence(
+    certificate text, scope text, operation text, config epoch_guard.config,
+    intent text, payload_sha256 bytea, OUT fence epoch_guard.fence, OUT raised boolean
+) LANGUAGE plpgsql AS $$
+DECLARE
+    locked CONSTANT record := epoch_guard.lock_fence(
+        certificate, scope, operation, config, intent, payload_sha256, at_once => false);
+BEGIN
+    fence := locked.fence;
+    raised := locked.raised;
+END $$;

@@ -38,6 +38,7 @@ BEGIN
     CALL epoch_guard.refill_15();
     INSERT INTO epoch_guard.migration VALUES (16, false) ON CONFLICT DO NOTHING;
     INSERT INTO epoch_guard.migration VALUES (17, false) ON CONFLICT DO NOTHING;
+    INSERT INTO epoch_guard.migration VALUES (18, false) ON CONFLICT DO NOTHING;
 END $$;
 
 CREATE PROCEDURE epoch_guard.refill_15() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -68,7 +69,7 @@ BEGIN
         VALUES (0, '', epoch_guard.unlimited());
         INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;
         INSERT INTO epoch_guard.patience DEFAULT VALUES;
-        PERFORM epoch_guard.multiples_of(epoch_guard.negated_base());
+        PERFORM epoch_guard.store_comb(epoch_guard.negated_base());
         CALL epoch_guard.begin_anew();
     END IF;
 END $$;

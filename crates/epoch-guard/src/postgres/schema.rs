@@ -12,7 +12,7 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
-pub const VERSION: i32 = 17;
+pub const VERSION: i32 = 18;
 /// The step that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
@@ -56,6 +56,7 @@ pub const STEPS: &[Step] = steps![
     15 "015_arrivals.sql",
     16 "016_replays.sql",
     17 "017_retention.sql",
+    18 "018_first_use.sql",
 ];
 
 /// One migration file.

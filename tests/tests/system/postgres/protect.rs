@@ -137,7 +137,7 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
         "TRUNCATE epoch_guard.fence",
         "DELETE FROM epoch_guard.intent",
         "DELETE FROM epoch_guard.refusal",
-        "UPDATE epoch_guard.multiples SET points = NULL",
+        "UPDATE epoch_guard.comb_entry SET addend = (0, 0, 0)",
         "UPDATE epoch_guard.config SET keys = '{}'",
         "SELECT epoch_guard.pin('x', true)",
         "SELECT epoch_guard.configure('skew', '1h')",

@@ -63,17 +63,33 @@ async fn ed25519_agrees_with_the_library() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let owner = connect(&postgres.url("test", "db")).await?;
     let mut accepted = 0;
-    for (public, message, signature) in &cases {
+    for (n, (public, message, signature)) in cases.iter().enumerate() {
         let expected = UnparsedPublicKey::new(&ED25519, public).verify(message, signature);
-        let sql = "SELECT epoch_guard.ed25519_verify($1, $2, $3)";
-        let row = owner
-            .query_one(sql, &[&&public[..], message, signature])
-            .await?;
+        let verifies = async || {
+            let sql = "SELECT epoch_guard.ed25519_verify($1, $2, $3)";
+            let row = owner
+                .query_one(sql, &[&&public[..], message, signature])
+                .await;
+            anyhow::Ok(row?.get::<_, bool>(0))
+        };
+        let store = "SELECT epoch_guard.store_comb($1)";
+        owner.execute(store, &[&&public[..]]).await?;
         assert_eq!(
-            row.get::<_, bool>(0),
+            verifies().await?,
             expected.is_ok(),
             "{public:?} {signature:?}"
         );
+        // Without half of the comb, which is slow.
+        if n % 5 == 0 {
+            let damage = "BEGIN; DELETE FROM epoch_guard.comb_entry WHERE number >= 512";
+            owner.batch_execute(damage).await?;
+            assert_eq!(
+                verifies().await?,
+                expected.is_ok(),
+                "{public:?} {signature:?}"
+            );
+            owner.batch_execute("ROLLBACK").await?;
+        }
         accepted += usize::from(expected.is_ok());
     }
     assert!((48..cases.len() / 2).contains(&accepted), "{accepted}");
@@ -132,6 +148,8 @@ fn odd_texts() -> Vec<String> {
     for (from, to) in [
         ("{", r#"{"jti":"2","#),
         ("{", r#"{"a":{"b":1,"\u0062":2},"#),
+        ("{", r#"{"a":[{"b":1,"b":1}],"#),
+        ("{", r#"{"":"","":"","#),
         ("{", " {\n"),
         ("{", "[{"),
         ("{", &deep),

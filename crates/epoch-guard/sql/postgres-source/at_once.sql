@@ -1,0 +1,55 @@
+-- A grant's first call as one statement, for libraries.
+--
+-- Invariant: these functions either do what admit() and advance() do, or return no row and leave the
+-- fence as it was. They refuse nothing, so the caller's transaction survives. And they do not wait for
+-- another transaction, so the server does not log their certificate as that of a slow statement.
+--
+-- They return no row if a challenge is open, bundles are missing, the fence is locked, or the call
+-- would fail. The library then asks needs_bundles() and challenge(), and calls admit() or advance().
+-- Each call is a subtransaction, so a certificate that the fence knows is better given to those two.
+
+CREATE FUNCTION epoch_guard.admit_at_once(
+    certificate text, scope text, intent text DEFAULT NULL, expected_revision bigint DEFAULT NULL,
+    payload_sha256 bytea DEFAULT NULL
+) RETURNS TABLE (replayed boolean, revision bigint, outcome bytea) ROWS 1
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET lock_timeout = '1ms' AS $$
+DECLARE
+    locked record;
+    decision record;
+BEGIN
+    locked := epoch_guard.lock_fence(
+        certificate, scope, 'write', epoch_guard.pinned_config(), NULL, NULL, at_once => true);
+    IF locked.raised IS NULL THEN
+        RETURN;
+    END IF;
+    -- As admit(), but the fence is locked, and knows the certificate.
+    replayed := false;
+    revision := CASE WHEN intent IS NULL
+        THEN epoch_guard.admit_known(certificate, scope, expected_revision) END;
+    IF revision IS NULL THEN
+        decision := epoch_guard.try_admit(
+            certificate, scope, intent, NULL, expected_revision, payload_sha256);
+        replayed := decision.replayed;
+        revision := decision.revision;
+        outcome := decision.outcome;
+    END IF;
+    IF revision IS NOT NULL THEN
+        RETURN NEXT;
+    END IF;
+EXCEPTION WHEN OTHERS THEN
+    RETURN;
+END $$;
+
+CREATE FUNCTION epoch_guard.advance_at_once(certificate text, scope text)
+RETURNS TABLE (raised boolean, incarnation uuid, epoch bigint) ROWS 1
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET lock_timeout = '1ms' AS $$
+BEGIN
+    PERFORM epoch_guard.announce(epoch_guard.mark(sha256(convert_to(certificate, 'UTF8'))));
+    RETURN QUERY SELECT l.raised, (l.fence).incarnation, (l.fence).epoch FROM epoch_guard.lock_fence(
+        certificate, scope, 'barrier', epoch_guard.pinned_config(), NULL, NULL, at_once => true) l
+    WHERE l.raised IS NOT NULL;
+EXCEPTION WHEN OTHERS THEN
+    RETURN;
+END $$;
