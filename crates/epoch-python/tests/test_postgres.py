@@ -9,7 +9,7 @@ import re
 import traceback
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -170,11 +170,12 @@ def test_a_session_with_several_engines_is_admitted_by_its_connection(
         assert session.get_one(Report, report_id).body == "bound"
 
 
-def test_a_guard_of_step_6_still_admits_and_refuses(
-    client: epochd.Client, empty_url: str, scope: str
+@pytest.mark.parametrize("step", [6, 14])
+def test_an_older_guard_still_admits_and_refuses(
+    client: epochd.Client, empty_url: str, scope: str, step: int
 ) -> None:
     old = former_grant(client, scope)
-    install(empty_url, STEPS[:6])
+    install(empty_url, STEPS[:step])
     with psycopg.connect(empty_url, autocommit=True) as db, client.grant(scope) as g:
         with g.transaction(db) as admission:
             assert admission.revision == 1
@@ -253,30 +254,43 @@ async def test_behind_a_pooler_a_terminated_holders_commit_raises_the_loss(
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "sqlalchemy-pg8000-binds"])
 @in_event_loop
-async def test_a_call_that_may_wait_for_a_predecessor_has_no_certificate_among_its_parameters(
+async def test_a_first_call_is_one_statement_unless_it_waits_and_then_it_has_no_certificate(
     client: epochd.Client, admin: psycopg.Connection[Any], empty_url: str, scope: str, driver: str
 ) -> None:
-    def calls_with_certificate() -> list[bool]:
-        """For each admission and barrier in the log, whether its entry has a certificate."""
-        with log.open() as file:
-            file.seek(start)
-            entries = re.split("LOG: ", file.read())
-        calls = [e for e in entries if re.search(r"execute (?s:.*)\.(admit|advance)\(", e)]
-        return ["= 'eyJ" in call for call in calls]
+    def statements() -> list[tuple[str, bool]]:
+        """The guard's statements since the last call: their function, and if the log has the
+        certificate. Setting the certificate has no function."""
+        entries = [e for e in log.read().split("LOG: ") if re.match(".*execute (?s:.*)guard", e)]
+        return [("".join(re.findall(r"FROM \S+guard\W+(\w+)", e)), "'eyJ" in e) for e in entries]
+
+    async def write(g: epochd.Grant) -> None:
+        async with entered(g.transaction(db.connection)):
+            pass
 
     install(empty_url)
-    name, log = empty_url.rpartition("/")[2], Path(os.environ["EPOCHD_TEST_POSTGRES_LOG"])
-    admin.execute(f"ALTER DATABASE {name} SET log_min_duration_statement = 0".encode())
-    start = log.stat().st_size
-    async with Database(driver, empty_url, lambda _: []).connect() as db:
-        async with client.grant(scope, barriers=[db.connection]):
-            pass
-        async with client.grant(scope) as g:
-            async with entered(g.transaction(db.connection)):
-                assert set(calls_with_certificate()) == {False}
-            # From here on, one round trip.
-            async with entered(g.transaction(db.connection)):
-                assert calls_with_certificate()[-1]
+    with closing(psycopg.connect(empty_url, autocommit=True)) as other:
+        # Within `skew` of the server's start, there is a challenge.
+        other.execute("SELECT epoch_guard.configure('skew', '0')")
+        other.execute("SELECT epoch_guard.configure('patience', '10 ms')")
+        name = empty_url.rpartition("/")[2]
+        admin.execute(f"ALTER DATABASE {name} SET log_min_duration_statement = 0".encode())
+        with Path(os.environ["EPOCHD_TEST_POSTGRES_LOG"]).open() as log:
+            async with Database(driver, empty_url, lambda _: []).connect() as db:
+                async with client.grant(scope, barriers=[db.connection]) as g:
+                    stalled = g.certificate
+                statements()
+                async with client.grant(f"{scope}/new") as g:
+                    await write(g)
+                    await write(g)
+                assert statements() == [("admit_at_once", True), ("admit", True)]
+                async with client.grant(f"{scope}/new", barriers=[db.connection]):
+                    assert statements() == [("advance_at_once", True)]
+
+                other.execute("BEGIN")
+                other.execute("SELECT epoch_guard.admit(%s, %s)", [stalled, scope])
+                async with client.grant(scope) as g:
+                    await write(g)
+                assert statements() == [("admit_at_once", True), ("", True), ("admit", False)]
 
 
 @in_event_loop

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import socket
+import weakref
 from concurrent.futures import Future
 
 from . import _native
@@ -24,6 +25,8 @@ class Cluster:
         self._settings = settings
         #: The schema of the PostgreSQL guard, quoted for SQL.
         self.schema = schema
+        #: The routes whose PostgreSQL guard has `admit_at_once`.
+        self.routes_at_once: weakref.WeakSet[object] = weakref.WeakSet()
         self._follow_redirect()
         self._made = self._make()
 

@@ -29,11 +29,17 @@ _SERIALIZATION_FAILURE = "40001"
 _BARRIER_RETRIES = 5
 
 
+class KeysImported(Exception):  # noqa: N818 - no error
+    """Asks `Guard.transaction` to commit and begin again: other importers wait for that commit."""
+
+
 class Guard(ABC):
     """One grant's calls on one connection."""
 
     #: Where the last admission ran, if other connections can reach that database.
     place: Place | None = None
+    #: Whether `_admit` may raise `KeysImported`.
+    _may_begin_again = False
 
     def __init__(self, driver: Driver, lease: Lease) -> None:
         self.driver = driver
@@ -52,24 +58,32 @@ class Guard(ABC):
         return admission
 
     @asynccontextmanager
-    async def transaction(self, write: Write) -> AsyncIterator[Admission]:
+    async def transaction(self, write: Write, is_first: bool = True) -> AsyncIterator[Admission]:
         if await self.driver.can_begin():
-            await self._before_transaction()
+            self._may_begin_again = is_first and not self.lease.transactions.any_open()
             block = self.driver.transaction()
         else:
             block = await self._take_over("commit or roll it back first, or call admit() in it")
         # A rollback that the caller requests of the driver's block is no failure. psycopg's
         # `Rollback` is such a request: it skips the checks, and the block swallows it.
-        has_ended_early = commits = False
+        has_ended_early = commits = begins_again = False
         with self._explaining_disconnect(), ExitStack() as after_block:
             async with block:
-                yield await self._admit_block(write, after_block)
-                if not self.driver.is_rollback_requested():
-                    self._require_unmarked()
-                    has_ended_early = not await self._is_intact()
-                    if self.lease.outlived is not None and not has_ended_early:
-                        raise self.lease.outlived
-                    commits = True
+                try:
+                    admission = await self._admit_block(write, after_block)
+                except KeysImported:
+                    begins_again, self._may_begin_again = True, False
+                else:
+                    yield admission
+                    if not self.driver.is_rollback_requested():
+                        self._require_unmarked()
+                        has_ended_early = not await self._is_intact()
+                        if self.lease.outlived is not None and not has_ended_early:
+                            raise self.lease.outlived
+                        commits = True
+        if begins_again:
+            async with self.transaction(write, is_first=False) as admission:
+                yield admission
         if has_ended_early:
             await self._require_committed()
         if commits:
@@ -158,9 +172,6 @@ class Guard(ABC):
         """For a certificate whose key was retired. If that fails, the guard refuses the old one."""
         with suppress(Error):
             self.certificate = await self.driver.result(self.lease.certify())
-
-    async def _before_transaction(self) -> None:  # noqa: B027 - most databases need nothing
-        """Does what is better committed apart from the caller's work."""
 
     def _require_unmarked(self) -> None:
         if self.driver.is_marked_for_rollback():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ._drivers import Row, diagnose, is_aborted
@@ -19,7 +18,7 @@ from ._errors import (
     from_json,
 )
 from ._fence_wait import wait_for_fence
-from ._guard import REFUSED, ROLLED_BACK, Guard
+from ._guard import REFUSED, ROLLED_BACK, Guard, KeysImported
 from ._transactions import Place
 from ._write import Admission, Write
 
@@ -29,9 +28,9 @@ _VERSION = 6
 _REMEDIES_MAX = 5
 
 _CERTIFICATE = "CAST(:certificate AS text)"
-_ADMIT = f"""admit({_CERTIFICATE}, CAST(:scope AS text), intent => CAST(:intent AS text),
+_ADMIT = f"""({_CERTIFICATE}, CAST(:scope AS text), intent => CAST(:intent AS text),
     expected_revision => CAST(:revision AS bigint), payload_sha256 => CAST(:digest AS bytea))"""
-_ADVANCE = f"advance({_CERTIFICATE}, CAST(:scope AS text))"
+_ADVANCE = f"({_CERTIFICATE}, CAST(:scope AS text))"
 _NEEDS_BUNDLES = f"needs_bundles({_CERTIFICATE})"
 _CHALLENGE = f"challenge({_CERTIFICATE}, CAST(:scope AS text))"
 _IS_VERIFIED = f"is_verified({_CERTIFICATE}, CAST(:scope AS text))"
@@ -47,7 +46,9 @@ _PLACE = """pg_catalog.concat(pg_catalog.current_database(), ' ',
 _SET_CERTIFICATE = f"""SELECT
     pg_catalog.set_config('epochd.certificate', {_CERTIFICATE}, true) = '',
     pg_catalog.to_regprocedure(CAST(:challenge AS text)) IS NOT NULL,
-    pg_catalog.to_regprocedure(CAST(:verified AS text)) IS NOT NULL, {_PLACE}"""
+    pg_catalog.to_regprocedure(CAST(:verified AS text)) IS NOT NULL,
+    pg_catalog.has_function_privilege(
+        pg_catalog.to_regprocedure(CAST(:once AS text)), 'EXECUTE') IS TRUE, {_PLACE}"""
 _CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
 #: Each admission locks the fence's row, so its transaction has an id.
 _TRANSACTION_ID = "CAST(pg_catalog.pg_current_xact_id_if_assigned() AS text)"
@@ -96,11 +97,14 @@ class PostgresGuard(Guard):
     _may_wait = False
     #: The certificate that this call has set in the open transaction.
     _set: str | None = None
+    #: What this call has learned by setting it.
+    _found: tuple[_Installed, Place] | None = None
     #: The id of the transaction that this call has admitted.
     _transaction_id: str | None = None
 
     async def _admit(self, write: Write) -> Admission:
         replayed, revision, outcome = await self._present(
+            "admit",
             _ADMIT,
             scope=write.scope,
             intent=write.intent,
@@ -113,20 +117,7 @@ class PostgresGuard(Guard):
         await self._call(_FINISH, scope=self.lease.arguments.scope, intent=intent, outcome=outcome)
 
     async def _advance(self) -> bool:
-        return bool((await self._present(_ADVANCE, scope=self.lease.arguments.scope))[0])
-
-    async def _before_transaction(self) -> None:
-        """Imports a new key now. In the caller's transaction, other importers wait for its end."""
-        # A transaction around this call may be such an importer.
-        if self.lease.has_offered_keys or self.lease.transactions.any_open():
-            return
-        self.lease.has_offered_keys = True
-        # `admit` meets the same error, and knows what to do about it.
-        with suppress(Error):
-            async with self.driver.transaction():
-                row = await self._call(_NEEDS_BUNDLES)
-                if row is not None and row[0]:
-                    await self._import_bundles()
+        return bool((await self._present("advance", _ADVANCE, scope=self.lease.arguments.scope))[0])
 
     async def _is_intact(self) -> bool:
         """Asks the server: a driver's status cannot tell this transaction from a later one."""
@@ -165,47 +156,66 @@ class PostgresGuard(Guard):
         chain = await self.driver.result(self.lease.cluster.fetch_chain())
         await self._call(_IMPORT, chain=chain)
         self._chain = chain
+        if self._may_begin_again:
+            raise KeysImported
 
-    async def _present(self, function: str, **values: Any) -> Row:
+    async def _present(self, name: str, arguments: str, **values: Any) -> Row:
         """Calls a function that takes the certificate.
 
-        That takes one round trip where the guard has accepted the grant before, and else two.
-        A wait for another transaction of the grant takes more.
+        That usually takes one round trip. It takes two for the client's first call on a route, and
+        for the grant's first call on each further route. A remedy or a wait takes more.
         """
         route = await self.driver.route()
-        self._set = None
+        self._set = self._found = None
+        try:
+            answer = await self._call_at_once(route, f"{name}_at_once{arguments}", values)
+            answer = answer or await self._call_in_turn(route, name + arguments, values)
+        except NotReady:
+            # After a restore, the route may lead to an older guard.
+            self.lease.routes.discard(route)
+            self.lease.cluster.routes_at_once.discard(route)
+            raise
+        *row, self._transaction_id, database, backend = answer
+        self.place = Place(database, backend)
+        # An older guard is asked each time, since it may be upgraded while the grant is held.
+        if self._found is None or all(self._found[0]):
+            self.lease.routes.add(route)
+        return tuple(row)
+
+    async def _call_at_once(
+        self, route: object, function: str, values: dict[str, Any]
+    ) -> Row | None:
+        """A grant's first call. None if it needs a remedy or a wait, or would be refused."""
+        if self.lease.routes:
+            return None
+        self._may_wait = route not in self.lease.cluster.routes_at_once
+        if self._may_wait:
+            await self._set_certificate()
+        if route not in self.lease.cluster.routes_at_once:
+            return None
+        return await self._call(function, **values)
+
+    async def _call_in_turn(self, route: object, function: str, values: dict[str, Any]) -> Row:
+        """Waits for the fence if it has to."""
         others = self.lease.transactions.apart_from(await self.driver.connection_id())
         may_wait_for_itself = self.lease.earlier.any_open() or others.any_open()
         self._may_wait = route not in self.lease.routes or may_wait_for_itself
-        installed = _Installed()
+        if not self._may_wait:
+            return await self._call_when_ready(function, _Installed(), values)
+        installed, place = self._found or await self._set_certificate()
 
         async def lock() -> Row:
             try:
                 return await self._call_when_ready(function, installed, values)
             except Exception as error:
-                if not isinstance(error, Error):
+                if not isinstance(error, (Error, KeysImported)):
                     # The rollback before another attempt undoes both.
                     self._set = self._chain = None
                 raise
 
-        try:
-            if self._may_wait:
-                installed, place = await self._set_certificate()
-                await self.driver.result(self.lease.unblocked(place))
-                await self.driver.result(self.lease.unnested(others.callers_blocks(), place))
-                answer = await wait_for_fence(self.driver, self.lease, place, lock)
-            else:
-                answer = await lock()
-        except NotReady:
-            # After a restore, the route may lead to an older guard.
-            self.lease.routes.discard(route)
-            raise
-        *row, self._transaction_id, database, backend = answer
-        self.place = Place(database, backend)
-        # An older guard is asked each time, since it may be upgraded while the grant is held.
-        if all(installed):
-            self.lease.routes.add(route)
-        return tuple(row)
+        await self.driver.result(self.lease.unblocked(place))
+        await self.driver.result(self.lease.unnested(others.callers_blocks(), place))
+        return await wait_for_fence(self.driver, self.lease, place, lock)
 
     async def _call_when_ready(
         self, function: str, installed: _Installed, values: dict[str, Any]
@@ -284,15 +294,24 @@ class PostgresGuard(Guard):
         connection = await self.driver.interpolator()
         # Then this statement fails too, and its text is logged.
         fails = connection is not None and connection.info.transaction_status == TRANSACTION_FAILED
+        schema = self.lease.cluster.schema
         values = {
             "certificate": _Secret("" if fails else self.certificate),
-            "challenge": f"{self.lease.cluster.schema}.challenge(text, text)",
-            "verified": f"{self.lease.cluster.schema}.is_verified(text, text)",
+            "challenge": f"{schema}.challenge(text, text)",
+            "verified": f"{schema}.is_verified(text, text)",
+            "once": f"{schema}.admit_at_once(text, text, text, bigint, bytea)",
         }
         row = await self._row(_SET_CERTIFICATE, values)
         assert row is not None
+        _, has_challenge, has_is_verified, has_at_once, *place = row
+        routes, route = self.lease.cluster.routes_at_once, await self.driver.route()
+        if has_at_once:
+            routes.add(route)
+        else:
+            routes.discard(route)
         self._set = self.certificate
-        return _Installed(*row[1:3]), Place(*row[3:])
+        self._found = _Installed(has_challenge, has_is_verified), Place(*place)
+        return self._found
 
     def _explained(self, error: Error) -> Error:
         """An open challenge is no fault of the database: the cause is why it has no answer."""

@@ -62,8 +62,6 @@ class Lease:
         self.attempt = attempt
         self.cluster = cluster
         self.arguments = arguments
-        #: Whether a database was already given the chance to import this grant's key.
-        self.has_offered_keys = False
         #: What earlier blocks had admitted when this one took their kept grant over.
         self.earlier = Transactions()
         #: The call to a gateway that has ended this block's writes.

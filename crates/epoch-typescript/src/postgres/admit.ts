@@ -58,7 +58,8 @@ async function guarded<T>(
       'grant.admit() or grant.finish() was not awaited, so its transaction cannot commit; add `await`',
     );
   }
-  const watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
+  const connection = driver.connection() ?? (await findConnection(driver));
+  const watch = Watch.of(connection);
   const query = watch.own(driver.query);
   const beforeLock = async (place: Place) => {
     const wait = new FenceWait(lease);
@@ -74,7 +75,7 @@ async function guarded<T>(
     await wait.untilHolderEnds(mayDeadlock).finally(() => markIdle());
   };
   return watch.inTurn(async () => {
-    const guard = new Guard(lease, query, { cursor, beforeLock });
+    const guard = new Guard(lease, query, { route: connection.identity, cursor, beforeLock });
     try {
       const result = await call(guard, watch);
       watch.isConfirmed = true;

@@ -2,7 +2,7 @@
 
 import { Buffer } from 'node:buffer';
 import process from 'node:process';
-import { EpochError, GrantLost, Refused, Unavailable, UsageError } from '../errors.js';
+import { EpochError, GrantLost, NotReady, Refused, Unavailable, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import type { Query } from './drivers/driver.js';
 import { redact, translated } from './failures.js';
@@ -16,14 +16,36 @@ const REMEDIES_MAX = 5;
 /**
  * Drivers and the server show the parameters of a statement that fails or is slow. So the
  * certificate goes ahead in a statement that is neither, and lasts until the transaction ends.
+ * A call of an `_at_once` function is such a statement too.
  */
 const CERTIFICATE = "pg_catalog.current_setting('epochd.certificate')";
 const SET_CERTIFICATE = "pg_catalog.set_config('epochd.certificate', $1::text, true) = ''";
 /** Two servers do not start in the same microsecond. */
 const DATABASE =
   "pg_catalog.current_database() || ' ' || (EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1e6)::bigint";
+const PLACE = `${DATABASE}, pg_catalog.txid_current()::text`;
 
 type Values = (string | null)[];
+
+/** A call of a function that takes the certificate and the scope. */
+interface Call {
+  name: 'admit' | 'advance';
+  columns: string;
+  /** The further arguments, each after a comma. Their values begin at `$2`. */
+  rest: string;
+  values: Values;
+}
+
+/** Which functions of later steps the guard has. */
+interface Installed {
+  hasChallenges: boolean;
+  hasIsVerified: boolean;
+}
+
+/** For each route, the schemas whose guard has `admit_at_once`. */
+const schemasAtOnce = new WeakMap<object, Set<string>>();
+/** The grants that have made their first call. */
+const presented = new WeakSet<Lease>();
 
 /** Where a call runs, whichever pool, driver or address has led there. */
 export interface Place {
@@ -32,6 +54,8 @@ export interface Place {
 }
 
 export interface Circumstances {
+  /** A pool or a connection, which always leads to the same database. */
+  route: object;
   /** The transaction has done nothing yet, so it may commit and begin again. */
   isEmpty?: boolean;
   /** A cursor that exists only in the transaction that the call is meant for. */
@@ -55,6 +79,7 @@ export class Guard {
   readonly #query: Query;
   readonly #circumstances: Circumstances;
   readonly #schema: string;
+  readonly #schemasAtOnce: Set<string>;
   #certificate: string;
   /** The trust bundles, if this call has imported them. */
   #chain: string | undefined;
@@ -69,23 +94,25 @@ export class Guard {
     this.#query = query;
     this.#circumstances = circumstances;
     this.#schema = `"${lease.guardSchema}"`;
+    this.#schemasAtOnce = schemasAtOnce.get(circumstances.route) ?? new Set();
+    schemasAtOnce.set(circumstances.route, this.#schemasAtOnce);
     this.#certificate = lease.certificate();
   }
 
   async admit(write: Write): Promise<Admission> {
-    const row = await this.#decide(
-      write,
-      "replayed, revision, pg_catalog.encode(outcome, 'hex')",
-      `admit(${CERTIFICATE}, $1::text, intent => $2::text, expected_revision => $3::text::bigint,
-        payload_sha256 => pg_catalog.decode($4::text, 'hex'))`,
-      [write.intent ?? null, write.expectedRevision?.toString() ?? null, write.digest ?? null],
-    );
+    const row = await this.#decide(write, {
+      name: 'admit',
+      columns: "replayed, revision, pg_catalog.encode(outcome, 'hex')",
+      rest: `, intent => $2::text, expected_revision => $3::text::bigint,
+        payload_sha256 => pg_catalog.decode($4::text, 'hex')`,
+      values: [write.intent ?? null, write.expectedRevision?.toString() ?? null, write.digest ?? null],
+    });
     const [replayed, revision, outcome] = row as [boolean, number, string | null];
     return { replayed, revision, outcome: outcome === null ? undefined : Buffer.from(outcome, 'hex') };
   }
 
   async advance(scope: string): Promise<boolean> {
-    return (await this.#decide({ scope }, 'raised', `advance(${CERTIFICATE}, $1::text)`, []))?.[0] === true;
+    return (await this.#decide({ scope }, { name: 'advance', columns: 'raised', rest: '', values: [] }))?.[0] === true;
   }
 
   async finish(intent: string, outcome: Uint8Array): Promise<void> {
@@ -120,11 +147,13 @@ export class Guard {
    * The database is asked even if the grant is known to be lost: only its refusal says whether the
    * intent took effect, and leaves a record of the late write.
    */
-  async #decide(write: Write, columns: string, call: string, values: Values): Promise<unknown[] | undefined> {
+  async #decide(write: Write, call: Call): Promise<unknown[] | undefined> {
     let row;
     try {
-      row = await this.#whenReady(write.scope, (ready) => this.#call(columns, call, [write.scope, ...values], ready));
+      row = await this.#present(write.scope, call);
     } catch (error) {
+      // After a restore, the route may lead to an older guard.
+      if (error instanceof NotReady) this.#schemasAtOnce.delete(this.#schema);
       if (this.#refusal) Object.assign(this.#refusal, { intent: write.intent, payload: write.payload });
       if (error instanceof GrantLost) this.#lease.lose(error);
       else if (error instanceof EpochError && !(error instanceof EndedEarly)) throw this.#lease.loss() ?? error;
@@ -135,14 +164,38 @@ export class Guard {
     return row;
   }
 
+  async #present(scope: string, call: Call): Promise<unknown[] | undefined> {
+    const isFirst = !presented.has(this.#lease);
+    presented.add(this.#lease);
+    const isKnown = isFirst && this.#schemasAtOnce.has(this.#schema);
+    let installed = isKnown ? undefined : await this.#setCertificate();
+    if (isFirst && this.#schemasAtOnce.has(this.#schema)) {
+      const row = await this.#callAtOnce(scope, call, installed !== undefined);
+      if (row) return row;
+    }
+    installed ??= await this.#setCertificate();
+    const text = `${call.name}(${CERTIFICATE}, $1::text${call.rest})`;
+    return this.#whenReady(scope, installed, (ready) => this.#call(call.columns, text, [scope, ...call.values], ready));
+  }
+
+  /** A grant's first call. Undefined if it needs a remedy or a wait, or would be refused. */
+  async #callAtOnce(scope: string, call: Call, isSet: boolean): Promise<unknown[] | undefined> {
+    const values = [scope, ...call.values];
+    const certificate = isSet ? CERTIFICATE : `$${values.push(this.#certificate)}::text`;
+    const text = `${call.name}_at_once(${certificate}, $1::text${call.rest})`;
+    const row = await this.#call(`${PLACE}, ${call.columns}`, text, values, this.#isSameTransaction());
+    if (row) this.place = { database: String(row[0]), transactionId: String(row[1]) };
+    return row?.slice(2);
+  }
+
   /**
    * A refusal would abort the caller's transaction. So while a remedy is left, the function runs
    * only if the guard knows the certificate's key and has no challenge for it.
    */
-  async #whenReady<T>(scope: string, call: (condition: string) => Promise<T>): Promise<T> {
-    const [hasChallenges, isUpToDate] = await this.#setCertificate();
+  async #whenReady<T>(scope: string, installed: Installed, call: (condition: string) => Promise<T>): Promise<T> {
+    const { hasChallenges, hasIsVerified } = installed;
     await this.#circumstances.beforeLock(this.place);
-    const isVerified = isUpToDate ? `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)` : 'false';
+    const isVerified = hasIsVerified ? `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)` : 'false';
     const challenge = hasChallenges ? `${this.#schema}.challenge(${CERTIFICATE}, $1::text)` : 'NULL';
     const needsBundles = `${this.#schema}.needs_bundles(${CERTIFICATE})`;
     for (let remedies = 0; remedies < REMEDIES_MAX; remedies++) {
@@ -186,15 +239,20 @@ export class Guard {
     this.#chain = chain;
   }
 
-  /** Returns whether the guard has `challenge`, and `is_verified`. */
-  async #setCertificate(condition = this.#isSameTransaction()): Promise<[boolean, boolean]> {
-    const columns = `pg_catalog.to_regprocedure('${this.#schema}.challenge(text, text)') IS NOT NULL,
-      pg_catalog.to_regprocedure('${this.#schema}.is_verified(text, text)') IS NOT NULL,
-      ${DATABASE}, pg_catalog.txid_current()::text, ${SET_CERTIFICATE}`;
+  /** The same round trip tells what the guard has, and where the transaction runs. */
+  async #setCertificate(condition = this.#isSameTransaction()): Promise<Installed> {
+    const find = (signature: string) => `pg_catalog.to_regprocedure('${this.#schema}.${signature}')`;
+    const columns = `${PLACE}, ${find('challenge(text, text)')} IS NOT NULL,
+      ${find('is_verified(text, text)')} IS NOT NULL,
+      pg_catalog.has_function_privilege(${find('admit_at_once(text, text, text, bigint, bytea)')}, 'EXECUTE'),
+      ${SET_CERTIFICATE}`;
     const row = await this.#select(columns, `WHERE ${condition}`, [this.#certificate]);
     if (!row) throw new EndedEarly();
-    this.place = { database: String(row[2]), transactionId: String(row[3]) };
-    return [row[0] === true, row[1] === true];
+    const [database, transactionId, hasChallenges, hasIsVerified, hasAtOnce] = row;
+    this.place = { database: String(database), transactionId: String(transactionId) };
+    if (hasAtOnce === true) this.#schemasAtOnce.add(this.#schema);
+    else this.#schemasAtOnce.delete(this.#schema);
+    return { hasChallenges: hasChallenges === true, hasIsVerified: hasIsVerified === true };
   }
 
   #isSameTransaction(): string {

@@ -36,7 +36,7 @@ export async function transaction<D extends Database, T>(
   let watch: Watch | undefined;
   const committed = inNewTransaction(lease, db, async (driver, wait) => {
     if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const [admission, place] = await callFirst(lease, driver.query, wait, (guard) => guard.admit(write));
+    const [admission, place] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
     const block = (handle: object) => work(handle as TransactionOf<D>, admission);
     if (driver.isPool) throw unsupported('the pool');
     watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
@@ -55,7 +55,7 @@ export function advance(lease: Lease, db: Database, scope = lease.scope): Promis
   return inNewTransaction(lease, db, async ({ query }, wait) => {
     // At a higher default level, the barrier would fail when the predecessor that it waits for commits.
     await query('SET TRANSACTION ISOLATION LEVEL read committed');
-    const [hasRisen] = await callFirst(lease, query, wait, (guard) => guard.advance(scope));
+    const [hasRisen] = await callFirst(lease, db, query, wait, (guard) => guard.advance(scope));
     return hasRisen;
   });
 }
@@ -81,11 +81,12 @@ async function inNewTransaction<T>(
 
 async function callFirst<T>(
   lease: Lease,
+  db: Database,
   query: Query,
   wait: FenceWait,
   call: (guard: Guard) => Promise<T>,
 ): Promise<[T, Place]> {
-  const guard = new Guard(lease, query, { isEmpty: true, beforeLock: (place) => wait.arrive(place) });
+  const guard = new Guard(lease, query, { route: db, isEmpty: true, beforeLock: (place) => wait.arrive(place) });
   try {
     const result = await call(guard);
     wait.pass();

@@ -140,6 +140,29 @@ test('a guard of step 6 in another schema says what it lacks, and is given its b
   assert.deepEqual(await g.transaction(db.root, keys), [true]);
 });
 
+test("a grant's first call is one statement, and two in a guard of step 14", async (t) => {
+  const db = new pg.Client(server.url());
+  await db.connect();
+  t.after(() => db.end());
+  const query = t.mock.method(db, 'query');
+  for (const [schema, step, expected] of [
+    ['present', [], ['admit_at_once']],
+    ['released', ['--to=14'], ['set_config', 'admit']],
+  ] as const) {
+    await admin(await nodes.epochctl('guard', 'sql', ...step, `--schema=${schema}`));
+    // Within `skew` of the server's start, there is a challenge.
+    await admin(`SELECT ${schema}.allow('app'), ${schema}.pin($1), ${schema}.configure('skew', '0')`, pin);
+    await using other = connect({ endpoints: nodes.endpoints, guardSchema: schema });
+    const job = () => other.withGrant(subject().scope, (g) => g.transaction(db, (_, { revision }) => revision));
+    await job();
+    query.mock.resetCalls();
+    assert.equal(await job(), 1);
+    const sent = query.mock.calls.map((call) => JSON.stringify(call.arguments[0]));
+    const called = sent.flatMap((text) => /set_config|(?<=FROM \S+\.)(admit|advance|import)\w*/.exec(text)?.[0] ?? []);
+    assert.deepEqual(called, expected);
+  }
+});
+
 test('after a failover holders write on, former ones do not, and without the cluster nobody does', async (t) => {
   const promoted = await Server.start(server);
   t.after(() => promoted.stop());
