@@ -5,7 +5,7 @@ import ts from 'typescript-eslint';
 const nodeTest = { from: 'package', package: 'node:test', name: ['test', 'describe', 'it', 'suite'] };
 
 export default defineConfig({ ignores: ['dist'] }, js.configs.recommended, {
-  files: ['**/*.ts'],
+  files: ['**/*.ts', 'test/bench-worker.js'],
   extends: [ts.configs.strictTypeChecked],
   languageOptions: { parserOptions: { projectService: true } },
   rules: {

@@ -49,11 +49,11 @@ need_compilers() {
     command -v cc >/dev/null || fail "there is no C compiler: install one, such as Debian's build-essential"
 }
 
-# Builds the three programs with the cargo profile $1. Naming their packages keeps the features of the
-# tests' packages out.
+# Builds the three programs with the cargo profile $1, and further arguments for cargo. Naming their
+# packages keeps the features of the tests' packages out.
 build_programs() {
     need_compilers
-    (cd "$checkout" && cargo build --locked --profile "$1" "${PROGRAMS[@]/#/--package=}")
+    (cd "$checkout" && cargo build --locked --profile "$1" "${PROGRAMS[@]/#/--package=}" "${@:2}")
 }
 
 # Copies the sources of the commit $1 into $target/$1.

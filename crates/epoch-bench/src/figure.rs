@@ -27,11 +27,16 @@ impl Figure {
     pub(crate) const SERVERS_CPU: Self = Self::cost("servers' CPU", "µs/op");
     pub(crate) const LEADER_CPU: Self = Self::cost("leader's CPU", "µs/op");
     pub(crate) const GENERATOR_CPU: Self = Self::cost("generator's CPU", "µs/op");
+    pub(crate) const DATABASE_CPU: Self = Self::cost("database's CPU", "µs/op");
     pub(crate) const DEVICE_WRITES: Self = Self::cost("device writes", "B/op");
     pub(crate) const GAP: Self = Self::cost("time without a grant", "s");
     pub(crate) const FIRST_GRANT: Self = Self::cost("start to first grant", "s");
     pub(crate) const MEMORY: Self = Self::cost("memory", "B/scope");
     pub(crate) const BUSIEST_CPU: Self = Self::cost("busiest node's CPU", "% of a core");
+    pub(crate) const HOLDER_CPU: Self = Self::cost("holder's CPU", "% of a core");
+    pub(crate) const GRANT: Self = Self::cost("grant's p50", "ms");
+    pub(crate) const GRANT_ROUND_TRIPS: Self = Self::cost("grant's round trips", "");
+    pub(crate) const RELATIVE_P99: Self = Self::cost("p99 over the quiet one", "");
     pub(crate) const TIME: Self = Self::cost("time", "µs/op");
 
     pub(crate) const fn new(name: &'static str, unit: &'static str, better: Better) -> Self {

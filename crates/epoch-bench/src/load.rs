@@ -17,10 +17,15 @@ use crate::platform::cpu_time;
 
 /// Longer latencies count as this long.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
+/// A window that waits for more operations lasts at most this many times its duration.
+const STRETCH_MAX: u32 = 10;
+/// How often such a window counts its operations.
+const COUNT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Where clients record their operations.
 pub(crate) struct Meter {
     latencies_us: Mutex<Histogram<u64>>,
+    grants_us: Mutex<Histogram<u64>>,
     is_running: AtomicBool,
 }
 
@@ -31,9 +36,28 @@ impl Meter {
 
     /// Counts one operation that has succeeded.
     pub(crate) fn record(&self, latency: Duration) {
-        let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-        self.latencies_us.lock().saturating_record(latency_us);
+        self.latencies_us.lock().saturating_record(in_us(latency));
     }
+
+    /// For an operation that does more than acquire: the time until its grant.
+    pub(crate) fn record_grant(&self, latency: Duration) {
+        self.grants_us.lock().saturating_record(in_us(latency));
+    }
+
+    fn operations(&self) -> u64 {
+        self.latencies_us.lock().len()
+    }
+}
+
+fn in_us(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// The CPU time of a process and of its children, ended or not.
+fn family_cpu_time(pid: u32) -> Result<Duration> {
+    // A child that has just ended has no clock, and counts among the ended ones.
+    let children: Duration = procfs::children(pid)?.into_iter().flat_map(cpu_time).sum();
+    Ok(cpu_time(pid)? + children + procfs::ended_children_cpu_time(pid)?)
 }
 
 /// The processes and the disk that a load uses.
@@ -43,20 +67,19 @@ pub(crate) struct Gauges {
     pub(crate) servers: Vec<u32>,
     /// Whether the servers work in child processes.
     pub(crate) servers_fork: bool,
+    /// The PostgreSQL servers that jobs write to.
+    pub(crate) databases: Vec<u32>,
+    /// The process that makes the calls, unless it is this one.
+    pub(crate) generator: Option<u32>,
     pub(crate) device: Option<Device>,
 }
 
 impl Gauges {
     /// The CPU time that each server has used so far.
     pub(crate) fn cpu_times(&self) -> Result<Vec<Duration>> {
-        let of_server = |&pid: &u32| {
-            let mut time = cpu_time(pid)?;
-            if self.servers_fork {
-                // A child that has just ended has no clock, and counts among the ended ones.
-                time += procfs::children(pid)?.into_iter().flat_map(cpu_time).sum();
-                time += procfs::ended_children_cpu_time(pid)?;
-            }
-            Ok(time)
+        let of_server = |&pid: &u32| match self.servers_fork {
+            true => family_cpu_time(pid),
+            false => cpu_time(pid),
         };
         self.servers.iter().map(of_server).collect()
     }
@@ -65,9 +88,17 @@ impl Gauges {
     fn read(&self) -> Result<Vec<(Figure, f64)>> {
         let in_us = |time: Duration| time.as_secs_f64() * 1e6;
         let servers = Vec::from_iter(self.cpu_times()?.into_iter().map(in_us));
-        let mut totals = vec![(Figure::SERVERS_CPU, servers.iter().sum())];
-        totals.extend(servers.first().map(|cpu| (Figure::LEADER_CPU, *cpu)));
-        totals.push((Figure::GENERATOR_CPU, in_us(cpu_time(std::process::id())?)));
+        let mut totals = Vec::new();
+        if !self.databases.is_empty() {
+            let times = self.databases.iter().copied().map(family_cpu_time);
+            totals.push((Figure::DATABASE_CPU, in_us(times.sum::<Result<_>>()?)));
+        }
+        if let Some(leader) = servers.first() {
+            totals.push((Figure::SERVERS_CPU, servers.iter().sum()));
+            totals.push((Figure::LEADER_CPU, *leader));
+        }
+        let generator = self.generator.unwrap_or_else(std::process::id);
+        totals.push((Figure::GENERATOR_CPU, in_us(cpu_time(generator)?)));
         if let Some(device) = &self.device {
             let bytes = device.written_bytes().context("the disk has no counters")?;
             totals.push((Figure::DEVICE_WRITES, bytes as f64));
@@ -82,6 +113,9 @@ pub(crate) struct Window {
     pub(crate) rate: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
+    /// Zero, unless the clients call [`Meter::record_grant`].
+    pub(crate) grant_p50_ms: f64,
+    pub(crate) operations: f64,
     /// For each operation.
     costs: Vec<(Figure, f64)>,
 }
@@ -113,6 +147,7 @@ impl Load {
     pub(crate) fn new() -> Result<Self> {
         let meter = Meter {
             latencies_us: Mutex::new(Histogram::new_with_max(LATENCY_MAX_US, 3)?),
+            grants_us: Mutex::new(Histogram::new_with_max(LATENCY_MAX_US, 3)?),
             is_running: AtomicBool::new(true),
         };
         Ok(Self {
@@ -139,16 +174,29 @@ impl Load {
     /// Measures for `duration`, or until the first operation if that takes longer. Fails as soon as
     /// a client does.
     pub(crate) async fn window(&mut self, gauges: &Gauges, duration: Duration) -> Result<Window> {
+        self.window_of(gauges, duration, 0).await
+    }
+
+    /// As [`window`](Self::window), but goes on until it has `operations`, within a bound.
+    pub(crate) async fn window_of(
+        &mut self,
+        gauges: &Gauges,
+        duration: Duration,
+        operations: u64,
+    ) -> Result<Window> {
         let before = gauges.read()?;
         self.meter.latencies_us.lock().reset();
+        self.meter.grants_us.lock().reset();
         let began = epoch_clock::boot();
         let passed = async {
             tokio::time::sleep(duration).await;
+            while self.meter.operations() < operations
+                && epoch_clock::since(began) < duration * STRETCH_MAX
+            {
+                tokio::time::sleep(COUNT_INTERVAL).await;
+            }
             wait::until("an operation has succeeded", async || {
-                ensure!(
-                    !self.meter.latencies_us.lock().is_empty(),
-                    "no call returns"
-                );
+                ensure!(self.meter.operations() > 0, "no call returns");
                 Ok(())
             })
             .await
@@ -163,6 +211,7 @@ impl Load {
             bail!("a stream has ended");
         }
         let latencies_us = self.meter.latencies_us.lock().clone();
+        let grant_p50_us = self.meter.grants_us.lock().value_at_quantile(0.5);
         let elapsed = epoch_clock::since(began);
         let after = gauges.read()?;
         let operations = latencies_us.len() as f64;
@@ -172,6 +221,8 @@ impl Load {
             rate: operations / elapsed.as_secs_f64(),
             p50_ms: quantile_ms(0.5),
             p99_ms: quantile_ms(0.99),
+            grant_p50_ms: grant_p50_us as f64 / 1e3,
+            operations,
             costs: after.into_iter().zip(before).map(cost).collect(),
         })
     }

@@ -2,6 +2,7 @@
 
 mod page;
 mod plots;
+mod scorecard;
 mod setup;
 mod tables;
 
@@ -39,13 +40,25 @@ struct Row {
     figure: Figure,
     /// epochd's median divided by etcd's, if both are above zero.
     ratio: Option<f64>,
+    /// The lowest and the highest ratio within one repetition, if there are several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ratio_range: Option<[f64; 2]>,
     epochd: Summary,
     etcd: Option<Summary>,
     /// As `ratio`, for the lease table.
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres_ratio: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    postgres_ratio_range: Option<[f64; 2]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     postgres: Option<Summary>,
+    /// The same, for the lease table without a standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    postgres_alone_ratio: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    postgres_alone_ratio_range: Option<[f64; 2]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    postgres_alone: Option<Summary>,
 }
 
 impl Row {
@@ -53,11 +66,24 @@ impl Row {
         match rival {
             Rival::Etcd => self.etcd.as_ref(),
             Rival::Postgres => self.postgres.as_ref(),
+            Rival::PostgresAlone => self.postgres_alone.as_ref(),
         }
     }
 
     fn ratio_to(&self, rival: Rival) -> Option<f64> {
         ratio(&self.epochd, self.of(rival))
+    }
+
+    /// The ratio, with its range if there is one.
+    fn ratio_text(&self, rival: Rival) -> String {
+        match (
+            self.ratio_to(rival),
+            ratio_range(&self.epochd, self.of(rival)),
+        ) {
+            (Some(ratio), Some([min, max])) => format!("{ratio:.2} ({min:.2} to {max:.2})"),
+            (Some(ratio), None) => format!("{ratio:.2}"),
+            (None, _) => "-".to_owned(),
+        }
     }
 
     /// Each system that has this figure, by name.
@@ -95,6 +121,16 @@ fn ratio(epochd: &Summary, rival: Option<&Summary>) -> Option<f64> {
     (epochd > 0.0 && rival > 0.0).then(|| epochd / rival)
 }
 
+/// Divides within each repetition, where both systems ran at nearly the same time. The ratio of the
+/// medians always lies in this range.
+fn ratio_range(epochd: &Summary, rival: Option<&Summary>) -> Option<[f64; 2]> {
+    let rival = rival.filter(|rival| rival.values.len() == epochd.values.len())?;
+    let pairs = epochd.values.iter().zip(&rival.values);
+    let ratios = Summary::of(pairs.map(|(epochd, rival)| epochd / rival).collect())?;
+    let has_range = ratios.values.len() > 1 && epochd.min > 0.0 && rival.min > 0.0;
+    has_range.then_some([ratios.min, ratios.max])
+}
+
 impl Report {
     pub(crate) fn new(setup: Setup) -> Self {
         Self {
@@ -113,7 +149,7 @@ impl Report {
     }
 
     /// Adds all repetitions of a shape. `rivals` has the order of [`Rival::ALL`].
-    pub(crate) fn add(&mut self, shape: Shape, epochd: Findings, rivals: [Findings; 2]) {
+    pub(crate) fn add(&mut self, shape: Shape, epochd: Findings, rivals: [Findings; 3]) {
         for (case, figure) in distinct(
             epochd
                 .samples
@@ -128,16 +164,21 @@ impl Report {
             let Some(epochd) = summary(&epochd) else {
                 continue;
             };
-            let [etcd, postgres] = rivals.each_ref().map(summary);
+            let [etcd, postgres, postgres_alone] = rivals.each_ref().map(summary);
             self.results.push(Row {
                 shape,
                 case: case.clone(),
                 figure,
                 ratio: ratio(&epochd, etcd.as_ref()),
                 postgres_ratio: ratio(&epochd, postgres.as_ref()),
+                postgres_alone_ratio: ratio(&epochd, postgres_alone.as_ref()),
+                ratio_range: ratio_range(&epochd, etcd.as_ref()),
+                postgres_ratio_range: ratio_range(&epochd, postgres.as_ref()),
+                postgres_alone_ratio_range: ratio_range(&epochd, postgres_alone.as_ref()),
                 epochd,
                 etcd,
                 postgres,
+                postgres_alone,
             });
         }
         let notes = [epochd]

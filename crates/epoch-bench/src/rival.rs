@@ -3,16 +3,20 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rival {
     Etcd,
+    /// A lease table with a synchronous standby.
     Postgres,
+    /// A lease table without a standby.
+    PostgresAlone,
 }
 
 impl Rival {
-    pub(crate) const ALL: [Self; 2] = [Self::Etcd, Self::Postgres];
+    pub(crate) const ALL: [Self; 3] = [Self::Etcd, Self::Postgres, Self::PostgresAlone];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
             Self::Postgres => "PostgreSQL",
+            Self::PostgresAlone => "PostgreSQL alone",
         }
     }
 }

@@ -18,6 +18,8 @@ use crate::{Report, Settings, Setup, Shape};
 pub struct Bench {
     settings: Settings,
     setup: Setup,
+    /// What is left out, and why.
+    remarks: Vec<String>,
 }
 
 impl Bench {
@@ -25,9 +27,21 @@ impl Bench {
     ///
     /// # Errors
     /// A program is not what it should be, or the data folder cannot be written.
-    pub fn prepare(settings: Settings) -> Result<Self> {
+    pub fn prepare(mut settings: Settings) -> Result<Self> {
+        let mut remarks = Vec::new();
+        if settings
+            .chosen_shapes()
+            .into_iter()
+            .any(Shape::uses_packages)
+        {
+            remarks = settings.packages.probe(&settings.data)?;
+        }
         let setup = Setup::probe(&settings)?;
-        Ok(Self { settings, setup })
+        Ok(Self {
+            settings,
+            setup,
+            remarks,
+        })
     }
 
     /// Runs the shapes, and blocks meanwhile: the generator has a runtime of its own.
@@ -38,6 +52,7 @@ impl Bench {
     pub fn run(self, interrupt: &CancellationToken) -> Report {
         let runtime = generator(self.setup.generator_threads);
         let mut report = Report::new(self.setup);
+        report.notes.extend(self.remarks);
         for remark in &report.notes {
             (self.settings.on_step)(remark);
         }
@@ -122,6 +137,14 @@ async fn run_shape(
         };
         announce("epochd");
         epochd.append(Box::pin(shape.measure::<Epochd>(settings)).await?);
+        if epochd.samples.is_empty() {
+            // Something that the shape needs is not installed.
+            epochd
+                .remarks
+                .iter()
+                .for_each(|remark| (settings.on_step)(remark));
+            break;
+        }
         for (rival, so_far) in Rival::ALL.into_iter().zip(&mut rivals) {
             let Some(all) = so_far else { continue };
             announce(rival.name());

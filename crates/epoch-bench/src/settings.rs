@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Shape;
 use crate::rival::Rival;
+use crate::{Packages, Shape};
 
 /// How the clients of the shape `acquire` send their calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct Settings {
     pub shapes: Vec<Shape>,
     /// Chooses the shorter defaults.
     pub quick: bool,
+    /// Runs only the shapes and cases that the scorecard needs, and all cases of `job`.
+    pub scorecard: bool,
     /// Numbers of clients. If empty, each shape has its own.
     pub clients: Vec<usize>,
     /// Limits `acquire` to these cases.
@@ -45,6 +47,10 @@ pub struct Settings {
     pub data: PathBuf,
     /// The program `epochd`.
     pub epochd: PathBuf,
+    /// The `epochctl` that installs the guard for `job`.
+    pub epochctl: PathBuf,
+    /// For the Python and TypeScript rows.
+    pub packages: Packages,
     /// The program `etcd`, if it is to be measured too.
     pub etcd: Option<PathBuf>,
     /// Whether a lease table in PostgreSQL is to be measured too.
@@ -59,6 +65,7 @@ impl Settings {
     /// The shapes to run, once each and in their usual order.
     pub(crate) fn chosen_shapes(&self) -> Vec<Shape> {
         let is_chosen = |shape: &Shape| match self.shapes.is_empty() {
+            true if self.scorecard => shape.is_on_scorecard(),
             true => !self.quick || shape.is_main(),
             false => self.shapes.contains(shape),
         };
@@ -69,7 +76,9 @@ impl Settings {
     pub(crate) fn compares(&self, shape: Shape, rival: Rival) -> bool {
         match rival {
             Rival::Etcd => self.etcd.is_some() && shape.runs_on_etcd(),
-            Rival::Postgres => self.postgres && shape.runs_on_postgres(),
+            Rival::Postgres | Rival::PostgresAlone if shape == Shape::Job => self.postgres,
+            Rival::Postgres => self.postgres && shape.runs_on_postgres() && !self.scorecard,
+            Rival::PostgresAlone => false,
         }
     }
 

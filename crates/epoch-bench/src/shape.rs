@@ -9,6 +9,7 @@ use crate::figure::Figure;
 #[serde(into = "&'static str")]
 #[expect(missing_docs, reason = "`about` describes each")]
 pub enum Shape {
+    Job,
     Acquire,
     AcquireRelease,
     Handover,
@@ -24,6 +25,7 @@ pub enum Shape {
     Stability,
     Idle,
     Flood,
+    Hold,
 }
 
 impl From<Shape> for &'static str {
@@ -34,7 +36,8 @@ impl From<Shape> for &'static str {
 
 impl Shape {
     /// In the order in which they run.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
+        Self::Job,
         Self::Acquire,
         Self::AcquireRelease,
         Self::Handover,
@@ -42,6 +45,7 @@ impl Shape {
         Self::Watch,
         Self::Idle,
         Self::Flood,
+        Self::Hold,
         Self::Failover,
         Self::Restart,
         Self::Stability,
@@ -56,6 +60,7 @@ impl Shape {
     /// Its name on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
+            Self::Job => "job",
             Self::Acquire => "acquire",
             Self::AcquireRelease => "acquire-release",
             Self::Handover => "handover",
@@ -63,6 +68,7 @@ impl Shape {
             Self::Watch => "watch",
             Self::Idle => "idle",
             Self::Flood => "flood",
+            Self::Hold => "hold",
             Self::Failover => "failover",
             Self::Restart => "restart",
             Self::Memory => "memory",
@@ -77,6 +83,7 @@ impl Shape {
     /// What it measures, in one line.
     pub fn about(self) -> &'static str {
         match self {
+            Self::Job => "Workers take a new scope, write one row to PostgreSQL, and give it back",
             Self::Acquire => {
                 "Clients acquire new scopes and keep them, by single and by batched calls"
             }
@@ -86,6 +93,7 @@ impl Shape {
             Self::Watch => "Each grant is delivered to many watchers",
             Self::Idle => "The CPU time of nodes without clients",
             Self::Flood => "One client's acquires, alone and while another floods the leader",
+            Self::Hold => "The CPU time of a Python or TypeScript process that holds many grants",
             Self::Failover => "The leader is killed, paused or stopped",
             Self::Restart => "All nodes are killed and started again",
             Self::Memory => "A node's resident memory grows with held scopes",
@@ -106,17 +114,30 @@ impl Shape {
             )
     }
 
+    /// Whether the scorecard has one of its figures.
+    pub(crate) fn is_on_scorecard(self) -> bool {
+        matches!(
+            self,
+            Self::Job | Self::Acquire | Self::Flood | Self::Hold | Self::Memory
+        )
+    }
+
+    /// Whether it runs the Python and npm packages.
+    pub(crate) fn uses_packages(self) -> bool {
+        matches!(self, Self::Job | Self::Hold)
+    }
+
     /// Whether etcd has a counterpart.
     pub fn runs_on_etcd(self) -> bool {
         !matches!(
             self,
-            Self::Flood | Self::Verify | Self::Guard | Self::Growth | Self::Steady
+            Self::Flood | Self::Hold | Self::Verify | Self::Guard | Self::Growth | Self::Steady
         )
     }
 
     /// Whether a lease table has a counterpart.
     pub(crate) fn runs_on_postgres(self) -> bool {
-        matches!(self, Self::Acquire | Self::AcquireRelease)
+        matches!(self, Self::Job | Self::Acquire | Self::AcquireRelease)
     }
 
     /// Whether the runner repeats it. Growth repeats its own measurements, because filling its
@@ -128,6 +149,8 @@ impl Shape {
     /// The figures that are plotted, and compared in the table of ratios.
     pub(crate) fn headlines(self) -> &'static [Figure] {
         match self {
+            Self::Job => &[Figure::RATE, Figure::P50, Figure::DATABASE_CPU],
+            Self::Hold => &[Figure::HOLDER_CPU],
             Self::Acquire => &[Figure::RATE, Figure::P99, Figure::SERVERS_CPU],
             Self::AcquireRelease | Self::Handover | Self::Stability => &[Figure::RATE],
             Self::Watch => &[Figure::P50, Figure::P99, Figure::SERVERS_CPU],

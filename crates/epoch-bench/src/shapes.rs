@@ -6,7 +6,9 @@ mod flood;
 mod growth;
 mod guard;
 mod handover;
+mod hold;
 mod idle;
+mod job;
 mod keepalive;
 mod memory;
 mod restart;
@@ -29,18 +31,23 @@ impl Shape {
     /// Runs the shape once on a rival that has a counterpart.
     pub(crate) async fn measure_on(self, rival: Rival, settings: &Settings) -> Result<Findings> {
         match (rival, self) {
+            (_, Self::Job) => Box::pin(job::measure(Some(rival), settings)).await,
             (Rival::Etcd, _) => Box::pin(self.measure::<Etcd>(settings)).await,
             (Rival::Postgres, Self::Acquire) => acquire::keeping::<LeaseTable>(settings).await,
             (Rival::Postgres, Self::AcquireRelease) => {
                 acquire::releasing::<LeaseTable>(settings).await
             }
-            (Rival::Postgres, _) => bail!("a lease table has no counterpart"),
+            (Rival::Postgres | Rival::PostgresAlone, _) => {
+                bail!("a lease table has no counterpart")
+            }
         }
     }
 
-    /// Runs the shape once. Unless it [runs on etcd](Self::runs_on_etcd), `S` must be epochd.
+    /// Runs the shape once. For `job`, and unless it [runs on etcd](Self::runs_on_etcd), `S` must be
+    /// epochd.
     pub(crate) async fn measure<S: System>(self, settings: &Settings) -> Result<Findings> {
         match self {
+            Self::Job => Box::pin(job::measure(None, settings)).await,
             Self::Acquire => acquire::keeping::<Cluster<S>>(settings).await,
             Self::AcquireRelease => acquire::releasing::<Cluster<S>>(settings).await,
             Self::Handover => handover::measure::<S>(settings).await,
@@ -48,6 +55,7 @@ impl Shape {
             Self::Watch => watch::measure::<S>(settings).await,
             Self::Idle => idle::measure::<S>(settings).await,
             Self::Flood => flood::measure(settings).await,
+            Self::Hold => hold::measure(settings).await,
             Self::Failover => failover::measure::<S>(settings).await,
             Self::Restart => restart::measure::<S>(settings).await,
             Self::Memory => memory::measure::<S>(settings).await,

@@ -148,6 +148,68 @@ async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()
 }
 
 #[tokio::test]
+async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
+    let folders = Folders::new()?;
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bench"));
+    script.args("job hold --clients 1 --held 5 --duration 30ms --repetitions 1".split(' '));
+    script.arg("--etcd").arg(installed("etcd/bin/etcd")?);
+    script.arg("--data-dir").arg(folders.data.path());
+    script.arg("--out").arg(folders.out.path());
+    script.env("EPOCHD_BIN", binary("epochd")?);
+    // As in an operator's shell. No worker may take these over.
+    script.env("EPOCHCTL_TOKEN_FILE", "/nowhere");
+    script.env("PGSSLMODE", "require");
+    let output = run_long(&mut script).await?;
+    output.exits(0, &[])?;
+    ensure!(output.stdout.starts_with("Scorecard"), "{output:?}");
+    let report = folders.report()?;
+    for language in ["Rust", "Python", "TypeScript"] {
+        for figure in ["rate", "p99", "grant's p50", "database's CPU"] {
+            let expected = format!("job: {language}, 1 worker: {figure}");
+            let systems = ["epochd", "etcd", "postgres", "postgres_alone"];
+            check_figures(&report, &systems, &[&expected])?;
+        }
+    }
+    // In so short a time, a holder may use no CPU at all.
+    for case in ["Python, 5 grants", "TypeScript, 5 grants"] {
+        ensure!(output.stdout.contains(case), "{output:?}");
+    }
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn without_python_and_node_only_rusts_grant_is_timed_in_round_trips() -> Result<()> {
+    let (folders, empty) = (Folders::new()?, tempfile::tempdir()?);
+    let mut bench = folders.bench(&format!("job hold --round-trip 20ms {TINY}"))?;
+    let output = run_long(bench.env("PATH", empty.path())).await?;
+    let notes = ["Python's rows were left", "TypeScript's rows were left"];
+    output.exits(0, &notes)?;
+    let report = folders.report()?;
+    let rows = report["results"].as_array().context("no results")?;
+    let is_rusts = |row: &Value| row["case"] == "Rust, 3 workers";
+    ensure!(rows.iter().all(is_rusts), "{report}");
+    let is_grant = |row: &&Value| row["figure"] == "grant's round trips";
+    let grant = rows.iter().find(is_grant).context("no grant was timed")?;
+    // A commit takes one, and a busy machine only adds to that.
+    ensure!(grant["epochd"]["median"].as_f64() >= Some(1.0), "{grant}");
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn jobs_that_write_no_row_fail_the_run() -> Result<()> {
+    let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
+    let idle = scripts.path().join("idle");
+    let claims = "case $2 in *describe*) exit; esac
+        while echo 1 2; do sleep 0.01; done & read _; kill $!";
+    fs::write(&idle, format!("#!/bin/sh\n{claims}"))?;
+    fs::set_permissions(&idle, Permissions::from_mode(0o755))?;
+    let mut bench = folders.bench("job --clients 1 --duration 30ms --repetitions 1")?;
+    let output = run_long(bench.arg("--python").arg(&idle)).await?;
+    output.exits(1, &["Python, 1 worker", "jobs have written 0 rows"])?;
+    folders.check_clean()
+}
+
+#[tokio::test]
 async fn faults_are_timed_on_both_systems() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("failover restart -o json {TINY}");
@@ -280,6 +342,8 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
         ("--etcd /nowhere", "no file /nowhere"),
         ("--etcd /bin/true", "is not etcd"),
         ("--epochd /bin/false", "is not epochd"),
+        ("job --python /bin/false", "can import epochd and psycopg"),
+        ("hold --node-modules /nowhere", "the packages epochd and pg"),
         ("acquire", "an earlier run"),
     ] {
         let line = format!("bench {arguments} --out {}", folder.path().display());

@@ -11,6 +11,7 @@ use crate::rival::Rival;
 #[template(path = "report.html")]
 struct Page<'a> {
     report: &'a Report,
+    scorecard: Option<Table>,
     comparisons: Vec<Comparison>,
     sections: Vec<Section>,
 }
@@ -55,6 +56,7 @@ impl Report {
         };
         let page = Page {
             report: self,
+            scorecard: self.scorecard(),
             comparisons: Rival::ALL.into_iter().filter_map(comparison).collect(),
             sections: self.shapes().into_iter().map(section).collect(),
         };

@@ -1,5 +1,6 @@
 //! The programs, the machine and the command that a report's figures come from.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -30,6 +31,8 @@ pub struct Setup {
     pub(super) epochd: String,
     pub(super) etcd: Option<String>,
     pub(super) postgres: Option<String>,
+    /// For each language with a worker program, its versions and its package's folder.
+    packages: BTreeMap<&'static str, String>,
     /// Absent until a cluster has started.
     pub(crate) history: Option<HistorySetup>,
     repetitions: u32,
@@ -62,12 +65,16 @@ impl Setup {
                 .context("--flush needs strace 5.3 or later, and the right to trace a process")?;
         }
         let in_ms = |time: Duration| time.as_secs_f64() * 1e3;
+        let found = settings.packages.found.iter();
         Ok(Self {
             command: words.join(" "),
             time: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
             epochd: version("epochd", &settings.epochd)?,
             etcd: etcd.transpose()?,
             postgres: postgres_version(settings)?,
+            packages: found
+                .map(|(language, about)| (language.name(), about.clone()))
+                .collect(),
             history: None,
             repetitions: settings.repetitions,
             generator_threads: settings.threads.unwrap_or(cores.div_ceil(4)),
@@ -87,7 +94,7 @@ impl Setup {
     pub(super) fn label(&self, rival: Rival) -> String {
         let version = match rival {
             Rival::Etcd => self.etcd.as_deref(),
-            Rival::Postgres => self.postgres.as_deref(),
+            Rival::Postgres | Rival::PostgresAlone => self.postgres.as_deref(),
         };
         format!("{} {}", rival.name(), version.unwrap_or_default())
     }
@@ -113,11 +120,12 @@ impl Setup {
         facts.extend(self.etcd.clone().map(|version| ("etcd", version)));
         if let Some(version) = &self.postgres {
             let table = format!(
-                "{version}: a lease table on a primary and one synchronous standby, \
-                 with up to {CONNECTIONS_MAX} connections, over Unix sockets"
+                "{version}: a lease table on a primary and one synchronous standby, or alone, \
+                 over Unix sockets; acquires share up to {CONNECTIONS_MAX} connections"
             );
             facts.push((Rival::Postgres.name(), table));
         }
+        facts.extend(self.packages.clone());
         facts.extend([("machine", machine.join(", ")), ("disk", disk)]);
         let added = |name, ms: Option<f64>| Some((name, format!("{} ms", rounded(ms?))));
         facts.extend(added("added flush", self.added_flush_ms));

@@ -17,13 +17,17 @@ pub struct Table {
 }
 
 impl Report {
-    /// The ratios to each rival, and then each shape's figures.
+    /// The scorecard, the ratios to each rival, and then each shape's figures.
     pub fn tables(&self) -> Vec<Table> {
         let shapes = self.shapes().into_iter().map(|shape| self.table(shape));
         let ratios = Rival::ALL
             .into_iter()
             .filter_map(|rival| self.ratios(rival));
-        ratios.chain(shapes).collect()
+        self.scorecard()
+            .into_iter()
+            .chain(ratios)
+            .chain(shapes)
+            .collect()
     }
 
     pub(super) fn ratios(&self, rival: Rival) -> Option<Table> {
@@ -33,7 +37,7 @@ impl Report {
                 row.shape.name().to_owned(),
                 row.figure.label(),
                 row.case.clone(),
-                ratio(row, rival),
+                row.ratio_text(rival),
                 row.winner(rival).unwrap_or("unclear").to_owned(),
                 rounded(row.epochd.median),
                 other.map(rounded).unwrap_or_default(),

@@ -4,7 +4,7 @@ use super::*;
 
 fn findings(figure: Figure, values: &[f64]) -> Findings {
     let mut findings = Findings::default();
-    findings.add("1 client", values.iter().map(|value| (figure, *value)));
+    findings.add("2 clients", values.iter().map(|value| (figure, *value)));
     findings
 }
 
@@ -15,7 +15,11 @@ fn report(figure: Figure, epochd: &[f64], etcd: &[f64]) -> Report {
     report.add(
         Shape::Acquire,
         findings(figure, epochd),
-        [findings(figure, etcd), Findings::default()],
+        [
+            findings(figure, etcd),
+            Findings::default(),
+            Findings::default(),
+        ],
     );
     report
 }
@@ -27,9 +31,18 @@ fn the_first_table_divides_the_medians_and_names_a_winner_only_without_overlap()
     };
     let high = [30.0, 90.0, 20.0];
     let low = [10.0, 12.0, 11.0];
-    assert_eq!(verdict(Figure::RATE, &high, &low), "2.73 epochd");
-    assert_eq!(verdict(Figure::P99, &high, &low), "2.73 etcd");
-    assert_eq!(verdict(Figure::P99, &low, &high), "0.37 epochd");
+    assert_eq!(
+        verdict(Figure::RATE, &high, &low),
+        "2.73 (1.82 to 7.50) epochd"
+    );
+    assert_eq!(
+        verdict(Figure::P99, &high, &low),
+        "2.73 (1.82 to 7.50) etcd"
+    );
+    assert_eq!(
+        verdict(Figure::P99, &low, &high),
+        "0.37 (0.13 to 0.55) epochd"
+    );
     assert_eq!(verdict(Figure::RATE, &high, &[9.0, 21.0]), "2.00 unclear");
     assert_eq!(verdict(Figure::RATE, &[30.0], &[10.0]), "3.00 unclear");
 }
@@ -38,11 +51,19 @@ fn the_first_table_divides_the_medians_and_names_a_winner_only_without_overlap()
 fn each_ratio_stands_beside_its_rival_and_version() {
     let mut report = report(Figure::RATE, &[], &[]);
     report.setup.postgres = Some("15.1".to_owned());
-    let [epochd, rivals @ ..] = [6.0, 2.0, 12.0].map(|rate| findings(Figure::RATE, &[rate, rate]));
-    report.add(Shape::Acquire, epochd, rivals);
+    let [epochd, etcd, postgres] =
+        [6.0, 2.0, 12.0].map(|rate| findings(Figure::RATE, &[rate, rate]));
+    report.add(
+        Shape::Acquire,
+        epochd,
+        [etcd, postgres, Findings::default()],
+    );
     let [_, postgres, shape] = <[Table; 3]>::try_from(report.tables()).unwrap();
     assert!(postgres.title.ends_with("by PostgreSQL 15.1"));
-    assert_eq!(postgres.rows[0][3..], ["0.50", "PostgreSQL", "6", "12"]);
+    assert_eq!(
+        postgres.rows[0][3..],
+        ["0.50 (0.50 to 0.50)", "PostgreSQL", "6", "12"]
+    );
     assert_eq!(
         shape.header[3..],
         ["etcd 3.5", "ratio", "PostgreSQL 15.1", "ratio"]
@@ -52,10 +73,31 @@ fn each_ratio_stands_beside_its_rival_and_version() {
 }
 
 #[test]
+fn the_scorecard_compares_a_job_with_the_lease_table_that_has_no_standby() {
+    let [epochd, rivals @ ..] = [[8.0, 9.0], [1.0, 1.0], [5.0, 5.0], [4.0, 3.0]].map(|times| {
+        let mut findings = Findings::default();
+        findings.add("Python, 1 worker", times.map(|time| (Figure::P50, time)));
+        findings
+    });
+    let mut report = Report::new(Setup::default());
+    report.add(Shape::Job, epochd, rivals);
+    let expected = [
+        "8.50 (8 to 9)",
+        "PostgreSQL alone",
+        "3.50 (3 to 4)",
+        "2.43 (2.00 to 3.00)",
+    ];
+    assert_eq!(report.tables()[0].rows[0][3..], expected);
+    let row = &json!(report)["results"][0];
+    assert_eq!(row["postgres_alone_ratio_range"], json!([2.0, 3.0]));
+    assert!(report.html().contains("Scorecard"));
+}
+
+#[test]
 fn json_has_every_repetition_and_no_ratio_to_zero() {
     let report = report(Figure::RATE, &[3.0, 1.0, 2.0], &[0.0]);
     let expected = json!([{
-        "shape": "acquire", "case": "1 client", "figure": "rate", "unit": "1/s", "better": "higher",
+        "shape": "acquire", "case": "2 clients", "figure": "rate", "unit": "1/s", "better": "higher",
         "ratio": null,
         "epochd": { "median": 2.0, "min": 1.0, "max": 3.0, "values": [3.0, 1.0, 2.0] },
         "etcd": { "median": 0.0, "min": 0.0, "max": 0.0, "values": [0.0] },

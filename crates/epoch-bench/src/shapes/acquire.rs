@@ -4,9 +4,10 @@ use anyhow::Result;
 
 use crate::figure::Findings;
 use crate::load::Load;
+use crate::rival::Rival;
 use crate::statistics::counted;
 use crate::system::{Caller, LeaseStore};
-use crate::{Calls, Settings, scopes};
+use crate::{Calls, Settings, Shape, scopes};
 
 const CLIENTS_MAX: usize = 256;
 
@@ -20,7 +21,11 @@ pub(super) enum Then {
 pub(super) async fn keeping<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
     let mut findings = Findings::default();
     if settings.calls != Some(Calls::Batched) {
-        findings.append(single::<L>(settings, &[1, 16, 64, CLIENTS_MAX], Then::Keep).await?);
+        let counts: &[usize] = match settings.scorecard {
+            true => &[1, 16, CLIENTS_MAX],
+            false => &[1, 16, 64, CLIENTS_MAX],
+        };
+        findings.append(single::<L>(settings, counts, Then::Keep).await?);
     }
     if settings.calls != Some(Calls::Single) {
         findings.append(batched::<L>(settings).await?);
@@ -57,10 +62,11 @@ async fn batched<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
     let case = format!("{}, batched", counted(clients, "client"));
     findings.add(&case, window.figures());
     let rivals = [
-        (settings.etcd.is_some(), "etcd's client"),
-        (settings.postgres, "the lease table's client"),
+        (Rival::Etcd, "etcd's client"),
+        (Rival::Postgres, "the lease table's client"),
     ];
-    for (_, client) in rivals.into_iter().filter(|(is_compared, _)| *is_compared) {
+    let is_compared = |(rival, _): &(Rival, &str)| settings.compares(Shape::Acquire, *rival);
+    for (_, client) in rivals.into_iter().filter(is_compared) {
         let remark =
             format!("{client} does not batch: in acquire's batched case it makes single calls");
         findings.remarks.push(remark);

@@ -11,39 +11,52 @@ use crate::statistics::counted;
 use crate::system::epochd::{Epochd, LibraryCaller};
 use crate::system::{Cluster, LeaseStore as _};
 
-/// The concurrent callers of the flooding client.
-const CALLERS: usize = 5_000;
+/// The concurrent callers of the flooding client. The scorecard has the first case.
+const CALLERS: [usize; 2] = [256, 5_000];
+/// Of the lone client, in each case. Its p99 then rests on ten calls.
+const CALLS_MIN: u64 = 1_000;
 
-const RELATIVE_P99: Figure = Figure::cost("p99 over the quiet one", "");
 const FLOOD_RATE: Figure = Figure::new("flood's rate", "1/s", Better::Higher);
+const CALLS: Figure = Figure::new("calls measured", "", Better::Neither);
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
+    let counts = settings.clients_or(match settings.scorecard {
+        true => &CALLERS[..1],
+        false => &CALLERS,
+    });
     let mut cluster = Cluster::<Epochd>::start(settings).await?;
     let gauges = cluster.gauges()?;
-    let callers = settings.most_clients_or(CALLERS);
-    let sessions = cluster.sessions(callers).await?;
     let mut lone = acquire::start(cluster.batching_callers(1).await?, Then::Keep)?;
-    let quiet = lone.warm_window(&gauges, settings).await?;
-
-    let (runtime, _running) = another_thread()?;
-    let mut flood = {
-        let _entered = runtime.enter();
-        acquire::start(LibraryCaller::sharing(&cluster, 1, sessions)?, Then::Keep)?
-    };
-    flood.window(&gauges, settings.warm_up()).await?;
-    let (flooded, flooding) = tokio::try_join!(
-        lone.window(&gauges, settings.window()),
-        flood.window(&gauges, settings.window())
-    )?;
-    flood.finish().await?;
-    cluster.finish(lone).await?;
-
+    lone.window(&gauges, settings.warm_up()).await?;
+    let quiet = lone
+        .window_of(&gauges, settings.window(), CALLS_MIN)
+        .await?;
     let mut findings = Findings::default();
     findings.add("quiet", quiet.speed());
-    let case = format!("beside {}", counted(callers, "caller"));
-    findings.add(&case, flooded.speed());
-    findings.add(&case, [(RELATIVE_P99, flooded.p99_ms / quiet.p99_ms)]);
-    findings.add(&case, [(FLOOD_RATE, flooding.rate)]);
+    findings.add("quiet", [(CALLS, quiet.operations)]);
+
+    let (runtime, _running) = another_thread()?;
+    for callers in counts {
+        let sessions = cluster.sessions(callers).await?;
+        let mut flood = {
+            let _entered = runtime.enter();
+            acquire::start(LibraryCaller::sharing(&cluster, 1, sessions)?, Then::Keep)?
+        };
+        flood.window(&gauges, settings.warm_up()).await?;
+        let (flooded, flooding) = tokio::try_join!(
+            lone.window_of(&gauges, settings.window(), CALLS_MIN),
+            flood.window(&gauges, settings.window())
+        )?;
+        flood.finish().await?;
+        let case = format!("beside {}", counted(callers, "caller"));
+        let figures = [
+            (Figure::RELATIVE_P99, flooded.p99_ms / quiet.p99_ms),
+            (FLOOD_RATE, flooding.rate),
+            (CALLS, flooded.operations),
+        ];
+        findings.add(&case, flooded.speed().into_iter().chain(figures));
+    }
+    cluster.finish(lone).await?;
     Ok(findings)
 }
 

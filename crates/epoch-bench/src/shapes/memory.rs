@@ -19,6 +19,9 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     );
     let mut findings = Findings::default();
     for (name, has_own) in [("own sessions", true), ("shared session", false)] {
+        if has_own && settings.scorecard {
+            continue;
+        }
         let default = match has_own && settings.quick {
             true => OWN_SESSIONS_QUICK,
             false => SCOPES,

@@ -127,8 +127,8 @@ impl<S: System> Cluster<S> {
         let pids = self.roles().map(|node| self.nodes.pid(node));
         Ok(Gauges {
             servers: pids.into_iter().collect::<Result<_>>()?,
-            servers_fork: false,
             device: self.device.clone(),
+            ..Gauges::default()
         })
     }
 

@@ -17,7 +17,7 @@ use futures::{Stream, StreamExt as _};
 pub(crate) use self::library::LibraryCaller;
 use super::cluster::CONNECTIONS_MAX;
 use super::grpc::Channel;
-use super::{Cluster, Connection, Held, NODES, System};
+use super::{Cluster, Connection, Held, NODES, RetryingClient, System};
 use crate::Settings;
 
 const OPEN: &str = "/epochd.v1.SessionService/Open";
@@ -87,6 +87,24 @@ impl System for Epochd {
 
     async fn batching_callers(cluster: &Cluster<Self>, count: usize) -> Result<Vec<LibraryCaller>> {
         LibraryCaller::sharing(cluster, CONNECTIONS_MAX, cluster.sessions(count).await?)
+    }
+}
+
+impl Cluster<Epochd> {
+    /// The leader first, because the rivals' clients know their leader too.
+    fn endpoints(&self) -> Result<Vec<String>> {
+        let addresses = self.roles().map(|node| self.nodes.address(node));
+        addresses.into_iter().collect()
+    }
+
+    /// An application's client.
+    pub(crate) fn library_client(&self) -> Result<Client> {
+        RetryingClient::connect(&self.endpoints()?)
+    }
+
+    /// The environment variable by which the packages and `epochctl` find the nodes.
+    pub(crate) fn endpoints_variable(&self) -> Result<(&'static str, String)> {
+        Ok(("EPOCHCTL_ENDPOINTS", self.endpoints()?.join(",")))
     }
 }
 

@@ -16,6 +16,7 @@ use epoch_launcher::proxy::{Pass, Proxies};
 use epoch_launcher::{launched, stdout_of};
 use tempfile::TempDir;
 
+pub(crate) use self::connection::EtcdConnection;
 use super::{Cluster, NODES, System};
 use crate::Settings;
 
@@ -64,7 +65,7 @@ impl Etcd {
 }
 
 impl System for Etcd {
-    type Connection = connection::EtcdConnection;
+    type Connection = EtcdConnection;
     type Client = retrying::RoundRobin;
     type BatchingCaller = (Self::Connection, i64);
 

@@ -1,4 +1,4 @@
-//! A lease table in PostgreSQL, on a primary with one synchronous standby.
+//! A lease table in PostgreSQL, on a primary with one synchronous standby, or alone.
 
 use std::sync::Arc;
 
@@ -17,12 +17,13 @@ use crate::machine::Device;
 
 /// Enough for commits to share flushes, and well below PostgreSQL's default limit of 100.
 pub(crate) const CONNECTIONS_MAX: usize = 32;
-const USER: &str = "bench";
+pub(crate) const USER: &str = "bench";
 
-const SETUP: [&str; 3] = [
-    "CREATE TABLE leases (
+const TABLE: &str = "
+    CREATE TABLE leases (
         scope text PRIMARY KEY, holder text NOT NULL,
-        epoch bigint NOT NULL, expires_at timestamptz NOT NULL)",
+        epoch bigint NOT NULL, expires_at timestamptz NOT NULL)";
+const MAKE_SYNCHRONOUS: [&str; 2] = [
     "ALTER SYSTEM SET synchronous_standby_names = '*'",
     "SELECT pg_reload_conf()",
 ];
@@ -36,13 +37,13 @@ const ACQUIRE: &str = "
         WHERE leases.expires_at <= now()
     RETURNING epoch";
 /// The row stays, or the scope's next epoch would be 1 again.
-const RELEASE: &str = "
+pub(crate) const RELEASE: &str = "
     UPDATE leases SET expires_at = '-infinity' WHERE scope = $1 AND epoch = $2 RETURNING epoch";
 
 pub(crate) struct LeaseTable {
-    admin: PgConnection,
-    standby: LocalPostgres,
-    primary: LocalPostgres,
+    pub(crate) admin: PgConnection,
+    standby: Option<LocalPostgres>,
+    pub(crate) primary: LocalPostgres,
 }
 
 async fn connect(server: &LocalPostgres) -> Result<PgConnection> {
@@ -50,7 +51,40 @@ async fn connect(server: &LocalPostgres) -> Result<PgConnection> {
 }
 
 impl LeaseTable {
-    async fn check_synchronous(&mut self) -> Result<()> {
+    pub(crate) async fn launch(settings: &Settings, has_standby: bool) -> Result<Self> {
+        let options = PostgresOptions::durable(USER, &settings.data);
+        let primary = LocalPostgres::launch(options).await.context(
+            "cannot start PostgreSQL, which needs a --data-dir with a short path that, under root, \
+             the user nobody can enter",
+        )?;
+        let mut table = Self {
+            admin: connect(&primary).await?,
+            standby: None,
+            primary,
+        };
+        sqlx::raw_sql(TABLE).execute(&mut table.admin).await?;
+        if has_standby {
+            table.standby = Some(table.primary.standby().await?);
+            for statement in MAKE_SYNCHRONOUS {
+                sqlx::raw_sql(statement).execute(&mut table.admin).await?;
+            }
+            let synchronous = async || table.check_synchronous().await;
+            wait::until("the standby is synchronous", synchronous).await?;
+        }
+        Ok(table)
+    }
+
+    /// The primary's first.
+    pub(crate) fn pids(&self) -> Result<Vec<u32>> {
+        let servers = std::iter::once(&self.primary).chain(&self.standby);
+        servers.map(LocalPostgres::pid).collect()
+    }
+
+    /// Fails if there is a standby, and commits do not wait for it.
+    pub(crate) async fn check_synchronous(&mut self) -> Result<()> {
+        if self.standby.is_none() {
+            return Ok(());
+        }
         let query = sqlx::query_scalar(IS_SYNCHRONOUS);
         let is_synchronous: bool = query.fetch_one(&mut self.admin).await?;
         ensure!(is_synchronous, "commits do not wait for the standby");
@@ -63,22 +97,7 @@ impl LeaseStore for LeaseTable {
     type BatchingCaller = Arc<Pool>;
 
     async fn start(settings: &Settings) -> Result<Self> {
-        let options = PostgresOptions::durable(USER, &settings.data);
-        let primary = LocalPostgres::launch(options).await.context(
-            "cannot start PostgreSQL, which needs a --data-dir with a short path that, under root, \
-             the user nobody can enter",
-        )?;
-        let mut table = Self {
-            admin: connect(&primary).await?,
-            standby: primary.standby().await?,
-            primary,
-        };
-        for statement in SETUP {
-            sqlx::raw_sql(statement).execute(&mut table.admin).await?;
-        }
-        let synchronous = async || table.check_synchronous().await;
-        wait::until("the standby is synchronous", synchronous).await?;
-        Ok(table)
+        Self::launch(settings, true).await
     }
 
     async fn callers(&self, count: usize) -> Result<Vec<Arc<Pool>>> {
@@ -98,9 +117,10 @@ impl LeaseStore for LeaseTable {
 
     async fn measure(&mut self, mut load: Load, settings: &Settings) -> Result<Window> {
         let gauges = Gauges {
-            servers: vec![self.primary.pid()?, self.standby.pid()?],
+            servers: self.pids()?,
             servers_fork: true,
             device: Device::of(&settings.data),
+            ..Gauges::default()
         };
         let window = load.warm_window(&gauges, settings).await?;
         load.finish().await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::value_parser;
-use epoch_bench::{Bench, Calls, Report, Settings, Shape};
+use epoch_bench::{Bench, Calls, Packages, Report, Settings, Shape};
 use epoch_supervisor::signals::CaughtSignals;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -34,24 +34,27 @@ enum Against {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {
-    /// What to measure. Default: all shapes, which takes about half an hour beside etcd.
+    /// What to measure. Default: all shapes, which takes about an hour beside etcd.
     #[arg(value_name = "SHAPE", value_delimiter = ',', value_parser = shape(), ignore_case = true)]
     shapes: Vec<Shape>,
     /// Run the same shapes on other systems too, such as etcd,postgres. postgres is a lease table
-    /// with a synchronous standby.
+    /// with a synchronous standby, and for job also without one.
     #[arg(long, value_name = "SYSTEM", value_delimiter = ',', ignore_case = true)]
     against: Vec<Against>,
     /// Run only these cases of acquire, as for a profile. Default: both kinds.
     #[arg(long, value_name = "KIND", value_parser = calls())]
     calls: Option<Calls>,
-    /// Measure briefly, and by default only the main shapes: about 4 minutes beside etcd.
+    /// Measure briefly, and by default only the main shapes, three times.
     #[arg(long)]
     quick: bool,
-    /// Numbers of clients, waiters or watchers, such as 1,64. Default: each shape's own.
+    /// Run only what the report's scorecard needs, and all of job.
+    #[arg(long, conflicts_with = "quick")]
+    scorecard: bool,
+    /// Numbers of clients, workers, waiters or watchers, such as 1,64. Default: each shape's own.
     #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 1_usize..=4_096))]
     clients: Vec<Counts<usize>>,
     /// Numbers of held scopes for restart, memory and growth, such as 100k,1M. Default: each
-    /// shape's own.
+    /// shape's own. It can also lower hold's 1,000.
     #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 0_u64..=100_000_000))]
     held: Vec<Counts<u64>>,
     /// How long each measurement lasts, after its warm-up; for steady, each of its ten periods.
@@ -59,8 +62,9 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
     /// How often each measurement is made. The report has the median, the lowest and the highest.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
-    repetitions: u32,
+    /// Default: 5, or 3 with --quick.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=100))]
+    repetitions: Option<u32>,
     /// The load generator's threads. Default: one for every four cores.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
@@ -77,6 +81,18 @@ pub(crate) struct BenchArgs {
     /// The server to start. Default: the epochd beside this program, or on the PATH.
     #[arg(long, value_name = "FILE")]
     epochd: Option<PathBuf>,
+    /// The epochctl that installs job's guard, such as an older one. Default: this program.
+    #[arg(long, value_name = "FILE")]
+    epochctl: Option<PathBuf>,
+    /// For job and hold, a Python that can import epochd and psycopg. Default: python3, if it can.
+    #[arg(long, value_name = "FILE")]
+    python: Option<PathBuf>,
+    /// For job and hold, the Node.js to run. Default: node, if it is on the PATH.
+    #[arg(long, value_name = "FILE")]
+    node: Option<PathBuf>,
+    /// Its folder with the packages epochd and pg. Default: ./node_modules, if it has them.
+    #[arg(long, value_name = "DIR")]
+    node_modules: Option<PathBuf>,
     /// The etcd to start; implies --against etcd. Default: beside this program, or on the PATH.
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
@@ -129,10 +145,12 @@ impl BenchArgs {
         let wants_etcd =
             is_compared && (self.against.contains(&Against::Etcd) || self.etcd.is_some());
         let etcd = wants_etcd.then(|| find_program("etcd", self.etcd));
+        let epochctl = self.epochctl.or_else(|| std::env::current_exe().ok());
         let arguments = std::env::args_os().skip(1);
         Ok(Settings {
             shapes: self.shapes,
             quick: self.quick,
+            scorecard: self.scorecard,
             clients: self
                 .clients
                 .into_iter()
@@ -141,12 +159,14 @@ impl BenchArgs {
             calls: self.calls,
             held: self.held.into_iter().flat_map(|counts| counts.0).collect(),
             duration: self.duration,
-            repetitions: self.repetitions,
+            repetitions: self.repetitions.unwrap_or(if self.quick { 3 } else { 5 }),
             threads: self.threads.map(usize::from),
             flush: self.flush.filter(|delay| !delay.is_zero()),
             round_trip: self.round_trip.filter(|delay| !delay.is_zero()),
             data: data_folder(self.data_dir)?,
             epochd: find_program("epochd", self.epochd)?,
+            epochctl: find_program("epochctl", epochctl)?,
+            packages: Packages::new(self.python, self.node, self.node_modules),
             etcd: etcd.transpose()?,
             postgres: self.against.contains(&Against::Postgres),
             command: std::iter::once("epochctl".to_owned())

@@ -7,7 +7,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
 
 use super::messages::{
-    Compare, DeleteRangeResponse, Empty, KeyRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
+    Compare, DeleteRangeResponse, Empty, KeyRequest, LeaseGrantRequest, LeaseRequest,
     LeaseResponse, LockRequest, LockResponse, PutRequest, RequestOp, StatusResponse, TARGET_CREATE,
     TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
@@ -18,6 +18,7 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+const LEASE_REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
@@ -50,6 +51,12 @@ impl EtcdConnection {
             success: keys.iter().map(put).collect(),
         };
         self.0.call(TXN, request).await
+    }
+
+    /// Ends a lease, which deletes its keys. An unknown lease is an error.
+    pub(crate) async fn revoke(&mut self, id: i64) -> Result<()> {
+        let Empty {} = self.0.call(LEASE_REVOKE, LeaseRequest { id }).await?;
+        Ok(())
     }
 }
 
@@ -121,7 +128,7 @@ impl Connection for EtcdConnection {
         &mut self,
         leases: impl Stream<Item = i64> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<()>>> {
-        let requests = leases.map(|id| LeaseKeepAliveRequest { id });
+        let requests = leases.map(|id| LeaseRequest { id });
         let answers = self.0.stream(LEASE_KEEP_ALIVE, requests);
         let renewals = answers.await?.into_stream().map(|answer| {
             let LeaseResponse { id, ttl_s } = answer?;

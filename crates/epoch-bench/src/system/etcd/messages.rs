@@ -92,8 +92,9 @@ pub(super) struct LeaseGrantRequest {
     pub(super) ttl_s: u64,
 }
 
+/// `LeaseKeepAliveRequest` or `LeaseRevokeRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct LeaseKeepAliveRequest {
+pub(super) struct LeaseRequest {
     #[prost(int64, tag = "1")]
     pub(super) id: i64,
 }

@@ -1,0 +1,205 @@
+//! A whole job: take a new scope, write one row to PostgreSQL, and give the scope back.
+//!
+//! Each system's job is written once in each language: in `job/rust.rs`, and in `workers/`.
+
+mod database;
+mod rust;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_launcher::postgres::is_installed;
+use serde_json::json;
+
+use self::database::{Database, SQL};
+use crate::Settings;
+use crate::figure::{Figure, Findings};
+use crate::load::{Gauges, Load, Meter};
+use crate::machine::Device;
+use crate::packages::{Language, Worker};
+use crate::rival::Rival;
+use crate::statistics::counted;
+use crate::system::epochd::Epochd;
+use crate::system::etcd::Etcd;
+use crate::system::{Cluster, System as _};
+
+/// The packages' default, which the rivals' leases get too.
+pub(super) const TTL: Duration = Duration::from_secs(10);
+/// Shorter than other shapes', because a repetition has 24 measurements.
+const WINDOW: Duration = Duration::from_millis(1_500);
+/// For each worker. psycopg and PL/pgSQL keep a statement's plan only after five uses.
+const WARM_UP_JOBS: u64 = 10;
+/// Enough for a median, even across regions.
+const JOBS_MIN: u64 = 20;
+/// Each has a connection, and PostgreSQL allows 100 by default.
+const WORKERS_MAX: usize = 64;
+
+/// What grants the scopes.
+enum Grantor {
+    Epochd(Box<Cluster<Epochd>>),
+    Etcd(Box<Cluster<Etcd>>),
+    /// In the database itself.
+    LeaseTable,
+}
+
+/// The servers of one repetition.
+struct Servers {
+    grantor: Grantor,
+    database: Database,
+}
+
+/// On `rival`, or else on epochd.
+pub(super) async fn measure(rival: Option<Rival>, settings: &Settings) -> Result<Findings> {
+    let mut findings = Findings::default();
+    if !is_installed() {
+        let remark = "job was left out: PostgreSQL's server programs are not installed";
+        findings.remarks.push(remark.to_owned());
+        return Ok(findings);
+    }
+    let (counts, too_many): (Vec<_>, Vec<_>) = settings
+        .clients_or(&[1, 16])
+        .into_iter()
+        .partition(|workers| *workers <= WORKERS_MAX);
+    if !too_many.is_empty() {
+        let remark = format!("job runs with at most {WORKERS_MAX} workers, so more were left out");
+        findings.remarks.push(remark);
+    }
+    let mut servers = Servers::start(rival, settings).await?;
+    let others = settings.packages.languages().map(Some);
+    for language in std::iter::once(None).chain(others) {
+        for &workers in &counts {
+            let name = language.map_or("Rust", Language::name);
+            let case = format!("{name}, {}", counted(workers, "worker"));
+            let figures = servers.measure(language, workers, &case, settings).await;
+            findings.add(&case, figures.with_context(|| case.clone())?);
+        }
+    }
+    Ok(findings)
+}
+
+impl Servers {
+    async fn start(rival: Option<Rival>, settings: &Settings) -> Result<Self> {
+        let database = Database::start(settings, rival == Some(Rival::Postgres));
+        let grantor = async {
+            Ok(match rival {
+                None => Grantor::Epochd(Box::new(Cluster::start(settings).await?)),
+                Some(Rival::Etcd) => Grantor::Etcd(Box::new(Cluster::start(settings).await?)),
+                Some(Rival::Postgres | Rival::PostgresAlone) => Grantor::LeaseTable,
+            })
+        };
+        let (mut database, grantor) = tokio::try_join!(Box::pin(database), Box::pin(grantor))?;
+        if let Grantor::Epochd(cluster) = &grantor {
+            database.protect(cluster, settings).await?;
+        }
+        Ok(Self { grantor, database })
+    }
+
+    /// Without a language, in Rust. The rows that it writes have `case` as their body.
+    async fn measure(
+        &mut self,
+        language: Option<Language>,
+        workers: usize,
+        case: &str,
+        settings: &Settings,
+    ) -> Result<Vec<(Figure, f64)>> {
+        let mut gauges = match &self.grantor {
+            Grantor::Epochd(cluster) => cluster.gauges()?,
+            Grantor::Etcd(cluster) => cluster.gauges()?,
+            Grantor::LeaseTable => Gauges::default(),
+        };
+        gauges.databases = self.database.servers.pids()?;
+        gauges.device = Device::of(&settings.data);
+        let mut load = Load::new()?;
+        let tally = Tally {
+            meter: load.meter(),
+            jobs: Arc::default(),
+        };
+        match language {
+            None => rust::start(self, workers, case, &tally, &mut load).await?,
+            Some(language) => {
+                let worker = self.start_worker(language, workers, case, settings)?;
+                gauges.generator = Some(worker.pid()?);
+                load.spawn(tally.clone().follow(worker));
+            }
+        }
+        let duration = settings.duration.unwrap_or(WINDOW.min(settings.window()));
+        // The warm-up begins with the first job, after the interpreter has started.
+        load.window(&gauges, Duration::ZERO).await?;
+        let warm_up_jobs = WARM_UP_JOBS * workers as u64;
+        load.window_of(&gauges, duration / 3, warm_up_jobs).await?;
+        let window = load.window_of(&gauges, duration, JOBS_MIN).await?;
+        match &mut self.grantor {
+            Grantor::Epochd(cluster) => cluster.finish(load).await?,
+            Grantor::Etcd(cluster) => cluster.finish(load).await?,
+            Grantor::LeaseTable => load.finish().await?,
+        }
+        self.database.servers.check_synchronous().await?;
+        let jobs = tally.jobs.load(Ordering::Relaxed);
+        let rows = self.database.rows_with(case).await?;
+        ensure!(rows == jobs, "{jobs} jobs have written {rows} rows");
+
+        let mut figures = Vec::from_iter(window.figures());
+        figures.push((Figure::GRANT, window.grant_p50_ms));
+        if let Some(round_trip) = settings.round_trip {
+            let round_trips = window.grant_p50_ms / 1e3 / round_trip.as_secs_f64();
+            figures.push((Figure::GRANT_ROUND_TRIPS, round_trips));
+        }
+        Ok(figures)
+    }
+
+    fn start_worker(
+        &self,
+        language: Language,
+        workers: usize,
+        body: &str,
+        settings: &Settings,
+    ) -> Result<Worker> {
+        let mut variables = self.database.variables(database::WRITER);
+        let (task, etcd) = match &self.grantor {
+            Grantor::Epochd(cluster) => {
+                variables.push(cluster.endpoints_variable()?);
+                ("epochd", None)
+            }
+            Grantor::Etcd(cluster) => ("etcd", Some(cluster.nodes.address(cluster.leader)?)),
+            Grantor::LeaseTable => ("lease-table", None),
+        };
+        let plan = json!({
+            "task": task, "workers": workers, "body": body, "sql": SQL,
+            "etcd": etcd, "ttl_s": TTL.as_secs(),
+        });
+        let packages = &settings.packages;
+        packages.start(language, &settings.data, &plan, &variables)
+    }
+}
+
+/// Counts the jobs that have ended, in and outside the measurement.
+#[derive(Clone)]
+struct Tally {
+    meter: Arc<Meter>,
+    jobs: Arc<AtomicU64>,
+}
+
+impl Tally {
+    fn record(&self, until_grant: Duration, until_end: Duration) {
+        self.jobs.fetch_add(1, Ordering::Relaxed);
+        self.meter.record_grant(until_grant);
+        self.meter.record(until_end);
+    }
+
+    /// Records a worker program's jobs, and stops it with the load.
+    async fn follow(self, mut worker: Worker) -> Result<()> {
+        while let Some(line) = worker.next_line().await? {
+            let time = |text: &str| text.parse().ok().map(Duration::from_micros);
+            let times = line.split_once(' ');
+            let times = times.and_then(|(grant, end)| time(grant).zip(time(end)));
+            let (grant, end) = times.with_context(|| format!("a worker printed {line:?}"))?;
+            self.record(grant, end);
+            if !self.meter.is_running() {
+                worker.stop();
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! The database that jobs write to, and the statements that all languages send.
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_launcher::stdout_of;
+use serde::Serialize;
+use sqlx::{Connection as _, PgConnection};
+
+use crate::Settings;
+use crate::packages::isolated;
+use crate::system::Cluster;
+use crate::system::epochd::Epochd;
+use crate::system::postgres::{LeaseTable, RELEASE, USER};
+
+/// The workers' role, which owns nothing.
+pub(super) const WRITER: &str = "app";
+
+const SETUP: &str = "
+    CREATE ROLE fence_owner;
+    CREATE ROLE app LOGIN;
+    CREATE TABLE result (id text PRIMARY KEY, body text NOT NULL, token bigint);
+    GRANT SELECT, INSERT, UPDATE ON result, leases TO app;";
+
+/// Each uses its parameters once and in order, as psycopg's `%s` needs.
+#[derive(Serialize)]
+pub(super) struct Statements {
+    pub(super) guarded_write: &'static str,
+    pub(super) claim: &'static str,
+    pub(super) checked_write: &'static str,
+    pub(super) release: &'static str,
+    pub(super) token_write: &'static str,
+}
+
+pub(super) const SQL: Statements = Statements {
+    guarded_write: "
+        INSERT INTO result VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET body = excluded.body",
+    claim: "
+        INSERT INTO leases VALUES ($1, 'bench', 1, now() + interval '10 s')
+        ON CONFLICT (scope) DO UPDATE
+            SET holder = excluded.holder, epoch = leases.epoch + 1, expires_at = excluded.expires_at
+            WHERE leases.expires_at <= now()
+        RETURNING epoch",
+    // Without the lock, a successor could claim the scope before this write commits.
+    checked_write: "
+        INSERT INTO result SELECT $1::text, $2::text FROM leases
+            WHERE scope = $3 AND epoch = $4 AND expires_at > now() FOR SHARE
+        ON CONFLICT (id) DO UPDATE SET body = excluded.body",
+    release: RELEASE,
+    token_write: "
+        INSERT INTO result VALUES ($1, $2, $3)
+        ON CONFLICT (id) DO UPDATE SET body = excluded.body, token = excluded.token
+            WHERE result.token <= excluded.token",
+};
+
+pub(super) struct Database {
+    /// Only the lease table's jobs use the table of leases.
+    pub(super) servers: LeaseTable,
+}
+
+impl Database {
+    pub(super) async fn start(settings: &Settings, has_standby: bool) -> Result<Self> {
+        let mut servers = LeaseTable::launch(settings, has_standby).await?;
+        sqlx::raw_sql(SETUP).execute(&mut servers.admin).await?;
+        Ok(Self { servers })
+    }
+
+    /// Installs the guard as the manual does, and checks that it refuses a write without a grant.
+    pub(super) async fn protect(
+        &mut self,
+        cluster: &Cluster<Epochd>,
+        settings: &Settings,
+    ) -> Result<()> {
+        let mut install = isolated(&settings.epochctl);
+        install.args(["guard", "install", "--database", "postgresql://"]);
+        install.args(["--owner", "fence_owner", "--writer", WRITER, "--pin"]);
+        install.arg(cluster.nodes.cluster.pin()?.to_string());
+        install.envs(self.variables(USER));
+        install.envs([cluster.endpoints_variable()?]);
+        let installed = tokio::task::spawn_blocking(move || stdout_of(&mut install)).await?;
+        installed.context("cannot install the guard")?;
+        let protect = sqlx::raw_sql("SELECT epoch_guard.protect('result', 'jobs/{id}')");
+        protect.execute(&mut self.servers.admin).await?;
+
+        let bare = sqlx::query(SQL.guarded_write).bind("bare").bind("");
+        let refusal = bare.execute(&mut self.connect().await?).await.err();
+        let refusal = refusal.context("the guard lets a write without a grant pass")?;
+        ensure!(refusal.to_string().contains("PERMISSION_DENIED"), refusal);
+        Ok(())
+    }
+
+    /// A worker's connection.
+    pub(super) async fn connect(&self) -> Result<PgConnection> {
+        let options = self.servers.primary.socket_options(WRITER);
+        Ok(PgConnection::connect_with(&options).await?)
+    }
+
+    /// The same socket for another process, as libpq's environment variables.
+    pub(super) fn variables(&self, user: &str) -> Vec<(&'static str, String)> {
+        let address = self.servers.primary.address();
+        vec![
+            ("PGHOST", address.host),
+            ("PGPORT", address.port.to_string()),
+            ("PGUSER", user.to_owned()),
+            ("PGDATABASE", "postgres".to_owned()),
+        ]
+    }
+
+    pub(super) async fn rows_with(&mut self, body: &str) -> Result<u64> {
+        let count = sqlx::query_scalar("SELECT count(*) FROM result WHERE body = $1").bind(body);
+        let count: i64 = count.fetch_one(&mut self.servers.admin).await?;
+        Ok(count.try_into()?)
+    }
+}
