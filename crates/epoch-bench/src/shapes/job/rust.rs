@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_client::{Client, Grant, Holder, Scope};
+use epoch_client::{Client, OpenOptions};
 use epoch_guard::postgres::{PostgresGuard, Write};
 use sqlx::PgConnection;
 
@@ -75,17 +75,12 @@ async fn work(mut way: Way, mut database: PgConnection, body: String, tally: Tal
     Ok(())
 }
 
-/// Takes a scope with a session of its own.
-async fn take(client: &Client, holder: &Holder, scope: &Scope) -> Result<Grant> {
-    let session = client.open_session(holder, TTL).await?;
-    Ok(session.acquire(scope).await?)
-}
-
 /// Each way returns when it had the scope, on the boot clock.
 impl Job<'_> {
     async fn on_epochd(&self, client: &Client, database: &mut PgConnection) -> Result<Duration> {
         let scope = self.scope.parse()?;
-        let grant = take(client, &"bench".parse()?, &scope).await?;
+        let request = client.hold(&scope, &"bench".parse()?, OpenOptions::new(TTL));
+        let grant = request.send().await?;
         let granted = epoch_clock::boot();
         let certificate = grant.certificate();
         let write = Write {
