@@ -257,7 +257,7 @@ impl ObjectReadArgs {
     }
 
     async fn get_folder(self, cli: &Globals, prefix: &str, folder: &Path) -> CliResult {
-        if folder == "-" || folder == "" {
+        if folder == "-" || folder.as_os_str().is_empty() {
             return Err(CliError::usage(
                 "--recursive saves to a folder",
                 "give its path",
