@@ -1,11 +1,15 @@
 -- A grant's first call as one statement, for libraries.
 --
 -- Invariant: these functions either do what admit() and advance() do, or return no row and leave the
--- fence as it was. They refuse nothing, so the caller's transaction survives. And they do not wait for
+-- fence as it was. They refuse nothing, so the caller's transaction survives. And they hardly wait for
 -- another transaction, so the server does not log their certificate as that of a slow statement.
 --
 -- They return no row if a challenge is open, bundles are missing, the fence is locked, or the call
 -- would fail. The library then asks needs_bundles() and challenge(), and calls admit() or advance().
+-- Rows are locked with NOWAIT. If a lock_timeout runs out between two waits for one row, PostgreSQL reports
+-- a cancelled statement, which no handler here may catch. So the time-out is left only for an insert that
+-- races with a scope's first write.
+--
 -- Each call is a subtransaction, so a certificate that the fence knows is better given to those two.
 
 CREATE FUNCTION epoch_guard.admit_at_once(
@@ -13,7 +17,7 @@ CREATE FUNCTION epoch_guard.admit_at_once(
     payload_sha256 bytea DEFAULT NULL
 ) RETURNS TABLE (replayed boolean, revision bigint, outcome bytea) ROWS 1
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET lock_timeout = '1ms' AS $$
+SET enable_seqscan = off SET lock_timeout = '20ms' AS $$
 DECLARE
     locked record;
     decision record;
@@ -44,7 +48,7 @@ END $$;
 CREATE FUNCTION epoch_guard.advance_at_once(certificate text, scope text)
 RETURNS TABLE (raised boolean, incarnation uuid, epoch bigint) ROWS 1
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET lock_timeout = '1ms' AS $$
+SET enable_seqscan = off SET lock_timeout = '20ms' AS $$
 BEGIN
     PERFORM epoch_guard.announce(epoch_guard.mark(sha256(convert_to(certificate, 'UTF8'))));
     RETURN QUERY SELECT l.raised, (l.fence).incarnation, (l.fence).epoch FROM epoch_guard.lock_fence(

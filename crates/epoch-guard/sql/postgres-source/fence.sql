@@ -67,9 +67,15 @@ DECLARE
     recorded boolean;
 BEGIN
     raised := false;
-    SELECT * INTO fence FROM epoch_guard.fence f
-    WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
-    FOR UPDATE;
+    IF at_once THEN
+        SELECT * INTO fence FROM epoch_guard.fence f
+        WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
+        FOR UPDATE NOWAIT;
+    ELSE
+        SELECT * INTO fence FROM epoch_guard.fence f
+        WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
+        FOR UPDATE;
+    END IF;
     IF fence.verified_until > clock_timestamp() THEN
         RETURN;
     END IF;
@@ -117,6 +123,7 @@ BEGIN
         claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
     IF at_once THEN
         PERFORM epoch_guard.announce_epoch(scope, claims.epoch);
+        PERFORM FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE NOWAIT;
         locked := epoch_guard.take_fence(fence);
     ELSE
         -- A grant that is refused below anyway ends nobody's transaction.

@@ -39,7 +39,7 @@ CREATE OR REPLACE FUNCTION epoch_guard.admit_at_once(certificate text, scope tex
  SECURITY DEFINER ROWS 1
  SET search_path TO 'pg_catalog', 'pg_temp'
  SET enable_seqscan TO 'off'
- SET lock_timeout TO '1ms'
+ SET lock_timeout TO '20ms'
 AS $function$
 DECLARE
     locked record;
@@ -74,7 +74,7 @@ CREATE OR REPLACE FUNCTION epoch_guard.advance_at_once(certificate text, scope t
  SECURITY DEFINER ROWS 1
  SET search_path TO 'pg_catalog', 'pg_temp'
  SET enable_seqscan TO 'off'
- SET lock_timeout TO '1ms'
+ SET lock_timeout TO '20ms'
 AS $function$
 BEGIN
     PERFORM epoch_guard.announce(epoch_guard.mark(sha256(convert_to(certificate, 'UTF8'))));
@@ -545,9 +545,15 @@ DECLARE
     recorded boolean;
 BEGIN
     raised := false;
-    SELECT * INTO fence FROM epoch_guard.fence f
-    WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
-    FOR UPDATE;
+    IF at_once THEN
+        SELECT * INTO fence FROM epoch_guard.fence f
+        WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
+        FOR UPDATE NOWAIT;
+    ELSE
+        SELECT * INTO fence FROM epoch_guard.fence f
+        WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
+        FOR UPDATE;
+    END IF;
     IF fence.verified_until > clock_timestamp() THEN
         RETURN;
     END IF;
@@ -595,6 +601,7 @@ BEGIN
         claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
     IF at_once THEN
         PERFORM epoch_guard.announce_epoch(scope, claims.epoch);
+        PERFORM FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE NOWAIT;
         locked := epoch_guard.take_fence(fence);
     ELSE
         -- A grant that is refused below anyway ends nobody's transaction.
