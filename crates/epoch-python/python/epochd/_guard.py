@@ -40,6 +40,8 @@ class Guard(ABC):
     place: Place | None = None
     #: Whether `_admit` may raise `KeysImported`.
     _may_begin_again = False
+    #: Whether it has done so.
+    _has_begun_again = False
 
     def __init__(self, driver: Driver, lease: Lease) -> None:
         self.driver = driver
@@ -58,9 +60,11 @@ class Guard(ABC):
         return admission
 
     @asynccontextmanager
-    async def transaction(self, write: Write, is_first: bool = True) -> AsyncIterator[Admission]:
+    async def transaction(self, write: Write) -> AsyncIterator[Admission]:
         if await self.driver.can_begin():
-            self._may_begin_again = is_first and not self.lease.transactions.any_open()
+            self._may_begin_again = not (
+                self._has_begun_again or self.lease.transactions.any_open()
+            )
             block = self.driver.transaction()
         else:
             block = await self._take_over("commit or roll it back first, or call admit() in it")
@@ -72,7 +76,8 @@ class Guard(ABC):
                 try:
                     admission = await self._admit_block(write, after_block)
                 except KeysImported:
-                    begins_again, self._may_begin_again = True, False
+                    begins_again = self._has_begun_again = True
+                    self._may_begin_again = False
                 else:
                     yield admission
                     if not self.driver.is_rollback_requested():
@@ -82,7 +87,7 @@ class Guard(ABC):
                             raise self.lease.outlived
                         commits = True
         if begins_again:
-            async with self.transaction(write, is_first=False) as admission:
+            async with self.transaction(write) as admission:
                 yield admission
         if has_ended_early:
             await self._require_committed()
