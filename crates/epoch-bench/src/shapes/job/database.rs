@@ -71,6 +71,8 @@ impl Database {
     ) -> Result<()> {
         let mut install = isolated(&settings.epochctl);
         install.args(["guard", "install", "--database", "postgresql://"]);
+        // For `skew` after a database's start, each grant answers a challenge. This skips those 30 s.
+        install.args(["--set", "skew=0"]);
         install.args(["--owner", "fence_owner", "--writer", WRITER, "--pin"]);
         install.arg(cluster.nodes.cluster.pin()?.to_string());
         install.envs(self.variables(USER));
