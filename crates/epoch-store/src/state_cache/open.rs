@@ -4,6 +4,7 @@
 //! Otherwise a file that kills the process would kill it again at every start.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use epoch_machine::{State, Unreadable};
 
@@ -38,6 +39,7 @@ impl StateCache {
             return Ok((cache, Err(why)));
         }
         if !used {
+            cache.start_sled()?;
             return Ok((cache, Ok(None)));
         }
         folder::remove_unfinished(folder)?;
@@ -63,6 +65,25 @@ impl StateCache {
             }
         };
         Ok((cache, found))
+    }
+
+    /// Makes and removes an empty table, once in a process. At its first use, sled asks for 21 MiB of
+    /// zeros that it never touches. At a start, the allocator has fresh pages for most of them, which take
+    /// no memory. At the first save, it would clear used pages, and all would stay resident.
+    fn start_sled(&mut self) -> Result<(), StateCacheError> {
+        static IS_STARTED: AtomicBool = AtomicBool::new(false);
+        if IS_STARTED.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        Marker::beside(&self.folder).set()?;
+        let folder = self.folder.clone();
+        let made = contained(self.step_time_max(), &mut || (), move |_| {
+            SledTable::with(&folder, |_| Ok(()))
+        });
+        match made {
+            Ok(()) => self.remove(),
+            Err(failure) => self.give_up(failure.into()).map(drop),
+        }
     }
 }
 
