@@ -86,7 +86,8 @@ impl GuardBug {
 /// Replaces text in the installed `lock_fence`. It fails unless the text is there exactly once.
 fn replaced(old: &str, new: &str) -> String {
     format!(
-        "DO $plant$ DECLARE source text := pg_get_functiondef('epoch_guard.lock_fence'::regproc);
+        "DO $plant$ DECLARE source text := pg_get_functiondef(
+            'epoch_guard.lock_fence(text, text, text, epoch_guard.config, text, bytea, boolean)'::regprocedure);
         BEGIN
             IF cardinality(string_to_array(source, $old${old}$old$)) <> 2 THEN
                 RAISE 'the text to replace is not in lock_fence exactly once';
