@@ -151,8 +151,8 @@ fn an_intent_recorded_after_the_commit_fails_crash_at_every_step() -> Result<()>
 #[test]
 fn a_scope_taken_from_the_certificate_fails_another_scope() -> Result<()> {
     let sql = replaced(
-        "PERFORM epoch_guard.demand(claims.scope = scope",
-        "scope := claims.scope; PERFORM epoch_guard.demand(claims.scope = scope",
+        "IF (claims.scope = scope",
+        "scope := claims.scope; IF (claims.scope = scope",
     );
     let words = ["a certificate for", "found Admitted"];
     fails(&["another scope"], &sql, None, &words)
