@@ -140,7 +140,12 @@ export class Session implements Certified {
     try {
       // Only an answer to the open has the session's id.
       await this.#opened?.catch(() => undefined);
-      if (this.#opening?.isInDoubt) await this.#sendOpen(this.#opening, this.request.ttlMs);
+      if (this.#opening?.isInDoubt) {
+        await this.#sendOpen(this.#opening, this.request.ttlMs).catch((error: unknown) => {
+          // An earlier answer may have named the session, which may hold the scope.
+          if (!this.#id) throw error;
+        });
+      }
       const deadlineMs = this.cell.endMs - nowMs();
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
