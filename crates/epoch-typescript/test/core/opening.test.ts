@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { connect, type Fetch } from 'epochd';
 import { decodeJwt } from 'jose';
 import { until } from '../support/cluster.js';
@@ -73,6 +74,39 @@ describe('an open', { concurrency: true }, () => {
       assert.ok((await fetch(`http://${endpoints.join()}/v1/sessions`, copy)).ok);
       assert.equal((await stateOf(ending)).held, false);
       assert.equal((await grantsOf(ending)).length, 2);
+    });
+  }
+
+  for (const ending of ['refused', 'unanswered']) {
+    test(`whose late answer has named the session is closed, though its repeats are ${ending}`, async () => {
+      const ttlMs = 4000;
+      let opens = 0;
+      let hasNamed = false;
+      let isInDoubt = false;
+      let isClosed = false;
+      const failing: Fetch = async (url, init) => {
+        const isOpen = url.endsWith('/v1/sessions');
+        if (isOpen && isInDoubt && ending === 'refused') return new Response(null, { status: 401 });
+        const isFirst = isOpen && ++opens === 1;
+        const isRepeat = hasNamed;
+        const response = await fetch(url, init);
+        isClosed ||= init.method === 'DELETE' && response.ok;
+        if (!isOpen) return response;
+        if (!isFirst) {
+          isInDoubt ||= isRepeat;
+          throw new Error('the answer is lost');
+        }
+        // The client repeats an open whose answer has taken half of the TTL.
+        await sleep(ttlMs / 2);
+        hasNamed = true;
+        return response;
+      };
+      await using other = connect({ endpoints, fetch: failing, ttl: ttlMs, deadline: '6s' });
+      const expected = ending === 'refused' ? { reason: 'UNAUTHENTICATED' } : { name: 'Unavailable' };
+      await assert.rejects(other.grant(`late/${ending}`), expected);
+      await until(() => isClosed);
+      assert.equal((await stateOf(`late/${ending}`)).held, false);
+      assert.equal((await grantsOf(`late/${ending}`)).length, 1);
     });
   }
 
