@@ -30,6 +30,8 @@ bugs! {
     UnknownAsGranted = "unknown-as-granted",
     /// P3: the retry of a granted request gets the next epoch.
     RetryReissues = "retry-reissues",
+    /// P3: the leader takes each copy of an Open that acquires for a first try.
+    LateOpenAcquires,
     /// P4: a certificate names the log index at the time of signing.
     WrongPosition = "wrong-position",
     /// P5: a write compares the fence, but does not raise an existing one.

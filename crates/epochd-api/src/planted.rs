@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use epoch_core::{AttemptNumber, Principal, RequestId};
 use epoch_lab::planted::Bug;
-use epoch_machine::commands::Acquire;
+use epoch_machine::commands::{Acquire, OpenAndAcquire};
 use epoch_machine::{AttemptTerms, RequestStatus, TaskKey};
 use epochd_node::Node;
 
@@ -27,6 +27,12 @@ pub(crate) fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
         acquire.reissue = true;
     }
     acquire
+}
+
+/// `Bug::LateOpenAcquires`.
+pub(crate) fn sent_now(mut both: OpenAndAcquire, node: &Node) -> OpenAndAcquire {
+    both.first_sent_ms = node.known_ms().unwrap_or(both.first_sent_ms);
+    both
 }
 
 /// The bugs of attempts. Each proposes a wrong number, while the answer repeats the caller's.

@@ -76,6 +76,7 @@ bugs! {
     unknown_as_granted: UnknownAsGranted, "P2", scenario(3_000, [Isolate.of(Node(1), 2_000..NEVER)]);
     grant_before_apply: GrantBeforeApply, "P2", scenario(3_000, [Isolate.of(Node(1), 2_000..NEVER)]);
     retry_reissues: RetryReissues, "P3", scenario(7_000, [SlowDisk(1_500).of(All, 2_000..3_000), Kill.of(Node(1), 3_000..NEVER)]);
+    late_open_acquires: LateOpenAcquires, "a copy of an Open got", with_jobs();
     wrong_position: WrongPosition, "P4", scenario(7_000, [SlowDisk(1_500).of(All, 2_000..3_000), Kill.of(Node(1), 3_000..NEVER)]);
     leader_without_election: LeaderWithoutElection, "leads twice", idle(2_500, [Kill.of(Node(1), 2_000..2_100)]);
     snapshot_without_queue: SnapshotWithoutQueue, "differs", {

@@ -74,6 +74,7 @@ impl Api {
             terms: first.terms.clone(),
             first_sent_ms: first.first_sent_ms,
         };
+        let both = epoch_consensus::plant!(LateOpenAcquires, both => crate::planted::sent_now(both, &self.node));
         Ok(both.into())
     }
 
