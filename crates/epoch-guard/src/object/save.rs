@@ -3,6 +3,7 @@
 //! Invariant: no key leads out of the folder, and no file is replaced before all objects have arrived
 //! and matched their digests.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown};
@@ -149,6 +150,7 @@ impl Staging {
     /// First checks that each file can take its place.
     fn create(&self, names: &[PathBuf]) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
+        self.check_subfolders(names)?;
         for name in names {
             let fault = match fs::symlink_metadata(self.folder.join(name)) {
                 Ok(old) if old.is_file() || old.is_symlink() => continue,
@@ -159,6 +161,25 @@ impl Staging {
             return Err(io::Error::other(format!("{name:?}: {fault}")));
         }
         DirBuilder::new().mode(0o700).create(&self.drafts)
+    }
+
+    /// A link could lead out of the target, or give two keys one file. And no rename crosses file systems.
+    fn check_subfolders(&self, names: &[PathBuf]) -> io::Result<()> {
+        let device = fs::metadata(&self.folder)?.dev();
+        let subfolders = names.iter().flat_map(|name| name.ancestors().skip(1));
+        let subfolders = subfolders.filter(|path| !path.as_os_str().is_empty());
+        for subfolder in BTreeSet::from_iter(subfolders) {
+            let fault = match fs::symlink_metadata(self.folder.join(subfolder)) {
+                Ok(old) if old.is_symlink() => "is a link",
+                Ok(old) if old.is_dir() && old.dev() != device => "is on another file system",
+                // The check of its files reports any other fault.
+                Ok(_) | Err(_) => continue,
+            };
+            return Err(io::Error::other(format!(
+                "{subfolder:?} {fault}; nothing was saved; move it away, or give another folder"
+            )));
+        }
+        Ok(())
     }
 
     /// Under its real name, so that this fails if the file system takes two keys for one.

@@ -317,6 +317,27 @@ async fn a_listing_reads_one_revision_until_a_sweep_removes_it() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_saved_folder_may_be_a_link_but_none_of_its_subfolders() -> Result<()> {
+    let ((_store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
+    let objects = texts(["site/a/one/file", "site/a/two/file"])?;
+    guard.put_many(&plain(&own), objects).await?;
+    let outside = TempDir::new()?;
+    let (copy, link) = (outside.path().join("copy"), outside.path().join("link"));
+    fs::create_dir_all(copy.join("a/one"))?;
+    symlink(&copy, &link)?;
+    let get = async || guard.get_folder(own.scope(), "site", &link, drop).await;
+    for leads_to in ["one", "../..", "missing"] {
+        symlink(leads_to, copy.join("a/two"))?;
+        assert_fails(get().await, "\"a/two\" is a link");
+        ensure!(!copy.join("a/one/file").exists(), "{leads_to}");
+        fs::remove_file(copy.join("a/two"))?;
+    }
+    assert_eq!(get().await?.objects, 2);
+    assert_eq!(tree(&copy)?.len(), 2);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_saved_folder_changes_only_if_every_object_fits_and_is_whole() -> Result<()> {
     let ((store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
     let (outside, source) = (TempDir::new()?, files(3, "two")?);
