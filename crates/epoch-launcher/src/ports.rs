@@ -6,7 +6,11 @@ use anyhow::{Context as _, Result};
 
 /// The lowest port tried: above the ports of well-known services, and above the defaults of
 /// epochd, where a developer's own cluster may run.
-const FIRST: u16 = 10_000;
+const FIRST: u16 = 10_100;
+const _: () = assert!(
+    FIRST > 10_080,
+    "browsers and `fetch` refuse the Fetch Standard's bad ports, of which 10080 is the highest"
+);
 /// Below the ports that the kernel gives to outgoing connections: while a node is down, one of
 /// those could otherwise take its port.
 const LAST: u16 = 31_900;

@@ -38,11 +38,12 @@ export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable
 
 /**
  * Claims a block of 20 ports until the process ends, as `Ports` of epoch-launcher does. They are below those
- * that the kernel hands out, so no other socket takes one before its server listens.
+ * that the kernel hands out, so no other socket takes one before its server listens. They are above 10080,
+ * the highest port that browsers and `fetch` refuse.
  */
 export async function freeAddresses(count: number): Promise<string[]> {
   for (let attempt = 1; ; attempt++) {
-    const first = 10_000 + 20 * randomInt(1095);
+    const first = 10_100 + 20 * randomInt(1090);
     const ports = Array.from({ length: count }, (_, index) => first + index);
     const claim = createSocket('udp4').unref();
     try {
