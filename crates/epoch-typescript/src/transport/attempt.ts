@@ -81,6 +81,8 @@ export function unavailable(failures: Map<string, Failure>): Unavailable {
     step = "check this host's name servers, or raise the deadline";
   } else if (!reason && causes.includes('EMFILE')) {
     step = 'this process has too many open files: close some, or raise its limit (ulimit -n)';
+  } else if (!reason && causes.includes('(bad port)')) {
+    step = 'fetch never connects to that port: give the node another, or omit the option fetch';
   } else if (!reason && causes.includes('altnames')) {
     step = "use an address that the node's certificate lists, or add this one to its subjectAltName";
   } else if (!reason && /certificate|SSL|TLS|fatal alert|Parse Error/.test(causes)) {

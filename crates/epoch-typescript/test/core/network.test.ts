@@ -202,6 +202,11 @@ describe('a client', { concurrency: true }, () => {
     assert.deepEqual((await other.get('/v1/sessions')).sessions, []);
   });
 
+  test('says what to do about a port that its fetch blocks', async () => {
+    await using blocked = connect({ endpoints: '127.0.0.1:10080', fetch, deadline: '2s' });
+    await assert.rejects(blocked.getRecord('a'), { name: 'Unavailable', message: /fetch never connects to that port/ });
+  });
+
   for (const keepalive of [undefined, 'thread'] as const) {
     test(`with its own fetch ${keepalive ? 'can ask for the thread' : 'sends nothing around it'}`, async (t) => {
       const marking: Fetch = (url, init) => fetch(url, { ...init, headers: { ...init.headers, mark: '1' } });
