@@ -146,7 +146,8 @@ export class Session implements Certified {
           if (!this.#id) throw error;
         });
       }
-      const deadlineMs = this.cell.endMs - nowMs();
+      // An open whose answer was lost may have renewed the session.
+      const deadlineMs = this.#opening?.isInDoubt ? this.request.ttlMs : this.cell.endMs - nowMs();
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
       const scope = JSON.stringify(this.request.scope);

@@ -81,12 +81,15 @@ describe('an open', { concurrency: true }, () => {
     test(`whose late answer has named the session is closed, though its repeats are ${ending}`, async () => {
       const ttlMs = 4000;
       let opens = 0;
+      let closes = 0;
       let hasNamed = false;
       let isInDoubt = false;
       let isClosed = false;
       const failing: Fetch = async (url, init) => {
         const isOpen = url.endsWith('/v1/sessions');
         if (isOpen && isInDoubt && ending === 'refused') return new Response(null, { status: 401 });
+        // More failures than a call without time left would outlast.
+        if (init.method === 'DELETE' && ++closes <= 6) return new Response(null, { status: 502 });
         const isFirst = isOpen && ++opens === 1;
         const isRepeat = hasNamed;
         const response = await fetch(url, init);
