@@ -7,6 +7,7 @@ mod wait;
 use std::sync::Arc;
 
 use crate::error::Error;
+use crate::session_state::background_closes::BackgroundCloses;
 use crate::session_state::open_sessions::OpenSessions;
 use crate::transport::ClientTransport;
 use crate::transport::endpoint::Endpoint;
@@ -31,6 +32,7 @@ pub struct Client(Arc<SharedClient>);
 struct SharedClient {
     transport: ClientTransport,
     sessions: OpenSessions,
+    closes: BackgroundCloses,
 }
 
 impl Client {
@@ -57,6 +59,7 @@ impl Client {
         Self(Arc::new(SharedClient {
             transport: ClientTransport::new(pool, options),
             sessions: OpenSessions::new(),
+            closes: BackgroundCloses::default(),
         }))
     }
 
@@ -97,5 +100,9 @@ impl Client {
 
     pub(crate) fn sessions(&self) -> &OpenSessions {
         &self.0.sessions
+    }
+
+    pub(crate) fn background_closes(&self) -> &BackgroundCloses {
+        &self.0.closes
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! Log lines have targets under `epoch_client::session`, because users' filters name them.
 
+pub(crate) mod background_closes;
 pub(crate) mod certificate;
 pub(crate) mod grant;
 pub(crate) mod holding;

@@ -17,7 +17,6 @@ use crate::error::Error;
 use crate::loss::Loss;
 use crate::session_state::holding::{Holding, Waiting};
 use crate::session_state::session::SharedSession;
-use crate::sync::spawn_cleanup;
 
 /// A session that keeps itself alive in the background.
 ///
@@ -258,7 +257,9 @@ impl Drop for SessionHandle {
             let client = self.client.clone();
             let shared = Arc::clone(&self.shared);
             let close = async move { give_back::close(&client, &shared).await };
-            spawn_cleanup("a dropped session was not closed; it expires", close);
+            self.client
+                .background_closes()
+                .spawn("a dropped session was not closed; it expires", close);
         }
     }
 }

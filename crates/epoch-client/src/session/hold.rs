@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use epoch_core::{Holder, Scope, TaskAttempt};
 use epoch_proto::{duration, v1};
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::acquire::Acquire;
@@ -69,7 +70,7 @@ impl Acquire<Scope, NewSession> {
     }
 
     /// Opens the session, and acquires the scope. After an error, or if the future is dropped, the
-    /// session is closed in the background.
+    /// session is [closed in the background](Client::finish_closes).
     ///
     /// # Errors
     /// As for [`Client::open_attempt`] and [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not
@@ -118,7 +119,15 @@ impl Acquire<Scope, NewSession> {
         if let Err(error) = session.clone().start(first_keepalive).await {
             // A lapsed session is usually left to expire. This one may hold the scope, and nobody has
             // worked under it. The task goes on if this future is dropped.
-            let _closed = tokio::spawn(async move { session.close().await }).await;
+            let client = session.client().clone();
+            let (running, ended) = oneshot::channel::<()>();
+            let close = async move {
+                let _running = running;
+                session.close().await
+            };
+            let closes = client.background_closes();
+            closes.spawn("a lapsed session was not closed; it expires", close);
+            let _ended = ended.await;
             return Err(error);
         }
         let acquire = Acquire {

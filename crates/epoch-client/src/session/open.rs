@@ -14,7 +14,6 @@ use crate::error::Error;
 use crate::session_state::keepalive_handle::FirstKeepalive;
 use crate::session_state::lease::LocalLease;
 use crate::session_state::session::SharedSession;
-use crate::sync::spawn_cleanup;
 use crate::wire::{self, WireError};
 
 /// How a session is opened.
@@ -237,7 +236,7 @@ impl Drop for UndoOpen<'_> {
     fn drop(&mut self) {
         if let Some(request) = self.request.take() {
             let client = self.client.clone();
-            spawn_cleanup(
+            self.client.background_closes().spawn(
                 "an abandoned session was not closed; it expires",
                 async move {
                     // Only an answer has the session's id. The same open id gives the same session.

@@ -13,7 +13,8 @@ const CONCURRENT_CLOSES_MAX: usize = 64;
 
 impl Client {
     /// Closes all of this client's sessions that are not lost yet. They are lost here at once, and
-    /// their grants are free in the cluster when this returns, within one deadline.
+    /// their grants are free in the cluster when this returns, within one deadline. It also waits for
+    /// the [closes that still run in the background](Client::finish_closes).
     ///
     /// Afterwards [`Client::open_session`] fails with
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage), on all clones. Watches and calls without a
@@ -29,6 +30,7 @@ impl Client {
         for session in &open {
             session.lose(Loss::Closed);
         }
+        let background = self.finish_closes();
         let mut failure = None;
         let close_all = async {
             let mut open = open.into_iter();
@@ -39,12 +41,14 @@ impl Client {
                     closing.spawn(async move { give_back::close(&client, &session).await });
                 }
                 match closing.join_next().await {
-                    None => return,
+                    None => break,
                     Some(Ok(Err(error))) => failure = failure.take().or(Some(error)),
                     // A join error means that the runtime is shutting down: the session expires.
                     Some(Ok(Ok(_)) | Err(_)) => {}
                 }
             }
+            let closed = background.await;
+            failure = failure.take().or(closed.err());
         };
         let deadline = self.transport().options.deadline;
         if timeout(deadline, close_all).await.is_err() {
@@ -52,5 +56,17 @@ impl Client {
             failure.get_or_insert(Error::unavailable(None, message).with_outcome_unknown(true));
         }
         failure.map_or(Ok(()), Err)
+    }
+
+    /// Waits for the closes that now run in the background, for at most two deadlines. They are those
+    /// of dropped sessions, and of opens that were dropped or got no answer.
+    ///
+    /// A [`hold`](Client::hold) without an answer may have taken its scope. Await this before you try
+    /// again, or give the next one a wait.
+    ///
+    /// # Errors
+    /// The first failure. Sessions that were not closed expire.
+    pub fn finish_closes(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.background_closes().finished()
     }
 }

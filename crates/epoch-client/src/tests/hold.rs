@@ -86,3 +86,44 @@ async fn a_grant_that_arrives_after_its_ttl_is_given_back() {
     );
     assert_eq!(node.count::<CloseRequest>(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_the_undo_of_a_call_without_an_answer() {
+    let node = granting_node();
+    node.reply::<OpenRequest>(&[Silence]);
+    let client = client(&[&node]);
+    let acquire = client.hold(&scope("s"), &holder(), OpenOptions::new(TTL));
+    assert!(acquire.send().await.unwrap_err().outcome_unknown());
+    node.reply::<OpenRequest>(&[Late(500)]);
+    client.shutdown().await.unwrap();
+    assert_eq!(node.count::<CloseRequest>(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_reports_that_a_dropped_grant_was_not_given_back() {
+    let node = granting_node();
+    node.reply::<CloseRequest>(&[Refuse(Reason::Internal)]);
+    let client = client(&[&node]);
+    let acquire = client.hold(&scope("s"), &holder(), OpenOptions::new(TTL));
+    drop(acquire.send().await.unwrap());
+    assert_eq!(
+        kind(client.shutdown().await),
+        ErrorKind::Refused(Reason::Internal)
+    );
+    client.finish_closes().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_close_of_a_late_grant_can_be_awaited_after_its_call_is_dropped() {
+    let node = granting_node();
+    node.reply::<OpenRequest>(&[Late(1_500)]);
+    node.reply::<CloseRequest>(&[Silence, Serve]);
+    let client = client(&[&node]);
+    let acquire = client.hold(&scope("s"), &holder(), OpenOptions::new(SECOND));
+    tokio::select! {
+        granted = acquire.send() => panic!("{granted:?}"),
+        _ = node.received::<CloseRequest>(1) => {}
+    }
+    client.finish_closes().await.unwrap();
+    assert_eq!(node.count::<CloseRequest>(), 2);
+}
