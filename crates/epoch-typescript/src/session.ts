@@ -132,7 +132,7 @@ export class Session implements Certified {
     return (await this.callAsHolder<Certified>({ method: 'POST', path: '/v1/certify', body })).certificate;
   }
 
-  /** Calls under way fail with `cause`. It tries no longer than the session would last anyway. */
+  /** Calls under way fail with `cause`. It tries no longer than the session could last anyway. */
   async close(cause: GrantLost): Promise<void> {
     const wasHeld = !this.loss() && this.epoch > 0;
     this.#stop(cause);
@@ -146,12 +146,12 @@ export class Session implements Certified {
           if (!this.#id) throw error;
         });
       }
-      // An open whose answer was lost may have renewed the session.
-      const deadlineMs = this.#opening?.isInDoubt ? this.request.ttlMs : this.cell.endMs - nowMs();
+      // A call whose answer was lost may just have renewed the session.
+      const deadlineMs = this.wasLost ? this.cell.endMs - nowMs() : this.request.ttlMs;
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
       const scope = JSON.stringify(this.request.scope);
-      if (wasHeld) warn(`${scope} was not released, and is freed when its TTL ends: ${String(error)}`);
+      if (wasHeld) warn(`${scope} may stay held until its TTL ends: ${String(error)}`);
     }
     // The promise keeps the caller's async context.
     this.#opened = undefined;
