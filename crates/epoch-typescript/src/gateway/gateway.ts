@@ -95,6 +95,9 @@ export class Gateway implements BarrierTarget {
       receipt = jsonObject(await startOfBody(response));
     } catch (error) {
       const cause = membersOf(error).cause ?? error;
+      if (membersOf(cause).message === 'bad port') {
+        throw new UsageError(`${url.href}: fetch never connects to that port; give the gateway another`, {}, { cause });
+      }
       if (!UNTRUSTED.test(String(membersOf(cause).code))) return unreachable(this.#origin, cause);
       const nextStep = 'name its CA in NODE_EXTRA_CA_CERTS, or give Gateway a `fetch` that trusts it';
       throw new UsageError(`${url.href}: ${String(cause)}; ${nextStep}`, {}, { cause });

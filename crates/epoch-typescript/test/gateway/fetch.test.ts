@@ -244,6 +244,7 @@ test('a wrong address or option is named', async () => {
   const broken = await serve((request) => Promise.resolve(void request.socket.destroy()));
   await assert.rejects(client.grant(job, { barriers: [new Gateway(api)] }), /not that of its upstream/);
   await assert.rejects(client.grant(job, { barriers: [new Gateway(broken, { barrierWait: 0 })] }), NotForwarded);
+  await assert.rejects(client.grant(job, { barriers: [new Gateway('http://127.0.0.1:10080')] }), /never connects/);
   for (const wrong of ['', 'localhost:1', undefined]) assert.throws(() => new Gateway(wrong as string), UsageError);
   assert.throws(() => new Gateway(url, { prefix: '' } as object), /no option "prefix"/);
 });
