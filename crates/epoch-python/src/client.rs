@@ -133,6 +133,16 @@ impl NativeClient {
         lease.start(Arc::clone(self.0.get()?), request, tickets)
     }
 
+    /// Answers when the closes that now run in the background have ended.
+    fn finish_closes(&self, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let shared = Arc::clone(self.0.get()?);
+        self.0.get()?.runtime.spawn(async move {
+            let text = shared.client.finish_closes().await.map(|()| String::new());
+            shared.mailbox.post(ticket, text.map_err(ErrorDetail::from));
+        });
+        Ok(())
+    }
+
     /// Answers with the task's highest attempt if that is above `attempt`, and otherwise with no text.
     fn replaced_by(&self, task: &str, attempt: i128, ticket: Ticket) -> Result<(), ErrorDetail> {
         let attempt = attempt::parse(task, attempt)?;

@@ -18,7 +18,7 @@ use crate::per_process::PerProcess;
 use crate::runtime::Ticket;
 
 /// How long an interrupted block still waits for the answer to its open. That call may have acquired the
-/// scope, and the process may exit before a close in the background.
+/// scope, which should be free when the block ends.
 const OPEN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -34,6 +34,7 @@ pub(crate) struct LeaseRequest {
 }
 
 /// Answered in this order: the scope is granted or refused, the grant ends, the session is closed.
+/// The last answer has text only if the open is in doubt. Its undo may then still run.
 #[derive(Debug, Clone, Copy, FromPyObject)]
 pub(crate) struct Tickets(Ticket, Ticket, Ticket);
 
@@ -123,10 +124,12 @@ impl NativeLease {
             let Tickets(granted, lost, closed) = tickets;
             let mut opening = Box::pin(open(&client, &request));
             let mut is_opening = false;
+            let mut is_unanswered = false;
             let acquiring = Box::pin(async {
                 is_opening = true;
                 let opened = opening.as_mut().await;
                 is_opening = false;
+                is_unanswered = opened.as_ref().is_err_and(Error::outcome_unknown);
                 let (pending, holder) = opened?;
                 session = Some(pending.session().clone());
                 Ok::<_, Error>((pending.granted().await?, holder))
@@ -148,10 +151,11 @@ impl NativeLease {
                 session = Some(pending.session().clone());
             }
             let result = match session {
-                Some(session) => close(session).await,
-                None => Ok(()),
+                Some(session) => close(session, request.open.ttl).await.map(|()| ""),
+                None if is_opening || is_unanswered => Ok("in doubt"),
+                None => Ok(""),
             };
-            let result = result.map(|()| String::new()).map_err(ErrorDetail::from);
+            let result = result.map(str::to_owned).map_err(ErrorDetail::from);
             client.mailbox.post(closed, result);
         });
         Ok(())
@@ -192,9 +196,10 @@ async fn open(
     client.holder.open(&client.client, hold).await
 }
 
-/// Waits for the close no longer than the session would have lasted anyway.
-async fn close(session: Session) -> Result<(), Error> {
-    let left = session.left();
+/// Waits for the close no longer than the session could have lasted anyway. That is a whole TTL, since
+/// a call whose answer was lost may just have renewed it.
+async fn close(session: Session, ttl: Duration) -> Result<(), Error> {
+    let left = session.loss().map_or(ttl, |_| Duration::ZERO);
     let closing = tokio::spawn(async move { session.close().await });
     match timeout(left, closing).await {
         Ok(Ok(closed)) => closed.map(drop),

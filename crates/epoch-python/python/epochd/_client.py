@@ -12,8 +12,9 @@ from ._attempt import Attempt, attempt_of_grant, given_attempt
 from ._cluster import Cluster
 from ._errors import UsageError, translated
 from ._hold import Hold
-from ._lease import Lease, leases_of, release, release_async
+from ._lease import Lease, leases_of, release, release_async, wait_for_all, wait_for_all_async
 from ._records import ClientRecords
+from ._session import RELEASE_SECONDS, undos_of
 from ._settings import Duration, GrantArguments, Path, Settings, seconds, text
 
 #: A cluster has no more voters than this.
@@ -138,11 +139,15 @@ class Client(ClientRecords):
 
         Blocks that still run lose their grant.
         """
+        cluster = self._cluster
         release(self._close())
+        wait_for_all(undos_of(cluster), RELEASE_SECONDS)
 
     async def aclose(self) -> None:
         """As `close`, without blocking the event loop."""
+        cluster = self._cluster
         await release_async(self._close())
+        await wait_for_all_async(undos_of(cluster), RELEASE_SECONDS)
 
     def __enter__(self) -> Client:
         self._open_cluster()

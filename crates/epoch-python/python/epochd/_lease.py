@@ -352,7 +352,10 @@ class Lease:
         self._session.lost.forget(self._announce_loss)
         self._session.leave()
         self._was_kept = not self._session.is_ended
-        when_closed([] if self._was_kept else [self._session], self._finish)
+        if self._was_kept:
+            self._finish()
+        else:
+            self._session.closed.then(self._finish)
 
     def _finish(self) -> None:
         _started.discard(self)
@@ -390,17 +393,24 @@ def leases_of(cluster: Cluster) -> list[Lease]:
 
 def release(leases: Iterable[Lease], timeout: float | None = None) -> None:
     """Ends the leases, and waits until each scope is free or is kept for a transaction."""
-    started = time.monotonic()
-    for released in _end(leases):
-        if can_wait():
-            released.wait(None if timeout is None else started + timeout - time.monotonic())
+    wait_for_all(_end(leases), timeout)
 
 
 async def release_async(leases: Iterable[Lease], timeout: float | None = None) -> None:
     """As `release`. If it is cancelled, the scopes are still freed in the background."""
-    releases = [awaitable(released) for released in _end(leases)]
-    if releases:
-        await asyncio.wait(releases, timeout=timeout)
+    await wait_for_all_async(_end(leases), timeout)
+
+
+def wait_for_all(replies: list[Reply], timeout: float | None) -> None:
+    started = time.monotonic()
+    for reply in replies:
+        if can_wait():
+            reply.wait(None if timeout is None else started + timeout - time.monotonic())
+
+
+async def wait_for_all_async(replies: list[Reply], timeout: float | None) -> None:
+    if replies:
+        await asyncio.wait([awaitable(reply) for reply in replies], timeout=timeout)
 
 
 def _end(leases: Iterable[Lease]) -> list[Reply]:

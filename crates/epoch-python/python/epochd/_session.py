@@ -62,11 +62,15 @@ class Session:
         self.lost = Reply()
         notice.then(self._pass_notice_on)
         closed, self.closed = calls().expect()
+        #: As `closed`, but only after the undo of an open without an answer. No block waits for it.
+        self.gone = Reply()
+        # A test cluster may give `cluster` another one later.
+        self._client = cluster.native
         with translated():
-            cluster.native.hold(self.native, arguments, (granted, lost, closed))
+            self._client.hold(self.native, arguments, (granted, lost, closed))
         self.endpoints = cluster.endpoints
         _open.setdefault(arguments.scope, set()).add(self)
-        self.closed.then(self._forget)
+        self.closed.then(self._follow_close)
 
     def loss(self) -> GrantLost | None:
         """Why the grant was lost before its release. `cause` comes first: it says the most."""
@@ -155,13 +159,25 @@ class Session:
 
         calls().post(poll, pause_ms)
 
+    def _follow_close(self) -> None:
+        if error := self.closed.exception():
+            warn("%r may stay held until its TTL ends: %s", self.arguments.scope, error)
+        elif self.closed.result():
+            # The open brought no session, but may have taken the scope.
+            ticket, undone = calls().expect()
+            self._client.finish_closes(ticket)
+            undone.then(self._forget)
+            # One limit for all: a retry, the client's close and the exit may wait in turn.
+            calls().post(undone.settle, int(RELEASE_SECONDS * 1000))
+            return
+        self._forget()
+
     def _forget(self) -> None:
-        scope, error = self.arguments.scope, self.closed.exception()
+        scope = self.arguments.scope
         _open[scope].remove(self)
         if not _open[scope]:
             del _open[scope]
-        if error is not None:
-            warn("%r was not released, and is freed when its TTL ends: %s", scope, error)
+        self.gone.settle()
 
 
 def sessions_of(scope: str) -> list[Session]:
@@ -182,9 +198,15 @@ def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
             step()
 
     for session in sessions:
-        session.closed.then(functools.partial(count, session))
+        session.gone.then(functools.partial(count, session))
     if not sessions:
         step()
+
+
+def undos_of(cluster: Cluster | None) -> list[Reply]:
+    """Each is settled when an open that got no answer is undone, or has had its time."""
+    own = [session for session in all_sessions() if session.cluster is cluster]
+    return [session.gone for session in own if session.closed.done()]
 
 
 @functools.cache
