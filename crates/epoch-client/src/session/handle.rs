@@ -257,9 +257,8 @@ impl Drop for SessionHandle {
             let client = self.client.clone();
             let shared = Arc::clone(&self.shared);
             let close = async move { give_back::close(&client, &shared).await };
-            self.client
-                .background_closes()
-                .spawn("a dropped session was not closed; it expires", close);
+            let ttl_ms = self.shared.lease().ttl_ms();
+            self.client.background_closes().spawn(ttl_ms, close);
         }
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use epoch_core::{Holder, Scope, TaskAttempt};
 use epoch_proto::{duration, v1};
-use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::acquire::Acquire;
@@ -120,14 +119,10 @@ impl Acquire<Scope, NewSession> {
             // A lapsed session is usually left to expire. This one may hold the scope, and nobody has
             // worked under it. The task goes on if this future is dropped.
             let client = session.client().clone();
-            let (running, ended) = oneshot::channel::<()>();
-            let close = async move {
-                let _running = running;
-                session.close().await
-            };
-            let closes = client.background_closes();
-            closes.spawn("a lapsed session was not closed; it expires", close);
-            let _ended = ended.await;
+            let ttl_ms = session.shared().lease().ttl_ms();
+            let close = async move { session.close().await };
+            let end = client.background_closes().spawn(ttl_ms, close);
+            end.cancelled().await;
             return Err(error);
         }
         let acquire = Acquire {

@@ -236,15 +236,13 @@ impl Drop for UndoOpen<'_> {
     fn drop(&mut self) {
         if let Some(request) = self.request.take() {
             let client = self.client.clone();
-            self.client.background_closes().spawn(
-                "an abandoned session was not closed; it expires",
-                async move {
-                    // Only an answer has the session's id. The same open id gives the same session.
-                    // The request keeps its acquire, so that a late first copy cannot make a grant.
-                    let session_id = client.open(request).await?.session_id;
-                    client.close(v1::CloseRequest { session_id }).await
-                },
-            );
+            let ttl_ms = request.ttl.as_ref().and_then(duration::to_ms).unwrap_or(0);
+            self.client.background_closes().spawn(ttl_ms, async move {
+                // Only an answer has the session's id. The same open id gives the same session.
+                // The request keeps its acquire, so that a late first copy cannot make a grant.
+                let session_id = client.open(request).await?.session_id;
+                client.close(v1::CloseRequest { session_id }).await
+            });
         }
     }
 }

@@ -14,7 +14,7 @@ const CONCURRENT_CLOSES_MAX: usize = 64;
 impl Client {
     /// Closes all of this client's sessions that are not lost yet. They are lost here at once, and
     /// their grants are free in the cluster when this returns, within one deadline. It also waits for
-    /// the [closes that still run in the background](Client::finish_closes).
+    /// the [closes in the background](Client::finish_closes), and reports their failure.
     ///
     /// Afterwards [`Client::open_session`] fails with
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage), on all clones. Watches and calls without a
@@ -30,7 +30,6 @@ impl Client {
         for session in &open {
             session.lose(Loss::Closed);
         }
-        let background = self.finish_closes();
         let mut failure = None;
         let close_all = async {
             let mut open = open.into_iter();
@@ -47,7 +46,7 @@ impl Client {
                     Some(Ok(Ok(_)) | Err(_)) => {}
                 }
             }
-            let closed = background.await;
+            let closed = self.finish_closes().await;
             failure = failure.take().or(closed.err());
         };
         let deadline = self.transport().options.deadline;
@@ -65,8 +64,8 @@ impl Client {
     /// again, or give the next one a wait.
     ///
     /// # Errors
-    /// The first failure. Sessions that were not closed expire.
-    pub fn finish_closes(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.background_closes().finished()
+    /// A close has failed, now or earlier, and its session's TTL has not passed since. That session expires.
+    pub async fn finish_closes(&self) -> Result<(), Error> {
+        self.background_closes().finished().await
     }
 }

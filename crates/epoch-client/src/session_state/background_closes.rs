@@ -1,57 +1,83 @@
 //! The closes that a client runs for dropped sessions and abandoned opens.
 //!
-//! Each such session may hold a scope. A process that exits before the close leaves it held for a TTL.
+//! Invariant: a wait for them succeeds only if none has failed within its session's TTL. Such a session
+//! may still hold a scope.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
 use crate::sync::{lock, spawn_cleanup};
 
-/// One channel for each close, oldest first. It carries the failure, and closes when the task ends.
 #[derive(Debug, Default)]
-pub(crate) struct BackgroundCloses(Mutex<VecDeque<watch::Receiver<Option<Error>>>>);
+pub(crate) struct BackgroundCloses {
+    /// One token for each close, oldest first. It is cancelled when the close ends.
+    ends: Mutex<VecDeque<CancellationToken>>,
+    /// The failed close whose session expires last.
+    failed: Arc<Mutex<Option<FailedClose>>>,
+}
 
-impl BackgroundCloses {
-    /// As [`spawn_cleanup`].
-    pub(crate) fn spawn<T>(
-        &self,
-        failure: &'static str,
-        close: impl Future<Output = Result<T, Error>> + Send + 'static,
-    ) {
-        let (report, outcome) = watch::channel(None);
-        {
-            let mut closes = lock(&self.0);
-            // Every close has a deadline, so the oldest bounds the queue.
-            while closes.front().is_some_and(|oldest| !is_running(oldest)) {
-                closes.pop_front();
-            }
-            closes.push_back(outcome);
-        }
-        spawn_cleanup(failure, async move {
-            let closed = close.await;
-            report.send_replace(closed.as_ref().err().cloned());
-            closed
-        });
-    }
+#[derive(Debug)]
+struct FailedClose {
+    error: Error,
+    at: Instant,
+    ttl: Duration,
+}
 
-    /// Waits for the closes that run at this call, and returns their first failure.
-    pub(crate) fn finished(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let mut running = lock(&self.0).clone();
-        running.retain(is_running);
-        async move {
-            let mut failure = None;
-            for mut outcome in running {
-                while outcome.changed().await.is_ok() {}
-                failure = failure.or_else(|| outcome.borrow().clone());
-            }
-            failure.map_or(Ok(()), Err)
-        }
+impl FailedClose {
+    fn ttl_left(&self) -> Duration {
+        self.ttl.saturating_sub(self.at.elapsed())
     }
 }
 
-fn is_running(outcome: &watch::Receiver<Option<Error>>) -> bool {
-    outcome.has_changed().is_ok()
+impl BackgroundCloses {
+    /// Closes a session with this TTL. The returned token is cancelled when the close ends.
+    pub(crate) fn spawn<T>(
+        &self,
+        ttl_ms: u64,
+        close: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> CancellationToken {
+        let end = CancellationToken::new();
+        {
+            let mut ends = lock(&self.ends);
+            // Every close has a deadline, so the oldest bounds the queue.
+            while ends.front().is_some_and(CancellationToken::is_cancelled) {
+                ends.pop_front();
+            }
+            ends.push_back(end.clone());
+        }
+        let running = end.clone().drop_guard();
+        let failed = Arc::clone(&self.failed);
+        let ttl = Duration::from_millis(ttl_ms);
+        spawn_cleanup("a session was not closed; it expires", async move {
+            let _running = running;
+            close.await.inspect_err(|error| {
+                let mut failed = lock(&failed);
+                if failed.as_ref().is_none_or(|other| other.ttl_left() < ttl) {
+                    *failed = Some(FailedClose {
+                        error: error.clone(),
+                        at: Instant::now(),
+                        ttl,
+                    });
+                }
+            })
+        });
+        end
+    }
+
+    /// Waits for the closes that have begun.
+    pub(crate) async fn finished(&self) -> Result<(), Error> {
+        let ends = lock(&self.ends).clone();
+        for end in ends {
+            end.cancelled().await;
+        }
+        match &*lock(&self.failed) {
+            Some(failed) if !failed.ttl_left().is_zero() => Err(failed.error.clone()),
+            Some(_) | None => Ok(()),
+        }
+    }
 }

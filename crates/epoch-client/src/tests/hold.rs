@@ -106,10 +106,11 @@ async fn a_shutdown_reports_that_a_dropped_grant_was_not_given_back() {
     let client = client(&[&node]);
     let acquire = client.hold(&scope("s"), &holder(), OpenOptions::new(TTL));
     drop(acquire.send().await.unwrap());
-    assert_eq!(
-        kind(client.shutdown().await),
-        ErrorKind::Refused(Reason::Internal)
-    );
+    let refused = ErrorKind::Refused(Reason::Internal);
+    assert_eq!(kind(client.finish_closes().await), refused);
+    sleep(TTL / 2).await;
+    assert_eq!(kind(client.shutdown().await), refused);
+    sleep(TTL / 2).await;
     client.finish_closes().await.unwrap();
 }
 
