@@ -70,6 +70,11 @@ pub(super) async fn run(
             .buffer_unordered(PARALLEL_REQUESTS)
             .try_collect::<()>()
             .await?;
+        // A subfolder may have changed during the download.
+        let targets = names.clone();
+        staging
+            .step(root, move |own, _| own.check_subfolders(&targets))
+            .await?;
         for name in &names {
             staging.step(name, Staging::move_into_place).await?;
             report(0);

@@ -332,6 +332,11 @@ async fn a_saved_folder_may_be_a_link_but_none_of_its_subfolders() -> Result<()>
         ensure!(!copy.join("a/one/file").exists(), "{leads_to}");
         fs::remove_file(copy.join("a/two"))?;
     }
+    let link_meanwhile = |_bytes| drop(symlink("one", copy.join("a/two")));
+    let saving = guard.get_folder(own.scope(), "site", &link, link_meanwhile);
+    assert_fails(saving.await, "\"a/two\" is a link");
+    ensure!(!copy.join("a/one/file").exists());
+    fs::remove_file(copy.join("a/two"))?;
     assert_eq!(get().await?.objects, 2);
     assert_eq!(tree(&copy)?.len(), 2);
     Ok(())
