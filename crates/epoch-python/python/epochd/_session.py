@@ -64,7 +64,7 @@ class Session:
         closed, self.closed = calls().expect()
         #: As `closed`, but only after the undo of an open without an answer. No block waits for it.
         self.gone = Reply()
-        # A test cluster may give `cluster` another one later.
+        # `cluster.native` changes when a test cluster starts.
         self._client = cluster.native
         with translated():
             self._client.hold(self.native, arguments, (granted, lost, closed))
@@ -204,7 +204,7 @@ def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
 
 
 def undos_of(cluster: Cluster | None) -> list[Reply]:
-    """Each is settled when an open that got no answer is undone, or has had its time."""
+    """Each is settled when an open that got no answer is undone, or after `RELEASE_SECONDS`."""
     own = [session for session in all_sessions() if session.cluster is cluster]
     return [session.gone for session in own if session.closed.done()]
 
