@@ -10,9 +10,10 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::{Key, folder_prefix};
+use super::pointer::Key;
 use super::progress::Progress;
 use super::source::{Source, SourceFile, Sources, unreadable};
+use super::tree::{folder_prefix, is_draft};
 
 /// About as many as a pointer has room for. It also ends the walk of a folder such as `/` early.
 pub(super) const BATCH_OBJECTS_MAX: usize = 100_000;
@@ -75,7 +76,8 @@ impl Batch {
     }
 
     /// Adds each file below a folder as `PREFIX/PATH`, or as `PATH` if the prefix is empty. Empty folders
-    /// leave no trace. A special file, a name that makes no [`Key`], or no file at all refuses the write.
+    /// and the [drafts](super::draft_name) of downloads leave no trace. A special file, a name that makes
+    /// no [`Key`], or no file at all refuses the write.
     pub fn add_folder(&mut self, prefix: &str, path: impl Into<PathBuf>, symlinks: Symlinks) {
         let folder = Part::Folder(folder_prefix(prefix), path.into(), symlinks);
         self.parts.push(folder);
@@ -147,6 +149,9 @@ impl FoundSources {
                 let Ok(name) = entry.file_name().into_string() else {
                     return Err(refused(&path, "has a name that is not UTF-8; rename it"));
                 };
+                if is_draft(&name) {
+                    continue;
+                }
                 let kind = entry.file_type().map_err(failed)?;
                 if kind.is_symlink() && symlinks == Symlinks::Refuse {
                     let fault = "is a symbolic link; remove it, or ask to follow symlinks";

@@ -23,6 +23,7 @@ use super::progress::Progress;
 use super::retention;
 use super::store::{Store, Versioned};
 use super::sweep;
+use super::tree::{self, Deletion};
 use crate::document::{
     Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Retention, Transition, backoff, stored_name,
 };
@@ -110,13 +111,20 @@ impl ReadPointer {
         self.stored.as_ref().map(|stored| &stored.bytes)
     }
 
-    /// Refuses a write for which the pointer has no room, before it uploads anything.
-    pub(super) fn check_room(
+    /// Refuses a write whose keys do not fit, or for which the pointer has no room, before it uploads
+    /// anything.
+    pub(super) fn check_put(
         &self,
         state: &FenceDocument,
         certificate: &Certificate,
         sizes: &[(&Key, u64)],
     ) -> ObjectResult<()> {
+        let none = Objects::new();
+        let stored = self
+            .listing
+            .as_ref()
+            .map_or(&none, |listing| &listing.objects);
+        tree::check_put(sizes.iter().map(|&(key, _)| key), stored)?;
         // JSON can double a key's length.
         let added = sizes
             .iter()
@@ -158,6 +166,8 @@ impl ReadPointer {
         let revision = state.revision;
         let replaced: Vec<StoredObject> = match edit {
             Some(Edit::Put(uploaded, _)) => {
+                // Again, because another write may have come between the first check and this pointer.
+                tree::check_put(uploaded.keys(), &objects)?;
                 Vec::from_iter(uploaded.iter().filter_map(|(key, object)| {
                     objects.insert(
                         key.clone(),
@@ -168,7 +178,10 @@ impl ReadPointer {
                     )
                 }))
             }
-            Some(Edit::Delete(keys)) => keys.iter().filter_map(|key| objects.remove(key)).collect(),
+            Some(Edit::Delete(deletion)) => {
+                let keys = deletion.select(&objects)?;
+                keys.iter().filter_map(|key| objects.remove(key)).collect()
+            }
             Some(Edit::Nothing) | None => Vec::new(),
         };
         let bytes = Listing::new(state.clone(), writes, objects).to_bytes()?;
@@ -204,7 +217,7 @@ where
 #[derive(Debug)]
 pub(super) enum Edit<'a> {
     Put(&'a Objects, &'a Progress),
-    Delete(&'a [Key]),
+    Delete(Deletion<'a>),
     /// For a barrier, and for a put that was not uploaded because it could not be admitted.
     Nothing,
 }
@@ -226,7 +239,8 @@ pub(super) struct Commit<'a> {
 }
 
 impl Commit<'_> {
-    pub(super) async fn run(&self, mut read: ReadPointer) -> ObjectResult<Accepted> {
+    /// Also returns how many objects this call has replaced or deleted.
+    pub(super) async fn run(&self, mut read: ReadPointer) -> ObjectResult<(Accepted, usize)> {
         let folder = stored_name(self.scope);
         let id = Uuid::new_v4();
         let path = format!("{folder}/{POINTER}");
@@ -240,7 +254,7 @@ impl Commit<'_> {
             let decided = self.decide(&read, &retention, failures == 0).await?;
             let Some(next) = decided.next else {
                 self.discard_upload(&read).await;
-                return Ok(decided.answer?);
+                return Ok((decided.answer?, 0));
             };
             if decided.writes && (may_have_landed || matches!(self.edit, Edit::Nothing)) {
                 return Err(unknown(&"other writes have overtaken this one"));
@@ -257,6 +271,7 @@ impl Commit<'_> {
                 self.discard_upload(&read).await;
             }
             let (bytes, replaced) = pointer?;
+            let replaced_count = replaced.len();
             self.mark(replaced, &mut marked).await;
             if attempt >= NOTICE_ATTEMPT
                 && read
@@ -303,7 +318,7 @@ impl Commit<'_> {
             if !decided.writes {
                 self.discard_upload(&read).await;
             }
-            return Ok(decided.answer?);
+            return Ok((decided.answer?, replaced_count));
         }
         self.discard_upload(&read).await;
         Err(ObjectError::Unavailable(

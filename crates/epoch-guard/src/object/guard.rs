@@ -6,6 +6,7 @@ use std::time::Duration;
 use epoch_core::{Certificate, Intent, IntentId, PayloadDigest, Scope};
 use object_store::ObjectStore;
 use object_store::path::Path;
+use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -16,13 +17,14 @@ use super::content::Content;
 use super::download::Download;
 use super::error::ObjectError;
 use super::location::Location;
-use super::pointer::{DATA, Key, Listing, Objects, POINTER, folder_prefix};
+use super::pointer::{DATA, Key, Listing, Objects, POINTER};
 use super::progress::Progress;
 use super::prune;
 use super::retention::{self, RETENTION_FOLDER};
 use super::save::{self, SavedFolder};
 use super::source::{Source, Sources};
 use super::sweep::{self, Swept};
+use super::tree::{Deletion, folder_prefix};
 use super::upload::{Upload, data_paths};
 use crate::document::{Accepted, Action, IntentLifetime, Prune, Pruned, Retention, stored_name};
 
@@ -54,6 +56,18 @@ pub struct Write<'a> {
     pub intent: Option<&'a IntentId>,
     /// The scope's revision that the write is based on.
     pub expected_revision: Option<u64>,
+}
+
+/// What [`delete_folders`](ObjectGuard::delete_folders) has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Deleted {
+    /// The scope's revision after the write.
+    pub revision: u64,
+    /// True if the intent had taken effect before.
+    pub replayed: bool,
+    /// How many objects this call has deleted. A replay deletes none.
+    pub objects: u64,
 }
 
 impl Write<'_> {
@@ -105,6 +119,10 @@ impl ObjectGuard {
 
     /// Stores an object, or replaces it. A replay, or a write that is refused already, uploads nothing.
     ///
+    /// It refuses a key that [`get_folder`](Self::get_folder) could not save ([`ObjectError::Invalid`]): one
+    /// with a part that is empty, `.`, `..` or longer than 255 bytes, one below an object, and one that has
+    /// objects below it.
+    ///
     /// Each write stores the scope's whole list of objects again. For many objects, use
     /// [`put_many`](Self::put_many).
     pub async fn put(
@@ -121,10 +139,10 @@ impl ObjectGuard {
     /// Stores or replaces all objects of a batch in one write, or none. Other keys stay. A replay reads
     /// the contents, to compare them, and uploads nothing.
     ///
-    /// Before any upload, it refuses a key that occurs twice or a file that it cannot use
-    /// ([`ObjectError::Invalid`]), [too many objects](ObjectError::TooManyObjects), and a list that would be
-    /// [too long](ObjectError::Full). A file that changes or vanishes before it has been read fails the
-    /// write with [`ObjectError::Content`].
+    /// Before any upload, it refuses a key that occurs twice or that [`put`](Self::put) refuses, or a file
+    /// that it cannot use ([`ObjectError::Invalid`]), [too many objects](ObjectError::TooManyObjects), and a
+    /// list that would be [too long](ObjectError::Full). A file that changes or vanishes before it has been
+    /// read fails the write with [`ObjectError::Content`].
     pub async fn put_many(
         &self,
         write: &Write<'_>,
@@ -142,12 +160,39 @@ impl ObjectGuard {
         })
     }
 
-    /// Deletes objects in one write. A missing key is no error. The fence stays.
+    /// Deletes objects in one write. The fence stays.
+    ///
+    /// A missing key is no error, unless it is a folder, or has a `*` and other keys begin with the text
+    /// before that ([`ObjectError::Invalid`]).
     pub async fn delete(&self, write: &Write<'_>, keys: &[Key]) -> Result<Accepted, ObjectError> {
         let names = Vec::from_iter(keys.iter().map(Key::as_str)).join("\n");
         let action = write.action(&format!("delete\n{names}"));
-        self.commit(write.scope, write.certificate, action, Edit::Delete(keys))
-            .await
+        let edit = Edit::Delete(Deletion::Keys(keys));
+        let committing = self.commit(write.scope, write.certificate, action, edit);
+        Ok(committing.await?.0)
+    }
+
+    /// Deletes the object `NAME` and each object `NAME/PATH`, for all names in one write. An empty name means
+    /// all objects. The fence stays.
+    ///
+    /// A name without objects is no error, unless [`delete`](Self::delete) refuses it, or it has an empty
+    /// part, `.` or `..` ([`ObjectError::Invalid`]). An intent's payload is the names, so a replay leaves
+    /// objects that were stored since.
+    pub async fn delete_folders(
+        &self,
+        write: &Write<'_>,
+        names: &[&str],
+    ) -> Result<Deleted, ObjectError> {
+        // As JSON, because a name is any text.
+        let action = write.action(&format!("delete folders\n{}", serde_json::json!(names)));
+        let edit = Edit::Delete(Deletion::Folders(names));
+        let committing = self.commit(write.scope, write.certificate, action, edit);
+        let (accepted, objects) = committing.await?;
+        Ok(Deleted {
+            revision: accepted.revision,
+            replayed: accepted.replayed,
+            objects: objects as u64,
+        })
     }
 
     /// The barrier: raises the fence without a write. It accepts a holderless certificate too.
@@ -160,10 +205,10 @@ impl ObjectGuard {
         let action = Action::Barrier {
             replace_cluster: false,
         };
-        Ok(!self
+        let (accepted, _) = self
             .commit(scope, certificate, action, Edit::Nothing)
-            .await?
-            .replayed)
+            .await?;
+        Ok(!accepted.replayed)
     }
 
     /// Like [`advance`](Self::advance), but it also takes the scope over from another cluster.
@@ -175,10 +220,10 @@ impl ObjectGuard {
         let action = Action::Barrier {
             replace_cluster: true,
         };
-        Ok(!self
+        let (accepted, _) = self
             .commit(scope, certificate, action, Edit::Nothing)
-            .await?
-            .replayed)
+            .await?;
+        Ok(!accepted.replayed)
     }
 
     /// The scope's fence, revision and objects. `None` before its first certificate.
@@ -347,7 +392,7 @@ impl ObjectGuard {
             action,
             edit,
         };
-        let accepted = commit.run(read).await?;
+        let (accepted, _) = commit.run(read).await?;
         Ok((accepted, objects))
     }
 
@@ -375,7 +420,7 @@ impl ObjectGuard {
             return Err(denied.into());
         }
         if let Some(next) = &decided.next {
-            read.check_room(next, certificate, sizes)?;
+            read.check_put(next, certificate, sizes)?;
         }
         read.create_if_missing(store, certificate).await?;
         Ok(true)
@@ -407,7 +452,7 @@ impl ObjectGuard {
         certificate: &Certificate,
         action: Action,
         edit: Edit<'_>,
-    ) -> Result<Accepted, ObjectError> {
+    ) -> Result<(Accepted, usize), ObjectError> {
         let store = self.location.store();
         let read = self.read_for_write(scope).await?;
         Commit {

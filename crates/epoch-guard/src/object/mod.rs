@@ -20,6 +20,7 @@
 //! batch.add_folder("pages", "build/pages", Symlinks::Refuse);
 //! guard.put_many(&write, batch).await?;
 //! guard.get_folder(&scope, "pages", "copy".as_ref(), |_bytes| {}).await?;
+//! guard.delete_folders(&write, &["pages"]).await?;
 //! # Ok(()) }
 //! ```
 //!
@@ -46,6 +47,7 @@ mod stamp;
 mod store;
 mod sweep;
 mod transport;
+mod tree;
 mod upload;
 
 pub use object_store;
@@ -54,7 +56,8 @@ pub use self::batch::{AcceptedBatch, Batch, Symlinks};
 pub use self::content::Content;
 pub use self::download::Download;
 pub use self::error::ObjectError;
-pub use self::guard::{ObjectGuard, Write};
+pub use self::guard::{Deleted, ObjectGuard, Write};
 pub use self::pointer::{Key, Listing, StoredObject};
 pub use self::save::SavedFolder;
 pub use self::sweep::{GRACE_DEFAULT, Swept};
+pub use self::tree::draft_name;

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::error::{ObjectError, ObjectResult};
 use super::stamp;
 use super::store::Versioned;
+use super::tree::{folder_prefix, is_relative_path};
 use crate::document::{self, FenceDocument, stored_name};
 
 /// The pointer, within a scope's folder.
@@ -35,7 +36,7 @@ pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
 const KEY_BYTES_MAX: usize = 1_024;
 
 /// An object's name within its scope: 1 to 1,024 bytes without control characters. It is stored only
-/// inside the pointer, and never becomes a path in the store.
+/// inside the pointer, and never becomes a path in the store. A [write](super::ObjectGuard::put) asks more of it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Key(String);
@@ -52,6 +53,11 @@ impl Key {
                  \"\" for none"
             ))),
         }
+    }
+
+    /// Any text, as a place in the order of keys. It is only for lookups.
+    pub(super) fn bound(text: &str) -> Self {
+        Self(text.to_owned())
     }
 
     /// The key as it was given.
@@ -80,19 +86,6 @@ impl FromStr for Key {
     fn from_str(text: &str) -> ObjectResult<Self> {
         text.to_owned().try_into()
     }
-}
-
-/// What the keys of a folder's files begin with: nothing, or a text that ends with a slash.
-pub(super) fn folder_prefix(given: &str) -> String {
-    match given.is_empty() || given.ends_with('/') {
-        true => given.to_owned(),
-        false => format!("{given}/"),
-    }
-}
-
-/// Whether the text, as a path, stays below a folder, and is the only such text for its file.
-pub(super) fn is_relative_path(text: &str) -> bool {
-    text.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
 /// The name of one upload. Its epoch tells a sweep whether its writer can still commit.

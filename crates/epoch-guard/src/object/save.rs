@@ -12,12 +12,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
-use uuid::Uuid;
 
 use super::commit::PARALLEL_REQUESTS;
 use super::error::{ObjectError, ObjectResult};
 use super::guard::ObjectGuard;
-use super::pointer::{Key, Listing, is_relative_path};
+use super::pointer::{Key, Listing};
+use super::tree::{draft_name, folder_prefix, is_relative_path, keys_from};
 
 /// What [`get_folder`](ObjectGuard::get_folder) has saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -43,7 +43,7 @@ pub(super) async fn run(
     let names = keys.iter().map(|key| file_name(listing, prefix, key));
     let names: Vec<PathBuf> = names.collect::<ObjectResult<_>>()?;
     let staging = RemovedOnDrop(Arc::new(Staging {
-        drafts: folder.join(format!(".epochd-{}", Uuid::new_v4().simple())),
+        drafts: folder.join(draft_name()),
         folder: folder.to_owned(),
         is_removed: RwLock::new(false),
     }));
@@ -106,10 +106,7 @@ fn file_name(listing: &Listing, prefix: &str, key: &Key) -> ObjectResult<PathBuf
     let name = key.as_str().strip_prefix(prefix);
     let name = name.filter(|name| is_relative_path(name));
     let name = name.ok_or_else(|| refused("it has an empty part, `.` or `..`"))?;
-    if let Ok(as_folder) = Key::try_from(format!("{}/", key.as_str()))
-        && let Some((other, _)) = listing.objects.range(&as_folder..).next()
-        && other.as_str().starts_with(as_folder.as_str())
-    {
+    if let Some(other) = keys_from(&listing.objects, &folder_prefix(key.as_str())).next() {
         return Err(refused(&format!(
             "{:?} needs it as a folder",
             other.as_str()
@@ -176,7 +173,8 @@ impl Staging {
         for subfolder in BTreeSet::from_iter(subfolders) {
             let fault = match fs::symlink_metadata(self.folder.join(subfolder)) {
                 Ok(old) if old.is_symlink() => "is a link",
-                Ok(old) if old.is_dir() && old.dev() != device => "is on another file system",
+                Ok(old) if !old.is_dir() => "is a file, where the objects need a folder",
+                Ok(old) if old.dev() != device => "is on another file system",
                 // The check of its files reports any other fault.
                 Ok(_) | Err(_) => continue,
             };

@@ -1,5 +1,6 @@
 //! `object`: a scope's objects in a bucket or a folder. `epoch_guard::object` does the work.
 
+mod delete;
 mod put;
 
 use std::fs::{self, File, Permissions};
@@ -8,13 +9,14 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use epoch_core::Scope;
+use epoch_core::{Reason, Scope};
 use epoch_guard::document::Denied;
 use epoch_guard::object::{
-    Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write,
+    Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write, draft_name,
 };
 use serde_json::{Value, json};
 
+use self::delete::ObjectDeleteArgs;
 use self::put::ObjectPutArgs;
 use crate::args::Globals;
 use crate::escape;
@@ -37,7 +39,7 @@ pub(crate) enum ObjectCommand {
         /// The object's name within the scope. With --recursive, the keys' prefix, or "" for all.
         #[arg(value_name = "KEY")]
         name: String,
-        /// The file to create or replace. Default: stdout. With --recursive, the folder.
+        /// The file to create or replace, or a folder for it. Default: stdout. With --recursive, the folder.
         file: Option<PathBuf>,
         /// Save each object KEY/PATH as FILE/PATH. All are of one revision.
         #[arg(short, long, requires = "file")]
@@ -50,16 +52,8 @@ pub(crate) enum ObjectCommand {
         /// Only keys that begin with this.
         prefix: Option<String>,
     },
-    /// Delete objects in one write. The fence stays.
-    Delete {
-        #[command(flatten)]
-        store: StoreUrl,
-        /// The objects' names. A missing one is no error.
-        #[arg(value_name = "KEY", required = true)]
-        names: Vec<Key>,
-        #[command(flatten)]
-        write: FencedWriteArgs,
-    },
+    /// Delete objects, or folders, in one write. The fence stays.
+    Delete(ObjectDeleteArgs),
     /// Raise the scope's fence without a write: the barrier. Run it before you read.
     Advance {
         #[command(flatten)]
@@ -119,18 +113,7 @@ impl ObjectCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         match self {
             Self::Put(put) => put.run(cli).await,
-            Self::Delete {
-                store,
-                names,
-                write,
-            } => {
-                let guard = store.open()?;
-                let writer = write.writer.verify(cli).await?;
-                let accepted = guard.delete(&request(&write, &writer), &names).await?;
-                cli.printer.result(&accepted, || {
-                    revision_text(accepted.revision, accepted.replayed)
-                })
-            }
+            Self::Delete(delete) => delete.run(cli).await,
             Self::Advance { store, barrier } => {
                 let guard = store.open()?;
                 let writer = barrier.writer.verify(cli).await?;
@@ -195,8 +178,12 @@ fn request<'a>(args: &'a FencedWriteArgs, writer: &'a VerifiedWriter) -> Write<'
 }
 
 fn transfer_text(revision: &str, objects: u64, bytes: u64) -> String {
+    format!("{revision}: {}, {bytes} bytes", count_text(objects))
+}
+
+fn count_text(objects: u64) -> String {
     let noun = if objects == 1 { "object" } else { "objects" };
-    format!("{revision}: {objects} {noun}, {bytes} bytes")
+    format!("{objects} {noun}")
 }
 
 /// Whether the caller's `put` would fail too, now and later. Such a reader can erase nothing, and
@@ -236,9 +223,16 @@ impl ObjectReadArgs {
 
     async fn get(self, cli: &Globals, key: &Key, file: Option<PathBuf>) -> CliResult {
         let (guard, scope) = self.open(cli).await?;
-        let mut download = guard.get(&scope, key).await?;
+        let mut download = match guard.get(&scope, key).await {
+            Err(ObjectError::NotFound { .. }) if is_folder(&guard, &scope, key).await => {
+                let message = format!("{:?} is a folder, and no object", key.as_str());
+                return Err(CliError::refused(Reason::NotFound, message)
+                    .with_next_step("give --recursive, and a folder to save it in"));
+            }
+            download => download?,
+        };
         if let Some(path) = file.filter(|path| path != "-" && path != "/dev/stdout") {
-            save(&mut download, &path).await?;
+            save(&mut download, &target_file(key, path)?).await?;
             let json =
                 json!({"revision": download.revision, "object": described(key, &download.object)});
             return cli
@@ -323,6 +317,32 @@ fn described(key: &Key, object: &StoredObject) -> Value {
     })
 }
 
+/// It only improves an error's message, so a failure counts as no.
+async fn is_folder(guard: &ObjectGuard, scope: &Scope, key: &Key) -> bool {
+    let prefix = format!("{}/", key.as_str().trim_end_matches('/'));
+    let listing = guard.list(scope).await.ok().flatten();
+    let mut keys = listing.iter().flat_map(|listing| listing.objects.keys());
+    keys.any(|key| key.as_str().starts_with(&prefix))
+}
+
+/// In a folder, the file gets the key's last part as its name. A path that ends with a slash is a folder,
+/// and is created.
+fn target_file(key: &Key, path: PathBuf) -> CliResult<PathBuf> {
+    if !path.is_dir() && !path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        return Ok(path);
+    }
+    let name = key.as_str().rsplit('/').next().unwrap_or_default();
+    if matches!(name, "" | "." | "..") {
+        let message = format!("the key {:?} ends with no file's name", key.as_str());
+        return Err(CliError::usage(message, "give a file, and no folder"));
+    }
+    fs::create_dir_all(&path).map_err(|source| ObjectError::Target {
+        path: path.clone(),
+        source,
+    })?;
+    Ok(path.join(name))
+}
+
 /// Replaces a file only with a whole object, and keeps its mode and owners. A device or pipe is written to.
 async fn save(download: &mut Download, path: &Path) -> CliResult {
     let failed = |error| crate::files::unwritable(CliError::local, "object", path, &error);
@@ -332,6 +352,8 @@ async fn save(download: &mut Download, path: &Path) -> CliResult {
             let target = fs::canonicalize(path).unwrap_or(path.to_owned());
             let mode = Permissions::from_mode(if old.is_ok() { 0o600 } else { 0o666 });
             let draft = tempfile::Builder::new()
+                .prefix(&draft_name())
+                .rand_bytes(0)
                 .permissions(mode)
                 .tempfile_in(target.with_file_name("."));
             let (file, draft) = draft.map_err(failed)?.into_parts();

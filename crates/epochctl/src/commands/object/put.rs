@@ -17,10 +17,12 @@ use crate::writer::FencedWriteArgs;
 pub(crate) struct ObjectPutArgs {
     #[command(flatten)]
     store: StoreUrl,
-    /// The object's name within the scope. With --recursive, the keys' prefix, or "" for none.
+    /// The object's name within the scope. With a final slash, the folder for the files. With --recursive,
+    /// the keys' prefix, or "" for none.
     #[arg(value_name = "KEY")]
     name: String,
-    /// The content. `-` reads it from stdin. With --recursive: one folder, or any number of files.
+    /// The content. `-` reads it from stdin. A folder's key takes any number of files, and --recursive
+    /// also one folder.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Store a folder's files as KEY/PATH, or the given files as KEY/NAME: all of them, or none.
@@ -35,16 +37,22 @@ pub(crate) struct ObjectPutArgs {
 
 impl ObjectPutArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult {
-        match self.recursive {
+        match self.recursive || self.name.ends_with('/') && self.files.len() > 1 {
             true => self.put_many(cli).await,
             false => self.put_one(cli).await,
         }
     }
 
     async fn put_one(&self, cli: &Globals) -> CliResult {
-        let key: Key = self.name.parse()?;
         let guard = self.store.open()?;
         let content = Content::from_file(self.source()?);
+        let key = match &self.files[..] {
+            [path] if self.name.ends_with('/') && !is_stream(path) => {
+                Key::below(&self.name, file_name(path)?)?
+            }
+            // The guard refuses a folder's key, unless it replays an earlier version's write.
+            _ => self.name.parse()?,
+        };
         let writer = self.write.writer.verify(cli).await?;
         let accepted = guard
             .put(&request(&self.write, &writer), &key, content)
@@ -74,7 +82,7 @@ impl ObjectPutArgs {
         let [path] = &self.files[..] else {
             return Err(CliError::usage(
                 "there are several files for one key",
-                "give --recursive, to store each as KEY/NAME",
+                "end the key with a slash, or give --recursive, to store each as KEY/NAME",
             ));
         };
         let others = [&self.write.writer.certificate, &self.write.writer.bundle];
@@ -115,11 +123,18 @@ impl ObjectPutArgs {
     }
 }
 
+/// Whether the path stands for an open file, as a shell's `<(…)` does. Different contents share such a name.
+fn is_stream(path: &Path) -> bool {
+    let mut names = ["-", "/dev/stdin"].into_iter();
+    let mut folders = ["/dev/fd", "/proc/self/fd"].into_iter();
+    names.any(|name| path == name) || folders.any(|folder| path.starts_with(folder))
+}
+
 fn file_name(path: &Path) -> CliResult<&str> {
-    if path == "-" {
+    if is_stream(path) {
         return Err(CliError::usage(
-            "stdin has no name to make a key of",
-            "leave --recursive out, or give files",
+            format!("{path:?} is stdin or a pipe, and has no name to make a key of"),
+            "store it alone under a whole key, without --recursive",
         ));
     }
     // `cp` would keep its name, and `aws s3 cp` would drop it.
