@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::error::RepositoryError;
+use crate::plan::PushDetails;
+use crate::repository::Git;
 
 /// The prefix of all refs of the guard.
 ///
@@ -16,6 +18,9 @@ pub const FENCE_REFS: &str = "refs/x-epoch/";
 const NO_FENCE: &str = "no fence yet";
 /// Begins the line with the [`CommitDates`]. Programs of format 3 read only the last line.
 const DATES: &str = "dates ";
+/// Begins the line with an intent's revision and [`PushDetails`]. It comes before the dates, where programs
+/// of format 4 do not read.
+const DETAILS: &str = "details ";
 
 /// No two are equal: a push that was decided on one probe cannot land after a prune.
 pub(crate) fn probe_message() -> String {
@@ -47,6 +52,9 @@ pub(crate) struct FenceCommit {
     /// The pusher's clock at its decision, which the hook repeats. A pusher of format 3 gives none.
     #[serde(skip)]
     pub(crate) decided_s: Option<u64>,
+    /// Of a push with an intent. Only [`recorded_details`] reads them back.
+    #[serde(skip)]
+    pub(crate) details: Option<PushDetails>,
 }
 
 /// The time of the decision, and the dates of the latest intents.
@@ -59,6 +67,7 @@ impl FenceCommit {
             refs,
             id: Uuid::new_v4(),
             decided_s: Some(decided_s),
+            details: None,
         }
     }
 
@@ -83,7 +92,15 @@ impl FenceCommit {
             state.revision
         );
         let dates = serde_json::json!([self.decided_s, state.intent_dates()]);
-        commit_message(&subject, self).replacen("\n\n", &format!("\n\n{DATES}{dates}\n"), 1)
+        let details = self.details.as_ref().map_or_else(String::new, |details| {
+            format!(
+                "{DETAILS}{} {}\n",
+                state.revision,
+                serde_json::json!(details)
+            )
+        });
+        let lines = format!("\n\n{details}{DATES}{dates}\n");
+        commit_message(&subject, self).replacen("\n\n", &lines, 1)
     }
 
     /// The fence in a commit of this scope's ref.
@@ -119,6 +136,31 @@ impl FenceCommit {
         }
         Ok(commit)
     }
+}
+
+/// The details of the push that made `revision`, from the history of the scope's fence at `tip`. A pusher of
+/// format 4 has recorded none.
+pub(crate) async fn recorded_details(
+    git: &Git,
+    scope: &Scope,
+    tip: &str,
+    revision: u64,
+) -> Result<Option<PushDetails>, RepositoryError> {
+    let start = format!("{DETAILS}{revision} ");
+    let pattern = format!("--grep=^{start}");
+    let search = [
+        "rev-list",
+        "-1",
+        "--encoding=UTF-8",
+        "--format=%B",
+        &pattern,
+        tip,
+        "--",
+    ];
+    let message = git.text(&search, "").await?;
+    let json = message.lines().find_map(|line| line.strip_prefix(&start));
+    json.map(|json| parse_message(&fence_ref(scope), json))
+        .transpose()
 }
 
 /// A subject for people, and one line of JSON. The JSON is printable ASCII, because git rewrites

@@ -10,12 +10,13 @@
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
-//! | Pusher | `plan.rs`, `plan/` | From the user's options to refspecs; the options and refs that cannot be fenced. |
+//! | Pusher | `plan.rs`, `plan/` | From the user's options to refspecs; the options and refs that cannot be fenced; an intent's payload. |
 //! | | `push.rs` | The loop that reads the fence, decides and pushes. |
 //! | | `push/remote.rs` | Which remote is meant, and fetching its fence. |
 //! | | `push/memory.rs` | The highest fence that a clone has seen. |
 //! | | `push/pre_push.rs` | The settings of one push, and the user's `pre-push` hook. |
 //! | | `push/failure.rs`, `push/recovery.rs` | Why a push failed; whether it took effect all the same. |
+//! | | `push/replay.rs`, `push/dry_run.rs` | Whether a repeated push is the one that happened; what it would do now. |
 //! | Server | `hook.rs`, `hook/` | The check of a push. |
 //! | | `install.rs`, `install/` | Installing, changing and removing the guard. |
 //! | Operator | `prune.rs`, `prune/` | Removing fences, and setting the lifetime of intents. |

@@ -5,16 +5,15 @@
 
 mod error;
 mod options;
+mod payload;
 mod targets;
 
 use std::collections::BTreeMap;
 
-use epoch_core::PayloadDigest;
-
 pub use self::error::PlanError;
 pub use self::options::{KnownOption, OptionValue};
+pub(crate) use self::payload::PushDetails;
 use self::targets::{sides, upstream_target};
-use crate::error::RepositoryError;
 use crate::repository::Git;
 
 /// What the user would give to `git push`.
@@ -154,6 +153,18 @@ impl PushPlan {
         self.options.iter().any(|given| given == option)
     }
 
+    /// The options in force with which git itself chooses further refs.
+    pub(crate) fn widening_options(&self, git: &Git) -> Vec<&'static str> {
+        let follows_tags = self.has("--follow-tags")
+            || git.is_true("push.followtags") && !self.has("--no-follow-tags");
+        let options = [
+            (follows_tags, "--follow-tags"),
+            (self.has("--prune"), "--prune"),
+        ];
+        let in_force = options.into_iter().filter(|&(is_in_force, _)| is_in_force);
+        in_force.map(|(_, option)| option).collect()
+    }
+
     /// For a push that is not the user's own: the same connection, and no extras.
     pub(crate) fn bare_options(&self) -> impl Iterator<Item = &str> {
         let connects = |option: &&str| {
@@ -206,30 +217,5 @@ impl PushPlan {
             ("", _) => refspec.clone(),
             (_, target) => target.trim_start_matches("refs/heads/").to_owned(),
         }))
-    }
-
-    /// The payload is each target with its commit, so a retry may come from another clone.
-    pub(crate) async fn payload(&self, git: &Git) -> Result<PayloadDigest, RepositoryError> {
-        let mut payload = String::new();
-        for refspec in &self.refspecs {
-            let (source, target) = match sides(refspec) {
-                ("", "") => ("refs/heads/*", ""),
-                (source, "HEAD" | "@") => (source, git.branch.as_deref().unwrap_or_default()),
-                (source, target) => (source, target.trim_start_matches("refs/heads/")),
-            };
-            let commits = match source {
-                source if source.is_empty() || source.starts_with('^') => String::new(),
-                source if source.contains('*') => {
-                    git.text(&["rev-parse", &format!("--glob={source}")], "")
-                        .await?
-                }
-                source => {
-                    git.text(&["cat-file", "--batch-check=%(objectname)"], source)
-                        .await?
-                }
-            };
-            payload += &format!("{commits} {target}\n");
-        }
-        Ok(PayloadDigest::of(payload.as_bytes()))
     }
 }

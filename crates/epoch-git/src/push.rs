@@ -8,12 +8,14 @@
 //! A failed push may have taken effect. So the loop reads the fence again, and looks for its own commit
 //! there, before it repeats the push or reports the failure.
 
+mod dry_run;
 mod error;
 mod failure;
 mod memory;
 mod pre_push;
 mod recovery;
 mod remote;
+mod replay;
 
 use std::io::IsTerminal as _;
 
@@ -28,7 +30,7 @@ use self::memory::FenceMemory;
 pub(crate) use self::remote::RemoteAddress;
 use self::remote::{GitRemote, RemoteFence};
 use crate::fence::{FenceCommit, fence_ref, notice_ref, probe_message};
-use crate::plan::{PushArguments, PushPlan};
+use crate::plan::{PushArguments, PushDetails, PushPlan};
 use crate::program::{self, GitOutput, Stream};
 use crate::protocol::Pusher;
 use crate::remark::Remark;
@@ -62,6 +64,8 @@ pub struct FencedPush<'a> {
     pusher: Pusher,
     action: Action,
     plan: PushPlan,
+    /// Only a write with an intent has them.
+    details: Option<PushDetails>,
     output: PushOutput,
 }
 
@@ -77,12 +81,13 @@ impl<'a> FencedPush<'a> {
     ) -> Result<Self, PushError> {
         let remote = GitRemote::new(git, arguments.remote(), &pusher.scope)?;
         let plan = arguments.plan(git, &remote.name)?;
-        let intent = match intent {
-            Some(id) => Some(Intent {
-                id,
-                payload: plan.payload(git).await?,
-            }),
-            None => None,
+        let (intent, details) = match intent {
+            Some(id) => {
+                let (payload, details) =
+                    tokio::try_join!(plan.payload(git), plan.details(git, &remote.name))?;
+                (Some(Intent { id, payload }), Some(details))
+            }
+            None => (None, None),
         };
         let action = Action::Write {
             intent,
@@ -93,6 +98,7 @@ impl<'a> FencedPush<'a> {
             pusher,
             action,
             plan,
+            details,
             output,
         })
     }
@@ -110,6 +116,7 @@ impl<'a> FencedPush<'a> {
             pusher,
             action: Action::Barrier { replace_cluster },
             plan: PushPlan::default(),
+            details: None,
             output,
         })
     }
@@ -134,7 +141,7 @@ impl<'a> FencedPush<'a> {
             let decided = self.decide_at(&seen, decided_s);
             self.check_memory(&decided)?;
             let Some(state) = decided.next.filter(|_| decided.writes || !is_dry) else {
-                return Ok(self.replayed(decided.answer?, &seen).await);
+                return self.confirm(decided.answer?, &seen).await;
             };
             // A server that hides the fence ref drops it from a push, and still moves the branch.
             // So the first commit of a fence goes alone, as a probe. The floor is read after it.
@@ -148,7 +155,8 @@ impl<'a> FencedPush<'a> {
                 true => (self.plan.targets(), PushedRefs::FenceAndUsers),
                 false => (Vec::new(), PushedRefs::FenceOnly),
             };
-            let next = FenceCommit::new(state, targets, decided_s);
+            let mut next = FenceCommit::new(state, targets, decided_s);
+            next.details = self.details.clone().filter(|_| writes);
             let message = match is_probe {
                 true => probe_message(),
                 false => next.message(),
@@ -166,10 +174,7 @@ impl<'a> FencedPush<'a> {
                     self.memory().record(&next.state);
                     self.remote.remember(&commit).await;
                 }
-                return match writes {
-                    true => Ok(decided.answer?),
-                    false => Ok(self.replayed(decided.answer?, &seen).await),
-                };
+                return self.confirm(decided.answer?, &seen).await;
             }
 
             let now = self.fetch_again(attempt, &pushed).await?;
@@ -177,7 +182,7 @@ impl<'a> FencedPush<'a> {
                 if writes {
                     self.recover(&commit, &pushed, &now).await?;
                 }
-                return Ok(decided.answer?);
+                return self.confirm(decided.answer?, &now).await;
             }
             // While the fence stands, a push whose connection broke can still land.
             if now.tip != seen.tip || now != seen && pushed.is_final() {

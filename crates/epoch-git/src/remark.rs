@@ -21,6 +21,11 @@ pub enum Remark {
     AnswerLost,
     #[error("the fence records this push, but the remote's refs do not have it now")]
     ReplayNotOnRemote,
+    #[error(
+        "an older epochctl made this push, and recorded only its refspecs and commits; if its force, \
+         push options or ref names differed, push again with a new intent id"
+    )]
+    ReplayWithoutDetails,
     #[error("this clone cannot remember the fence: {source}; make {} writable", folder.display())]
     UnwritableMemory { folder: PathBuf, source: io::Error },
     #[error("the pusher's trust bundles are ignored: {0}")]

@@ -62,10 +62,9 @@ pub(super) fn upstream_target<'a>(git: &'a Git, source: &str) -> Option<&'a str>
 }
 
 /// Where git's settings may send a source that is given without a target.
-fn configured_targets(git: &Git, remote: &str, source: &str) -> Vec<String> {
+pub(super) fn configured_targets(git: &Git, remote: &str, source: &str) -> Vec<String> {
     let mut targets = Vec::new();
-    for prefix in ["", "refs/", "refs/heads/", "refs/tags/"] {
-        let name = format!("{prefix}{source}");
+    for name in full_names(source) {
         let configured = git.values(&format!("remote.{remote}.push"));
         targets.extend(
             configured
@@ -75,6 +74,18 @@ fn configured_targets(git: &Git, remote: &str, source: &str) -> Vec<String> {
         targets.extend(upstream_target(git, &name).map(str::to_owned));
     }
     targets
+}
+
+/// Whether git's settings may force a source that is given without a target.
+pub(super) fn is_configured_forced(git: &Git, remote: &str, source: &str) -> bool {
+    let configured = git.values(&format!("remote.{remote}.push"));
+    let mut forced = configured.iter().filter(|refspec| refspec.starts_with('+'));
+    forced.any(|refspec| full_names(source).any(|name| target_of(&name, refspec).is_some()))
+}
+
+fn full_names(source: &str) -> impl Iterator<Item = String> {
+    let prefixes = ["", "refs/", "refs/heads/", "refs/tags/"].into_iter();
+    prefixes.map(move |prefix| format!("{prefix}{source}"))
 }
 
 /// Where a refspec sends the ref `name`, if it matches.

@@ -37,6 +37,20 @@ pub enum PushError {
     WrongCluster { pinned: ClusterId, own: ClusterId },
     #[error("the local refs have changed during the push; nothing was pushed")]
     LocalRefsChanged,
+    #[error(
+        "the intent id was used before for a push that differs in force, push options or signing; \
+         nothing was pushed"
+    )]
+    IntentHadOtherOptions,
+    #[error(
+        "the intent id was used before to push these commits to other refs; nothing was pushed"
+    )]
+    IntentHadOtherRefs,
+    #[error(
+        "the intent id was used before, and this push would also change {refs}, because it follows \
+         tags or prunes; nothing was pushed"
+    )]
+    IntentLacksRefs { refs: String },
     #[error("the server refused: {message}")]
     RefusedByHook { reason: Reason, message: String },
     #[error(

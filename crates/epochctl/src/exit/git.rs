@@ -71,6 +71,9 @@ impl From<PushError> for CliError {
                 "check the endpoints, or run `epochctl guard git --replace-pin` there",
             ),
             E::LocalRefsChanged => Self::local(error, "push again"),
+            E::IntentHadOtherOptions | E::IntentHadOtherRefs | E::IntentLacksRefs { .. } => {
+                Self::refused(Reason::IntentReused, error)
+            }
             // The hook's message ends with the next step.
             E::RefusedByHook { reason, .. } => Self::refused(reason, error).with_next_step(""),
             E::AtomicUnsupported => Self::refused(Reason::Unimplemented, error)
