@@ -61,6 +61,36 @@ fn refused(grant: &Grant, reason: &str, detail: &str, call: Option<&str>) -> Err
     }
 }
 
+/// What the gateway says of a replay.
+struct Replay<'a> {
+    is_failure: bool,
+    is_guessed: bool,
+    /// For a failure, the way to send the call again.
+    detail: Option<&'a str>,
+}
+
+impl Replay<'_> {
+    /// Warns of a replay that may cost the job an action, since an SDK hides the gateway's marks.
+    /// The log gets no path, query or arguments, which can hold secrets.
+    fn warn(&self, grant: &Grant) {
+        let scope = grant.scope().as_str();
+        if self.is_failure {
+            tracing::warn!(
+                ?scope,
+                detail = ?self.detail.unwrap_or_default(),
+                "a call was not sent: the gateway replayed an earlier call's error"
+            );
+        } else if self.is_guessed {
+            tracing::warn!(
+                ?scope,
+                "a call was not sent: the gateway guessed that it repeats an earlier call, and \
+                 replayed that call's answer; if it is a new action, name it with an intent of \
+                 your own (Idempotency-Key, or epochd/intent for a tool), on a route without {{digest}}"
+            );
+        }
+    }
+}
+
 fn not_understood(message: String) -> Error {
     Error::protocol(Code::Unknown, message)
         .with_outcome_unknown(true)

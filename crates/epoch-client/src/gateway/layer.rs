@@ -14,7 +14,7 @@ use serde_json::Value;
 use tower::{BoxError, Layer, Service};
 
 use super::origin::Origin;
-use super::{Credentials, refused};
+use super::{Credentials, Replay, refused};
 use crate::error::Error;
 use crate::session::Grant;
 
@@ -26,6 +26,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A `tower` layer for an HTTP client. It sends a grant's current certificate with each request to
 /// a gateway's origin, and turns the gateway's refusals into an [`Error`]. Requests to other origins
 /// pass unchanged. Once the grant is lost, requests to the gateway fail without being sent.
+///
+/// It logs a warning for a replayed failure, and for a replay that rests on a guess.
 ///
 /// The layer and its services hold a clone of the grant, so end it with [`Grant::release`].
 ///
@@ -135,6 +137,14 @@ where
                 let status = format!("HTTP {}", head.status);
                 let detail = problem["detail"].as_str().unwrap_or(&status);
                 return Err(refused(&grant, reason, detail, header("epoch-call")));
+            }
+            if header("idempotent-replayed").is_some() {
+                let replay = Replay {
+                    is_failure: header("epoch-outcome") == Some("failed"),
+                    is_guessed: header("epoch-guessed").is_some(),
+                    detail: header("epoch-detail"),
+                };
+                replay.warn(&grant);
             }
             if let Some(location) = head.headers.remove("epoch-location") {
                 head.headers.insert(LOCATION, location);

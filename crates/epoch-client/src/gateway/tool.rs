@@ -3,7 +3,7 @@
 use epoch_core::HolderKey;
 use serde_json::{Map, Value};
 
-use super::{Credentials, refused};
+use super::{Credentials, Replay, refused};
 use crate::error::Error;
 use crate::session::Grant;
 
@@ -31,12 +31,21 @@ impl Grant {
     }
 
     /// Looks for a gateway's refusal in the `result` of a tool call under this grant. A tool's own
-    /// error is not one.
+    /// error is not one. It logs a warning for a replayed failure, and for a replay that rests on a
+    /// guess.
     ///
     /// # Errors
     /// The refusal. After `EPOCH_SUPERSEDED` the grant is lost.
     pub fn check_tool_result(&self, result: &Value) -> Result<(), Error> {
         let meta = |key: &str| result["_meta"][key].as_str();
+        if result["_meta"]["epochd/replayed"] == true {
+            let replay = Replay {
+                is_failure: meta("epochd/outcome") == Some("failed"),
+                is_guessed: result["_meta"]["epochd/guessed"] == true,
+                detail: meta("epochd/detail"),
+            };
+            replay.warn(self);
+        }
         let Some(reason) = meta("epochd/reason") else {
             return Ok(());
         };

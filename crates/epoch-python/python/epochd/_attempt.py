@@ -14,7 +14,7 @@ from . import _native, _settings
 from ._calls import awaitable, can_wait
 from ._cluster import Cluster
 from ._errors import AttemptReplaced, GrantLost, Refused, Unavailable, UsageError, translated
-from ._guesses import Guesses, TaskIntents
+from ._guesses import Guesses
 from ._reply import Reply
 
 #: How long a block's end waits to learn whether it was replaced. It outlasts a leader election.
@@ -54,7 +54,7 @@ class Attempt:
             return _native.task_intent(self.task, _settings.text("step", step))
 
     def guesses(self, kind: str, scope: str) -> Guesses:
-        return self._guesses.setdefault((kind, scope), Guesses(TaskIntents(self.intent(kind))))
+        return self._guesses.setdefault((kind, scope), Guesses(self.intent(kind)))
 
     @contextmanager
     def applied(self) -> Iterator[None]:

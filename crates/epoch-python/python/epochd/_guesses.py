@@ -1,128 +1,130 @@
-"""Which call to a gateway is the retry of one that got no answer.
+"""The intent ids of calls for which the caller gives none. TypeScript's `guesses.ts` is the same.
 
 A model repeats a call that timed out, and says nothing of that. With the first call's intent id,
-the tool runs only once. But after another write, the same call is a new wish: a replay of
+the tool runs only once. But after another write, the same call is a new action: a replay of
 `scale(3)` after `scale(0)` would report 3 and leave 0.
 
-The retry of a whole task repeats calls too. So under a task, a new call's intent id is not random.
-And no id may be skipped, or the task's retry would run the call under it. If it is unknown whether
-a call has used its id, the next equal call borrows it. A replay shows that it was used, and that
-call is then sent again with the next id.
+The retry of a whole task repeats calls too. So under a task, the n-th equal call has the same id in
+each attempt. No id may be skipped, or the task's retry would run the call under it. If it is
+unknown whether a call has used its id, the next equal call borrows it. A replay shows that it was
+used, and that call is then sent again with the next id.
+
+`tests/guesses.txt` has the cases.
 """
 
 from __future__ import annotations
 
-import contextlib
 import itertools
-import operator
 import uuid
 from dataclasses import dataclass, replace
 from typing import Literal
 
-#: The ends of a call that do not show whether it has used its intent id.
-UnclearEnd = Literal["failed", "unanswered"]
+Outcome = Literal[
+    # The call has used its id.
+    "written",
+    "replayed",
+    # It has not. Unlike a read, a refusal or a call that was not done, a failed one may have acted.
+    "no_effect",
+    "failed",
+    # An error without the gateway's mark, which has used the id if it is stored as done. After
+    # `error` the upstream may have acted, unlike after `rejected`.
+    "error",
+    "rejected",
+    # The call has started an MCP task, and the caller sees to its result.
+    "delegated",
+    "unanswered",
+]
 
 
 @dataclass(frozen=True)
 class Sending:
     """One sending of a call. Its times are ticks of its `Guesses`."""
 
-    #: A hash of the server, the tool and the arguments. None if the caller chose the intent.
-    call: bytes | None
+    #: The server and the digest. None if the call needs no id.
+    call: tuple[str, str] | None
     intent: str
     begun_at: int
     #: For a retry, when the first sending went unanswered.
     unanswered_at: int | None = None
-    #: For a borrowed intent id, how the earlier call ended.
-    borrowed_from: UnclearEnd | None = None
+    #: The replays that answer an earlier call, whose id this one has borrowed.
+    foreign: Literal["none", "errors", "all"] = "none"
 
-    def owns_replay(self, *, is_failure: bool) -> bool:
-        """Whether a replay answers this call, and not the one whose id it has borrowed."""
-        return self.borrowed_from is None or (self.borrowed_from == "failed" and not is_failure)
-
-
-class TaskIntents:
-    """Gives the n-th equal write of one attempt the intent id that it has in every other."""
-
-    def __init__(self, prefix: str) -> None:
-        self._prefix = prefix
-        self._taken: dict[str, object] = {}
-
-    def take(self, digest: str) -> str:
-        """`digest` covers the tool and its arguments. A server has no name that workers share."""
-        intents = (f"{self._prefix}:{digest}:{count}" for count in itertools.count(1))
-        # `setdefault` decides a race without a lock.
-        own = object()
-        return next(intent for intent in intents if self._taken.setdefault(intent, own) is own)
-
-    def give_back(self, intent: str) -> None:
-        self._taken.pop(intent, None)
+    def owns_replay(self, *, is_error: bool) -> bool:
+        return self.foreign == "none" or (self.foreign == "errors" and not is_error)
 
 
 class Guesses:
-    """The tool calls or the HTTP requests of one block, or of one attempt in one scope."""
+    """The tool calls or the HTTP requests of one block, or of one attempt in one scope.
 
-    def __init__(self, of_task: TaskIntents | None) -> None:
-        self._of_task = of_task
+    Threads share it without a lock: `pop` and `setdefault` decide which of them gets an id.
+    """
+
+    def __init__(self, task_prefix: str | None) -> None:
+        self._task_prefix = task_prefix
         self._ticks = itertools.count()
-        #: For each call, its sendings without an answer, and since when.
-        self._unanswered: dict[bytes, list[tuple[int, Sending]]] = {}
-        #: For each call, the intent ids that it can borrow.
-        self._unclear: dict[bytes | None, dict[str, UnclearEnd]] = {}
+        #: The task's ids that are used, or may be.
+        self._taken: dict[str, int] = {}
+        #: For each call, the sendings that may have used their id, by that id.
+        self._unclear: dict[tuple[str, str], dict[str, Sending]] = {}
         #: When the new calls began that are still running. Each may turn out to be a write.
         self._running: set[int] = set()
         #: When the latest call began that has written, or that may have.
         self._written_at = -1
 
-    def begin(self, call: bytes | None, digest: str) -> Sending:
+    def begin(self, server: str, digest: str | None) -> Sending:
+        """Ids do not cover `server`, because a server has no name that workers share."""
         now = next(self._ticks)
-        earlier = self._unanswered.get(call) if call else None
-        unclear = self._unclear.get(call, {})
-        # Another thread can take the last sending first.
-        with contextlib.suppress(IndexError):
-            if earlier and earlier[-1][0] > max([self._written_at, *self._running]):
-                unanswered_at, first = earlier.pop()
-                unclear.pop(first.intent, None)
-                return replace(first, begun_at=now, unanswered_at=unanswered_at)
+        call = None if digest is None else (server, digest)
+        unclear = self._unclear.get(call, {}) if call else {}
+        written_at = max([self._written_at, *self._running])
+        for first in list(unclear.values()):
+            is_retry = first.unanswered_at is not None and first.unanswered_at > written_at
+            if is_retry and unclear.pop(first.intent, None) is not None:
+                return replace(first, begun_at=now)
         self._running.add(now)
-        for intent in sorted(unclear):
-            if end := unclear.pop(intent, None):
-                return Sending(call, intent, now, borrowed_from=end)
-        intent = self._of_task.take(digest) if call and self._of_task else uuid.uuid4().hex
-        return Sending(call, intent, now)
+        if call is None or self._task_prefix is None:
+            return Sending(call, f"guess:{uuid.uuid4().hex}", now)
+        count = 0
+        while True:
+            count += 1
+            intent = f"{self._task_prefix}:{digest}:{count}"
+            if lender := unclear.pop(intent, None):
+                foreign = lender.foreign if lender.unanswered_at is None else "all"
+                return Sending(call, intent, now, foreign=foreign)
+            if self._taken.setdefault(intent, now) == now:
+                return Sending(call, intent, now)
 
-    def answered(self, sending: Sending, *, has_written: bool) -> None:
-        if has_written:
+    def end(self, sending: Sending, outcome: Outcome) -> None:
+        """A call that has started an MCP task can end twice. The later outcome counts."""
+        is_retry = sending.unanswered_at is not None
+        if outcome in ("written", "failed", "error", "delegated") or (
+            outcome == "unanswered" and not is_retry
+        ):
             self._written_at = max(self._written_at, sending.begun_at)
         self._running.discard(sending.begun_at)
-
-    def ended_unclearly(self, sending: Sending, end: UnclearEnd, *, has_written: bool) -> None:
-        self.answered(sending, has_written=has_written)
-        if self._of_task and sending.call is not None:
-            self._unclear.setdefault(sending.call, {})[sending.intent] = end
-
-    def had_no_effect(self, sending: Sending) -> None:
-        """Such a call must not count, since another attempt of the task may not make it."""
-        self.answered(sending, has_written=False)
-        if self._of_task:
-            self._of_task.give_back(sending.intent)
-
-    def refused(self, sending: Sending) -> None:
-        """The refusal of a retry is no answer to the first sending, which may still run."""
-        if sending.unanswered_at is not None:
-            self.unanswered(sending)
-        elif sending.borrowed_from:
-            self.ended_unclearly(sending, sending.borrowed_from, has_written=False)
+        if sending.call is None or outcome in ("written", "replayed"):
+            return
+        is_all_foreign = sending.foreign == "all"
+        if outcome == "unanswered":
+            # A replayed error may now be its own.
+            since = sending.unanswered_at if is_retry else next(self._ticks)
+            left = replace(
+                sending, unanswered_at=since, foreign="all" if is_all_foreign else "none"
+            )
+        elif outcome == "delegated":
+            left = replace(sending, unanswered_at=None, foreign="all")
+        elif outcome == "error" or (outcome == "rejected" and not is_retry):
+            left = replace(
+                sending, unanswered_at=None, foreign="all" if is_all_foreign else "errors"
+            )
+        elif is_retry or sending.foreign != "none":
+            # This outcome says nothing about the earlier sending with this id.
+            left = sending
         else:
-            self.had_no_effect(sending)
-
-    def unanswered(self, sending: Sending) -> None:
-        since = sending.unanswered_at
-        self.ended_unclearly(sending, "unanswered", has_written=since is None)
-        if sending.borrowed_from == "failed":
-            # A replayed failure may now be its own.
-            sending = replace(sending, borrowed_from=None)
-        if sending.call is not None:
-            earlier = self._unanswered.setdefault(sending.call, [])
-            earlier.append((next(self._ticks) if since is None else since, sending))
-            earlier.sort(key=operator.itemgetter(0))
+            # The call must not count, since another attempt of the task may not make it.
+            self._taken.pop(sending.intent, None)
+            return
+        if self._task_prefix is not None or left.unanswered_at is not None:
+            self._unclear.setdefault(sending.call, {})[sending.intent] = left
+        else:
+            self._unclear.get(sending.call, {}).pop(sending.intent, None)

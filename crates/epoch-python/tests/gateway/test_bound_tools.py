@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 from stage import Stage, long, needs_mcp, new_job
-from support import in_event_loop, until
+from support import in_event_loop
 from test_mcp import python_client
 
 import epochd
@@ -42,27 +42,9 @@ async def test_each_view_of_a_shared_client_keeps_its_own_grant(
     assert stage.take_mails() == ["ada", "ada", "grace"]
 
 
-@in_event_loop
-async def test_after_another_write_a_call_that_timed_out_runs_again(
-    client: epochd.Client, stage: Stage
-) -> None:
-    from mcp import MCPError
-
-    server = python_client("mcp", stage.tools("stdio", "--wait", "0s"))
-    async with server, client.grant(new_job(), barriers=[server]) as g:
-        mail = epochd.fence_tools(server, grant=g)
-        with pytest.raises(MCPError, match="[Tt]imed out"):
-            await mail.call_tool("send", {"to": "slow"}, read_timeout_seconds=1)
-        until(stage.take_mails)
-        (stage.folder / "outbox.txt.go").touch()
-        await mail.call_tool("send", {"to": "ada"})
-        while (await mail.call_tool("send", {"to": "slow"})).is_error:
-            pass
-    assert stage.take_mails() == ["ada", "slow"]
-
-
 ANSWERS: dict[str, dict[str, object]] = {
     "write": {"epochd/revision": 2},
+    "failure": {"epochd/outcome": "failed"},
     "read": {},
     "replay": {"epochd/revision": 1, "epochd/replayed": True},
     "refusal": {"epochd/reason": "CALL_IN_FLIGHT"},
@@ -102,4 +84,4 @@ async def test_only_what_may_be_a_later_write_ends_a_guessed_retry(
             call.cancel()
             await asyncio.wait([call])
         is_new = await intent_of_scale_to_3() != first
-    assert is_new == (began == "after" and other in ("write", "unanswered", "running"))
+    assert is_new == (began == "after" and other not in ("read", "replay", "refusal"))

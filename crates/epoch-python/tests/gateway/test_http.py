@@ -9,10 +9,11 @@ import re
 import socket
 import ssl
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import Any
 
 import httpx
@@ -336,57 +337,25 @@ def test_a_tasks_retry_does_not_repeat_its_posts(
             assert "Idempotency-Key" not in api.seen[-1]
     assert stage.take_mails() == ["ada", "ada", "bob", "eve", "ada"]
 
-    with client.grant(new_job(), task=job, attempt=2):
-        http.post(f"{url}/mail")
-        assert api.seen[-1]["Idempotency-Key"] != api.seen[0]["Idempotency-Key"]
-        # A request that was not done must not count: the next attempt may succeed at once.
-        assert [http.post(f"{url}/digest").status_code for _ in range(2)] == [401, 401]
-        assert api.seen[-1]["Idempotency-Key"] == api.seen[-2]["Idempotency-Key"]
-        http.post(f"{url}/own", headers={"Idempotency-Key": "own"})
-        assert api.seen[-1]["Idempotency-Key"] == "own"
-    assert stage.take_mails() == ["ada"]
 
-
-def test_a_post_that_succeeded_after_an_error_is_not_repeated_by_the_retry(
-    client: epochd.Client, stage: Stage, http: Http
+def test_a_replays_warning_has_the_way_out_and_no_secret(
+    client: epochd.Client, stage: Stage, http: Http, caplog: pytest.LogCaptureFixture
 ) -> None:
-    api = stage.api()
-    url = stage.gateway(api.url, "--proof", "--not-done=302,400,503")
-    epochd.Gateway(url).fence(http.client)
-    # The last two count as done.
-    for status in [503, 302, 400, 303, 409]:
-        job, api.rejections = new_job(), [status]
-        for number, mails in [(1, ["bob", "ada"]), (2, [])]:
-            with client.grant(job, proof=True, task=job, attempt=number):
-                if http.post(f"{url}/mail").status_code == status:
-                    http.post(f"{url}/mail", "bob")
-                    http.post(f"{url}/mail")
-            assert stage.take_mails() == mails, status
+    api, job = stage.api(), new_job()
+    epochd.Gateway(url := stage.gateway(api.url)).fence(http.client)
+    api.rejections = [409]
+    for number in [1, 2]:
+        assert not caplog.records
+        with client.grant(job, task=job, attempt=number) as g:
+            named = {"Idempotency-Key": g.task_intent("mail")}
+            assert http.post(f"{url}/secret?secret", "secret", headers=named).status_code == 409
+            assert http.post(f"{url}/secret?secret", "secret").status_code == 200
+    failure, guess = (record.getMessage() for record in caplog.records)
+    assert "epoch-gateway reopen" in failure and "an intent of your own" in guess
+    assert job in guess and "secret" not in caplog.text
 
 
-@pytest.mark.parametrize(
-    ("calls", "mails"),
-    [("?a b a", "ba"), ("a? a", "a"), ("a? b a", "aba"), ("a? b ?a a", "aba")],
-)
-def test_an_unanswered_post_leaves_no_intent_for_the_retry_to_use(
-    client: epochd.Client, stage: Stage, calls: str, mails: str
-) -> None:
-    """Of `?a` the request is lost, and of `a?` the answer. Each call has a block of its own."""
-
-    class Lossy(httpx.HTTPTransport):
-        def handle_request(self, request: httpx.Request) -> httpx.Response:
-            if not call.startswith("?"):
-                response = super().handle_request(request)
-                if not call.endswith("?"):
-                    return response
-                response.read()
-            raise httpx.ReadTimeout("lost")
-
-    job, url = new_job(), stage.gateway(stage.api().url)
-    with epochd.Gateway(url).fence(httpx.Client(transport=Lossy(), timeout=PATIENCE)) as http:
-        for number, story in enumerate([calls, "a"], 1):
-            with epochd.attempt(job, number):
-                for call in story.split():
-                    with suppress(httpx.ReadTimeout), client.grant(job):
-                        http.post(f"{url}/mail", json={"to": call.strip("?")})
-    assert stage.take_mails() == list(mails)
+def test_a_replays_warning_is_one_line_and_shows_without_a_logging_setup() -> None:
+    program = "from epochd._gateway.replays import *; warn_of_failure(None, 'it', 'a\\n\\x1bb')"
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert ended.stderr == "it was not sent: the gateway replayed an earlier call's error; a  b\n"

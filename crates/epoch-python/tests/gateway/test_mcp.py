@@ -202,55 +202,42 @@ async def test_a_task_keeps_its_intent_until_its_result_arrives(client: epochd.C
 
 
 @in_event_loop
-async def test_the_retry_of_a_task_repeats_no_tool_call(
+async def test_a_refused_call_does_not_count_and_each_task_has_its_own_intents(
     client: epochd.Client, stage: Stage
 ) -> None:
-    async def mails_of(task: str, number: int, *recipients: str) -> list[str]:
-        async with epochd.attempt(task, number):
-            for to in recipients:
-                async with client.grant(job):
-                    stale = {"epochd/expected-revision": 99} if to.endswith("?") else None
-                    await mail.call_tool("send", {"to": to.rstrip("?")}, meta=stale)
-        return stage.take_mails()
-
     job = new_job()
     async with epochd.fence_tools(python_client("mcp", stage.tools("stdio"))) as mail:
-        # The gateway refuses "ada?", so that call must not count.
-        assert await mails_of(job, 1, "ada?", "ada", "bob", "ada") == ["ada", "bob", "ada"]
-        assert await mails_of(job, 2, "bob", "ada", "ada", "eve", "ada") == ["eve", "ada"]
-        assert await mails_of(f"{job}/next", 1, "ada") == ["ada"]
-
-
-@in_event_loop
-async def test_a_call_that_was_not_done_does_not_count_for_the_retry(
-    client: epochd.Client, stage: Stage
-) -> None:
-    job, server = new_job(), stage.tools("stdio", "--not-done=isError")
-    async with epochd.fence_tools(python_client("mcp", server)) as mail:
         async with client.grant(job, task=job, attempt=1):
-            assert (await mail.call_tool("send", {"to": "busy"})).is_error
-            await mail.call_tool("send", {"to": "busy"})
-        async with client.grant(job, task=job, attempt=2):
-            await mail.call_tool("send", {"to": "busy"})
-    assert stage.take_mails() == ["busy"]
+            await mail.call_tool("send", {"to": "ada"}, meta={"epochd/expected-revision": 99})
+            await mail.call_tool("send", {"to": "ada"})
+        assert stage.take_mails() == ["ada"]
+        for task, mails in [(job, []), (f"{job}/next", ["ada"])]:
+            async with client.grant(job, task=task, attempt=2):
+                await mail.call_tool("send", {"to": "ada"})
+            assert stage.take_mails() == mails
 
 
 @in_event_loop
-async def test_a_call_that_succeeded_after_an_error_is_not_repeated_by_the_retry(
-    client: epochd.Client, stage: Stage
+async def test_a_corrected_call_runs_and_one_that_failed_after_its_effect_does_not(
+    client: epochd.Client, stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     from mcp import MCPError
 
-    server = stage.tools("stdio", "--proof", "--not-done=-32050,-32000")
+    # The intent of the page "Fence an agent's tools".
+    server = stage.wrapper(stage.tool_server("subjects"), "--intent", "{tool} {arguments.to}")
+    job, corrected = new_job(), {"to": "ada", "subject": "Report"}
     async with epochd.fence_tools(python_client("mcp", server)) as mail:
-        # Listed; listed, and like a closed connection; not done by default; done.
-        for code in ["-32050", "-32000", "-32042", "-32603"]:
-            job = new_job()
-            for number, mails in [(1, ["bob", code]), (2, [])]:
-                async with client.grant(job, proof=True, task=job, attempt=number):
-                    try:
-                        await mail.call_tool("send", {"to": code})
-                    except MCPError:
-                        await mail.call_tool("send", {"to": "bob"})
-                        await mail.call_tool("send", {"to": code})
-                assert stage.take_mails() == mails
+        async with client.grant(job):
+            rejected = await mail.call_tool("send", {"to": "ada"})
+            assert rejected.is_error and "subject" in rejected.content[0].text
+            assert not (await mail.call_tool("send", corrected)).is_error
+        async with client.grant(job):
+            assert (await mail.call_tool("send", corrected)).meta["epochd/replayed"]
+        assert stage.take_mails() == ["ada"] and not caplog.records
+
+        for _ in range(3):
+            async with client.grant(job):
+                with pytest.raises(MCPError, match="after the mail"):
+                    await mail.call_tool("send", {"to": "grace", "subject": "fail"})
+        assert stage.take_mails() == ["grace"]
+        assert caplog.text.count("epoch-gateway reopen") == 2

@@ -1,4 +1,7 @@
-"""A mail server on `mcp` or `fastmcp`: on stdio, or on the listening socket that it inherits."""
+"""A mail server on `mcp` or `fastmcp`: on stdio, or on the listening socket that it inherits.
+
+As `subjects`, it is on `mcp`, and its tool demands a subject.
+"""
 
 import os
 import socket
@@ -14,12 +17,6 @@ library, outbox, *listener = sys.argv[1:]
 
 def send(to: str) -> str:
     """Sends a mail."""
-    if to == "busy" and not os.path.exists(f"{outbox}.tried"):
-        os.mkdir(f"{outbox}.tried")
-        raise RuntimeError("try again")
-    if to.startswith("-32") and not os.path.exists(f"{outbox}{to}"):
-        os.mkdir(f"{outbox}{to}")
-        raise MCPError(int(to), "try again")
     with open(outbox, "a") as file:
         print(to, file=file)
     if to == "crash":
@@ -29,8 +26,16 @@ def send(to: str) -> str:
     return "sent"
 
 
+def send_with_subject(to: str, subject: str) -> str:
+    """Sends a mail."""
+    sent = send(to)
+    if subject == "fail":
+        raise MCPError(-32600, "it failed after the mail")
+    return sent
+
+
 server: Any
-if library == "mcp":
+if library != "fastmcp":
     from mcp.server.mcpserver import MCPServer
 
     server = MCPServer("mail", log_level="ERROR")
@@ -42,7 +47,7 @@ else:
     server = FastMCP("mail")
     app = server.http_app
 
-server.tool()(send)
+server.tool(name="send")(send_with_subject if library == "subjects" else send)
 if listener:
     inherited = socket.socket(fileno=int(listener[0]))
     uvicorn.Server(uvicorn.Config(app(), log_level="error")).run([inherited])

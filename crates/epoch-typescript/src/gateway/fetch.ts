@@ -7,6 +7,7 @@ import { nowMs, pause } from '../clock.js';
 import { CallInFlight } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { PAUSE_MS, refused, WAIT_MS } from './call.js';
+import { warnOfFailure, warnOfGuess } from './replay-warnings.js';
 import { type Hop, sendWithIntent } from './request-intents.js';
 import { HAS_GRANT, headersFor, parseUrl, refusalOf, startOfBody } from './wire.js';
 
@@ -32,6 +33,7 @@ export async function fetchUnder(
     // From here on `send` follows, so no other site can lead back to the gateway under the grant.
     if (url.origin !== origin) return redirected(await send(url.href, without(ORIGIN_HEADER, hop)));
     const response = withLocation(await sendWithIntent(lease, url, hop, (keyed) => sendHop(lease, send, url, keyed)));
+    warnIfReplayed(lease, `a ${hop.method} to ${origin}`, response);
     const { status } = response;
     const location = response.headers.get('location');
     if (location === null || !REDIRECT_STATUSES.includes(status) || request.redirect === 'manual') {
@@ -71,6 +73,12 @@ async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, h
     if (!(error instanceof CallInFlight) || nowMs() >= deadline) throw error;
     await pause(PAUSE_MS);
   }
+}
+
+function warnIfReplayed(lease: Lease | undefined, call: string, { headers }: Response): void {
+  if (!headers.has('idempotent-replayed')) return;
+  if (headers.get('epoch-outcome') === 'failed') warnOfFailure(lease, call, headers.get('epoch-detail'));
+  else if (headers.has('epoch-guessed')) warnOfGuess(lease, call);
 }
 
 function without(names: RegExp, hop: Hop): Hop {

@@ -3,19 +3,18 @@
 // A request gets its grant and its intent once. The transport adds the credentials, since one request
 // can take several rounds: each needs a proof of its own, and the grant may be lost in between.
 
-import { randomUUID } from 'node:crypto';
+import { createHash, randomUUID } from 'node:crypto';
 import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { credentials, membersOf, refused, repeatBarrier, unreachable } from './call.js';
-import { digestOf, intentsOf, type Outcome, ownsReplay } from './intents.js';
+import { guessesOf, type Outcome, ownsReplay, type Sending } from './guesses.js';
+import { warnOfFailure, warnOfGuess } from './replay-warnings.js';
 import { isReplayedError, reportReplay } from './replays.js';
 import { ANY_RESULT, isAnswer, methodsFor, outageOf, requestOf } from './sdks.js';
 import type { Message, SdkClient, Send } from './sdks.js';
 
 /** A tool call has no URL of its own, so its proof names this one. */
 const PROOF_URL = 'https://mcp.invalid/';
-/** JSON-RPC's invalid request, unknown method and invalid parameters. */
-const NOT_RUN_CODES = [-32600, -32601, -32602];
 
 /** One for each client. All its views share it. */
 export class ToolFence {
@@ -25,6 +24,10 @@ export class ToolFence {
   /** The lease of each open request, by the ticket that stands in for its certificate. */
   readonly #open = new Map<unknown, Lease>();
   readonly #hooked = new WeakSet<object>();
+  /** Tells this server from others. */
+  readonly #id = randomUUID();
+  /** The calls that have started an MCP task, by its id, until its result is fetched. */
+  readonly #tasks = new WeakMap<object, Map<unknown, Sending>>();
 
   constructor(client: SdkClient) {
     this.client = client;
@@ -38,7 +41,7 @@ export class ToolFence {
       if (message.method === 'tools/call') return this.#callTool(choose(), message, rest);
       const result = await this.#request(message, ...rest);
       const lease = endsTask(message, result) ? choose() : undefined;
-      if (lease) intentsOf(lease, 'tool').endTask(this, message.params?.taskId);
+      if (lease) this.#endTask(lease, message.params?.taskId);
       return result;
     }, this.#makeTools);
   }
@@ -47,13 +50,24 @@ export class ToolFence {
     // A framework has swallowed the error. The model would repeat the call in other words.
     if (lease?.callInDoubt) throw lease.callInDoubt;
     if (membersOf(rest[1]).task) rest[0] = orRefusal(rest[0]);
-    const result = await (lease ? this.#sendWithIntent(lease, message, rest) : this.#request(message, ...rest));
+    const call = `a call of the tool ${JSON.stringify(message.params?.name)}`;
+    let result;
+    try {
+      result = await (lease ? this.#sendWithIntent(lease, message, rest) : this.#request(message, ...rest));
+    } catch (error) {
+      if (isReplayedError(error)) warnOfFailure(lease, call);
+      throw error;
+    }
     const refusal = refusalOf(result);
     const error = refusal && refused(lease, refusal);
     // No model can mend a call that the program makes outside of its grant.
     const lacksGrant = !lease && error instanceof CertificateInvalid;
     if (lacksGrant || error instanceof GrantLost || error instanceof CallInDoubt) throw error;
-    if (outcomeOf(result) === 'replayed') reportReplay();
+    if (outcomeOf(result) !== 'replayed') return result;
+    reportReplay();
+    const marks = metaOf(result);
+    if (marks['epochd/outcome'] === 'failed') warnOfFailure(lease, call, marks['epochd/detail']);
+    else if (marks['epochd/guessed']) warnOfGuess(lease, call);
     return result;
   }
 
@@ -80,18 +94,36 @@ export class ToolFence {
   async #sendWithIntent(lease: Lease, message: Message, rest: unknown[]): Promise<unknown> {
     const { name = '', arguments: args, _meta } = message.params ?? {};
     const hasOwnIntent = _meta?.['epochd/intent'] !== undefined;
-    const unanswered = intentsOf(lease, 'tool');
-    const sending = unanswered.begin(this, hasOwnIntent ? undefined : digestOf(name, args));
-    const named = hasOwnIntent ? message : withMeta(message, [['intent', sending.intent.id]]);
+    const guesses = guessesOf(lease, 'tool');
+    const sending = guesses.begin(this.#id, hasOwnIntent ? undefined : digestOf(name, args));
+    const named = hasOwnIntent ? message : withMeta(message, [['intent', sending.intent]]);
     try {
       const result = await this.#send(lease, named, rest);
-      unanswered.end(sending, outcomeOf(result), taskIdOf(result));
-      if (outcomeOf(result) !== 'replayed' || ownsReplay(sending, 'success')) return result;
+      const outcome = outcomeOf(result);
+      if (outcome === 'delegated') this.#beginTask(lease, taskIdOf(result), sending);
+      else guesses.end(sending, outcome);
+      if (outcome !== 'replayed' || ownsReplay(sending, { isError: false })) return result;
     } catch (error) {
-      unanswered.end(sending, outcomeOfError(error));
-      if (!isReplayedError(error) || ownsReplay(sending, 'failure')) throw error;
+      guesses.end(sending, outcomeOfError(error));
+      if (!isReplayedError(error) || ownsReplay(sending, { isError: true })) throw error;
     }
     return this.#sendWithIntent(lease, message, rest);
+  }
+
+  /** Until the task's result is fetched, the call that began it has no answer. */
+  #beginTask(lease: Lease, taskId: unknown, sending: Sending): void {
+    const guesses = guessesOf(lease, 'tool');
+    guesses.end({ ...sending, unansweredAt: undefined, foreign: 'none' }, 'unanswered');
+    const tasks = this.#tasks.get(guesses) ?? new Map<unknown, Sending>();
+    this.#tasks.set(guesses, tasks.set(taskId, sending));
+  }
+
+  #endTask(lease: Lease, taskId: unknown): void {
+    const guesses = guessesOf(lease, 'tool');
+    const tasks = this.#tasks.get(guesses);
+    const sending = tasks?.get(taskId);
+    tasks?.delete(taskId);
+    if (sending) guesses.end(sending, 'delegated');
   }
 
   async #send(lease: Lease, message: Message, rest: unknown[]): Promise<unknown> {
@@ -123,19 +155,32 @@ function withMeta(message: Message, values: [string, unknown][]): Message {
   return { ...message, params: { ...message.params, _meta: { ...message.params?._meta, ...added } } };
 }
 
+/** Ledgers store it in intent ids, so it never changes. */
+function digestOf(tool: string, args: unknown): string {
+  return createHash('sha256').update(JSON.stringify([tool, args ?? {}], sortKeys)).digest('hex');
+}
+
+function sortKeys(_: string, value: unknown): unknown {
+  if (membersOf(value) !== value || Array.isArray(value)) return value;
+  return Object.fromEntries(Object.entries(membersOf(value)).sort(([a], [b]) => (a < b ? -1 : 1)));
+}
+
+function metaOf(result: unknown): Record<string, unknown> {
+  return membersOf(membersOf(result)._meta);
+}
+
 function outcomeOf(result: unknown): Outcome {
-  const meta = membersOf(membersOf(result)._meta);
-  if (meta['epochd/reason'] !== undefined) return 'refused';
-  if (meta['epochd/replayed']) return 'replayed';
-  if (meta['epochd/not-done']) return 'read';
-  if (meta['epochd/revision'] !== undefined) return 'written';
-  return taskIdOf(result) === undefined ? 'read' : 'unanswered';
+  const marks = metaOf(result);
+  if (marks['epochd/reason'] !== undefined || marks['epochd/not-done']) return 'no_effect';
+  if (marks['epochd/replayed']) return 'replayed';
+  if (marks['epochd/outcome'] === 'failed') return 'failed';
+  if (marks['epochd/revision'] !== undefined) return 'written';
+  return taskIdOf(result) === undefined ? 'no_effect' : 'delegated';
 }
 
 function outcomeOfError(error: unknown): Outcome {
   if (isReplayedError(error)) return 'replayed';
-  if (!isAnswer(error)) return 'unanswered';
-  return NOT_RUN_CODES.includes(Number(membersOf(error).code)) ? 'invalid' : 'failed';
+  return isAnswer(error) ? 'error' : 'unanswered';
 }
 
 function taskIdOf(result: unknown): unknown {
@@ -143,7 +188,7 @@ function taskIdOf(result: unknown): unknown {
 }
 
 function refusalOf(result: unknown): EpochError | undefined {
-  const meta = membersOf(membersOf(result)._meta);
+  const meta = metaOf(result);
   const { 'epochd/reason': reason, 'epochd/detail': detail, 'epochd/call': call } = meta;
   if (typeof reason !== 'string') return undefined;
   const message = typeof detail === 'string' ? detail : 'the gateway has refused the tool call';

@@ -3,7 +3,6 @@ import { AsyncResource } from 'node:async_hooks';
 import type { IncomingHttpHeaders } from 'node:http';
 import { beforeEach, test } from 'node:test';
 import { CallInDoubt, CallInFlight, CertificateInvalid, NotForwarded, Superseded, UsageError } from 'epochd';
-import { withAttempt } from 'epochd';
 import { Gateway } from 'epochd/gateway';
 import OpenAI from 'openai';
 import { until } from '../support/cluster.js';
@@ -13,8 +12,6 @@ import { runQueued } from './queue.js';
 import { client, cluster, newJob, serve, startGateway } from './stage.js';
 
 let seen: { line: string; headers: IncomingHttpHeaders }[] = [];
-/** The statuses with which the next requests are turned away. */
-let rejections: number[] = [];
 let mayAnswer = false;
 let job = '';
 const lines = () => seen.map(({ line }) => line);
@@ -22,8 +19,6 @@ const lines = () => seen.map(({ line }) => line);
 /** A mail API. It also has `/fail`, `/hang`, `/loop`, and `/307?URL` for each status of a redirect. */
 const startApi = () =>
   serve(async ({ method = '', url = '', headers }, body, response) => {
-    const rejection = rejections.shift();
-    if (rejection) return void response.writeHead(rejection).end();
     const [path = '', ...query] = url.split('?');
     seen.push({ line: `${method} ${path} ${body}`.trim(), headers });
     if (path === '/hang') await until(() => mayAnswer);
@@ -259,17 +254,6 @@ test("a task's retry does not repeat its POSTs, and sets states again", async ()
   assert.equal(seen.map(({ line }) => line.at(-1)).join(''), 'aab.ea.');
 });
 
-test("a task's default key differs by scope, and a request that was not done keeps it", async () => {
-  for (const scope of [job, newJob()]) {
-    await client.withGrant(scope, { task: job, attempt: 1 }, async (g) => {
-      for (const key of [undefined, undefined, 'own']) await mail.bind(g).fetch('/429', post('a', key));
-    });
-  }
-  const [first, again, own, ofOtherScope] = seen.map(({ headers }) => headers['idempotency-key']);
-  assert.deepEqual([again, own], [first, 'own']);
-  assert.notEqual(ofOtherScope, first);
-});
-
 test('under a task, a POST that is repeated after a time-out gets the replay', async () => {
   await client.withGrant(job, { task: job, attempt: 1 }, async (g) => {
     const bound = afterRefusal(url).bind(g);
@@ -283,37 +267,17 @@ test('under a task, a POST that is repeated after a time-out gets the replay', a
   assert.deepEqual(lines(), ['POST /hang a']);
 });
 
-test("a POST that succeeded after an error is not repeated by the task's retry", async () => {
-  const gateway = new Gateway(await startGateway(api, '--proof', '--not-done=302,400,503'));
-  // The last two count as done.
-  for (const status of [503, 302, 400, 303, 409]) {
-    [job, seen, rejections] = [newJob(), [], [status]];
-    for (const attempt of [1, 2]) {
-      await client.withGrant(job, { proof: true, task: job, attempt }, async (g) => {
-        const send = (body: string) => gateway.bind(g).fetch('/', post(body));
-        if (!(await send('a')).ok) await send('b').then(() => send('a'));
-      });
-      assert.deepEqual(lines(), ['POST / b', 'POST / a'], `${status}, attempt ${attempt}`);
-    }
-  }
-});
-
-// Of `?a` the request is lost, and of `a?` the answer. Each call has a block of its own.
-for (const [calls, effects] of Object.entries({ '?a b a': 'ba', 'a? a': 'a', 'a? b a': 'aba', 'a? b ?a a': 'aba' })) {
-  test(`the POSTs "${calls}" leave no intent for the task's retry to use`, async () => {
-    const send = (call: string) => {
-      const lose: typeof fetch = async (...args) => {
-        if (call.endsWith('?')) await fetch(...args);
-        throw new TypeError('lost');
-      };
-      const gateway = call.includes('?') ? new Gateway(url, { fetch: lose }) : mail;
-      const sent = client.withGrant(job, (g) => gateway.bind(g).fetch('/', post(call.replace('?', ''))));
-      return gateway === mail ? sent : assert.rejects(sent, /lost/);
-    };
-    await withAttempt({ task: job, attempt: 1 }, async () => {
-      for (const call of calls.split(' ')) await send(call);
+test("a replay's warning has the way out, and no secret", async () => {
+  const warnings: string[] = [];
+  const collect = ({ message }: Error) => warnings.push(message);
+  process.on('warning', collect);
+  for (const attempt of [1, 2]) {
+    await client.withGrant(job, { task: job, attempt }, async (g) => {
+      await mail.bind(g).fetch('/409?secret', post('secret', g.taskIntent('mail')));
+      await mail.bind(g).fetch('/secret?secret', post('secret'));
     });
-    await withAttempt({ task: job, attempt: 2 }, async () => send('a'));
-    assert.equal(seen.map(({ line }) => line.at(-1)).join(''), effects);
-  });
-}
+  }
+  process.off('warning', collect);
+  assert.match(warnings.join('\n'), /^.*epoch-gateway reopen.*\n.*"jobs\/.*an intent of your own.*$/);
+  assert.doesNotMatch(warnings.join(), /secret/);
+});

@@ -9,7 +9,7 @@ import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/cli
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
 import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport as OldTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { CallInDoubt, type Grant, GrantLost, Superseded, UsageError, withAttempt } from 'epochd';
+import { CallInDoubt, type Grant, GrantLost, Superseded, UsageError } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
 import { z } from 'zod';
 import { setting, until } from '../support/cluster.js';
@@ -49,8 +49,7 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
   if (to === 'ask' && !params.inputResponses) {
     return { resultType: 'input_required', inputRequests: { ok: { method: 'elicitation/create', params: QUESTION } } };
   }
-  if (to === 'busy' && !mayAnswer) return { content: [], isError: true };
-  if (to && to !== 'invalid') outbox.push(to);
+  if (to) outbox.push(to);
   if (to === 'slow') await until(() => mayAnswer);
   return params.task ? { task: { ...task, status: 'working' } } : { content: SENT, structuredContent: { to } };
 }
@@ -67,8 +66,7 @@ const server = await serve(async (request, body, response) => {
   const isModern = request.headers['mcp-protocol-version'] === '2026-07-28';
   const result = { ...(isModern && { resultType: 'complete' }), ...(await resultOf(call)) };
   const to = call.params?.arguments?.to;
-  const code = { error: -32603, invalid: -32602 }[to ?? ''];
-  const answer = code ? { error: { code, message: 'it failed' } } : { result };
+  const answer = to === 'error' ? { error: { code: -32603, message: 'it failed' } } : { result };
   response.writeHead(to === 'crash' ? 500 : 200, { 'content-type': 'application/json' });
   response.end(JSON.stringify({ jsonrpc: '2.0', id: call.id, ...answer }));
 });
@@ -163,7 +161,6 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
       await assert.rejects(first);
       const again = () => send({ cc: 1, to: 'slow' });
       assert.match(JSON.stringify((await again()).content), /CALL_IN_FLIGHT/);
-      await assert.rejects(send({ to: 'invalid' }), /it failed/);
       mayAnswer = true;
       assert.ok((await onceAnswered(async () => (await again()).content)).includes(REPLAYED));
       assert.deepEqual(outbox, ['slow']);
@@ -171,16 +168,6 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
       for (const to of ['error', 'error']) await assert.rejects(send({ to }), /it failed/);
     });
     assert.deepEqual(outbox, ['slow', 'slow', 'error', 'error']);
-  });
-
-  test(`${version}: after another write, an equal call is no retry`, async (t) => {
-    const { send } = await open(t);
-    await client.withGrant(job, proof, async () => {
-      await abandon((signal) => send({ to: 'slow' }, signal));
-      await send({ to: 'ada' });
-      await onceAnswered(() => send({ to: 'slow' }));
-    });
-    assert.deepEqual(outbox, ['slow', 'ada', 'slow']);
   });
 
   test(`${version}: views of one client each send their own grant, and nothing after their block`, async (t) => {
@@ -336,34 +323,10 @@ test('an unchanged stdio server is fenced', async (t) => {
   assert.equal(readFileSync(path, 'utf8'), 'by the successor');
 });
 
-test("a task's retry gets replays for its tool calls, and equal calls of one attempt all run", async (t) => {
-  const { bind } = await newClient(t);
-  const send = (task: string, attempt: number, recipients: string[]) =>
-    withAttempt({ task, attempt }, async () => {
-      for (const to of recipients) await client.withGrant(job, proof, (g) => bind(g)(to));
-    });
-  await send(job, 1, ['ada', 'ada', 'bob']);
-  await send(job, 2, ['bob', 'ada', 'eve', 'ada', 'ada']);
-  await send(newJob(), 1, ['bob']);
-  assert.deepEqual(outbox, ['ada', 'ada', 'bob', 'eve', 'ada', 'bob']);
-});
-
-test("a tool call that was not done does not count for the task's retry", async (t) => {
-  const { send } = await newClient(t, `${await startGateway(`${server}/mcp`, '--mcp', '--not-done=isError')}/mcp`);
-  await client.withGrant(job, { task: job, attempt: 1 }, async () => {
-    assert.equal((await send({ to: 'busy' })).isError, true);
-    mayAnswer = true;
-    await send({ to: 'busy' });
-  });
-  await client.withGrant(job, { task: job, attempt: 2 }, () => send({ to: 'busy' }));
-  assert.deepEqual(outbox, ['busy']);
-});
-
-test("a tool call that succeeded after an error is not repeated by the task's retry", async (t) => {
+test("however an SDK reports an error, the call does not count for the task's retry", async (t) => {
   const at = `${await startGateway(`${server}/mcp`, '--mcp', '--proof', '--not-done=503,-32050,-32000')}/mcp`;
   for (const open of [oldClient, newClient, vercelClient]) {
     const { send } = await open(t, at);
-    // Only the last counts as done.
     for (const code of [-32050, -32000, -32042, 429, 503, -32603]) {
       [job, outbox, rejections] = [newJob(), [], [code]];
       const work = () => send({ to: 'ada' }).catch(() => send({ to: 'bob' }).then(() => send({ to: 'ada' })));

@@ -19,6 +19,7 @@ from .._supported import require_parts
 from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, refused
 from .http_intent import RequestIntent
 from .http_wire import headers_for, origin_of, refusal_of
+from .replays import warn_of_failure, warn_of_guess
 from .source import Source, lease_from
 
 if TYPE_CHECKING:
@@ -141,6 +142,14 @@ class _Hop:
 
     def __exit__(self, *_: object) -> None:
         self._intent.end(self.response)
+        marks = {} if self.response is None else self.response.headers
+        if "idempotent-replayed" not in marks:
+            return
+        call = f"a {self._request.method} to {origin_of(self._url)}"
+        if marks.get("epoch-outcome") == "failed":
+            warn_of_failure(self._lease, call, marks.get("epoch-detail"))
+        elif "epoch-guessed" in marks:
+            warn_of_guess(self._lease, call)
 
     @contextlib.contextmanager
     def credentials(self) -> Iterator[None]:
@@ -161,7 +170,7 @@ class _Hop:
     def prepare_repetition(self, response: Any, body: bytes) -> float:
         """Returns the seconds until the next sending, or raises the refusal."""
         if "epoch-reason" not in response.headers:
-            self._intent.take_next_key()
+            self._intent.take_next_key(response)
             self.response = None
             return 0
         origin = str(origin_of(self._url))

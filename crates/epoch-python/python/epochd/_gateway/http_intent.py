@@ -9,13 +9,13 @@ import hashlib
 from typing import Any
 from urllib.parse import urlsplit
 
-from .._guesses import Guesses
+from .._guesses import Outcome
 from .._lease import Lease
 
 _READS = ("GET", "HEAD", "OPTIONS")
-#: These redirects point to a write's result, or to a login. The others ask for the request again.
+#: These redirects can point to a write's result. The others ask for the request again.
 _SEE_RESULT = (302, 303)
-#: The key reaches the upstream, so it is kept within 64 characters.
+#: The gateway knows a guess by the form of its id.
 _DIGEST_DIGITS = 16
 
 
@@ -28,54 +28,51 @@ class RequestIntent:
         self._guesses = lease.request_guesses if lease and request.method not in _READS else None
         if lease is None or self._guesses is None:
             return
-        if request.method != "POST" or "idempotency-key" in request.headers or body is None:
-            self._sending = self._guesses.begin(None, "")
-            return
         url = urlsplit(str(request.url))
-        # Ledgers store the digest, so it never changes. It covers the scope, because an upstream's
-        # keys are not kept apart by scope.
-        head = f"{lease.arguments.scope}\n{url.path or '/'}\n{url.query}\n"
-        digest = hashlib.sha256(head.encode() + body).hexdigest()[:_DIGEST_DIGITS]
-        self._digest = digest
-        self._begin(self._guesses, f"{url.netloc} {digest}".encode())
+        self._server = url.netloc
+        self._digest = None
+        needs_key = request.method == "POST" and "idempotency-key" not in request.headers
+        if needs_key and body is not None:
+            # Ledgers store the digest, so it never changes.
+            head = f"{lease.arguments.scope}\n{url.path or '/'}\n{url.query}\n"
+            self._digest = hashlib.sha256(head.encode() + body).hexdigest()[:_DIGEST_DIGITS]
+        self._begin()
 
-    def _begin(self, guesses: Guesses, call: bytes | None) -> None:
-        self._sending = guesses.begin(call, self._digest)
-        self.headers["Idempotency-Key"] = self._sending.intent
+    def _begin(self) -> None:
+        assert self._guesses is not None
+        self._sending = self._guesses.begin(self._server, self._digest)
+        if self._digest is not None:
+            self.headers["Idempotency-Key"] = self._sending.intent
 
     def is_for_earlier_request(self, response: Any) -> bool:
         """Whether `response` replays the request whose key this one has borrowed."""
         if self._guesses is None or "idempotent-replayed" not in response.headers:
             return False
-        return not self._sending.owns_replay(is_failure=response.status_code >= 300)
+        return not self._sending.owns_replay(is_error=response.status_code >= 300)
 
-    def take_next_key(self) -> None:
-        assert self._guesses is not None
-        self._guesses.answered(self._sending, has_written=False)
-        self._begin(self._guesses, self._sending.call)
+    def take_next_key(self, replay: Any) -> None:
+        self.end(replay)
+        self._begin()
 
     def end(self, response: Any) -> None:
         """`response` is None if there was none."""
-        if self._guesses is None:
-            return
-        if response is None:
-            self._guesses.unanswered(self._sending)
-            return
-        status, headers = response.status_code, response.headers
-        if "epoch-reason" in headers:
-            self._guesses.refused(self._sending)
-        elif "idempotent-replayed" in headers:
-            self._guesses.answered(self._sending, has_written=False)
-        elif status < 300:
-            self._guesses.answered(self._sending, has_written=True)
-        elif status in _SEE_RESULT:
-            self._guesses.ended_unclearly(self._sending, "failed", has_written=True)
-        elif status >= 500 and "epoch-revision" not in headers:
-            # A proxy may have given up on a call that the gateway completes.
-            self._guesses.unanswered(self._sending)
-        elif self._sending.unanswered_at is not None or self._sending.borrowed_from:
-            # A proxy's error says nothing about the earlier request with this key.
-            self._guesses.refused(self._sending)
-        else:
-            # Only the gateway knows whether this error counts as done.
-            self._guesses.ended_unclearly(self._sending, "failed", has_written=False)
+        if self._guesses is not None:
+            self._guesses.end(self._sending, _outcome_of(response))
+
+
+def _outcome_of(response: Any) -> Outcome:
+    if response is None:
+        return "unanswered"
+    status, headers = response.status_code, response.headers
+    if "epoch-reason" in headers:
+        return "no_effect"
+    if "idempotent-replayed" in headers:
+        return "replayed"
+    if headers.get("epoch-outcome") == "failed":
+        return "failed"
+    if status < 300:
+        return "written"
+    if status >= 500 and "epoch-revision" not in headers:
+        # A proxy may have given up on a call that the gateway completes.
+        return "unanswered"
+    return "error" if status in _SEE_RESULT else "rejected"

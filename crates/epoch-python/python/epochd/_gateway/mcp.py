@@ -17,9 +17,10 @@ from mcp import Client, ClientSession, MCPError, types
 from pydantic_core import to_jsonable_python
 
 from .._errors import CallInDoubt, Error, GrantLost, UsageError, from_gateway
-from .._guesses import Guesses, Sending
+from .._guesses import Guesses, Outcome, Sending
 from .._lease import Lease
 from .call import BARRIER_PAUSE_SECONDS, attempt_seconds, credentials, raise_unless_retried, refused
+from .replays import warn_of_failure, warn_of_guess
 from .source import lease_from
 from .tools import ToolSettings, fence_part
 
@@ -31,8 +32,6 @@ _PROOF_URL = "https://mcp.invalid/"
 #: The text that the gateway appends to a replayed result's `content`, or error's message.
 REPLAYED = "REPLAYED: this is the stored result of an earlier call. The tool was not run again."
 _UNANSWERED_CODES = (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
-#: After any other error, the tool may have acted.
-_NOT_RUN_CODES = (types.INVALID_REQUEST, types.METHOD_NOT_FOUND, types.INVALID_PARAMS)
 
 
 class Answer(NamedTuple):
@@ -64,7 +63,7 @@ def awaiting_tasks() -> Iterator[None]:
         except BaseException:
             for guesses, sending, result in answers:
                 if getattr(result, "task_id", None):
-                    guesses.unanswered(replace(sending, unanswered_at=None, borrowed_from=None))
+                    guesses.end(replace(sending, unanswered_at=None, foreign="none"), "unanswered")
             raise
 
 
@@ -81,13 +80,24 @@ async def call_fenced(
 ) -> Result:
     """Calls `send(meta=...)` under the client's grant, and raises the refusals that end a run."""
     lease = lease_from(settings.source)
-    if lease is None:
-        result = await send(meta=meta)
-    elif lease.call_in_doubt is not None:
+    if lease is not None and lease.call_in_doubt is not None:
         # Middleware has swallowed the error. The model would repeat the call in other words.
         raise lease.call_in_doubt
-    else:
-        result = await _send_with_intent(settings, lease, tool, arguments, meta or {}, send)
+    call = f"a call of the tool {tool!r}"
+    try:
+        if lease is None:
+            result = await send(meta=meta)
+        else:
+            result = await _send_with_intent(settings, lease, tool, arguments, meta or {}, send)
+    except MCPError as failure:
+        if _outcome_of_error(failure) == "replayed":
+            warn_of_failure(lease, call, None)
+        raise
+    marks = _meta_of(result)
+    if is_replay(result) and marks.get("epochd/outcome") == "failed":
+        warn_of_failure(lease, call, marks.get("epochd/detail"))
+    elif is_replay(result) and marks.get("epochd/guessed"):
+        warn_of_guess(lease, call)
     if refusal := _refusal_of(result):
         error = refused(lease, refusal)
         if isinstance(error, (GrantLost, CallInDoubt)):
@@ -110,51 +120,46 @@ async def _send_with_intent(
     meta: dict[str, Any],
     send: Callable[..., Awaitable[Result]],
 ) -> Result:
-    guesses, digest = lease.guesses, _digest_of(tool, arguments)
-    call = hashlib.sha256(f"{settings.server_id}{digest}".encode()).digest()
+    guesses = lease.guesses
+    digest = None if "epochd/intent" in meta else _digest_of(tool, arguments)
     while True:
         signed = {**meta, **_meta_for(lease, tool)}
-        sending = guesses.begin(None if "epochd/intent" in meta else call, digest)
+        sending = guesses.begin(settings.server_id, digest)
         try:
             result = await send(meta={"epochd/intent": sending.intent, **signed})
         except BaseException as error:
-            _note_error(guesses, sending, error)
-            if not _is_replayed_error(error) or sending.owns_replay(is_failure=True):
+            outcome = _outcome_of_error(error)
+            guesses.end(sending, outcome)
+            if outcome != "replayed" or sending.owns_replay(is_error=True):
                 raise
             continue
-        _note_result(guesses, sending, result)
-        if not is_replay(result) or sending.owns_replay(is_failure=False):
+        guesses.end(sending, _outcome_of(result))
+        if not is_replay(result) or sending.owns_replay(is_error=False):
             for answers in _collectors.get():
                 answers.append(Answer(guesses, sending, result))
             return result
 
 
-def _is_replayed_error(error: BaseException) -> bool:
-    return isinstance(error, MCPError) and error.message.endswith(REPLAYED)
+def _outcome_of_error(error: BaseException) -> Outcome:
+    if not isinstance(error, MCPError):
+        return "unanswered"
+    # A JSON-RPC error has no `_meta`, so the notice is its only mark.
+    if error.message.endswith(REPLAYED):
+        return "replayed"
+    return "unanswered" if error.code in _UNANSWERED_CODES else "error"
 
 
-def _note_error(guesses: Guesses, sending: Sending, error: BaseException) -> None:
-    if _is_replayed_error(error):
-        guesses.answered(sending, has_written=False)
-    elif not isinstance(error, MCPError) or error.code in _UNANSWERED_CODES:
-        guesses.unanswered(sending)
-    else:
-        # Only the gateway knows which codes count as done.
-        guesses.ended_unclearly(sending, "failed", has_written=error.code not in _NOT_RUN_CODES)
-
-
-def _note_result(guesses: Guesses, sending: Sending, result: object) -> None:
+def _outcome_of(result: object) -> Outcome:
     marks = _meta_of(result)
-    is_write = marks.get("epochd/revision") is not None and not marks.get("epochd/not-done")
-    if _refusal_of(result) is not None:
-        guesses.refused(sending)
-    elif is_write or is_replay(result):
-        guesses.answered(sending, has_written=not is_replay(result))
-    elif getattr(result, "task_id", None):
-        # The task's result may count as not done.
-        guesses.ended_unclearly(sending, "unanswered", has_written=False)
-    else:
-        guesses.had_no_effect(sending)
+    if "epochd/reason" in marks or marks.get("epochd/not-done"):
+        return "no_effect"
+    if is_replay(result):
+        return "replayed"
+    if marks.get("epochd/outcome") == "failed":
+        return "failed"
+    if marks.get("epochd/revision") is not None:
+        return "written"
+    return "delegated" if getattr(result, "task_id", None) else "no_effect"
 
 
 async def raise_barrier(
