@@ -7,7 +7,7 @@ import { fenceTools, Gateway } from 'epochd/gateway';
 export async function sendMail(url: string): Promise<Response> {
   const mail = new Gateway(url);
   const sent = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, (g) =>
-    mail.bind(g).fetch('/mail', { method: 'POST', body: 'Hello, Ada', headers: { 'Idempotency-Key': 'greeting' } }),
+    mail.bind(g).fetch('/mail', { method: 'POST', body: 'Hello, Ada', headers: { 'Idempotency-Key': 'greeting-42' } }),
   );
   return sent;
 }
