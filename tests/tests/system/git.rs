@@ -7,6 +7,7 @@ mod late;
 mod pitfalls;
 mod prune;
 mod refused;
+mod replay;
 mod site;
 
 use std::fs;

@@ -60,7 +60,7 @@ impl GitSite {
         run(self.server.bare().enter(&mut command)).await
     }
 
-    fn clone_of(&self, writer: &Writer<'_>) -> &Repository {
+    pub(super) fn clone_of(&self, writer: &Writer<'_>) -> &Repository {
         if writer.holder == "a" {
             &self.a
         } else {

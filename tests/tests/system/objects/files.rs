@@ -11,6 +11,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 use tokio::process::Command;
 
+use super::many::tree;
 use super::site::{KEY, ObjectSite};
 use crate::writers::{Site as _, Writer, succeeds, wrapped};
 
@@ -37,14 +38,9 @@ async fn a_writers_umask_does_not_shut_out_the_folders_group() -> Result<()> {
     shell.cluster.unharmed()
 }
 
-#[tokio::test]
-async fn a_terminated_get_leaves_no_partial_file() -> Result<()> {
-    let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
-    let (a, out) = (
-        Writer::next(&shell, "a").await?,
-        site.folder.path().join("out"),
-    );
-    site.writes(&a, "text").await?;
+/// Sends `signal` to a `get` that has saved a part of [`KEY`] below `out`.
+async fn interrupt(site: &ObjectSite, get: &mut Command, signal: Signal) -> Result<()> {
+    let out = site.folder.path().join("out");
     // As a pipe, the content gives one chunk and then stalls.
     let content = fs::read_dir(site.path("data")?)?
         .next()
@@ -56,17 +52,45 @@ async fn a_terminated_get_leaves_no_partial_file() -> Result<()> {
     let mut chunk = Command::new("head");
     let _feeding = Subprocess::spawn(chunk.args(["-c1M", "/dev/zero"]).stdout(pipe.try_clone()?))?;
     fs::create_dir(&out)?;
-    let get = Subprocess::spawn(&mut site.command(&a, &format!("get {KEY} out/file"))?)?;
-    eventually!(
-        fs::read_dir(&out)?
-            .next()
-            .context("no file")??
-            .metadata()?
-            .len()
-            > 0
-    );
-    get.signal(Signal::TERM)?;
+    let get = Subprocess::spawn(get)?;
+    eventually!(tree(&out)?.iter().any(|(_, content)| !content.is_empty()));
+    get.signal(signal)?;
     assert_ne!(get.output().await?.code, Some(0));
-    assert_eq!(fs::read_dir(&out)?.count(), 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_terminated_get_leaves_no_partial_file() -> Result<()> {
+    let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
+    let a = Writer::next(&shell, "a").await?;
+    site.writes(&a, "text").await?;
+    let mut get = site.command(&a, &format!("get {KEY} out/file"))?;
+    interrupt(&site, &mut get, Signal::TERM).await?;
+    assert_eq!(fs::read_dir(site.folder.path().join("out"))?.count(), 0);
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn the_drafts_of_a_killed_get_are_not_stored() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    let a = Writer::next(&shell, "a").await?;
+    for args in [&["", "out", "-r"][..], &[KEY, "out"]] {
+        let site = ObjectSite::folder()?;
+        site.writes(&a, "text").await?;
+        interrupt(&site, site.command(&a, "get")?.args(args), Signal::KILL).await?;
+        // The drafts of format 4's `get --recursive` and of the Python package, and a user's file.
+        for name in [
+            ".epochd-0123456789abcdef0123456789abcdef/part",
+            "below/.epochd-0123456789abcdef",
+            ".epochd-settings",
+        ] {
+            let path = site.folder.path().join("out").join(name);
+            fs::create_dir_all(path.with_file_name(""))?;
+            fs::write(path, "")?;
+        }
+        let put = succeeds(&mut site.command(&a, "put site out -r")?).await?;
+        assert_eq!(put.json()?["objects"], 1);
+        succeeds(&mut site.command(&a, "get site/.epochd-settings")?).await?;
+    }
     shell.cluster.unharmed()
 }
