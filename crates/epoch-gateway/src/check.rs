@@ -25,7 +25,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b
 const CHECK_BYTES_MAX: usize = 8 * 1024;
 
 /// One call's check. The ledger stores it as JSON.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Check {
     /// Only gateways in front of this upstream send it.
     pub(crate) upstream: String,
@@ -40,6 +40,21 @@ pub(crate) struct Check {
     pub(crate) login: Option<[u8; 32]>,
     /// The route's intent id. A call that has another is a later occurrence of a guessed intent.
     pub(crate) intent: Option<String>,
+    /// The caller's key, if the check has it and the upstream got another in its place.
+    pub(crate) replaced_key: Option<String>,
+}
+
+impl Check {
+    /// The same check for the key that the upstream got, if that was not the caller's.
+    pub(crate) fn for_key(&self, sent: &str) -> Option<Self> {
+        let key = self.replaced_key.as_deref()?;
+        let encoded = utf8_percent_encode(key, RESERVED).to_string();
+        Some(Self {
+            path: self.path.replace(&encoded, sent),
+            contains: self.contains.as_ref().map(|text| text.replace(key, sent)),
+            ..self.clone()
+        })
+    }
 }
 
 /// A route's check, before it has a call's values.
@@ -92,11 +107,18 @@ impl CheckRule {
         })
     }
 
-    /// The [`Check`] of one call, as JSON.
+    /// Whether its templates can have the caller's idempotency key.
+    pub(crate) fn reads_key(&self) -> bool {
+        let mut templates = self.contains.iter().chain([&self.path]);
+        templates.any(|template| template.uses("intent") || template.uses("header.idempotency-key"))
+    }
+
+    /// The [`Check`] of one call, as JSON. `task_key` is the caller's key, if it is a task's intent.
     pub(crate) fn render(
         &self,
         values: Values<'_>,
         intent: Option<&IntentId>,
+        task_key: Option<&str>,
         addressee: Addressee,
     ) -> Result<String> {
         let intent = intent.map(|id| id.as_str().to_owned());
@@ -123,6 +145,7 @@ impl CheckRule {
             absent_after_ms: self.absent_after_ms,
             login: addressee.login.map(|digest| digest.0),
             intent,
+            replaced_key: task_key.filter(|_| self.reads_key()).map(Into::into),
         };
         let json = serde_json::to_string(&check).ok();
         let json = json.filter(|json| json.len() <= CHECK_BYTES_MAX);

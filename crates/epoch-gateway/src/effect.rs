@@ -1,11 +1,11 @@
 //! What an upstream's answer says about a call's effect.
 //!
-//! **Invariant:** by default, an answer counts as "not done" only if servers give it before they
-//! act, or if it is a 4xx that asks for a retry. "Not done" lets the intent be sent again, so a
-//! wrong one repeats an effect. A wrong "done" only replays an error, and a wrong "in doubt" only
-//! blocks the scope until it is resolved. So a code that is not known here is "done".
+//! **Invariant:** by default, only a success counts as "done", and an error counts as "not done"
+//! only if servers give it before they act, or if it is a 4xx that asks for a retry. A wrong "done"
+//! loses an action, and a wrong "not done" repeats one. So an error that is not known here is
+//! "failed", which claims neither.
 //!
-//! A rule overrides the defaults by its lists `done`, `not_done` and `in_doubt`.
+//! A rule overrides the defaults by its lists `done`, `failed`, `not_done` and `in_doubt`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +16,16 @@ use crate::settings::RuleSettings;
 
 /// The code of a tool's result that reports a failure.
 pub(crate) const IS_ERROR: &str = "isError";
+/// In a list, this stands for all the codes that are [`Effect::Failed`] by default.
+const FAILED: &str = "failed";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Effect {
-    /// The answer is final, even if it is an error. A retry of the intent gets it as a replay.
+    /// The call has used its intent up. A retry gets the answer as a replay.
     Done,
+    /// The call is over, and is no success, but the upstream may have acted. Only an equal call
+    /// under a named intent gets the answer as a replay.
+    Failed,
     /// The upstream has not acted. A retry is forwarded.
     NotDone,
     /// The upstream may have acted, or may still act. The call stays open.
@@ -30,10 +35,10 @@ pub(crate) enum Effect {
 /// What is wrong with a rule's list `name`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EffectListError {
-    #[error("{name} has {code:?}; list HTTP statuses, JSON-RPC errors or isError")]
+    #[error("{name} has {code:?}; list HTTP statuses, JSON-RPC errors, isError or failed")]
     UnknownCode { name: &'static str, code: String },
-    #[error("not_done cannot have the success {code}")]
-    SuccessNotDone { code: String },
+    #[error("{name} cannot have the success {code}")]
+    SuccessAsError { name: &'static str, code: String },
     #[error("{code} is in {name} and in another list")]
     ListedTwice { name: &'static str, code: String },
 }
@@ -47,16 +52,18 @@ impl EffectTable {
         let mut listed = BTreeMap::new();
         for (name, codes, effect) in [
             ("done", &settings.done, Effect::Done),
+            ("failed", &settings.failed, Effect::Failed),
             ("not_done", &settings.not_done, Effect::NotDone),
             ("in_doubt", &settings.in_doubt, Effect::InDoubt),
         ] {
             for code in codes.iter().flat_map(|words| &words.0).cloned() {
-                let is_code = code == IS_ERROR || matches!(code.parse::<i32>(), Ok(..0 | 200..600));
+                let is_code = [IS_ERROR, FAILED].contains(&code.as_str())
+                    || matches!(code.parse::<i32>(), Ok(..0 | 200..600));
                 if !is_code {
                     return Err(EffectListError::UnknownCode { name, code });
                 }
-                if effect == Effect::NotDone && code.starts_with('2') {
-                    return Err(EffectListError::SuccessNotDone { code });
+                if matches!(effect, Effect::Failed | Effect::NotDone) && code.starts_with('2') {
+                    return Err(EffectListError::SuccessAsError { name, code });
                 }
                 let before = listed.insert(code.clone(), effect);
                 if before.is_some_and(|other| other != effect) {
@@ -77,7 +84,7 @@ impl EffectTable {
     }
 
     /// The effect of an HTTP answer to a first attempt. An error that asks for a retry is never
-    /// done: it would be stored, and each retry would get it again, for days.
+    /// stored: each retry would get it again, for days.
     pub(crate) fn of_answer(&self, head: &Parts) -> Effect {
         let effect = self.of(head.status.as_str());
         #[cfg(feature = "planted-bugs")]
@@ -85,52 +92,74 @@ impl EffectTable {
             return effect;
         }
         match (effect, head.status.as_u16()) {
-            (Effect::Done, 400..500) if asks_for_retry(head) => Effect::NotDone,
-            (Effect::Done, 500..) if asks_for_retry(head) => Effect::InDoubt,
+            (Effect::Done | Effect::Failed, 400..500) if asks_for_retry(head) => Effect::NotDone,
+            (Effect::Done | Effect::Failed, 500..) if asks_for_retry(head) => Effect::InDoubt,
             _ => effect,
         }
     }
 
     /// The effect of an HTTP answer to a call that was sent again.
     ///
-    /// A 4xx ends the call only if it is the result for the idempotency key. Any other may come
+    /// A redirect or a 4xx ends the call only if it is the result for the idempotency key. Any other may come
     /// from a proxy, or from before the upstream has looked the key up, and would hide the effect
     /// of the first attempt. A 402, a declined payment, comes after that look-up.
     pub(crate) fn of_repetition(&self, head: &Parts) -> Effect {
-        if !head.status.is_client_error() {
+        if !(head.status.is_client_error() || head.status.is_redirection()) {
             return self.of_answer(head);
         }
+        let code = head.status.as_str();
         let is_keys_result = head
             .headers
             .get("idempotent-replayed")
             .is_some_and(|value| value == "true")
             || head.status == 402
-            || self.listed(head.status.as_str()) == Some(Effect::Done);
-        match is_keys_result && !asks_for_retry(head) {
-            true => Effect::Done,
-            false => Effect::InDoubt,
+            || matches!(self.listed(code), Some(Effect::Done | Effect::Failed));
+        match self.of(code) {
+            _ if !is_keys_result || asks_for_retry(head) => Effect::InDoubt,
+            Effect::Done => Effect::Done,
+            _ => Effect::Failed,
         }
     }
 
-    /// The effect of a code: as the rule lists it, or by default.
+    /// The effect of a code: as the rule lists it, or by default. A tool's success has an empty code.
     pub(crate) fn of(&self, code: &str) -> Effect {
-        self.listed(code).unwrap_or_else(|| default_effect(code))
+        let effect = self
+            .listed(code)
+            .unwrap_or_else(|| match default_effect(code) {
+                Effect::Failed => self.listed(FAILED).unwrap_or(Effect::Failed),
+                effect => effect,
+            });
+        #[cfg(feature = "planted-bugs")]
+        let effect = crate::gate::planted::misjudge(code, effect);
+        effect
     }
 }
 
 fn default_effect(code: &str) -> Effect {
+    if code.is_empty() {
+        return Effect::Done;
+    }
     match code.parse::<i32>().unwrap_or(0) {
-        // Servers send these before they act. Some send 400, 402 or 409 after a first step.
+        200..=299 => Effect::Done,
+        // Servers send these before they act. Some send 400, 402 or 409 after a first step, and 302
+        // or 303 can lead to a result or to a login.
         301 | 307 | 308 | 401 | 403..=408 | 411..=417 | 421..=423 | 425 | 426 | 428 | 429 | 431 => {
             Effect::NotDone
         }
-        // JSON-RPC's errors for the envelope, and MCP's for headers, capabilities, version and
-        // elicitation. Not "invalid params": servers also say that of a tool's output.
-        -32700 | -32600 | -32601 | -32022..=-32020 | -32042 => Effect::NotDone,
+        // MCP's errors for headers, capabilities, version and elicitation, after which a client
+        // repeats the call. Not JSON-RPC's own: a tool can raise those after it has acted.
+        -32022..=-32020 | -32042 => Effect::NotDone,
         // The last three are the SDKs' closed connection, time-out and cancellation.
         500..600 | -32000 | -32001 | -32800 => Effect::InDoubt,
-        _ => Effect::Done,
+        _ => Effect::Failed,
     }
+}
+
+/// Whether an upstream that honours idempotency keys may keep this error as the key's answer. It does
+/// not keep one that says "try again", or "the key is in use".
+pub(crate) fn may_be_kept(head: &Parts) -> bool {
+    let is_passing = matches!(head.status.as_u16(), 408 | 409 | 425 | 429) || asks_for_retry(head);
+    head.status.is_client_error() && !is_passing
 }
 
 /// The SDKs of Stripe and OpenAI obey `Stripe-Should-Retry` and `X-Should-Retry` before all else.
@@ -154,7 +183,7 @@ mod tests {
         for case @ (rule, status, (name, value), effect) in [
             ("", 409, ("retry-after", "1"), Effect::NotDone),
             ("", 400, ("stripe-should-retry", "true"), Effect::NotDone),
-            ("", 409, ("x-should-retry", "false"), Effect::Done),
+            ("", 409, ("x-should-retry", "false"), Effect::Failed),
             ("", 202, ("retry-after", "1"), Effect::Done),
             ("done = [503]", 503, ("retry-after", "1"), Effect::InDoubt),
             (
@@ -177,8 +206,9 @@ mod tests {
     fn an_error_ends_a_repeated_call_only_if_it_is_the_keys_result() {
         for case @ (status, is_replayed, effect) in [
             (400, "false", Effect::InDoubt),
-            (404, "true", Effect::Done),
-            (402, "false", Effect::Done),
+            (302, "false", Effect::InDoubt),
+            (404, "true", Effect::Failed),
+            (402, "false", Effect::Failed),
             (500, "true", Effect::InDoubt),
         ] {
             let answer = hyper::Response::builder()
@@ -197,7 +227,19 @@ mod tests {
     fn a_status_has_its_default_meaning_unless_the_rule_lists_it() {
         let lists = "done = [500]\nnot_done = [400, 503]";
         for (rule, statuses, effect) in [
-            ("", "200 201 303 400 402 409", Effect::Done),
+            ("", "200 201 204", Effect::Done),
+            (
+                "",
+                "302 303 400 402 409 isError -32600 -32601 -32603",
+                Effect::Failed,
+            ),
+            (
+                "done = 'failed'",
+                "200 302 400 isError -32603",
+                Effect::Done,
+            ),
+            ("done = 'failed'", "404", Effect::NotDone),
+            ("failed = [500, 404]", "500 404", Effect::Failed),
             (
                 "",
                 "307 308 401 403 404 408 413 422 425 429",

@@ -67,7 +67,7 @@ fn tool_call(input: &[u8]) -> Option<()> {
     );
     rules(SETTINGS)?
         .1
-        .action(&message, Credentials::default())
+        .action(&message, Credentials::default(), &hyper::HeaderMap::new())
         .ok()
         .map(drop)
 }
@@ -84,6 +84,7 @@ fn events(input: &[u8]) -> Option<()> {
 }
 
 fn stored_answer(input: &[u8]) -> Option<()> {
+    assert!(!crate::stored::ending(input).is_empty());
     let encode =
         |answer: answer::Answer| answer::encode(answer.status(), answer.headers(), answer.body());
     let stored = encode(answer::decode(input)?);

@@ -15,8 +15,8 @@
 //!    commit. The result is a [`Permit`], a replay of a stored answer, or a refusal.
 //! 3. The protocol's `send` function uses the permit, once. Only an upstream that honours
 //!    idempotency keys can get a call again (`resend.rs`).
-//! 4. `forward.rs` renews the call's lease meanwhile, and commits the outcome: done, not done, or
-//!    in doubt. A call in doubt is still open.
+//! 4. `forward.rs` renews the call's lease meanwhile, and commits the outcome: done, failed,
+//!    not done, or in doubt. A call in doubt is still open.
 //!
 //! The steps run in a task of their own, so a caller that disconnects cannot stop them halfway.
 
@@ -31,6 +31,7 @@ pub(crate) mod planted;
 mod readiness;
 mod refusals;
 mod resend;
+mod stored_errors;
 mod verify;
 
 use std::sync::Arc;
@@ -41,12 +42,12 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use self::action::{Action, Credentials, Passed, Proof, Target};
+pub(crate) use self::action::{Action, Credentials, FAILED_BEFORE, Passed, Proof, Replay, Target};
 use self::admission::Admission;
 use self::caller::Caller;
-pub(crate) use self::permit::{Failure, Permit, Sent};
+pub(crate) use self::permit::{Ending, Failure, Permit, Sent};
 use self::readiness::LastProbe;
-pub(crate) use self::resend::SETTLED_BY_RESENDING;
+pub(crate) use self::resend::{SETTLED_BY_RESENDING, SETTLED_BY_RESENDING_4};
 use crate::cluster::{Cluster, RemoteCluster};
 use crate::ledger::Ledger;
 use crate::refusal::{Refusal, Result};

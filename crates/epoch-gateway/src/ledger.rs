@@ -13,8 +13,10 @@ mod postgres;
 pub(crate) mod sqlite;
 
 use anyhow::Context as _;
+use epoch_core::Scope;
 use epoch_guard::ledger::{
-    CallRecord, Entry, Finish, Finished, Matched, Matching, RefusalRecord, Resend,
+    CallRecord, EndedIntent, Entry, Failed, Finish, Finished, Matched, Matching, RefusalRecord,
+    Reopen, Reopened, Resend, StoredError,
 };
 use futures::FutureExt as _;
 use uuid::Uuid;
@@ -42,7 +44,14 @@ impl Ledger {
         let pool = Pool::new(&place, settings.schema.as_deref()).context(WrongSettings)?;
         let ledger = Self::Postgres(pool);
         let reached = match will_serve {
-            true => ledger.probe().await,
+            // The listing fails on a guard that lacks the step for failed calls.
+            true => {
+                let any = Scope::parse("probe")?;
+                ledger
+                    .probe()
+                    .await
+                    .and(ledger.intents(any, 0).await.map(drop))
+            }
             false => ledger.calls(false).await.map(drop),
         };
         reached.context("cannot open the ledger")?;
@@ -129,6 +138,65 @@ impl Ledger {
             Self::Postgres(pool) => {
                 pool.run(&finish, |guard, db, finish| {
                     guard.finish_call(db, finish).boxed()
+                })
+                .await
+            }
+        }
+    }
+
+    /// Ends a call as failed. `None` if it has ended before.
+    pub(crate) async fn fail(&self, failed: Failed) -> Result<Option<Finished>> {
+        match self {
+            Self::Sqlite(committer) => committer.write(move |batch| batch.fail(&failed)).await,
+            Self::Postgres(pool) => {
+                pool.run(&failed, |guard, db, failed| {
+                    guard.fail_call(db, failed).boxed()
+                })
+                .await
+            }
+        }
+    }
+
+    /// Records a done intent as failed.
+    pub(crate) async fn fail_intent(&self, error: StoredError) -> Result<()> {
+        match self {
+            Self::Sqlite(committer) => {
+                committer
+                    .write(move |batch| batch.fail_intent(&error))
+                    .await
+            }
+            Self::Postgres(pool) => {
+                pool.run(&error, |guard, db, error| {
+                    guard.fail_intent(db, error).boxed()
+                })
+                .await
+            }
+        }
+    }
+
+    pub(crate) async fn reopen(&self, reopen: Reopen) -> Result<Reopened> {
+        match self {
+            Self::Sqlite(committer) => committer.write(move |batch| batch.reopen(&reopen)).await,
+            Self::Postgres(pool) => {
+                pool.run(&reopen, |guard, db, reopen| {
+                    guard.reopen_intent(db, reopen).boxed()
+                })
+                .await
+            }
+        }
+    }
+
+    /// A scope's done and failed intents, the newest first.
+    pub(crate) async fn intents(&self, scope: Scope, limit: u64) -> Result<Vec<EndedIntent>> {
+        match self {
+            Self::Sqlite(committer) => {
+                committer
+                    .read(move |batch| batch.intents(&scope, limit))
+                    .await
+            }
+            Self::Postgres(pool) => {
+                pool.run(&scope, |guard, db, scope| {
+                    guard.ended_intents(db, scope, limit).boxed()
                 })
                 .await
             }

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_guard::ledger::{Finish, Outcome, Resolution};
+use epoch_core::{IntentId, Scope, trimmed};
+use epoch_guard::ledger::{Finish, Outcome, Reopen, Reopened, Resolution};
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -14,6 +15,7 @@ use crate::settings::{Settings, WrongSettings};
 
 const CALL_COLUMNS: &str =
     "id state begun_at_ms scope epoch holder summary intent cause resolved_by note";
+const INTENT_COLUMNS: &str = "at_ms state intent";
 const REFUSAL_COLUMNS: &str = "at_ms reason operation scope epoch holder intent message";
 
 #[derive(clap::Subcommand)]
@@ -39,6 +41,31 @@ pub(crate) enum Operation {
         #[arg(long, group = "outcome")]
         not_done: bool,
         /// How you know. It is recorded with your user name.
+        #[arg(long)]
+        note: String,
+        #[command(flatten)]
+        args: LedgerArgs,
+    },
+    /// List a scope's done and failed intents, the newest first.
+    Intents {
+        /// The scope.
+        #[arg(value_parser = |text: &str| Scope::parse(trimmed(text)))]
+        scope: Scope,
+        /// How many.
+        #[arg(long, default_value_t = 50)]
+        limit: u32,
+        #[command(flatten)]
+        args: LedgerArgs,
+    },
+    /// Forget that an intent is done or has failed, so that its next call is forwarded.
+    Reopen {
+        /// The scope.
+        #[arg(value_parser = |text: &str| Scope::parse(trimmed(text)))]
+        scope: Scope,
+        /// The intent's id, from `intents` or `refusals`.
+        #[arg(value_parser = |text: &str| IntentId::parse(text.trim_end_matches(['\r', '\n'])))]
+        intent: IntentId,
+        /// Why the action may run again. It is recorded with your user name.
         #[arg(long)]
         note: String,
         #[command(flatten)]
@@ -72,8 +99,11 @@ pub(crate) struct LedgerArgs {
 
 impl Operation {
     pub(crate) async fn run(self) -> Result<()> {
-        let (Self::Doubts { args, .. } | Self::Resolve { args, .. } | Self::Refusals { args, .. }) =
-            &self;
+        let (Self::Doubts { args, .. }
+        | Self::Resolve { args, .. }
+        | Self::Intents { args, .. }
+        | Self::Reopen { args, .. }
+        | Self::Refusals { args, .. }) = &self;
         let flags = Settings {
             config: args.config.clone(),
             ledger: args.ledger.clone(),
@@ -89,6 +119,16 @@ impl Operation {
             Self::Resolve {
                 call, done, note, ..
             } => (resolve(&ledger, *call, *done, note).await?, CALL_COLUMNS),
+            Self::Intents { scope, limit, .. } => {
+                let intents = ledger.intents(scope.clone(), (*limit).into()).await?;
+                (serde_json::to_value(intents)?, INTENT_COLUMNS)
+            }
+            Self::Reopen {
+                scope,
+                intent,
+                note,
+                ..
+            } => (reopen(&ledger, scope, intent, note).await?, CALL_COLUMNS),
             Self::Refusals { limit, .. } => {
                 (ledger.refusals((*limit).into()).await?, REFUSAL_COLUMNS)
             }
@@ -104,16 +144,47 @@ impl Operation {
     }
 }
 
-/// Returns a list with the call as it is now.
-async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Result<Value> {
-    ensure!(
-        !note.trim().is_empty(),
-        "say in --note how you know the outcome"
-    );
+/// The operator's name and reason. `what` says what the note is for.
+fn resolution(note: &str, what: &str) -> Result<Resolution> {
+    ensure!(!note.trim().is_empty(), "say in --note {what}");
     let user = ["SUDO_USER", "USER"]
         .iter()
         .find_map(|name| std::env::var(name).ok());
-    let by = user.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
+    Ok(Resolution {
+        by: user.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw())),
+        note: note.to_owned(),
+    })
+}
+
+/// Returns a list with the ledger's record of the reopening.
+async fn reopen(ledger: &Ledger, scope: &Scope, intent: &IntentId, note: &str) -> Result<Value> {
+    let id = Uuid::now_v7();
+    let reopen = Reopen {
+        scope: scope.clone(),
+        intent: intent.clone(),
+        id,
+        resolution: resolution(note, "why the action may run again")?,
+    };
+    let named = format!("the intent {:?} in {:?}", intent.as_str(), scope.as_str());
+    match ledger.reopen(reopen).await? {
+        Reopened::Now => {
+            let mut calls = ledger.calls(true).await?;
+            calls.retain(|record| record.id == id);
+            Ok(serde_json::to_value(calls)?)
+        }
+        Reopened::NotFound => bail!(
+            "{named} is neither done nor failed, so nothing was changed; `epoch-gateway intents SCOPE` \
+             lists those that are"
+        ),
+        Reopened::StillOpen => bail!(
+            "{named} has an open call, so nothing was changed; wait for it, or find it with \
+             `epoch-gateway doubts` and resolve it"
+        ),
+    }
+}
+
+/// Returns a list with the call as it is now.
+async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Result<Value> {
     let finish = Finish {
         call,
         outcome: if is_done {
@@ -121,10 +192,7 @@ async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Resu
         } else {
             Outcome::NotDone
         },
-        resolution: Some(Resolution {
-            by,
-            note: note.to_owned(),
-        }),
+        resolution: Some(resolution(note, "how you know the outcome")?),
     };
     let is_resolved = ledger.finish(finish).await?.is_some();
     match ledger

@@ -16,6 +16,8 @@ pub(crate) struct Refusal {
     pub(crate) call: Option<Uuid>,
     /// Whether a superseded write had taken effect before.
     pub(crate) intent_recorded: bool,
+    /// For a reused intent, how its first call has ended. It continues "the first call".
+    pub(crate) first_call: Option<String>,
 }
 
 pub(crate) type Result<T, E = Refusal> = std::result::Result<T, E>;
@@ -27,6 +29,7 @@ impl Refusal {
             detail: format!("{detail:#}"),
             call: None,
             intent_recorded: false,
+            first_call: None,
         }
     }
 
@@ -51,6 +54,17 @@ impl Refusal {
         let detail =
             format!("the request has over {bytes_max} bytes; send less, or raise body_max");
         Self::new(Reason::TooLarge, detail)
+    }
+
+    pub(crate) fn reused(cause: &str, first_call: String) -> Self {
+        let detail = format!(
+            "the first call under this intent {first_call}: {cause}; an operator can free the id with \
+             `epoch-gateway reopen`"
+        );
+        Self {
+            first_call: Some(first_call),
+            ..Self::new(Reason::IntentReused, detail)
+        }
     }
 
     pub(crate) fn open_call(reason: Reason, call: Uuid, state: impl Display) -> Self {

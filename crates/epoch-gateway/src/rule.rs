@@ -12,12 +12,15 @@
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use epoch_core::{IntentId, PayloadDigest, Scope};
 use epoch_guard::ledger::{Call, Matching};
+use hyper::HeaderMap;
 use uuid::Uuid;
 
 use crate::check::{CheckRule, CheckRuleError};
 use crate::effect::{EffectListError, EffectTable};
 use crate::gate::{Action, Credentials, SETTLED_BY_RESENDING, Target};
+use crate::library_ids;
 use crate::refusal::{Refusal, Result};
+use crate::request_headers::{IgnoredHeaders, NotAHeader};
 use crate::settings::RuleSettings;
 use crate::template::{Template, TemplateError, Values};
 
@@ -34,6 +37,7 @@ pub(crate) struct Rule {
     pub(crate) effects: EffectTable,
     target: Target<Template>,
     intent: Option<Template>,
+    ignored_headers: IgnoredHeaders,
     check: Option<CheckRule>,
 }
 
@@ -46,6 +50,8 @@ pub(crate) struct Write<'a> {
     pub(crate) operation: &'a str,
     /// The digest of the body, or of the tool's arguments.
     pub(crate) content: PayloadDigest,
+    /// They tell requests apart only under a guessed intent.
+    pub(crate) headers: &'a HeaderMap,
     /// What operators see of the call.
     pub(crate) summary: String,
     pub(crate) values: Values<'a>,
@@ -70,6 +76,8 @@ pub(crate) enum RuleError {
     Check(#[from] CheckRuleError),
     #[error(transparent)]
     EffectList(#[from] EffectListError),
+    #[error(transparent)]
+    NotAHeader(#[from] NotAHeader),
 }
 
 impl Rule {
@@ -106,6 +114,7 @@ impl Rule {
         Ok(Some(Self {
             target,
             intent: intent.transpose()?,
+            ignored_headers: IgnoredHeaders::new(&settings)?,
             check: check.transpose()?,
             effects: EffectTable::new(&settings)?,
             settings,
@@ -130,7 +139,10 @@ impl Rule {
         let addressee = write.credentials.addressee;
         let idempotent_for = self.settings.idempotent_for();
         let check = match &self.check {
-            Some(check) => Some(check.render(&values, intent.as_ref(), addressee)?),
+            Some(check) => {
+                let task_key = write.intent.filter(|key| library_ids::is_of_task(key));
+                Some(check.render(&values, intent.as_ref(), task_key, addressee)?)
+            }
             None => idempotent_for.map(|_| SETTLED_BY_RESENDING.to_owned()),
         };
         let matching = self.matching(&write, intent.is_some());
@@ -152,6 +164,7 @@ impl Rule {
             demands_proof: self.settings.proof == Some(true),
             call: Some(call),
             matching,
+            effects: self.effects.clone(),
             idempotent_for,
             wait: self.settings.wait(),
             timeout: self.settings.timeout(),
@@ -184,7 +197,15 @@ impl Rule {
         let mut matching = Matching::default();
         // Without an intent nothing is replayed, and gateways of format 3 can compare the digest.
         matching.addressee = write.credentials.addressee.digest.filter(|_| has_intent);
-        matching.is_guessed = self.guesses_intent();
+        let uses_key = self.intent.is_none() || self.intent_uses("header.idempotency-key");
+        // With `{digest}`, two equal requests may be a retry or two actions, and the ledger decides
+        // which. A library has decided that itself when it chose the id.
+        matching.is_guessed = !uses_key && self.intent_uses("digest");
+        if matching.is_guessed || uses_key && write.intent.is_some_and(library_ids::is_guessed) {
+            matching.headers = Some(self.ignored_headers.digest(write.headers));
+        } else {
+            matching.replays_failures = has_intent;
+        }
         let caller_key = write.intent.filter(|key| !UNSET.contains(key));
         matching.caller_key = caller_key.and_then(|key| IntentId::parse(key).ok());
         #[cfg(feature = "planted-bugs")]
@@ -192,14 +213,15 @@ impl Rule {
         matching
     }
 
-    /// Whether the intent id is *guessed*: made from the payload's digest, without the caller's
-    /// key. Two equal requests may then be a retry or two actions, and the ledger decides which.
-    fn guesses_intent(&self) -> bool {
-        let uses = |wanted: &str| {
-            let mut variables = self.intent.iter().flat_map(|template| &template.variables);
-            variables.any(|(name, _)| name.eq_ignore_ascii_case(wanted))
-        };
-        uses("digest") && !uses("header.idempotency-key")
+    fn intent_uses(&self, variable: &str) -> bool {
+        self.intent
+            .as_ref()
+            .is_some_and(|template| template.uses(variable))
+    }
+
+    /// Whether the rule's check can look a call up by its idempotency key.
+    pub(crate) fn checks_by_key(&self) -> bool {
+        self.check.as_ref().is_some_and(CheckRule::reads_key)
     }
 
     /// Whether the upstream must get the intent's key in place of the caller's, which an SDK draws

@@ -144,9 +144,15 @@ settings! {
         /// The API honours Idempotency-Key for so long, such as 24h. The gateway then settles a
         /// doubt by sending the call again.
         idempotent_for: Span,
-        /// Answers that end a call for good: HTTP statuses, JSON-RPC errors or isError.
+        /// Further headers that differ between a request and its retry, such as X-Trace or X-Try-*.
+        /// Under a guessed intent, any other header makes another request.
+        ignored_headers: Words,
+        /// Answers that count as a success: HTTP statuses, JSON-RPC errors, isError or failed.
         #[arg(allow_hyphen_values = true)]
         done: Words,
+        /// Answers that end a call as an error, which may have had an effect.
+        #[arg(allow_hyphen_values = true)]
+        failed: Words,
         /// Answers that mean that it had no effect, and may be repeated.
         #[arg(allow_hyphen_values = true)]
         not_done: Words,

@@ -2,9 +2,12 @@
 //!
 //! The routes, the gate and the SQLite ledger are the real ones. Time is tokio's paused clock, and
 //! a crash drops the runtime. `judge.rs` compares what callers were told with what the APIs did.
+//! `differential.rs` leaves the races out, and compares jobs with and without a gateway.
 
 mod api;
+mod differential;
 mod faults;
+mod front;
 mod issuer;
 mod job;
 mod judge;
@@ -35,7 +38,12 @@ fn run(seed: u64, tally: &mut Tally) -> Result<(), String> {
     judge::judge(&world.lock(), tally)
 }
 
-fn run_calls(first_seed: u64, calls: usize) -> Result<Tally, String> {
+/// Runs one seed after the other, until the gateways have had so many calls.
+fn run_calls(
+    run: fn(u64, &mut Tally) -> Result<(), String>,
+    first_seed: u64,
+    calls: usize,
+) -> Result<Tally, String> {
     let mut tally = Tally::default();
     let mut seed = first_seed;
     while tally.calls < calls {
@@ -46,11 +54,16 @@ fn run_calls(first_seed: u64, calls: usize) -> Result<Tally, String> {
     Ok(tally)
 }
 
-#[test]
-fn each_success_has_one_effect_and_each_refusal_none() {
+fn first_seed_and_calls() -> (u64, usize) {
     let seed = std::env::var("EPOCH_SEED").map_or(1, |text| text.parse().unwrap());
     let calls = std::env::var("EPOCH_CALLS").map_or(3_000, |text| text.parse().unwrap());
-    let tally = run_calls(seed, calls).unwrap();
+    (seed, calls)
+}
+
+#[test]
+fn each_success_has_one_effect_and_each_refusal_none() {
+    let (seed, calls) = first_seed_and_calls();
+    let tally = run_calls(run, seed, calls).unwrap();
     println!("{tally:#?}");
     let expected = "200 replayed EPOCH_SUPERSEDED INTENT_REUSED CALL_IN_DOUBT CALL_IN_FLIGHT \
         NOT_FORWARDED crash handover resolved deduplicated";
@@ -67,7 +80,7 @@ fn planted_bugs_are_found() {
         (Bug::RetryStoredAsDone, "a passing error is replayed"),
     ] {
         bug.plant_on_this_thread();
-        let fault = run_calls(1, 3_000).unwrap_err();
+        let fault = run_calls(run, 1, 3_000).unwrap_err();
         println!("{bug:?}: {fault}");
         assert!(fault.starts_with(expected), "{bug:?}: {fault}");
     }

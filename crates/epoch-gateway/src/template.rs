@@ -63,6 +63,11 @@ impl Template {
         Ok(template)
     }
 
+    pub(crate) fn uses(&self, variable: &str) -> bool {
+        let mut names = self.variables.iter().map(|(name, _)| name);
+        names.any(|name| name.eq_ignore_ascii_case(variable))
+    }
+
     /// Fills in the variables. With `is_scope`, no two requests with different values get the same
     /// text: otherwise the certificate for one resource would also pass for another.
     pub(crate) fn render(&self, values: Values<'_>, is_scope: bool) -> Result<String> {

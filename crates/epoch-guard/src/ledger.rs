@@ -13,10 +13,11 @@
 //! | in flight | yes | `begin`, and kept by renewals | is blocked |
 //! | in doubt | yes | the owner's report, or [`CALL_LEASE_MS`] without a renewal | is blocked, but see [`Resend`] |
 //! | done | no | the owner's report, or a [`Resolution`] | gets a replay |
+//! | failed | no | the owner's report that it has [`Failed`] | is a new call, but see [`Matching::replays_failures`] |
 //! | not done | no | the owner's report, or a [`Resolution`] | is a new call |
 //!
 //! Time only moves a call between the two open states, so the order of writes depends on no clock.
-//! An open call is never pruned.
+//! An open call is never pruned. Only a done call uses its intent up, until someone [reopens](Reopen) it.
 //!
 //! These are the types that [`SqliteLedger`](crate::sqlite::SqliteLedger) and the PostgreSQL guard
 //! share.
@@ -81,6 +82,12 @@ pub struct Matching {
     pub is_guessed: bool,
     /// The caller's own id for a guessed intent. A grant that repeats it makes a retry.
     pub caller_key: Option<IntentId>,
+    /// The digest of the request's headers, if the intent id was chosen without regard to them. The
+    /// first headers that come with an id keep it. A call with others gets an id of its own.
+    pub headers: Option<PayloadDigest>,
+    /// Whether the call gets the stored answer of an equal one that has failed, and may have acted.
+    /// Otherwise it is admitted. [`Matched::is_failure`] marks such a replay.
+    pub replays_failures: bool,
 }
 
 /// So many bytes of a stored digest stand for the request, whoever it went to.
@@ -103,9 +110,26 @@ impl Matching {
     /// the id may leave no room for a number.
     pub(crate) fn stem(&self, call: &Call) -> Option<String> {
         let intent = call.intent.as_ref().filter(|_| self.is_guessed)?;
-        let digest = PayloadDigest::of(intent.as_str().as_bytes());
-        Some(digest.0.map(|byte| format!("{byte:02x}"))[..16].concat())
+        Some(stem_of(intent.as_str()))
     }
+
+    /// The call as it is recorded if other [`headers`](Self::headers) have its intent id.
+    pub(crate) fn variant(&self, call: &Call) -> Option<Call> {
+        let stem = stem_of(call.intent.as_ref()?.as_str());
+        let id = format!("{stem}~{}", short_hex(self.headers?));
+        Some(Call {
+            intent: Some(IntentId::parse(&id).ok()?),
+            ..call.clone()
+        })
+    }
+}
+
+fn stem_of(intent: &str) -> String {
+    short_hex(PayloadDigest::of(intent.as_bytes()))
+}
+
+fn short_hex(digest: PayloadDigest) -> String {
+    digest.0.map(|byte| format!("{byte:02x}"))[..16].concat()
 }
 
 /// A decision, and the intent id that it is about.
@@ -116,6 +140,25 @@ pub struct Matched {
     pub begun: Begun,
     /// The call's own, or that of its occurrence if it is guessed.
     pub intent: Option<IntentId>,
+    /// How often the intent has failed or was reopened. It does not change while a call of the
+    /// intent is open. An upstream that stores its answers by key needs a new key in each round.
+    pub round: u64,
+    /// Whether the replay is that of a failed call. Its outcome is empty for another addressee.
+    pub is_failure: bool,
+    /// If the intent is refused as reused, the outcome of the call that has used it.
+    pub first_outcome: Option<Vec<u8>>,
+}
+
+impl From<Begun> for Matched {
+    fn from(begun: Begun) -> Self {
+        Self {
+            begun,
+            intent: None,
+            round: 0,
+            is_failure: false,
+            first_outcome: None,
+        }
+    }
 }
 
 /// A request to send an open call again, to an upstream that acts only once for each key.
@@ -211,7 +254,67 @@ pub struct Finish {
     pub resolution: Option<Resolution>,
 }
 
-/// Who has ended a doubt, and why. It is kept until its scope is forgotten.
+/// The owner's report that a call was answered with an error. That ends the call and its intent's
+/// [round](Matched::round), and raises no revision.
+#[derive(Debug, Clone)]
+pub struct Failed {
+    /// The call.
+    pub call: Uuid,
+    /// The answer, for replays. `None` if it proves that the call had no effect.
+    pub outcome: Option<Vec<u8>>,
+}
+
+/// A request to record a done intent as failed, because its stored outcome is an error.
+#[derive(Debug, Clone)]
+pub struct StoredError {
+    /// The resource's scope.
+    pub scope: Scope,
+    /// The intent id.
+    pub intent: IntentId,
+    /// Nothing changes unless the intent still has this outcome.
+    pub outcome: Vec<u8>,
+    /// False if the error proves that the call had no effect.
+    pub may_have_acted: bool,
+}
+
+/// A request to forget how an intent has ended, so that its next call is admitted.
+#[derive(Debug, Clone)]
+pub struct Reopen {
+    /// The resource's scope.
+    pub scope: Scope,
+    /// The intent id.
+    pub intent: IntentId,
+    /// The id under which the ledger lists this among the resolved calls.
+    pub id: Uuid,
+    /// Who asks for it, and why.
+    pub resolution: Resolution,
+}
+
+/// The answer to a [`Reopen`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reopened {
+    /// The intent's next call is admitted.
+    Now,
+    /// Nothing has changed: the intent is neither done nor failed.
+    NotFound,
+    /// Nothing has changed: a call of the intent is open.
+    StillOpen,
+}
+
+/// An intent whose calls can be replayed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct EndedIntent {
+    /// The intent id.
+    pub intent: String,
+    /// `done` or `failed`.
+    pub state: String,
+    /// When its last call ended, in milliseconds since 1970.
+    pub at_ms: u64,
+}
+
+/// Who has ended a doubt or reopened an intent, and why. It is kept until its scope is forgotten.
 #[derive(Debug, Clone)]
 pub struct Resolution {
     /// An operator, or a check.

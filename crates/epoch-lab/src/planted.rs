@@ -98,12 +98,26 @@ bugs! {
     ForgetfulLeader,
     /// A leader acknowledges renewals without replicating them.
     RenewalsUnreplicated,
+    /// A leader answers a repeated Open without storing its renewal on a majority.
+    RepeatedOpenUnreplicated,
+    /// The leader ignores the request ids of record writes, so only an intent shows a copy.
+    RecordWritesUnordered,
     /// A gateway replays an intent for any upstream and any party.
     ReplayForAnyone,
     /// A gateway takes an equal request for a retry, whatever was written since.
     GuessNeverEnds,
     /// A gateway stores an answer that asks for a retry as the call's outcome.
     RetryStoredAsDone,
+    /// A gateway takes an error for "done".
+    ErrorAsDone,
+    /// A gateway takes the JSON-RPC error -32600 for proof that the tool never ran.
+    InnerErrorAsNotRun,
+    /// A gateway sends a task's intent id as the upstream's key, in every scope.
+    TaskKeyUnscoped,
+    /// A gateway sends a corrected call under the key of the one that has failed.
+    KeyOutlivesFailure,
+    /// A gateway takes requests that differ in a header for one.
+    HeadersIgnored,
     /// A node saves its state without flushing its history of grants.
     HistoryNotFlushed = "history-not-flushed",
     /// Every expiry is put down to the stall limit.

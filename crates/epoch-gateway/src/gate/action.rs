@@ -6,6 +6,7 @@ use epoch_core::Scope;
 use epoch_guard::ledger::{Call, Matching};
 
 use crate::addressee::Addressee;
+use crate::effect::{Effect, EffectTable};
 
 /// A write or a barrier, before anything is verified.
 pub(crate) struct Action {
@@ -17,6 +18,8 @@ pub(crate) struct Action {
     pub(crate) call: Option<Call>,
     /// Which earlier calls this one can be a retry of.
     pub(crate) matching: Matching,
+    /// What its answers mean, and those that the ledger has stored.
+    pub(crate) effects: EffectTable,
     /// How long the upstream acts only once for each idempotency key, if it does.
     pub(crate) idempotent_for: Option<Duration>,
     /// How long open calls may hold it up.
@@ -34,6 +37,7 @@ impl Action {
             demands_proof: false,
             call: None,
             matching: Matching::default(),
+            effects: EffectTable::default(),
             idempotent_for: None,
             wait,
             timeout: Duration::ZERO,
@@ -75,11 +79,30 @@ pub(crate) enum Passed<A> {
         answer: A,
         /// The scope's revision. `None` if the ledger has not stored this outcome.
         revision: Option<u64>,
-        /// The answer says that the call had no effect, so its intent is still unused.
-        is_not_done: bool,
+        effect: Effect,
     },
-    /// The intent was done before, so nothing was sent. `outcome` is the stored answer.
-    Replay { outcome: Vec<u8>, revision: u64 },
+    /// Nothing was sent. `outcome` is the stored answer of an earlier call.
+    Replay {
+        outcome: Vec<u8>,
+        revision: u64,
+        kind: Replay,
+    },
     /// A barrier's receipt.
     Barrier(serde_json::Value),
 }
+
+/// Why a call gets a stored answer.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Replay {
+    /// Its named intent is done.
+    Named,
+    /// An equal request is done, and this one is taken for its retry.
+    Guessed,
+    /// An equal request under its named intent has failed, and may have acted.
+    Failure,
+}
+
+/// What the caller of a [`Replay::Failure`] is told.
+pub(crate) const FAILED_BEFORE: &str = "this request has failed before, and may have had an effect, \
+    so it was not sent again; to send it again, correct it or give it another intent id, or have an \
+    operator run `epoch-gateway reopen`";

@@ -15,16 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::Reason;
-use epoch_guard::ledger::{Begun, Entry};
+use epoch_guard::ledger::{Begun, Entry, Matched};
 use serde_json::json;
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::verify::{authorize, verify};
-use super::{Action, Gate, Passed, Permit};
+use super::{Action, Gate, LOG_TARGET, Passed, Permit, Replay};
 use crate::clock::uptime;
 use crate::ledger::error::LedgerError;
 use crate::refusal::{Refusal, Result};
+use crate::stored;
 
 /// A blocked write asks the ledger again, because the open call may be another gateway's. Its pauses
 /// double between these bounds.
@@ -80,26 +81,20 @@ impl Gate {
         let mut has_raised = false;
         while !self.running.is_closed() {
             // Made before the commit, so that it expires before the call's lease.
-            let mut permit = Permit::new(id, None);
-            let matched = self
-                .ledger
-                .begin(entry, &action.matching, &*self.cluster)
-                .await;
-            let matched = matched.map_err(|error| {
-                // The call is not sent. If the commit did succeed, its record would block
-                // successors until an operator resolved it.
-                if matches!(error, LedgerError::MayHaveCommitted(_)) && entry.call.is_some() {
-                    self.withdraw(id);
-                }
-                Refusal::from(error)
-            })?;
-            permit.intent = matched.intent.map(|intent| (entry.scope.clone(), intent));
+            let mut permit = Permit::new(id);
+            let matched = self.decide(action, entry).await?;
+            let intent = matched.intent.clone();
+            permit.intent = intent.map(|intent| (entry.scope.clone(), intent));
+            permit.round = matched.round;
             match matched.begun {
                 Begun::InFlight => return Ok(Admission::Forward(permit)),
                 Begun::Replay { outcome, revision } => {
-                    metrics::counter!("epoch_gateway_writes_total", "result" => "replayed")
-                        .increment(1);
-                    return Ok(Admission::Settled(Passed::Replay { outcome, revision }));
+                    let kind = count_replay(action, &permit, matched.is_failure);
+                    return Ok(Admission::Settled(Passed::Replay {
+                        outcome,
+                        revision,
+                        kind,
+                    }));
                 }
                 Begun::Barrier { raised, revision } => {
                     let receipt = barrier_receipt(entry, raised || has_raised, revision);
@@ -110,9 +105,13 @@ impl Gate {
                     message,
                     intent_recorded,
                 } => {
+                    let refusal = match matched.first_outcome {
+                        Some(outcome) => Refusal::reused(&message, stored::ending(&outcome)),
+                        None => Refusal::new(reason, message),
+                    };
                     return Err(Refusal {
                         intent_recorded,
-                        ..Refusal::new(reason, message)
+                        ..refusal
                     });
                 }
                 Begun::Unconfirmed {
@@ -148,6 +147,25 @@ impl Gate {
         Err(Refusal::not_forwarded("the gateway is shutting down"))
     }
 
+    /// The ledger's decision, once it rests on no error that is stored as done.
+    async fn decide(self: &Arc<Self>, action: &Action, entry: &Entry) -> Result<Matched> {
+        let begin = async || {
+            let begun = self.ledger.begin(entry, &action.matching, &*self.cluster);
+            begun.await.inspect_err(|error| {
+                // The call is not sent. If the commit did succeed, its record would block
+                // successors until an operator resolved it.
+                if let (LedgerError::MayHaveCommitted(_), Some(call)) = (error, &entry.call) {
+                    self.withdraw(call.id);
+                }
+            })
+        };
+        let mut matched = begin().await?;
+        if self.correct_stored_error(action, entry, &matched).await? {
+            matched = begin().await?;
+        }
+        Ok(matched)
+    }
+
     /// Asks the cluster whether the grant is still held.
     async fn confirm(&self, entry: &Entry, is_recent: bool) -> Result<()> {
         let epoch = entry.certificate.epoch();
@@ -165,6 +183,21 @@ impl Gate {
                  from the cluster whether its grant is still held ({error})"
             ))),
         }
+    }
+}
+
+/// Counts a replay, and returns its kind. A failure is logged with what `reopen` needs.
+fn count_replay(action: &Action, permit: &Permit, is_failure: bool) -> Replay {
+    metrics::counter!("epoch_gateway_writes_total", "result" => "replayed").increment(1);
+    match &permit.intent {
+        Some((scope, intent)) if is_failure => {
+            let scope = scope.as_str();
+            let intent = intent.as_str();
+            tracing::info!(target: LOG_TARGET, scope, intent, "a failed call's error is replayed");
+            Replay::Failure
+        }
+        _ if action.matching.replays_failures => Replay::Named,
+        _ => Replay::Guessed,
     }
 }
 

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{Reason, error_chain};
-use epoch_guard::ledger::{CALL_LEASE_MS, Finish, Outcome};
+use epoch_guard::ledger::{CALL_LEASE_MS, Failed, Finish, Outcome};
 use metrics::{counter, histogram};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::caller::Caller;
-use super::{Action, Failure, Gate, LOG_TARGET, Passed, Sent};
+use super::{Action, Ending, Failure, Gate, LOG_TARGET, Passed, Sent};
 use crate::clock::uptime;
 use crate::ledger::error::LedgerError;
 use crate::refusal::{Refusal, Result};
@@ -85,54 +85,64 @@ impl Gate {
 
     /// Commits the outcome, and returns what the caller gets.
     async fn record_outcome<A>(self: &Arc<Self>, call: Uuid, sent: Sent<A>) -> Result<Passed<A>> {
-        let (answer, outcome) = match sent {
-            Ok((answer, outcome)) => (Ok(answer), outcome),
+        let (answer, ending) = match sent {
+            Ok((answer, ending)) => (Ok(answer), ending),
             Err(Failure::NotSent(cause)) => {
                 tracing::warn!(target: LOG_TARGET, %call, cause, "a call was not forwarded");
-                (Err(Refusal::not_forwarded(cause)), Outcome::NotDone)
+                (Err(Refusal::not_forwarded(cause)), Ending::NotDone)
             }
             Err(Failure::Lost(cause)) => {
                 let state = format!("may have taken effect: {cause}");
                 let refusal = Refusal::open_call(Reason::CallInDoubt, call, state);
-                (Err(refusal), Outcome::InDoubt(cause))
+                (Err(refusal), Ending::InDoubt(cause))
             }
         };
-        let result = match &outcome {
-            Outcome::Done(_) => "done",
-            Outcome::NotDone => "not_done",
-            Outcome::InDoubt(cause) => {
+        let result = match &ending {
+            Ending::Done(_) => "done",
+            Ending::Failed(_) => "failed",
+            Ending::Rejected | Ending::NotDone => "not_done",
+            Ending::InDoubt(cause) => {
                 tracing::warn!(target: LOG_TARGET, %call, cause, "a call is in doubt");
                 "in_doubt"
             }
         };
         counter!("epoch_gateway_writes_total", "result" => result).increment(1);
-        let is_not_done = matches!(outcome, Outcome::NotDone);
-        let finished = self.finish(call, outcome.clone()).await;
+        let effect = ending.effect();
+        let finished = self.finish(call, ending.clone()).await;
         let revision = finished.unwrap_or_else(|error| {
             let error = error_chain(&error);
             tracing::error!(
                 target: LOG_TARGET, %call, result,
                 "the outcome is not stored yet: {error}"
             );
-            self.finish_later(call, outcome);
+            self.finish_later(call, ending);
             None
         });
         Ok(Passed::Answered {
             answer: answer?,
             revision,
-            is_not_done,
+            effect,
         })
     }
 
     /// Stores an outcome, and returns the scope's revision. `None` if the ledger has no such open
     /// call: it was resolved, taken over, or never committed.
-    async fn finish(&self, call: Uuid, outcome: Outcome) -> Result<Option<u64>, LedgerError> {
-        let report = Finish {
-            call,
-            outcome,
-            resolution: None,
+    async fn finish(&self, call: Uuid, ending: Ending) -> Result<Option<u64>, LedgerError> {
+        let finish = |outcome| {
+            self.ledger.finish(Finish {
+                call,
+                outcome,
+                resolution: None,
+            })
         };
-        let finished = self.ledger.finish(report).await?;
+        let fail = |outcome| self.ledger.fail(Failed { call, outcome });
+        let finished = match ending {
+            Ending::Done(answer) => finish(Outcome::Done(answer)).await?,
+            Ending::Failed(answer) => fail(Some(answer)).await?,
+            Ending::Rejected => fail(None).await?,
+            Ending::NotDone => finish(Outcome::NotDone).await?,
+            Ending::InDoubt(cause) => finish(Outcome::InDoubt(cause)).await?,
+        };
         if finished.is_some_and(|finished| finished.corrected) {
             tracing::error!(
                 target: LOG_TARGET, %call,
@@ -144,10 +154,10 @@ impl Gate {
 
     /// Retries the commit of an outcome in the background. Until that succeeds the call stays open,
     /// and falls into doubt when its lease expires.
-    fn finish_later(self: &Arc<Self>, call: Uuid, outcome: Outcome) {
+    fn finish_later(self: &Arc<Self>, call: Uuid, ending: Ending) {
         let gate = Arc::clone(self);
         self.unstored.spawn(async move {
-            while gate.finish(call, outcome.clone()).await.is_err() {
+            while gate.finish(call, ending.clone()).await.is_err() {
                 sleep(RENEW_EVERY).await;
             }
         });
@@ -161,7 +171,7 @@ impl Gate {
         tokio::spawn(async move {
             let mut pause = RENEW_EVERY;
             while pause < LINGER {
-                match gate.finish(call, Outcome::NotDone).await {
+                match gate.finish(call, Ending::NotDone).await {
                     Ok(Some(_)) => return,
                     Ok(None) => {
                         // The ledger answers and has no such call, so it was probably never

@@ -10,16 +10,21 @@
 use std::time::Duration;
 
 use epoch_core::{IntentId, Scope};
-use epoch_guard::ledger::{CALL_LEASE_MS, Outcome};
+use epoch_guard::ledger::CALL_LEASE_MS;
 use uuid::Uuid;
 
 use crate::clock::uptime;
+use crate::effect::Effect;
 
 /// The right to send one call, until its first lease ends.
 pub(crate) struct Permit {
     pub(crate) call: Uuid,
     /// The intent that the ledger has matched. The upstream's idempotency key is derived from it.
     pub(crate) intent: Option<(Scope, IntentId)>,
+    /// How often that intent has failed or was reopened. Each round has a key of its own.
+    pub(crate) round: u64,
+    /// Whether a gateway of format 4 has begun the call, so that it must keep that one's key.
+    pub(crate) is_of_format_4: bool,
     /// Whether an earlier attempt at this call may have taken effect.
     pub(crate) is_repetition: bool,
     /// The expiry, on the boot clock.
@@ -28,13 +33,25 @@ pub(crate) struct Permit {
 
 impl Permit {
     /// Make it before the ledger operation that starts the lease, so that it expires first.
-    pub(crate) fn new(call: Uuid, intent: Option<(Scope, IntentId)>) -> Self {
+    pub(crate) fn new(call: Uuid) -> Self {
         let until = uptime() + Duration::from_millis(CALL_LEASE_MS);
         Self {
             call,
-            intent,
+            intent: None,
+            round: 0,
+            is_of_format_4: false,
             is_repetition: false,
             until,
+        }
+    }
+
+    /// A new permit for the same call and key.
+    pub(crate) fn again(&self) -> Self {
+        Self {
+            intent: self.intent.clone(),
+            round: self.round,
+            is_of_format_4: self.is_of_format_4,
+            ..Self::new(self.call)
         }
     }
 
@@ -48,8 +65,31 @@ impl Permit {
     }
 }
 
-/// What a transport reports: the upstream's answer and the outcome that it shows, or a failure.
-pub(crate) type Sent<A> = Result<(A, Outcome), Failure>;
+/// What a transport reports: the upstream's answer and the ending that it shows, or a failure.
+pub(crate) type Sent<A> = Result<(A, Ending), Failure>;
+
+/// What the ledger stores of a call: its [`Effect`], with the answer where that can be replayed.
+#[derive(Debug, Clone)]
+pub(crate) enum Ending {
+    Done(Vec<u8>),
+    Failed(Vec<u8>),
+    /// Not done, but the upstream may keep the error under the key. So the intent's round ends.
+    Rejected,
+    NotDone,
+    /// With its cause.
+    InDoubt(String),
+}
+
+impl Ending {
+    pub(crate) fn effect(&self) -> Effect {
+        match self {
+            Self::Done(_) => Effect::Done,
+            Self::Failed(_) => Effect::Failed,
+            Self::Rejected | Self::NotDone => Effect::NotDone,
+            Self::InDoubt(_) => Effect::InDoubt,
+        }
+    }
+}
 
 /// Why there is no answer. Only the variant decides anything. The cause is for people: the caller
 /// gets it, and the ledger stores that of a doubt.

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 
 use super::action::Action;
 use super::permit::{Failure, Permit, Sent};
+use crate::effect::Effect;
 use crate::ledger::Ledger;
 
 pub(crate) fn forward_early<A: Send + 'static, F: Future<Output = Sent<A>> + Send + 'static>(
@@ -15,7 +16,7 @@ pub(crate) fn forward_early<A: Send + 'static, F: Future<Output = Sent<A>> + Sen
 ) -> Box<dyn FnOnce(Permit) -> BoxFuture<'static, Sent<A>> + Send> {
     match &action.call {
         Some(call) if Bug::ForwardBeforeBegin.is_planted() => {
-            let sending = tokio::spawn(send(Permit::new(call.id, None)));
+            let sending = tokio::spawn(send(Permit::new(call.id)));
             let sent =
                 sending.map(|joined| joined.map_err(|error| Failure::Lost(error.to_string()))?);
             Box::new(|_| sent.boxed())
@@ -55,5 +56,16 @@ pub(crate) fn widen(matching: &mut Matching) {
     }
     if Bug::GuessNeverEnds.is_planted() {
         matching.is_guessed = false;
+    }
+    if Bug::HeadersIgnored.is_planted() {
+        matching.headers = None;
+    }
+}
+
+pub(crate) fn misjudge(code: &str, effect: Effect) -> Effect {
+    match effect {
+        Effect::Failed if Bug::ErrorAsDone.is_planted() => Effect::Done,
+        _ if code == "-32600" && Bug::InnerErrorAsNotRun.is_planted() => Effect::NotDone,
+        _ => effect,
     }
 }

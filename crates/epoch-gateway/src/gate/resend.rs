@@ -5,8 +5,8 @@
 //! - Before each further attempt, the ledger confirms that the call is still open, and young enough
 //!   for the upstream to remember its key. Otherwise the attempt could follow a successor's
 //!   barrier, or take effect a second time.
-//! - Once an attempt may have acted, only "done" closes the call. A later 429 or 401 says nothing
-//!   about the earlier attempt, and "not done" would hide its effect.
+//! - Once an attempt may have acted, only its key's result closes the call. A later 429 or 401
+//!   says nothing about the earlier attempt, and "not done" would hide its effect.
 //!
 //! The ledger stores no requests. So if a gateway dies, only a caller's retry can supply the
 //! request again. That retry *takes over* the call in doubt under a new call id, which voids any
@@ -16,20 +16,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::error_chain;
-use epoch_guard::ledger::{Outcome, Resend};
+use epoch_guard::ledger::Resend;
 use epoch_proto::duration::ceil_ms;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::admission::Admission;
 use super::caller::Caller;
-use super::{Action, Failure, Gate, Passed, Permit, Sent};
+use super::{Action, Ending, Failure, Gate, Passed, Permit, Sent};
 use crate::ledger::error::LedgerError;
 use crate::refusal::Result;
 
 /// Stored in place of a call's check, to mark that it was sent under a key that every attempt
 /// repeats. The ledger lets only such a call be sent again.
-pub(crate) const SETTLED_BY_RESENDING: &str = r#"{"resend":1}"#;
+pub(crate) const SETTLED_BY_RESENDING: &str = r#"{"resend":2}"#;
+/// The mark of a gateway of format 4, which chose keys in another way.
+pub(crate) const SETTLED_BY_RESENDING_4: &str = r#"{"resend":1}"#;
 
 /// The pauses between attempts double between these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -83,7 +85,11 @@ impl Gate {
         mut permit: Permit,
     ) -> Result<Option<Permit>, LedgerError> {
         permit.call = Uuid::now_v7();
-        let is_taken = self.may_resend(action, call, &permit).await?;
+        let mut is_taken = self.may_resend(action, call, &permit).await?;
+        if !is_taken {
+            permit.is_of_format_4 = true;
+            is_taken = self.may_resend(action, call, &permit).await?;
+        }
         if is_taken {
             tracing::info!(%call, new_id = %permit.call, "a retry takes over a call in doubt");
         }
@@ -100,12 +106,16 @@ impl Gate {
         let (Some(own), Some(kept_for)) = (&action.call, action.idempotent_for) else {
             return Ok(false);
         };
+        let mark = match permit.is_of_format_4 {
+            true => SETTLED_BY_RESENDING_4,
+            false => SETTLED_BY_RESENDING,
+        };
         let resend = Resend {
             call,
             new_id: permit.call,
             intent: permit.intent.clone().map(|(_, intent)| intent),
             payload: action.matching.stored_digest(own.payload),
-            check: SETTLED_BY_RESENDING.to_owned(),
+            check: mark.to_owned(),
             // The upstream must still know the key when the attempt arrives.
             within_ms: ceil_ms(kept_for.saturating_sub(action.timeout)),
         };
@@ -121,7 +131,7 @@ impl Gate {
         send: impl Fn(Permit) -> F,
     ) -> Sent<A> {
         let call = permit.call;
-        let intent = permit.intent.clone();
+        let first = permit.again();
         let mut pause = PAUSE_MIN;
         loop {
             permit.is_repetition = may_have_acted;
@@ -132,14 +142,16 @@ impl Gate {
                     Err(Failure::Lost(cause))
                 });
             let cause = match sent {
-                Ok((_, Outcome::Done(_))) => return sent,
-                Ok((_, Outcome::NotDone)) | Err(Failure::NotSent(_)) if !may_have_acted => {
+                Ok((_, Ending::Done(_) | Ending::Failed(_))) => return sent,
+                Ok((_, Ending::Rejected | Ending::NotDone)) | Err(Failure::NotSent(_))
+                    if !may_have_acted =>
+                {
                     return sent;
                 }
-                Ok((_answer, Outcome::NotDone)) => {
+                Ok((_answer, Ending::Rejected | Ending::NotDone)) => {
                     "the upstream has refused its repetition".to_owned()
                 }
-                Ok((_answer, Outcome::InDoubt(cause))) => cause,
+                Ok((_answer, Ending::InDoubt(cause))) => cause,
                 Err(failure) => failure.to_string(),
             };
             may_have_acted = true;
@@ -147,7 +159,7 @@ impl Gate {
             permit = loop {
                 sleep(pause).await;
                 pause = PAUSE_MAX.min(pause * 2);
-                let permit = Permit::new(call, intent.clone());
+                let permit = first.again();
                 match self.may_resend(action, call, &permit).await {
                     Ok(true) => break permit,
                     Ok(false) => return Err(Failure::Lost(cause)),

@@ -32,7 +32,7 @@ pub(crate) fn of_write(
             .map(|(_, value)| value.clone())),
     };
     let mut operation = format!("{} {}", head.method, head.uri);
-    // These say what a request does. Other headers may differ between its retries.
+    // These say what a request does. Under a named intent, others may differ between its retries.
     for name in ["content-range", "destination", "soapaction", "x-amz-target"] {
         operation.extend(header(&head.headers, name)?.map(|value| format!("\n{name}: {value}")));
     }
@@ -42,6 +42,7 @@ pub(crate) fn of_write(
         intent: header(&head.headers, "idempotency-key")?.map(|key| key.trim_matches('"')),
         operation: &operation,
         content: content.digest,
+        headers: &head.headers,
         summary: request::summary(head),
         values: &values,
     })

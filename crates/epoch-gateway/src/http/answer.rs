@@ -9,7 +9,7 @@ use hyper::{HeaderMap, Response, StatusCode};
 use serde_json::json;
 
 use super::body::Body;
-use crate::gate::Passed;
+use crate::gate::{FAILED_BEFORE, Passed, Replay};
 use crate::refusal::Refusal;
 
 /// A response with all of its body.
@@ -65,15 +65,34 @@ pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
         Passed::Answered {
             answer, revision, ..
         } => (answer, revision),
-        Passed::Replay { outcome, revision } => {
-            let mut answer = decode(&outcome).unwrap_or_else(|| omitted(StatusCode::OK));
-            set(answer.headers_mut(), "idempotent-replayed", true);
-            (answer, Some(revision))
-        }
+        Passed::Replay {
+            outcome,
+            revision,
+            kind,
+        } => (replayed(&outcome, kind), Some(revision)),
         Passed::Barrier(receipt) => (typed("application/json", format!("{receipt}\n")), None),
     };
     if let Some(revision) = revision {
         set(answer.headers_mut(), "epoch-revision", revision);
+    }
+    answer
+}
+
+fn replayed(outcome: &[u8], kind: Replay) -> Answer {
+    let mut answer = decode(outcome).unwrap_or_else(|| match kind {
+        // No client repeats a request by itself after this status.
+        Replay::Failure => omitted(StatusCode::UNPROCESSABLE_ENTITY),
+        Replay::Named | Replay::Guessed => omitted(StatusCode::OK),
+    });
+    let headers = answer.headers_mut();
+    set(headers, "idempotent-replayed", true);
+    match kind {
+        Replay::Named => {}
+        Replay::Guessed => set(headers, "epoch-guessed", true),
+        Replay::Failure => {
+            set(headers, "epoch-outcome", "failed");
+            set(headers, "epoch-detail", FAILED_BEFORE);
+        }
     }
     answer
 }

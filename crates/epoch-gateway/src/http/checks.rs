@@ -17,10 +17,11 @@ use hyper::{HeaderMap, Request};
 use tokio::time::{sleep, timeout};
 
 use super::answer::{self, Answer};
+use super::keying::key_of;
 use super::site::Site;
 use crate::check::{Check, Evidence};
 use crate::clock::uptime;
-use crate::gate::{Failure, SETTLED_BY_RESENDING};
+use crate::gate::{Failure, SETTLED_BY_RESENDING, SETTLED_BY_RESENDING_4};
 use crate::ledger::Ledger;
 use crate::ledger::error::LedgerError;
 
@@ -80,8 +81,8 @@ pub(super) async fn run(ledger: &Ledger, site: &ArcSwap<Site>) {
 
 async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Result<(), CheckError> {
     let site = site.load_full();
-    let check: Check = match call.check_request.as_deref() {
-        None | Some(SETTLED_BY_RESENDING) => return Ok(()),
+    let mut check: Check = match call.check_request.as_deref() {
+        None | Some(SETTLED_BY_RESENDING | SETTLED_BY_RESENDING_4) => return Ok(()),
         Some(json) => serde_json::from_str(json)?,
     };
     if check.upstream != site.upstream.url {
@@ -90,7 +91,18 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
     if check.intent.is_some() && check.intent != call.intent {
         return Err(CheckError::LaterOccurrence);
     }
-    let answer = ask(&site, &check).await?;
+    let mut answer = ask(&site, &check).await?;
+    // A task's intent may be in the request's body, or the upstream may know only the key that it got.
+    let sent_key = key_of(&call.scope, call.intent.as_deref().unwrap_or_default(), 0);
+    if let Some(by_key) = check.for_key(&sent_key) {
+        let first = check.evidence(&answer);
+        if first != Evidence::Present {
+            let second = ask(&site, &by_key).await?;
+            if first == Evidence::Absent || by_key.evidence(&second) == Evidence::Present {
+                (check, answer) = (by_key, second);
+            }
+        }
+    }
     let finding = format!("GET {} answered {}", check.path, answer.status());
     // Without a cause, the call's gateway has not reported, and may still send it.
     let is_miss_final = call.cause.is_some()

@@ -75,7 +75,7 @@ pub(crate) async fn serve(flags: Settings, settings: Settings, stop: impl Future
         site: ArcSwap::from_pointee(site),
         draining: CancellationToken::new(),
     });
-    for result in ["done", "not_done", "in_doubt", "replayed"] {
+    for result in ["done", "failed", "not_done", "in_doubt", "replayed"] {
         metrics::counter!("epoch_gateway_writes_total", "result" => result).increment(0);
     }
     server.site.load_full().upstream.look_up().await;

@@ -15,6 +15,7 @@ use super::tls::acceptor;
 use super::upstream::Upstream;
 use crate::addressee::Parties;
 use crate::gate::{Credentials, Proof};
+use crate::mcp::cancellation::Tasks;
 use crate::mcp::sessions::Sessions;
 use crate::mcp::tools::Tools;
 use crate::refusal::{self, Refusal};
@@ -27,6 +28,7 @@ pub(crate) struct Site {
     /// If the upstream is an MCP server.
     pub(super) tools: Option<Tools>,
     pub(crate) sessions: Arc<Sessions>,
+    pub(crate) tasks: Arc<Tasks>,
     pub(super) tls: Option<TlsAcceptor>,
     /// [`Site::files`], before they were read.
     pub(super) files: Vec<Option<(i64, i64)>>,
@@ -79,6 +81,7 @@ impl Site {
             routes,
             tools,
             sessions: Arc::default(),
+            tasks: Arc::default(),
             logins: Arc::default(),
             tls,
             files,
@@ -96,6 +99,7 @@ impl Site {
         fixed!(listen pin ledger schema endpoints ca cert key token_file audience signatures trust_file body_max log);
         Ok(Self {
             sessions: Arc::clone(&self.sessions),
+            tasks: Arc::clone(&self.tasks),
             logins: Arc::clone(&self.logins),
             ..Self::new(new, self.is_loopback)?
         })

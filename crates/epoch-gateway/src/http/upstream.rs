@@ -9,6 +9,7 @@
 //!   only its own `Epoch-Call`.
 
 mod addresses;
+mod early_answer;
 mod pool;
 mod setup;
 
@@ -30,7 +31,7 @@ use crate::gate::{Failure, Permit};
 use crate::refusal::Refusal;
 
 /// They concern one connection (RFC 9110, section 7.6.1).
-const HOP_BY_HOP: &[&str] = &[
+pub(crate) const HOP_BY_HOP: &[&str] = &[
     "connection",
     "expect",
     "http2-settings",

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use epoch_guard::ledger::{OUTCOME_BYTES_MAX, Outcome};
+use epoch_guard::ledger::OUTCOME_BYTES_MAX;
 use futures::TryFutureExt as _;
 use hyper::Response;
 use hyper::body::Body as _;
@@ -25,8 +25,8 @@ use super::relay::{self, Relay};
 use super::request;
 use super::site::Site;
 use super::upstream::Reply;
-use crate::effect::{Effect, EffectTable};
-use crate::gate::{Action, Gate, Permit, Sent};
+use crate::effect::{Effect, EffectTable, may_be_kept};
+use crate::gate::{Action, Ending, Gate, Permit, Sent};
 use crate::rule::Rule;
 
 /// An idempotent upstream's answer may have this size, however small `body_max` is.
@@ -44,7 +44,7 @@ pub(super) async fn pass(
     let mut request = site.upstream.request(head, body);
     let gate = Arc::clone(gate);
     let upstream = Arc::clone(&site.upstream);
-    let effects = rule.effects.clone();
+    let effects = action.effects.clone();
     let keying = Keying::of(rule, &action);
     if action.idempotent_for.is_some() {
         let bytes_max = site.settings.body_bytes_max().max(ANSWER_BYTES_MIN);
@@ -53,7 +53,7 @@ pub(super) async fn pass(
             keying.apply(request.headers_mut(), &permit);
             let is_repetition = permit.is_repetition;
             let answer = upstream.fetch(request, Some(permit), bytes_max).await?;
-            Ok(with_outcome(answer, &effects, is_repetition))
+            Ok(with_ending(answer, &effects, is_repetition))
         };
         let passed = gate
             .pass_idempotent(action, move |permit| attempt.clone()(permit))
@@ -74,26 +74,36 @@ pub(super) async fn pass(
     relay::respond(call, |unsent| unsent).await
 }
 
-/// Pairs a complete answer with the outcome that the ledger stores for it.
-pub(crate) fn with_outcome(
+/// Pairs a complete answer with the ending that the ledger stores for it.
+pub(crate) fn with_ending(
     answer: Answer,
     effects: &EffectTable,
     is_repetition: bool,
-) -> (Answer, Outcome) {
-    let (head, body) = answer.into_parts();
+) -> (Answer, Ending) {
+    let (mut head, body) = answer.into_parts();
     let effect = match is_repetition {
         true => effects.of_repetition(&head),
         false => effects.of_answer(&head),
     };
-    let outcome = outcome(effect, &head, &body);
-    (Answer::from_parts(head, body), outcome)
+    mark_failure(&mut head, effect);
+    let ending = ending(effect, &head, &body);
+    (Answer::from_parts(head, body), ending)
 }
 
-fn outcome(effect: Effect, head: &response::Parts, body: &[u8]) -> Outcome {
+fn mark_failure(head: &mut response::Parts, effect: Effect) {
+    if effect == Effect::Failed {
+        answer::set(&mut head.headers, "epoch-outcome", "failed");
+    }
+}
+
+fn ending(effect: Effect, head: &response::Parts, body: &[u8]) -> Ending {
+    let stored = || answer::encode(head.status, &head.headers, body);
     match effect {
-        Effect::Done => Outcome::Done(answer::encode(head.status, &head.headers, body)),
-        Effect::NotDone => Outcome::NotDone,
-        Effect::InDoubt => Outcome::InDoubt(format!("the upstream answered {}", head.status)),
+        Effect::Done => Ending::Done(stored()),
+        Effect::Failed => Ending::Failed(stored()),
+        Effect::NotDone if may_be_kept(head) => Ending::Rejected,
+        Effect::NotDone => Ending::NotDone,
+        Effect::InDoubt => Ending::InDoubt(format!("the upstream answered {}", head.status)),
     }
 }
 
@@ -107,6 +117,7 @@ async fn receive(
 ) -> Sent<Answer> {
     let (mut head, mut body) = response.into_parts();
     let effect = effects.of_answer(&head);
+    mark_failure(&mut head, effect);
     if effect == Effect::InDoubt {
         answer::set(
             &mut head.headers,
@@ -133,6 +144,6 @@ async fn receive(
             relay.stream(&head, piece.into()).await;
         }
     }
-    let outcome = outcome(effect, &head, &kept);
-    Ok((Answer::from_parts(head, unsent.into()), outcome))
+    let ending = ending(effect, &head, &kept);
+    Ok((Answer::from_parts(head, unsent.into()), ending))
 }

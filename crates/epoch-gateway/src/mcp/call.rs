@@ -7,26 +7,24 @@
 
 use std::sync::Arc;
 
-use epoch_guard::ledger::Outcome;
-
 use super::message::{Message, TOOLS_CALL, text_at, with_id};
 use super::transport::{Request, Response, Transport};
 use super::{result, task};
 use crate::effect::{Effect, EffectTable, IS_ERROR};
-use crate::gate::{Action, Failure, Gate, Passed, Permit, Sent};
+use crate::gate::{Action, Ending, Failure, Gate, Passed, Permit, Sent};
 use crate::refusal::{Result, excerpt};
 
 /// Returns the caller's response.
-pub(super) async fn pass<T: Transport>(
+pub(crate) async fn pass<T: Transport>(
     gate: Arc<Gate>,
     action: Result<Action>,
     message: Message,
-    effects: EffectTable,
     transport: T,
 ) -> Response<T::Rejection> {
     let id = message.id.clone();
     let passed = match action {
         Ok(action) => {
+            let effects = action.effects.clone();
             gate.pass(action, |permit| send(transport, message, effects, permit))
                 .await
         }
@@ -41,10 +39,14 @@ pub(super) async fn pass<T: Transport>(
         Ok(Passed::Answered {
             answer: Response::Message(response),
             revision,
-            is_not_done,
-        }) => result::answered(&response, revision, is_not_done),
+            effect,
+        }) => result::answered(&response, revision, effect),
         Ok(Passed::Answered { answer, .. }) => return answer,
-        Ok(Passed::Replay { outcome, revision }) => result::replayed(&outcome, revision),
+        Ok(Passed::Replay {
+            outcome,
+            revision,
+            kind,
+        }) => result::replayed(&outcome, revision, kind),
         Ok(Passed::Barrier(receipt)) => result::receipt(&receipt),
         Err(refusal) => result::refused(&refusal),
     };
@@ -61,44 +63,36 @@ async fn send<T: Transport>(
     let sent = transport.exchange(Request::Call(permit), &call.id, call.bytes.clone());
     let mut response = match sent.await? {
         Response::Message(response) => response,
-        rejected => return Ok((rejected, Outcome::NotDone)),
+        rejected => return Ok((rejected, Ending::NotDone)),
     };
     let kind = text_at(&response, "result.resultType").unwrap_or_default();
     // The client will repeat the call with the input, and must not get this as a replay.
     if kind == "input_required" {
-        return Ok((Response::Message(response), Outcome::NotDone));
+        return Ok((Response::Message(response), Ending::NotDone));
     }
     // The two revisions of the protocol have a task's id in different places.
     let flat = text_at(&response, "result.taskId").filter(|_| kind == "task");
     let task = flat.or_else(|| text_at(&response, "result.task.taskId"));
     if let Some(task) = &task {
+        // Before the client has the task's id, and so can cancel it.
+        let is_cancelled = transport.tasks().follow(task);
         transport.answer_early(with_id(&response, &call.id)).await;
-        let ended = task::follow(&mut transport, &call, task).await;
+        let ended = task::follow(&mut transport, &call, task, &is_cancelled).await;
         let lost = || Failure::Lost(format!("its task {} was cancelled or lost", excerpt(task)));
         response = ended.ok_or_else(lost)?;
     }
-    let code = failure_code(&response);
-    let outcome = match effects.of(&code) {
+    let code = result::failure_code(&response);
+    let ending = match effects.of(&code) {
         // A task has run, whatever the server says of the request for its result.
-        Effect::NotDone if task.is_none() || code == IS_ERROR => Outcome::NotDone,
-        Effect::Done => Outcome::Done(result::encode(&response)),
+        Effect::NotDone if task.is_none() || code == IS_ERROR => Ending::NotDone,
+        Effect::Done => Ending::Done(result::encode(&response)),
+        Effect::Failed => Ending::Failed(result::encode(&response)),
         Effect::InDoubt | Effect::NotDone => {
             let text = excerpt(&text_at(&response, "error.message").unwrap_or_default());
             return Err(Failure::Lost(format!("the server answered {code} {text}")));
         }
     };
-    Ok((Response::Message(response), outcome))
-}
-
-/// The response's code for the [`EffectTable`]. It is empty for a success. A server's own positive
-/// error code is left out too, because it could pass for an HTTP status.
-fn failure_code(response: &[u8]) -> String {
-    if text_at(response, "result.isError").as_deref() == Some("true") {
-        return IS_ERROR.to_owned();
-    }
-    let code = text_at(response, "error.code");
-    code.filter(|code| code.starts_with('-'))
-        .unwrap_or_default()
+    Ok((Response::Message(response), ending))
 }
 
 #[cfg(test)]
@@ -108,6 +102,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::gate::Replay;
+    use crate::mcp::cancellation::Tasks;
 
     /// A server that always gives this response.
     struct Canned(Bytes);
@@ -124,51 +120,57 @@ mod tests {
             Ok(Response::Message(self.0.clone()))
         }
 
+        fn tasks(&self) -> &Tasks {
+            panic!("the response is not a task");
+        }
+
         async fn answer_early(&mut self, _response: Bytes) {
             panic!("the response is not a task");
         }
     }
 
     #[tokio::test]
-    async fn each_response_reaches_the_caller_and_only_an_outcome_is_stored() {
+    async fn each_response_reaches_the_caller_and_only_a_success_is_done() {
         let call = Bytes::from(r#"{"id":1,"method":"tools/call","params":{"name":"send"}}"#);
         #[rustfmt::skip]
         let cases = [
-            (r#"{"result":{"content":[],"isError":true}}"#, "result.isError", true),
-            (r#"{"error":{"code":-32603,"message":"internal"}}"#, "error.code", true),
-            (r#"{"error":{"code":-32601,"message":"no such method"}}"#, "error.message", false),
+            (r#"{"result":{"content":[],"isError":false}}"#, "result.isError", Effect::Done),
+            (r#"{"result":{"content":[],"isError":true}}"#, "result.isError", Effect::Failed),
+            (r#"{"error":{"code":-32603,"message":"internal"}}"#, "error.code", Effect::Failed),
+            (r#"{"error":{"code":-32600,"message":"from within"}}"#, "error.code", Effect::Failed),
+            (r#"{"error":{"code":200,"message":"its own code"}}"#, "error.code", Effect::Failed),
+            (r#"{"error":{"message":"no code","data":1}}"#, "error.data", Effect::Failed),
+            (r#"{"error":{"code":-32042,"message":"log in"}}"#, "error.message", Effect::NotDone),
             (
                 r#"{"result":{"resultType":"input_required","requestState":"s"}}"#,
                 "result.requestState",
-                false,
+                Effect::NotDone,
             ),
         ];
-        for (response, part, is_done) in cases {
+        for (response, part, effect) in cases {
             let message = Message::parse(&call).unwrap();
-            let permit = Permit::new(Uuid::nil(), None);
+            let permit = Permit::new(Uuid::nil());
             let sending = send(
                 Canned(response.into()),
                 message,
                 EffectTable::default(),
                 permit,
             );
-            let (Response::Message(answer), outcome) = sending.await.unwrap() else {
+            let (Response::Message(answer), ending) = sending.await.unwrap() else {
                 panic!("{response} is rejected");
             };
+            assert_eq!(ending.effect(), effect, "{response}");
             let expected = Some(text_at(response.as_bytes(), part).unwrap());
             assert_eq!(
-                text_at(&result::answered(&answer, None, !is_done), part),
+                text_at(&result::answered(&answer, None, effect), part),
                 expected
             );
-            match (outcome, is_done) {
-                (Outcome::Done(stored), true) => {
-                    let replay = result::replayed(&stored, 1);
-                    assert_eq!(text_at(&replay, part), expected);
-                    assert_eq!(text_at(&replay, "result._meta.epochd/outcome"), None);
-                }
-                (Outcome::NotDone, false) => {}
-                (outcome, _) => panic!("{response} is {outcome:?}"),
-            }
+            let replay = match ending {
+                Ending::Done(stored) => result::replayed(&stored, 1, Replay::Named),
+                Ending::Failed(stored) => result::replayed(&stored, 1, Replay::Failure),
+                _ => continue,
+            };
+            assert_eq!(text_at(&replay, part), expected);
         }
     }
 }

@@ -6,12 +6,16 @@ use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::PREFIX;
+use super::message::text_at;
+use crate::effect::{Effect, IS_ERROR};
+use crate::gate::{FAILED_BEFORE, Replay};
 use crate::json::Object;
 use crate::refusal::Refusal;
 
 /// Begins a stored response, whose JSON follows.
 const MAGIC: &[u8] = b"mcp1 ";
-/// A model sees no `_meta`, and would take a replay for the present state.
+/// A model sees no `_meta`, and would take a replay for the present state. The libraries know a
+/// replayed JSON-RPC error by this text at its end.
 const REPLAY_NOTICE: &str =
     "REPLAYED: this is the stored result of an earlier call. The tool was not run again.";
 
@@ -46,10 +50,31 @@ fn annotated(response: &[u8], keys: &[(&str, Value)]) -> Vec<u8> {
     annotate().unwrap_or_else(|| response.to_vec())
 }
 
-pub(super) fn answered(response: &[u8], revision: Option<u64>, is_not_done: bool) -> Vec<u8> {
+/// The response's code for the [`EffectTable`](crate::effect::EffectTable). It is empty for a
+/// success. A server's own positive code becomes `error`, because it could pass for an HTTP status.
+pub(crate) fn failure_code(response: &[u8]) -> String {
+    if text_at(response, "result.isError").as_deref() == Some("true") {
+        return IS_ERROR.to_owned();
+    }
+    let envelope = Object::parse(response).unwrap_or_default();
+    if matches!(envelope.member("error"), Ok(None)) {
+        return String::new();
+    }
+    let code =
+        text_at(response, "error.code").filter(|code| code.parse().is_ok_and(i32::is_negative));
+    code.unwrap_or_else(|| "error".to_owned())
+}
+
+pub(super) fn answered(response: &[u8], revision: Option<u64>, effect: Effect) -> Vec<u8> {
+    let has_failed = effect == Effect::Failed;
     let keys = [
-        ("revision", revision.into()),
-        ("not-done", is_not_done.then_some(true).into()),
+        // The libraries take a result with a revision, and without `not-done`, for a used intent.
+        ("revision", revision.filter(|_| !has_failed).into()),
+        (
+            "not-done",
+            (effect == Effect::NotDone).then_some(true).into(),
+        ),
+        ("outcome", has_failed.then_some("failed").into()),
     ];
     annotated(response, &keys)
 }
@@ -63,30 +88,47 @@ pub(super) fn encode(response: &[u8]) -> Vec<u8> {
     }
 }
 
-pub(super) fn replayed(outcome: &[u8], revision: u64) -> Vec<u8> {
-    let stored = outcome.strip_prefix(MAGIC);
+pub(crate) fn decode(outcome: &[u8]) -> Option<&[u8]> {
+    outcome.strip_prefix(MAGIC)
+}
+
+pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay) -> Vec<u8> {
+    let stored = decode(outcome);
+    let mut keys = vec![("replayed", true.into()), ("revision", revision.into())];
+    let mut notice = REPLAY_NOTICE.to_owned();
+    let mut without_result =
+        "This call was made before, but its result is not stored. Do not repeat it.";
+    if kind == Replay::Failure {
+        keys.push(("outcome", "failed".into()));
+        keys.push(("detail", FAILED_BEFORE.into()));
+        notice = format!("FAILED BEFORE: {FAILED_BEFORE}.\n{notice}");
+        without_result = "This call has failed before, but its error is not stored.";
+    } else {
+        keys.push(("outcome", stored.is_none().then_some("omitted").into()));
+        keys.push(("guessed", (kind == Replay::Guessed).then_some(true).into()));
+    }
     // As an error, because clients check any other result against the tool's output schema.
-    let text = "This call was made before, but its result is not stored. Do not repeat it.";
-    let keys = [
-        ("replayed", true.into()),
-        ("revision", revision.into()),
-        ("outcome", stored.is_none().then_some("omitted").into()),
-    ];
-    let stand_in = text_result(text, true).to_string();
+    let stand_in = text_result(without_result, true).to_string();
     let response = stored.unwrap_or(stand_in.as_bytes());
-    annotated(with_notice(response).as_deref().unwrap_or(response), &keys)
+    annotated(
+        with_notice(response, &notice)
+            .as_deref()
+            .unwrap_or(response),
+        &keys,
+    )
 }
 
 /// The notice comes last, because programs read the first block.
-fn with_notice(response: &[u8]) -> Option<Vec<u8>> {
+fn with_notice(response: &[u8], notice: &str) -> Option<Vec<u8>> {
     let envelope = Object::parse(response)?;
-    let error = envelope.object("error").ok()?;
-    if let Some(message) = error.text("message").ok()? {
-        let error = error.with("message", format!("{message}\n{REPLAY_NOTICE}"));
+    if envelope.member("error").ok()?.is_some() {
+        let error = envelope.object("error").ok()?;
+        let message = error.text("message").ok()?.unwrap_or_default();
+        let error = error.with("message", format!("{message}\n{notice}"));
         return Some(envelope.with("error", error).to_vec());
     }
     let result = Object::parse(envelope.member("result").ok()??.as_bytes())?;
-    let notice = to_raw_value(&json!({"type": "text", "text": REPLAY_NOTICE})).ok()?;
+    let notice = to_raw_value(&json!({"type": "text", "text": notice})).ok()?;
     let content = result.member("content").ok()?.unwrap_or("[]");
     let mut blocks: Vec<&RawValue> = serde_json::from_str(content).ok()?;
     blocks.push(&notice);
@@ -118,9 +160,10 @@ pub(super) fn refused(refusal: &Refusal) -> Vec<u8> {
             "an earlier call is still running. Not run. Try the same call again later."
         }
         Reason::NotForwarded => "the tool is unavailable. Not run. Try the same call again later.",
-        Reason::IntentReused => {
-            "this action was tried before, with other arguments, on another server or for another account. Not run. Do not retry."
-        }
+        Reason::IntentReused => &format!(
+            "this action was called before, with other arguments, on another server or for another account. That call {}. Not run. Do not retry.",
+            refusal.first_call.as_deref().unwrap_or("is done")
+        ),
         Reason::RevisionMismatch => "the data has changed since it was read. Not run.",
         Reason::InvalidArgument | Reason::TooLarge => &format!("{}. Not run.", refusal.detail),
         _ => "this worker may not make this call. Not run. Do not retry; stop.",

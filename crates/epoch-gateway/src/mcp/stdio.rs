@@ -72,6 +72,7 @@ pub(crate) async fn wrap(
         addressee: Addressee::of_server(settings, program, arguments, std::env::vars_os()),
         pipes,
         calls: TaskTracker::new(),
+        tasks: Arc::default(),
         front,
         run: RunFolder::find(settings.certificate_file.as_deref()),
     };

@@ -14,8 +14,9 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
+use super::cancellation::{Instead, TASKS_GET, Tasks};
 use super::events::EventReader;
-use super::message::{Message, as_utf8, one_line, response_id, text_at};
+use super::message::{Message, as_utf8, one_line, response_id};
 use super::tools::Tools;
 use super::transport::{Request, Response, Transport};
 use super::{call, read_barrier, result};
@@ -30,6 +31,7 @@ use crate::http::upstream::{Reply, is_event_stream};
 use crate::refusal::{self, Refusal};
 
 const JSON: &str = "application/json";
+const METHOD_NOT_FOUND: &str = "-32601";
 const RESUME_AFTER: Duration = Duration::from_millis(250);
 const RESUME_PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -58,38 +60,59 @@ pub(crate) async fn post(
         return whole(answer);
     }
     if !tools.fences(&message) {
-        let wait = site.settings.rule.wait();
-        if let Some(file) = site.certificate_file(head)
-            && let Err(refusal) = read_barrier::admit(gate, &message, file, wait).await
-        {
-            return whole(typed(JSON, read_barrier::refused(&message, &refusal)));
-        }
-        metrics::counter!("epoch_gateway_reads_total").increment(1);
-        return site
-            .upstream
-            .pass(head, message.bytes, site.settings.rule.timeout())
-            .await;
+        return pass_unfenced(gate, site, tools, head, message).await;
     }
+    // These two are the protocol's, and a call over stdio lacks them.
+    let mut headers = head.headers.clone();
+    headers.remove("accept");
+    headers.remove("content-type");
     let action = site
         .credentials(head)
-        .and_then(|credentials| tools.action(&message, credentials));
+        .and_then(|credentials| tools.action(&message, credentials, &headers));
     let effects = tools.effects(&message);
     let call = |relay| {
         let transport = Streamable {
             site: Arc::clone(site),
             head: head.clone(),
             relay,
-            effects: effects.clone(),
+            effects,
             _session: site.sessions.enter(&head.headers),
         };
-        call::pass(Arc::clone(gate), action, message, effects, transport).map(|response| {
-            match response {
-                Response::Message(message) => Ok(typed(JSON, message)),
-                Response::Rejected(answer) => Ok(answer),
-            }
+        call::pass(Arc::clone(gate), action, message, transport).map(|response| match response {
+            Response::Message(message) => Ok(typed(JSON, message)),
+            Response::Rejected(answer) => Ok(answer),
         })
     };
     relay::respond(call, |message| event(&message)).await
+}
+
+async fn pass_unfenced(
+    gate: &Arc<Gate>,
+    site: &Site,
+    tools: &Tools,
+    head: &Parts,
+    message: Message,
+) -> hyper::Response<Body> {
+    let rule = &site.settings.rule;
+    if let Some(file) = site.certificate_file(head)
+        && let Err(refusal) = read_barrier::admit(gate, &message, file, rule.wait()).await
+    {
+        return whole(typed(JSON, read_barrier::refused(&message, &refusal)));
+    }
+    metrics::counter!("epoch_gateway_reads_total").increment(1);
+    match site.tasks.intercept(&message, tools) {
+        None => {
+            site.upstream
+                .pass(head, message.bytes, rule.timeout())
+                .await
+        }
+        Some(Instead::Respond(response)) => whole(typed(JSON, response)),
+        Some(Instead::Ask(question)) => {
+            let mut head = head.clone();
+            set(&mut head.headers, "mcp-method", TASKS_GET);
+            site.upstream.pass(&head, question, rule.timeout()).await
+        }
+    }
 }
 
 /// Ends a session, but only after its calls. The caller need not wait for those.
@@ -183,17 +206,20 @@ impl Transport for Streamable {
         }
         let (head, body) = response.into_parts();
         let body = body.whole(self.site.settings.body_bytes_max()).await?;
-        let code = text_at(&body, "error.code").unwrap_or_default();
+        let code = result::failure_code(&body);
         let is_response = response_id(&body).as_ref() == Some(id);
+        let may_be_tools =
+            is_response && matches!(self.effects.of(&code), Effect::Done | Effect::Failed);
         match (
             head.status.as_u16(),
             self.effects.listed(head.status.as_str()),
         ) {
-            (200..300, _) | (_, Some(Effect::Done)) if is_response => {
+            (200..300, _) | (_, Some(Effect::Done | Effect::Failed)) if is_response => {
                 Ok(Response::Message(as_utf8(&body)))
             }
-            // Some servers send a tool's own error with this status.
-            (400, None) if is_response && self.effects.of(&code) == Effect::Done => {
+            // Servers send a tool's own errors with these statuses too.
+            (400, None) if may_be_tools => Ok(Response::Message(as_utf8(&body))),
+            (404, None) if may_be_tools && code == METHOD_NOT_FOUND => {
                 Ok(Response::Message(as_utf8(&body)))
             }
             (300..500, None) | (_, Some(Effect::NotDone)) => {
@@ -204,6 +230,10 @@ impl Transport for Streamable {
                 head.status
             ))),
         }
+    }
+
+    fn tasks(&self) -> &Tasks {
+        &self.site.tasks
     }
 
     async fn answer_early(&mut self, response: Bytes) {

@@ -1,15 +1,17 @@
 //! Follows a task: a tool call that goes on after the server has responded.
 //!
 //! The gateway polls by itself, because the client may die or never ask. Only a completed or failed
-//! task has an outcome. A cancelled or forgotten one may have acted in part, so its call is in
-//! doubt.
+//! task has an outcome. A cancelled or forgotten one may still be acting, so its call is in doubt.
+//! The exception is one that the gateway has cancelled while it waited for input (`cancellation.rs`).
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
 use uuid::Uuid;
 
+use super::cancellation::{TASKS_CANCEL, TASKS_GET};
 use super::message::{Message, text_at};
 use super::transport::{Request, Response, Transport};
 use crate::json::Object;
@@ -26,12 +28,15 @@ pub(super) async fn follow<T: Transport>(
     transport: &mut T,
     call: &Message,
     task: &str,
+    is_cancelled: &AtomicBool,
 ) -> Option<Bytes> {
     let envelope = Object::parse(&call.bytes)?;
     let params = envelope.object("params").ok()?;
     let mut meta = params.object("_meta").ok()?;
     meta.retain(|name| name.starts_with("io.modelcontextprotocol/"));
-    let mut method = "tasks/get";
+    let mut method = TASKS_GET;
+    let mut is_completed = false;
+    let mut has_cancelled = false;
     let mut pause = Duration::from_millis(25);
     loop {
         pause = POLL_PAUSE_MAX.min(pause * 2);
@@ -47,19 +52,33 @@ pub(super) async fn follow<T: Transport>(
             Ok(Err(_)) if !T::CAN_RECOVER => return None,
             Ok(Err(_)) | Err(_) => continue,
         };
+        let code = text_at(&response, "error.code");
+        let is_unknown = code
+            .as_deref()
+            .is_some_and(|code| NO_SUCH_TASK.contains(&code));
         if method == "tasks/result" {
-            return Some(response);
+            // A completed task whose result has expired has not failed.
+            return (!(is_completed && is_unknown)).then_some(response);
         }
-        if text_at(&response, "error.code")
-            .is_some_and(|code| !NO_SUCH_TASK.contains(&code.as_str()))
-        {
+        if method == TASKS_CANCEL {
+            method = TASKS_GET;
             continue;
         }
-        match text_at(&response, "result.status")?.as_str() {
-            "cancelled" => return None,
+        if code.is_some() && !is_unknown {
+            continue;
+        }
+        let status = text_at(&response, "result.status")?;
+        match status.as_str() {
+            "cancelled" => return has_cancelled.then(cancelled),
             "completed" | "failed" => method = "tasks/result",
+            "input_required" if is_cancelled.load(Ordering::Relaxed) => {
+                method = TASKS_CANCEL;
+                has_cancelled = true;
+                continue;
+            }
             _ => continue,
         }
+        is_completed = status == "completed";
         // The newer revision has the result in the task.
         let response = Object::parse(&response)?;
         let mut ended = response.object("result").ok()?;
@@ -70,4 +89,11 @@ pub(super) async fn follow<T: Transport>(
             return Some(ended.with("jsonrpc", "2.0").to_vec().into());
         }
     }
+}
+
+/// The response of a call whose task the gateway has cancelled.
+fn cancelled() -> Bytes {
+    let error =
+        json!({"code": -32603, "message": "the task was cancelled while it waited for input"});
+    json!({"jsonrpc": "2.0", "error": error}).to_string().into()
 }

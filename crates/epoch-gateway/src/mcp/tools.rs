@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use epoch_core::Reason;
+use hyper::HeaderMap;
 
 use super::message::{Message, TOOLS_CALL};
 use crate::effect::EffectTable;
@@ -68,6 +69,11 @@ impl Tools {
         (message.tool.as_ref()).is_some_and(|tool| !matches!(self.named.get(tool), Some(None)))
     }
 
+    /// Whether any tool passes without the gate.
+    pub(super) fn has_reads(&self) -> bool {
+        self.named.values().any(Option::is_none)
+    }
+
     fn rule(&self, message: &Message) -> Option<&Rule> {
         self.named
             .get(message.tool.as_ref()?)
@@ -81,8 +87,14 @@ impl Tools {
             .unwrap_or_default()
     }
 
-    /// What the message itself presents replaces the transport's `credentials`.
-    pub(crate) fn action(&self, message: &Message, mut credentials: Credentials) -> Result<Action> {
+    /// What the message itself presents replaces the transport's `credentials`. `headers` are the
+    /// caller's own, if the transport has any.
+    pub(crate) fn action(
+        &self,
+        message: &Message,
+        mut credentials: Credentials,
+        headers: &HeaderMap,
+    ) -> Result<Action> {
         let tool = message.tool.as_deref().unwrap_or_default();
         let operation = format!("{TOOLS_CALL} {tool}");
         let own = |name| message.own.get(name).map(String::as_str);
@@ -113,6 +125,7 @@ impl Tools {
             intent: own("intent"),
             operation: &operation,
             content: json::digest(arguments)?,
+            headers,
             summary: excerpt(&operation),
             values: &|name| match name.strip_prefix("arguments.") {
                 Some(path) => json::find(arguments, path),

@@ -3,16 +3,17 @@
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::cancellation::Tasks;
 use crate::gate::{Failure, Permit};
 
-pub(super) enum Request<'a> {
+pub(crate) enum Request<'a> {
     /// The tool call itself. The transport checks the permit just before it writes.
     Call(Permit),
-    /// The gateway's own question about a task.
+    /// The gateway's own request about a task.
     Poll { method: &'a str, task: &'a str },
 }
 
-pub(super) enum Response<R> {
+pub(crate) enum Response<R> {
     /// The JSON-RPC response with the request's id.
     Message(Bytes),
     /// The transport has turned the request away.
@@ -20,7 +21,7 @@ pub(super) enum Response<R> {
 }
 
 /// One call's way to the server, and back to its caller.
-pub(super) trait Transport: Send + 'static {
+pub(crate) trait Transport: Send + 'static {
     /// What the caller gets if the request was turned away before any tool ran.
     type Rejection: Send + 'static;
 
@@ -34,6 +35,9 @@ pub(super) trait Transport: Send + 'static {
         id: &Value,
         message: Bytes,
     ) -> impl Future<Output = Result<Response<Self::Rejection>, Failure>> + Send;
+
+    /// The tasks that this process follows.
+    fn tasks(&self) -> &Tasks;
 
     /// Answers the caller while the call stays in flight. It then gets no other response.
     fn answer_early(&mut self, response: Bytes) -> impl Future<Output = ()> + Send;

@@ -13,7 +13,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    fn count(&mut self, event: &str) {
+    pub(super) fn count(&mut self, event: &str) {
         *self.events.entry(event.to_owned()).or_default() += 1;
     }
 }

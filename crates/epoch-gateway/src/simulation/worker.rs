@@ -8,13 +8,9 @@ use tokio::time::{sleep, timeout};
 
 use super::job::{Attempt, MAIL, Step, Told};
 use super::world::World;
-use super::{api, issuer};
-use crate::gate::{Gate, Permit};
-use crate::http::answer;
-use crate::http::keying::Keying;
+use super::{api, front, issuer};
+use crate::gate::Gate;
 use crate::http::request::tests::head;
-use crate::http::request::{Content, segments};
-use crate::http::{action, write};
 
 /// A worker learns of its successor only from a refusal.
 pub(super) async fn work(world: World, gates: [Arc<Gate>; 2], job: usize, worker: usize) {
@@ -54,7 +50,6 @@ pub(super) async fn work(world: World, gates: [Arc<Gate>; 2], job: usize, worker
     }
 }
 
-/// What `http/write.rs` does, without the sockets.
 async fn call(world: &World, gate: Arc<Gate>, attempt: Attempt, certificate: &str) -> Told {
     let Step {
         path,
@@ -71,37 +66,13 @@ async fn call(world: &World, gate: Arc<Gate>, attempt: Attempt, certificate: &st
     let headers = format!(
         "Epoch-Certificate: {certificate}\nIdempotency-Key: {key}\nStripe-Account: {party}"
     );
-    let mut head = head(&format!("POST {path}?value={value}"), &headers);
-    let site = &world.sites[api];
-    let path = segments(path, false).unwrap();
-    let route = site
-        .routes
-        .iter()
-        .find(|route| route.matches(&head.method, &path).is_some());
-    let rule = route.unwrap().rule.as_ref().unwrap();
-    let content = Content::of(&head, b"").unwrap();
-    let credentials = site.credentials(&head).unwrap();
-    let action = action::of_write(credentials, rule, &head, &content, &Vec::new()).unwrap();
-
-    let call = action.call.as_ref().unwrap().id;
-    let keying = Keying::of(rule, &action);
-    let effects = rule.effects.clone();
-    let world = world.clone();
-    let send = async move |permit: Permit| {
-        keying.apply(&mut head.headers, &permit);
-        let key = head.headers["idempotency-key"].as_bytes().to_vec();
-        let is_repetition = permit.is_repetition;
-        let answer = api::send(world, attempt, key, permit).await?;
-        Ok(write::with_outcome(answer, &effects, is_repetition))
+    let head = head(&format!("POST {path}?value={value}"), &headers);
+    let serving = world.clone();
+    let serve = move |headers: hyper::HeaderMap, permit| {
+        let key = headers["idempotency-key"].as_bytes().to_vec();
+        api::send(serving.clone(), attempt, key, permit)
     };
-    let passed = match action.idempotent_for {
-        Some(_) => {
-            gate.pass_idempotent(action, move |permit| send.clone()(permit))
-                .await
-        }
-        None => gate.pass(action, send).await,
-    };
-    let answer = passed.map_or_else(|refusal| answer::refused(&refusal), answer::passed);
+    let (call, answer) = front::post(&world.sites[api], gate, head, serve).await;
     Told {
         attempt,
         call,

@@ -56,8 +56,10 @@ BEGIN
     ELSIF known.epoch = fence.epoch AND fence.revision <= known.revision + 1
         AND (epoch_guard.live_intent(fence.scope, epoch_guard.occurrence_id(call, number))).revision
             = fence.revision
-        AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL) THEN
-        -- None of the calls that came between is done or open.
+        AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL)
+        AND NOT EXISTS (SELECT FROM epoch_guard.failure f
+            WHERE f.scope = fence.scope AND f.acted_revision = fence.revision) THEN
+        -- None of the calls that came between is done, failed or open.
         skips := 0;
     ELSIF writer = fence.epoch OR coalesce(known.epoch, 0) < writer THEN
         skips := NULL;

@@ -10,7 +10,7 @@
 --
 -- Only roles given to allow_gateway() may use the ledger: they can vouch for a grant and resolve a
 -- doubt. The argument `call` is the JSON object that src/postgres/ledger.rs builds. Older gateways
--- leave out its `addressed`, `stem` and `caller_key`.
+-- leave out its `addressed`, `stem`, `caller_key`, `headers`, `variant` and `replays_failures`.
 
 -- Open calls, and resolved doubts. A call that its owner finishes is deleted.
 CREATE TABLE epoch_guard.call (
@@ -109,15 +109,17 @@ BEGIN
         'is_recent', issued > greatest(cutoff, epoch_guard.to_ms(opened))));
 END $$;
 
--- begin_call() with the owner's rights. NULL if the wait for the lock ran out. For a guessed intent,
--- the decision comes under `begun`, beside the `intent` of its occurrence.
+-- begin_call() with the owner's rights. NULL if the wait for the lock ran out. The decision comes
+-- under `begun`, beside the final `intent` and its `round`. An older gateway gets the decision alone,
+-- unless its intent is guessed.
 CREATE FUNCTION epoch_guard.try_begin_call(certificate text, scope text, call jsonb)
 RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
-    intent text := call ->> 'intent';
+    asked CONSTANT text := call ->> 'intent';
+    intent text := epoch_guard.by_headers(scope, call) ->> 'intent';
     -- Only for telling a superseded caller that its intent took effect. No guess can tell that.
     recorded bytea := CASE WHEN NOT is_guessed THEN (epoch_guard.live_intent(scope, intent)).payload_sha256 END;
     locked record;
@@ -132,17 +134,24 @@ BEGIN
     IF locked.raised IS NULL THEN
         RETURN NULL;
     END IF;
+    -- Again, because only the lock keeps another call from taking the id.
+    call := epoch_guard.by_headers(scope, call);
+    intent := call ->> 'intent';
     IF is_guessed THEN
         SELECT o.number, o.intent INTO number, intent FROM epoch_guard.occurrence(locked.fence, call) o;
     END IF;
     begun := epoch_guard.decide_call(locked.fence, locked.raised, call, intent);
     IF begun = '"in_flight"' OR begun ? 'replay' THEN
         PERFORM epoch_guard.record_order(locked.fence, call, number, begun = '"in_flight"');
+        PERFORM epoch_guard.record_headers(scope, asked, intent, call);
     END IF;
     IF epoch_guard.is_sweep_due() THEN
         PERFORM epoch_guard.request_sweep();
     END IF;
-    RETURN CASE WHEN is_guessed THEN jsonb_build_object('begun', begun, 'intent', intent) ELSE begun END;
+    IF is_guessed OR call ? 'replays_failures' THEN
+        RETURN jsonb_build_object('begun', begun, 'intent', intent, 'round', epoch_guard.use_round(scope, intent));
+    END IF;
+    RETURN begun;
 END $$;
 
 -- The decision on a call or a barrier that has passed the fence, which is locked.
@@ -155,9 +164,8 @@ DECLARE
     request CONSTANT bytea := decode(call ->> 'payload_sha256', 'hex');
     payload CONSTANT bytea := coalesce(decode(call ->> 'addressed', 'hex'), request);
     expected CONSTANT numeric := call ->> 'expected_revision';
-    reused CONSTANT text :=
-        'the intent id was used before with another payload; use a new intent id for a new action';
     recorded CONSTANT epoch_guard.intent := epoch_guard.live_intent(fence.scope, intent);
+    failure bytea;
     blocker record;
 BEGIN
     IF epoch_guard.is_proof_used(call) THEN
@@ -169,19 +177,23 @@ BEGIN
     ELSIF recorded.payload_sha256 IN (payload, request) THEN
         RETURN jsonb_build_object('replay', jsonb_build_object(
             'revision', recorded.revision, 'outcome_hex', encode(recorded.outcome, 'hex')));
-    ELSIF epoch_guard.is_same_request(recorded.payload_sha256, request) THEN
-        RETURN epoch_guard.call_refused('INTENT_REUSED',
-            'this request was made before under this intent id, but to another upstream or with other '
-            || 'credentials; if it is another action, give it another intent id; if it is the same one, '
-            || 'do not repeat it, and have the gateway''s operator set `party` or `upstream_name`');
     ELSIF recorded.intent IS NOT NULL THEN
-        RETURN epoch_guard.call_refused('INTENT_REUSED', reused);
+        RETURN epoch_guard.intent_reused(recorded, request);
     ELSIF expected <> fence.revision THEN
         RETURN epoch_guard.call_refused('REVISION_MISMATCH', format('the content is at revision %s, '
             || 'not %s; read again and redo the change on what is there', fence.revision, expected));
     END IF;
 
-    -- The open call that this one must not overtake or repeat.
+    IF (call ->> 'replays_failures')::boolean THEN
+        failure := epoch_guard.failed_outcome(fence.scope, intent, request, payload);
+    END IF;
+    IF failure IS NOT NULL THEN
+        RETURN jsonb_build_object('replay', jsonb_build_object(
+            'revision', fence.revision, 'outcome_hex', encode(failure, 'hex'), 'is_failure', true));
+    END IF;
+
+    -- The open call that this one must not overtake or repeat. Another request under the id of a call
+    -- in flight is no repeat, so it waits: if that call fails, the id is free again.
     SELECT * INTO blocker FROM (
         SELECT c.id, c.state = 'in_doubt' AS in_doubt, is_same_request,
             (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_older,
@@ -190,12 +202,10 @@ BEGIN
         FROM epoch_guard.calls c, epoch_guard.is_same_request(c.payload_sha256, request)
         WHERE c.scope = fence.scope AND c.resolved IS NULL
     ) o WHERE is_older OR is_same OR expected IS NOT NULL ORDER BY is_same DESC, in_doubt DESC LIMIT 1;
-    IF blocker.is_same AND NOT (blocker.is_same_request OR blocker.in_doubt OR blocker.is_older) THEN
-        RETURN epoch_guard.call_refused('INTENT_REUSED', reused);
-    ELSIF blocker.id IS NOT NULL THEN
+    IF blocker.id IS NOT NULL THEN
         RETURN jsonb_build_object('blocked', jsonb_build_object(
-            'call', blocker.id, 'in_doubt', blocker.in_doubt,
-            'is_repeat', blocker.is_same AND NOT blocker.is_older, 'raised', raised));
+            'call', blocker.id, 'in_doubt', blocker.in_doubt, 'raised', raised,
+            'is_repeat', blocker.is_same AND NOT blocker.is_older AND (blocker.is_same_request OR blocker.in_doubt)));
     ELSIF id IS NULL THEN
         RETURN jsonb_build_object('barrier',
             jsonb_build_object('raised', raised, 'revision', fence.revision));
@@ -206,6 +216,18 @@ BEGIN
     PERFORM epoch_guard.record_use(fence.scope);
     RETURN '"in_flight"';
 END $$;
+
+-- The refusal of a call whose intent is done, with another request or for another addressee.
+CREATE FUNCTION epoch_guard.intent_reused(done epoch_guard.intent, request bytea) RETURNS jsonb
+LANGUAGE sql AS $$
+    SELECT jsonb_set(epoch_guard.call_refused('INTENT_REUSED',
+        CASE WHEN epoch_guard.is_same_request(done.payload_sha256, request)
+        THEN 'this request was made before under this intent id, but to another upstream or with other '
+            || 'credentials; if it is another action, give it another intent id; if it is the same one, '
+            || 'do not repeat it, and have the gateway''s operator set `party` or `upstream_name`'
+        ELSE 'the intent id was used before with another payload; use a new intent id for a new action' END),
+        '{refused,first_outcome_hex}', to_jsonb(encode(coalesce(done.outcome, ''), 'hex')))
+$$;
 
 -- Keeps the scope from being forgotten. A lock would not do: only an update of the fence stops a sweep
 -- whose snapshot is older than the call.

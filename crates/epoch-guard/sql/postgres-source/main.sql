@@ -42,7 +42,9 @@ CREATE SCHEMA epoch_guard;
 
 -- For gateways only.
 \ir ledger.sql
+\ir failures.sql
 \ir guessed_intents.sql
+\ir guessed_headers.sql
 
 -- Why the tables do not grow without end.
 \ir forgetting.sql

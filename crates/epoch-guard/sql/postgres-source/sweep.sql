@@ -90,8 +90,10 @@ CREATE VIEW epoch_guard.swept_tables AS
     FROM epoch_guard.config, (SELECT min(after) AS after FROM epoch_guard.forget_rule) shortest, LATERAL (VALUES
         (1, 'intent', 'epoch_guard.intent'::regclass, intent_age),
         (2, 'guess', 'epoch_guard.guess'::regclass, intent_age),
-        (3, 'call', 'epoch_guard.call'::regclass, after),
-        (4, 'fence', 'epoch_guard.fence'::regclass, after)
+        (3, 'guessed_headers', 'epoch_guard.guessed_headers'::regclass, intent_age),
+        (4, 'failure', 'epoch_guard.failure'::regclass, intent_age),
+        (5, 'call', 'epoch_guard.call'::regclass, after),
+        (6, 'fence', 'epoch_guard.fence'::regclass, after)
     ) t (position, target, relation, age) WHERE t.age IS NOT NULL;
 
 -- Sweeps one batch of each table that is due. Returns whether a pass may be unfinished.
@@ -106,8 +108,8 @@ BEGIN
     IF NOT pg_try_advisory_xact_lock(epoch_guard.mark('sweep')) THEN
         RETURN true;
     END IF;
-    LOCK epoch_guard.intent, epoch_guard.guess, epoch_guard.call, epoch_guard.fence,
-        epoch_guard.call_order, epoch_guard.proof IN ROW EXCLUSIVE MODE NOWAIT;
+    LOCK epoch_guard.intent, epoch_guard.guess, epoch_guard.call, epoch_guard.fence, epoch_guard.call_order,
+        epoch_guard.proof, epoch_guard.guessed_headers, epoch_guard.failure IN ROW EXCLUSIVE MODE NOWAIT;
     FOR swept IN SELECT * FROM epoch_guard.swept_tables ORDER BY position LOOP
         next_ms := least(next_ms, epoch_guard.continue_pass(swept));
     END LOOP;
@@ -134,6 +136,8 @@ BEGIN
     CASE swept.target
         WHEN 'intent' THEN PERFORM epoch_guard.sweep_intents(pass.next_page, config);
         WHEN 'guess' THEN PERFORM epoch_guard.sweep_guesses(pass.next_page, config);
+        WHEN 'guessed_headers' THEN PERFORM epoch_guard.sweep_headers(pass.next_page, config);
+        WHEN 'failure' THEN PERFORM epoch_guard.sweep_failures(pass.next_page, config);
         WHEN 'call' THEN PERFORM epoch_guard.sweep_calls(pass.next_page);
         WHEN 'fence' THEN PERFORM epoch_guard.sweep_fences(pass.next_page, config);
     END CASE;

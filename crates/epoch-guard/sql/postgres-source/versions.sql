@@ -39,6 +39,7 @@ BEGIN
     INSERT INTO epoch_guard.migration VALUES (16, false) ON CONFLICT DO NOTHING;
     INSERT INTO epoch_guard.migration VALUES (17, false) ON CONFLICT DO NOTHING;
     INSERT INTO epoch_guard.migration VALUES (18, false) ON CONFLICT DO NOTHING;
+    INSERT INTO epoch_guard.migration VALUES (19, false) ON CONFLICT DO NOTHING;
 END $$;
 
 CREATE PROCEDURE epoch_guard.refill_15() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$

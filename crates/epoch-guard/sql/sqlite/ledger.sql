@@ -21,3 +21,34 @@ CREATE TABLE IF NOT EXISTS epoch_ledger_probe (
     only INTEGER PRIMARY KEY CHECK (only = 1),
     filler BLOB NOT NULL
 ) STRICT;
+
+-- The calls that were answered with an error, and the intents that were reopened. A row stays as long
+-- as an intent would, and while a call of its intent is open.
+CREATE TABLE IF NOT EXISTS epoch_failure (
+    scope TEXT NOT NULL,
+    -- Empty for calls without one.
+    intent TEXT NOT NULL,
+    payload BLOB NOT NULL,
+    -- Counts the intent's rows and their updates.
+    round INTEGER NOT NULL,
+    -- NULL if an equal call may be sent.
+    outcome BLOB,
+    -- The scope's revision when the call last failed and may have acted.
+    acted_revision INTEGER,
+    failed_at_ms INTEGER NOT NULL,
+    PRIMARY KEY (scope, intent, payload)
+) STRICT;
+CREATE INDEX IF NOT EXISTS epoch_failure_by_revision ON epoch_failure (scope, acted_revision);
+CREATE INDEX IF NOT EXISTS epoch_failure_by_age ON epoch_failure (failed_at_ms);
+
+-- The headers that a guessed intent id stands for. A row stays while its latest call is open or recorded.
+CREATE TABLE IF NOT EXISTS epoch_guessed_headers (
+    scope TEXT NOT NULL,
+    intent TEXT NOT NULL,
+    headers BLOB NOT NULL,
+    -- The id under which the latest call with this intent id was sent or replayed, and when.
+    latest TEXT NOT NULL,
+    used_at_ms INTEGER NOT NULL,
+    PRIMARY KEY (scope, intent)
+) STRICT;
+CREATE INDEX IF NOT EXISTS epoch_guessed_headers_by_age ON epoch_guessed_headers (used_at_ms);

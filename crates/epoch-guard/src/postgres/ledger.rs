@@ -1,6 +1,6 @@
 //! The [ledger of effects](crate::ledger) in PostgreSQL. Each operation is one transaction.
 
-use epoch_core::IntentId;
+use epoch_core::{IntentId, Scope};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -11,8 +11,8 @@ use super::driver::Connection;
 use super::error::GuardError;
 use super::guard::PostgresGuard;
 use crate::ledger::{
-    Begun, CALL_LEASE_MS, CallRecord, Entry, Finish, Finished, Matched, Matching, Outcome,
-    RefusalRecord, Resend,
+    Begun, CALL_LEASE_MS, Call, CallRecord, EndedIntent, Entry, Failed, Finish, Finished, Matched,
+    Matching, Outcome, RefusalRecord, Reopen, Reopened, Resend, StoredError,
 };
 
 #[derive(Deserialize)]
@@ -21,6 +21,39 @@ struct BegunRow {
     intent: Option<IntentId>,
     #[serde(deserialize_with = "call::hex")]
     outcome: Option<Vec<u8>>,
+    round: Option<u64>,
+    is_failure: Option<bool>,
+    #[serde(deserialize_with = "call::hex")]
+    first_outcome: Option<Vec<u8>>,
+}
+
+#[derive(Deserialize)]
+struct ReopenedRow {
+    reopened: Reopened,
+}
+
+/// The argument `call` of the SQL function `begin_call`.
+fn call_json(call: &Call, matching: &Matching) -> String {
+    let mut fields = json!({
+        "id": call.id,
+        "intent": call.intent,
+        "payload_sha256": to_hex(&call.payload.0),
+        "addressed": to_hex(&matching.stored_digest(call.payload).0),
+        "stem": matching.stem(call),
+        "caller_key": matching.caller_key,
+        "replays_failures": matching.replays_failures,
+        "expected_revision": call.expected_revision,
+        "proof": call.proof.map(|proof| to_hex(&proof.hash)),
+        "proof_until_ms": call.proof.map(|proof| proof.until_ms),
+        "summary": call.summary,
+        "check": call.check,
+        "lease_ms": CALL_LEASE_MS,
+    });
+    if let (Some(headers), Some(variant)) = (matching.headers, matching.variant(call)) {
+        fields["headers"] = to_hex(&headers.0).into();
+        fields["variant"] = json!({"intent": variant.intent, "stem": matching.stem(&variant)});
+    }
+    fields.to_string()
 }
 
 /// These need a role that was given to `allow_gateway`.
@@ -42,37 +75,25 @@ impl PostgresGuard {
     }
 
     /// As [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry. Any
-    /// rule but the default needs step 16.
+    /// rule but the default needs step 16, and one with headers or failures needs step 19.
     pub async fn begin_matching(
         &self,
         connection: &mut impl Connection,
         entry: &Entry,
         matching: &Matching,
     ) -> Result<Matched, GuardError> {
-        let call = entry.call.as_ref().map(|call| {
-            let fields = json!({
-                "id": call.id,
-                "intent": call.intent,
-                "payload_sha256": to_hex(&call.payload.0),
-                "addressed": to_hex(&matching.stored_digest(call.payload).0),
-                "stem": matching.stem(call),
-                "caller_key": matching.caller_key,
-                "expected_revision": call.expected_revision,
-                "proof": call.proof.map(|proof| to_hex(&proof.hash)),
-                "proof_until_ms": call.proof.map(|proof| proof.until_ms),
-                "summary": call.summary,
-                "check": call.check,
-                "lease_ms": CALL_LEASE_MS,
-            });
-            fields.to_string()
-        });
+        let call = entry.call.as_ref().map(|call| call_json(call, matching));
         let mut select = "SELECT begun, begun #>> '{replay,outcome_hex}' AS outcome,
-                coalesce(answer ->> 'intent', $3::jsonb ->> 'intent') AS intent
+                coalesce(answer ->> 'intent', $3::jsonb ->> 'intent') AS intent,
+                answer -> 'round' AS round, begun #> '{replay,is_failure}' AS is_failure,
+                begun #>> '{refused,first_outcome_hex}' AS first_outcome
             FROM epoch_guard.begin_call($1, $2, $3::jsonb, $4) answer,
                 coalesce(answer -> 'begun', answer) begun"
             .to_owned();
-        if matching.addressee.is_some() || matching.is_guessed {
-            // An earlier step would ignore the rule. It lacks this function, so the statement fails.
+        // An earlier step would ignore the rule. It lacks the function, so the statement fails.
+        if matching.headers.is_some() || matching.replays_failures {
+            select += " WHERE 'epoch_guard.fail_call'::regproc IS NOT NULL";
+        } else if matching.addressee.is_some() || matching.is_guessed {
             select += " WHERE 'epoch_guard.decide_call'::regproc IS NOT NULL";
         }
         let call = SqlCall::new(&self.schema, "begin the call", &select)
@@ -88,6 +109,9 @@ impl PostgresGuard {
                 Ok(Matched {
                     begun: row.begun,
                     intent: row.intent,
+                    round: row.round.unwrap_or_default(),
+                    is_failure: row.is_failure.unwrap_or_default(),
+                    first_outcome: row.first_outcome,
                 })
             }
             Err(GuardError::Refused { refusal, .. })
@@ -98,10 +122,7 @@ impl PostgresGuard {
                     message: format!("{}; {}", refusal.message, refusal.next_step),
                     intent_recorded: refusal.intent_recorded,
                 };
-                Ok(Matched {
-                    begun,
-                    intent: None,
-                })
+                Ok(begun.into())
             }
             Err(error) => Err(error),
         }
@@ -177,6 +198,64 @@ impl PostgresGuard {
                     .map(|resolution| resolution.note.as_str()),
             );
         Ok(call.run(connection).await?.pop())
+    }
+
+    /// Ends a call as failed. `None` if it has ended before. It needs step 19, as do the next three.
+    pub async fn fail_call(
+        &self,
+        connection: &mut impl Connection,
+        failed: &Failed,
+    ) -> Result<Option<Finished>, GuardError> {
+        let select = "SELECT * FROM epoch_guard.fail_call($1::uuid, decode($2, 'hex'))";
+        let call = SqlCall::new(&self.schema, "end the call as failed", select)
+            .text(&*failed.call.to_string())
+            .bytes(failed.outcome.as_deref());
+        Ok(call.run(connection).await?.pop())
+    }
+
+    /// Records a done intent as failed. The scope's revision stays.
+    pub async fn fail_intent(
+        &self,
+        connection: &mut impl Connection,
+        error: &StoredError,
+    ) -> Result<(), GuardError> {
+        let select = "SELECT FROM epoch_guard.fail_intent($1, $2, decode($3, 'hex'), $4::boolean)";
+        let call = SqlCall::new(&self.schema, "record the intent as failed", select)
+            .text(error.scope.as_str())
+            .text(error.intent.as_str())
+            .bytes(Some(&error.outcome))
+            .text(&*error.may_have_acted.to_string());
+        call.run::<IgnoredAny>(connection).await.map(drop)
+    }
+
+    /// Forgets how an intent has ended, and lists that among the resolved calls.
+    pub async fn reopen_intent(
+        &self,
+        connection: &mut impl Connection,
+        reopen: &Reopen,
+    ) -> Result<Reopened, GuardError> {
+        let select = "SELECT epoch_guard.reopen_intent($1, $2, $3::uuid, $4, $5) AS reopened";
+        let call = SqlCall::new(&self.schema, "reopen the intent", select)
+            .text(reopen.scope.as_str())
+            .text(reopen.intent.as_str())
+            .text(&*reopen.id.to_string())
+            .text(reopen.resolution.by.as_str())
+            .text(reopen.resolution.note.as_str());
+        Ok(call.row::<ReopenedRow>(connection).await?.reopened)
+    }
+
+    /// A scope's done and failed intents, the newest first.
+    pub async fn ended_intents(
+        &self,
+        connection: &mut impl Connection,
+        scope: &Scope,
+        limit: u64,
+    ) -> Result<Vec<EndedIntent>, GuardError> {
+        let select = "SELECT * FROM epoch_guard.ended_intents($1, $2::bigint)";
+        let call = SqlCall::new(&self.schema, "list the intents", select)
+            .text(scope.as_str())
+            .number(Some(limit));
+        call.run(connection).await
     }
 
     /// The calls in doubt, the oldest first. `all` adds those in flight and the resolved ones.

@@ -12,7 +12,7 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
-pub const VERSION: i32 = 18;
+pub const VERSION: i32 = 19;
 /// The step that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
@@ -57,6 +57,7 @@ pub const STEPS: &[Step] = steps![
     16 "016_replays.sql",
     17 "017_retention.sql",
     18 "018_first_use.sql",
+    19 "019_failures.sql",
 ];
 
 /// One migration file.
@@ -165,11 +166,11 @@ mod tests {
 
     #[test]
     fn the_released_steps_never_change() {
-        let released: String = STEPS[..14].iter().map(|step| step.file).collect();
+        let released: String = STEPS[..18].iter().map(|step| step.file).collect();
         let digest = epoch_core::PayloadDigest::of(released.as_bytes()).0;
         assert_eq!(
             digest.map(|byte| format!("{byte:02x}")).concat(),
-            "ffdb6be0fad42feeb5bcaa9191585d95c6374e8220b33ff503c81c908f2f35e3"
+            "d78e262b3133b310740d9c8082422d3c5cfdc8be0836f4b7c0d1f05bf33639f4"
         );
     }
 

@@ -4,13 +4,16 @@
 //! commit is flushed to the disk. Without the lock, two processes could each find no open call and
 //! admit one. Without the flush, a power loss could erase a call that was sent.
 //!
-//! `begin.rs` decides on a call, with `cutoff.rs` for restored files and `guess.rs` for guessed
-//! intents. `finish.rs` renews and ends it.
+//! `begin.rs` decides on a call, with `cutoff.rs` for restored files, and `guess.rs` and
+//! `headers.rs` for guessed intents. `finish.rs` renews and ends it. `failure.rs` keeps the calls
+//! that have failed, and reopens intents.
 
 mod begin;
 mod cutoff;
+mod failure;
 mod finish;
 mod guess;
+mod headers;
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,6 +33,8 @@ const TABLES: &str = concat!(
     include_str!("../../sql/sqlite/ledger.sql"),
     include_str!("../../sql/sqlite/calls.sql"),
 );
+/// Finds the newest of [`TABLES`].
+const HAS_TABLES: &str = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_guessed_headers'";
 /// A sweep deletes four times as many intents and scopes, so a backlog shrinks under full batches.
 const ENTRIES_PER_SWEEP: u64 = 16;
 /// Without `fullfsync`, macOS leaves a commit in the drive's cache. Other systems ignore it.
@@ -65,7 +70,7 @@ impl SqliteLedger {
         let connection = Connection::open(path).map_err(step())?;
         let timeout = Duration::from_millis(BUSY_TIMEOUT_MS.into());
         connection.busy_timeout(timeout).map_err(step())?;
-        connection.set_prepared_statement_cache_capacity(48);
+        connection.set_prepared_statement_cache_capacity(64);
         connection.execute_batch(PRAGMAS).map_err(step())?;
         schema::install(&connection)?;
         let transaction = schema::begin(&connection)?;
@@ -109,7 +114,8 @@ impl SqliteLedger {
             false => (self.connection.transaction()).map_err(GuardError::at("begin to read"))?,
         };
         // An older program's backup may have been restored into the open file.
-        if writes && schema::add(&transaction, HAS_RETENTION, RETENTION)? {
+        if writes && !schema::has(&transaction, HAS_TABLES)? {
+            schema::add(&transaction, HAS_RETENTION, RETENTION)?;
             let created = transaction.execute_batch(TABLES);
             created.map_err(GuardError::at("create the tables"))?;
         }
@@ -153,6 +159,8 @@ impl LedgerBatch<'_> {
         if self.transaction.total_changes() != self.changes_before {
             for _ in 0..=self.entries / ENTRIES_PER_SWEEP {
                 retention::sweep(&self.transaction, self.now_ms)?;
+                self.sweep_failures()?;
+                self.sweep_headers()?;
             }
             let sql = "UPDATE main.epoch_ledger SET commits = commits + 1";
             execute(&self.transaction, "count the commit", sql, [])?;

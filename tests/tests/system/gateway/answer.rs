@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 pub(super) const SUPERSEDED: (u16, &str) = (412, "EPOCH_SUPERSEDED");
 pub(super) const IN_FLIGHT: (u16, &str) = (409, "CALL_IN_FLIGHT");
 pub(super) const IN_DOUBT: (u16, &str) = (409, "CALL_IN_DOUBT");
+pub(super) const REUSED: (u16, &str) = (422, "INTENT_REUSED");
 pub(super) const NOT_FORWARDED: (u16, &str) = (503, "NOT_FORWARDED");
 pub(super) const UNCERTIFIED: (u16, &str) = (401, "CERTIFICATE_INVALID");
 
@@ -49,6 +50,23 @@ impl Answer {
     pub(super) fn replays(self, status: u16, text: &str) -> Self {
         let found = (self.status, &*self.text, self.header("idempotent-replayed"));
         assert_eq!(found, (status, text, Some("true")), "{self:?}");
+        self
+    }
+
+    /// Asserts that this is the stored error of an earlier call, with the way to send it again.
+    #[track_caller]
+    pub(super) fn replays_failure(self, status: u16) -> Self {
+        let marks = ["idempotent-replayed", "epoch-outcome"].map(|name| self.header(name));
+        assert_eq!(
+            (self.status, marks),
+            (status, [Some("true"), Some("failed")]),
+            "{self:?}"
+        );
+        assert!(
+            self.header("epoch-detail")
+                .is_some_and(|text| text.contains("reopen")),
+            "{self:?}"
+        );
         self
     }
 

@@ -79,6 +79,19 @@ fn assert_replayed(response: &Value) {
     );
 }
 
+/// Asserts that the model reads how to send the call again, and that it is a replay.
+#[track_caller]
+fn assert_failed_before(response: &Value) {
+    let text = response
+        .pointer("/error/message")
+        .or(response.pointer("/result/content/0/text"));
+    let text = text.and_then(Value::as_str).unwrap_or_default();
+    assert!(
+        text.contains("epoch-gateway reopen") && text.ends_with(REPLAYED),
+        "{response}"
+    );
+}
+
 #[tokio::test]
 async fn tool_calls_are_fenced_over_http_with_json() -> Result<()> {
     let site = Site::sqlite().await?;
@@ -104,6 +117,7 @@ async fn all_cases(mut wire: impl Wire, mut site: Site) -> Result<()> {
     ambiguous_messages_are_refused(&site, &mut wire).await?;
     only_an_outcome_is_replayed(&site, &mut wire).await?;
     a_task_is_in_flight_until_it_ends(&site, &mut wire).await?;
+    a_cancelled_task_leaves_no_doubt(&site, &mut wire).await?;
 
     let received = wire.forward(&call(&site.grant("dies").await?, "1")).await?;
     wire.die(received).await?;
@@ -214,11 +228,16 @@ async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Re
 
 async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Result<()> {
     let grant = site.grant("outcomes").await?;
-    for (part, is_done, outcome) in [
+    for (part, may_have_acted, outcome) in [
         (
             "/error/code",
             true,
-            json!({"error": {"code": -32603, "message": "internal"}}),
+            json!({"error": {"code": -32600, "message": "from within"}}),
+        ),
+        (
+            "/result/isError",
+            true,
+            json!({"result": {"content": [], "isError": true}}),
         ),
         (
             "/error",
@@ -230,10 +249,12 @@ async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Resul
             .round_trip(&call(&grant, part), outcome.clone())
             .await?;
         assert_eq!(first.pointer(part), outcome.pointer(part));
-        if is_done {
+        if may_have_acted {
             let replay = wire.ask(&call(&grant, part)).await?;
             assert_eq!(replay.pointer(part), outcome.pointer(part));
-            assert_eq!(replay["error"]["message"], format!("internal\n{REPLAYED}"));
+            assert_failed_before(&replay);
+            let corrected = with_meta(call(&grant, "corrected"), "epochd/intent", part);
+            wire.round_trip(&corrected, sent()).await?;
         } else {
             wire.round_trip(&call(&grant, part), sent()).await?;
             assert_replayed(&wire.ask(&call(&grant, part)).await?);
@@ -291,4 +312,50 @@ async fn a_task_is_in_flight_until_it_ends(site: &Site, wire: &mut impl Wire) ->
         assert_replayed(&wire.ask(&call(&grant, revision)).await?);
     }
     Ok(())
+}
+
+async fn a_cancelled_task_leaves_no_doubt(site: &Site, wire: &mut impl Wire) -> Result<()> {
+    let state = |status: &str| json!({"result": {"taskId": "c", "status": status}});
+    let cancel = request("tasks/cancel", json!({"taskId": "c"}));
+    let grant = site.grant("cancels").await?;
+    let created = json!({"result": {"task": state("working")["result"]}});
+
+    // Revision 2025-11-25: the client learns that the task goes on.
+    wire.round_trip(&call(&grant, "runs"), created.clone())
+        .await?;
+    let poll = wire.receive().await?;
+    wire.send(&cancel.to_string()).await?;
+    let asked = wire.receive().await?;
+    assert_eq!(asked.message["method"], "tasks/get");
+    wire.finish(asked, state("working")).await?;
+    assert_eq!(wire.response().await?["result"]["status"], "working");
+    wire.finish(poll, state("completed")).await?;
+    let poll = wire.receive().await?;
+    wire.finish(poll, sent()).await?;
+    eventually!(site.call("cancels").await?.is_null());
+    assert_replayed(&wire.ask(&call(&grant, "runs")).await?);
+
+    // Revision 2026-07-28, and a task that would wait for its client for ever.
+    wire.round_trip(&call(&grant, "waits"), created).await?;
+    let cancel = with_meta(
+        cancel,
+        "io.modelcontextprotocol/protocolVersion",
+        "2026-07-28",
+    );
+    assert_eq!(wire.ask(&cancel).await?["result"]["resultType"], "complete");
+    for (method, status) in [
+        ("tasks/get", "input_required"),
+        ("tasks/cancel", "cancelled"),
+        ("tasks/get", "cancelled"),
+    ] {
+        let asked = wire.receive().await?;
+        assert_eq!(asked.message["method"], method);
+        wire.finish(asked, state(status)).await?;
+    }
+    eventually!(site.call("cancels").await?.is_null());
+    assert_failed_before(&wire.ask(&call(&grant, "waits")).await?);
+
+    // Any other task may be a read-only tool's.
+    let other = request("tasks/cancel", json!({"taskId": "read"}));
+    wire.round_trip(&other, state("cancelled")).await.map(drop)
 }

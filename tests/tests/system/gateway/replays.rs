@@ -3,12 +3,10 @@
 use anyhow::Result;
 use epoch_tests::grants::JsonGrant;
 
-use super::answer::{Call as _, IN_DOUBT, SUPERSEDED};
+use super::answer::{Call as _, IN_DOUBT, REUSED, SUPERSEDED};
 use super::process::Gateway;
 use super::site::{BY_PATH, Site};
 use super::upstream::Upstream;
-
-const REUSED: (u16, &str) = (422, "INTENT_REUSED");
 
 on_both_ledgers!(only_a_retry_is_replayed);
 async fn only_a_retry_is_replayed(mut site: Site) -> Result<()> {

@@ -55,6 +55,57 @@ async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<
 }
 
 #[tokio::test]
+async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect() -> Result<()> {
+    const CHARGE: &str = "task:0123456789abcdef0123456789abcdef:charge";
+    const SETTINGS: &str = "upstream_name = 'api'
+        route = [
+            { path = '/guessed/{id}', scope = 'guessed/{id}', intent = '{digest}' },
+            { path = '/charge', scope = 'charge', idempotent_for = '24h' },
+        ]";
+    let mut site = Site::sqlite().await?;
+    let dump =
+        include_str!("../../../samples/ledger-4.sql").replace("01a2dfcf-8d19", "00000000-0001");
+    let recent = "UPDATE epoch_intent SET recorded_at_ms = unixepoch() * 1000;
+        UPDATE epoch_call SET begun_at_ms = unixepoch() * 1000, doubt_at_ms = 0";
+    rusqlite::Connection::open(&site.ledger)?.execute_batch(&(dump + recent))?;
+    let gateway = site.gateway(&format!("{BY_PATH}{SETTINGS}")).await?;
+    let retry = |grant: &_, key| {
+        let write = gateway.write(grant, key).body("first");
+        write.header("content-disposition", "a").answer()
+    };
+
+    for scope in ["sent", "guessed/sent"] {
+        retry(&site.grant(scope).await?, "1")
+            .await?
+            .replays(201, "old");
+    }
+    let grant = site.grant("error").await?;
+    assert_eq!(retry(&grant, "1").await?.replays_failure(400).text, "old");
+    assert!(site.upstream.requests().is_empty());
+    gateway
+        .write(&grant, "1")
+        .body("right")
+        .answer()
+        .await?
+        .is(200);
+    retry(&site.grant("guessed/error").await?, "1")
+        .await?
+        .is(200);
+
+    // The API knows the call by the key that the old gateway has sent.
+    assert_eq!(
+        retry(&site.grant("charge").await?, CHARGE).await?.status,
+        200
+    );
+    assert_eq!(
+        site.upstream.last()?.header("idempotency-key"),
+        Some(CHARGE)
+    );
+    assert_eq!(site.upstream.count("charge"), 1);
+    site.unharmed()
+}
+
+#[tokio::test]
 async fn streams_uploads_and_redirects_are_forwarded_once() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let gateway = site.gateway(BY_PATH).await?;

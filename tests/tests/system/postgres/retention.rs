@@ -27,6 +27,8 @@ const SETUP: &str = "SET search_path = epoch_guard, public;
         UPDATE fence SET admitted_in = admitted_in - duration_ms(span), raised_at = raised_at - span;
         UPDATE intent SET recorded_at = recorded_at - span;
         UPDATE guess SET used_at = used_at - span;
+        UPDATE guessed_headers SET used_at = used_at - span;
+        UPDATE failure SET used_at = used_at - span, failed_at = failed_at - span;
         UPDATE call SET resolved_at = resolved_at - span;
         UPDATE sweep_pass SET began_ms = began_ms - duration_ms(span);
         SELECT setval('next_sweep_ms', 0);

@@ -31,6 +31,7 @@ use tokio_util::either::Either;
 use tower::ServiceExt as _;
 
 use super::addresses::UpstreamAddresses;
+use super::early_answer::ReadsOn;
 use crate::clock::uptime;
 use crate::gate::{Failure, Permit};
 
@@ -91,8 +92,10 @@ impl Pool {
             let mut error = match connection.try_send_request(request).await {
                 Ok(response) => {
                     let from = is_kept.then(|| (connection, Arc::clone(self), uptime()));
+                    let may_end_by_reset = is_refusal_without_length(&response);
                     return Ok(response.map(|body| Reply {
                         body,
+                        may_end_by_reset,
                         from,
                         is_read: false,
                     }));
@@ -142,7 +145,7 @@ impl Pool {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_keepalive(Some(IDLE_MAX));
-        let stream = tcp.oneshot(self.origin.clone()).await?.into_inner();
+        let stream = ReadsOn(tcp.oneshot(self.origin.clone()).await?.into_inner());
         let stream = match &self.tls {
             Some(tls) => {
                 let name = self
@@ -159,6 +162,15 @@ impl Pool {
         tokio::spawn(driver);
         Ok(connection)
     }
+}
+
+/// Such a body ends with its connection, and an upstream that has not read the request resets that.
+fn is_refusal_without_length(response: &Response<Incoming>) -> bool {
+    let has_length = response.body().size_hint().exact().is_some()
+        || response
+            .headers()
+            .contains_key(hyper::header::TRANSFER_ENCODING);
+    response.status().is_client_error() && !has_length
 }
 
 /// TLS 1.3 refuses a client's certificate after the client has begun to send, but reads none of that.
@@ -186,6 +198,7 @@ fn lost(error: &dyn std::error::Error) -> Failure {
 /// The body of a response. Once it is read, its connection returns to the pool.
 pub(crate) struct Reply {
     body: Incoming,
+    may_end_by_reset: bool,
     /// With the time of the head: the upstream may count the connection as idle from then on.
     from: Option<(Connection, Arc<Pool>, Duration)>,
     is_read: bool,
@@ -219,6 +232,7 @@ impl Body for Reply {
     ) -> Poll<Option<std::io::Result<Frame<Bytes>>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         self.is_read = frame.is_none();
+        let frame = frame.filter(|frame| frame.is_ok() || !self.may_end_by_reset);
         Poll::Ready(frame.map(|frame| frame.map_err(std::io::Error::other)))
     }
 

@@ -15,10 +15,12 @@ use super::front::Front;
 use super::pipes::Pipes;
 use super::run_folder::RunFolder;
 use crate::gate::Failure;
+use crate::mcp::cancellation::Tasks;
 use crate::mcp::transport::{Request, Response, Transport};
 
 pub(super) struct Piped {
     pub(super) pipes: Arc<Pipes>,
+    pub(super) tasks: Arc<Tasks>,
     /// Takes the response that names a task, while the call goes on.
     pub(super) early: mpsc::Sender<Bytes>,
     pub(super) front: Front,
@@ -67,6 +69,10 @@ impl Transport for Piped {
             .exchange(&message, permit)
             .await
             .map(Response::Message)
+    }
+
+    fn tasks(&self) -> &Tasks {
+        &self.tasks
     }
 
     async fn answer_early(&mut self, response: Bytes) {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use hyper::HeaderMap;
 use tokio::io::BufReader;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +23,7 @@ use super::pipes::{Pipes, read_line};
 use super::run_folder::{OpenCall, RunFolder};
 use crate::addressee::Addressee;
 use crate::gate::{Action, Credentials, Gate};
+use crate::mcp::cancellation::{Instead, Tasks};
 use crate::mcp::message::Message;
 use crate::mcp::tools::Tools;
 use crate::mcp::transport::Response;
@@ -39,6 +41,7 @@ pub(super) struct Wrapper<'a> {
     pub(super) addressee: Addressee,
     pub(super) pipes: Arc<Pipes>,
     pub(super) calls: TaskTracker,
+    pub(super) tasks: Arc<Tasks>,
     pub(super) front: Front,
     pub(super) run: Option<RunFolder>,
 }
@@ -87,8 +90,13 @@ impl Wrapper<'_> {
             let response = read_barrier::refused(message, &refusal);
             return self.pipes.to_client(&response).await;
         }
+        let forwarded = match self.tasks.intercept(message, &self.tools) {
+            None => message.bytes.clone(),
+            Some(Instead::Ask(question)) => question,
+            Some(Instead::Respond(response)) => return self.pipes.to_client(&response).await,
+        };
         // If the server has exited, the wrapper exits too, and that tells the client.
-        drop(self.pipes.to_server(&message.bytes, None).await);
+        drop(self.pipes.to_server(&forwarded, None).await);
     }
 
     /// Starts a fenced call in a task. The token is cancelled once the client no longer waits for
@@ -100,6 +108,7 @@ impl Wrapper<'_> {
         let is_admitted = Arc::new(AtomicBool::new(false));
         let transport = Piped {
             pipes: Arc::clone(&pipes),
+            tasks: Arc::clone(&self.tasks),
             early,
             front: self.front,
             run: self.run.clone(),
@@ -107,13 +116,12 @@ impl Wrapper<'_> {
             is_admitted: Arc::clone(&is_admitted),
         };
         let action = self.action(&message);
-        let effects = self.tools.effects(&message);
         // From before the ledger has the call until it has the outcome, a kill would leave a doubt.
         let announcement = action
             .as_ref()
             .ok()
             .and_then(|action| self.announce(action));
-        let passing = call::pass(self.gate.clone(), action, message, effects, transport);
+        let passing = call::pass(self.gate.clone(), action, message, transport);
         let token = wait_ended.clone();
         self.calls.spawn(async move {
             let mut passing = Box::pin(passing);
@@ -168,6 +176,7 @@ impl Wrapper<'_> {
                 addressee: self.addressee,
                 ..Credentials::default()
             },
+            &HeaderMap::new(),
         )
     }
 }

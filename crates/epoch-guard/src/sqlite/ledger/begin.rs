@@ -11,10 +11,11 @@
 //!    wrongly take for current is confirmed (`cutoff.rs`).
 //! 2. The fence rises, even if the call is then blocked or refused. Otherwise a busy predecessor
 //!    could keep its successor waiting for ever.
-//! 3. A guessed intent gets the id of its occurrence (`guess.rs`).
+//! 3. A guessed intent gets the id of its headers (`headers.rs`) and occurrence (`guess.rs`).
 //! 4. [`decide`] refuses, replays or admits, as in every guard. A replay sends nothing, so no open
 //!    call blocks it.
-//! 5. An admitted call is recorded, unless an open call blocks it.
+//! 5. An admitted call gets a replay after all, if an equal one has failed (`failure.rs`).
+//! 6. An admitted call is recorded, unless an open call blocks it.
 
 use epoch_core::{
     Advance, Attempt, Fence, Intent, IntentId, ProofError, Reason, Refusal, Verdict, decide,
@@ -54,12 +55,7 @@ impl LedgerBatch<'_> {
         entry: &Entry,
         matching: &Matching,
     ) -> Result<Matched, GuardError> {
-        let without_intent = |begun| {
-            Ok(Matched {
-                begun,
-                intent: None,
-            })
-        };
+        let without_intent = |begun| Ok(Matched::from(begun));
         let db = &self.transaction;
         let scope = &entry.scope;
         let certificate = &*entry.certificate;
@@ -83,7 +79,7 @@ impl LedgerBatch<'_> {
         if raised {
             fence::raise(db, scope, certificate.fence(), self.now_ms)?;
         }
-        let Some(mut call) = entry.call.clone() else {
+        let Some(asked) = &entry.call else {
             if let Advance::Refuse(refusal) = &advance {
                 return without_intent(refused(refusal));
             }
@@ -96,6 +92,7 @@ impl LedgerBatch<'_> {
         {
             return without_intent(refused(refusal));
         }
+        let mut call = self.by_headers(scope, asked, matching)?;
         let occurrence = self.occurrence(entry, &call, matching, revision)?;
         if let Some(occurrence) = &occurrence {
             call.intent = Some(occurrence.intent.clone());
@@ -105,18 +102,22 @@ impl LedgerBatch<'_> {
             revision,
             raised,
         };
-        let begun = self.decide_call(entry, &call, matching, found)?;
-        if begun == Begun::InFlight {
+        let mut matched = self.decide_call(entry, &call, matching, found)?;
+        if matched.begun == Begun::InFlight {
             self.insert(entry, &call, matching)?;
             self.record_sender(entry, revision)?;
         }
-        if matches!(begun, Begun::InFlight | Begun::Replay { .. }) {
+        if matches!(matched.begun, Begun::InFlight | Begun::Replay { .. }) {
             self.record_latest(entry, occurrence.as_ref(), revision)?;
+            if let (Some(asked), Some(latest)) = (&asked.intent, &call.intent) {
+                self.record_headers(scope, asked, latest, matching)?;
+            }
         }
-        Ok(Matched {
-            begun,
-            intent: call.intent,
-        })
+        if let Some(intent) = &call.intent {
+            matched.round = self.round(scope.as_str(), intent.as_str())?;
+        }
+        matched.intent = call.intent;
+        Ok(matched)
     }
 
     /// Decides on a call whose intent id is final. It claims the proof, but does not record the
@@ -127,13 +128,13 @@ impl LedgerBatch<'_> {
         call: &Call,
         matching: &Matching,
         found: Found<'_>,
-    ) -> Result<Begun, GuardError> {
+    ) -> Result<Matched, GuardError> {
         if !self.claim_proof(call)? {
-            return Ok(Begun::Refused {
+            return Ok(Matched::from(Begun::Refused {
                 reason: Reason::CertificateInvalid,
                 message: ProofError::Replayed.to_string(),
                 intent_recorded: false,
-            });
+            }));
         }
         let scope = &entry.scope;
         let recorded = call
@@ -160,21 +161,39 @@ impl LedgerBatch<'_> {
             revision: found.revision,
         };
         match decide(&attempt).verdict {
-            Verdict::Refuse(Refusal::IntentReused) if is_same_request => Ok(Begun::Refused {
-                reason: Reason::IntentReused,
-                message: OTHER_ADDRESSEE.to_owned(),
-                intent_recorded: false,
+            Verdict::Refuse(Refusal::IntentReused) => Ok(Matched {
+                first_outcome: recorded.as_ref().map(|record| record.outcome.clone()),
+                ..Matched::from(reused(is_same_request))
             }),
-            Verdict::Refuse(refusal) => Ok(refused(&refusal)),
-            Verdict::Replay(record) => Ok(Begun::Replay {
+            Verdict::Refuse(refusal) => Ok(refused(&refusal).into()),
+            Verdict::Replay(record) => Ok(Matched::from(Begun::Replay {
                 outcome: record.outcome.clone(),
                 revision: record.revision,
-            }),
-            Verdict::Admit => {
-                let blocked = self.blocked(entry, Some(call), found.raised)?;
-                Ok(blocked.unwrap_or(Begun::InFlight))
-            }
+            })),
+            Verdict::Admit => self.decide_unused(entry, call, matching, found),
         }
+    }
+
+    /// Decides on a call whose intent is not done.
+    fn decide_unused(
+        &self,
+        entry: &Entry,
+        call: &Call,
+        matching: &Matching,
+        found: Found<'_>,
+    ) -> Result<Matched, GuardError> {
+        let digests = [call.payload, matching.stored_digest(call.payload)];
+        if let Some(intent) = call.intent.as_ref().filter(|_| matching.replays_failures)
+            && let Some(outcome) = self.failure(&entry.scope, intent, digests)?
+        {
+            let revision = found.revision;
+            return Ok(Matched {
+                is_failure: true,
+                ..Matched::from(Begun::Replay { outcome, revision })
+            });
+        }
+        let blocked = self.blocked(entry, Some(call), found.raised)?;
+        Ok(blocked.unwrap_or(Begun::InFlight).into())
     }
 
     /// Looks for an open call that the entry must not overtake or repeat. One blocks it if:
@@ -186,19 +205,19 @@ impl LedgerBatch<'_> {
     ///   intent id, the same request in flight counts too, because proxies and SDKs retry unasked.
     /// - `has_revision`: the entry expects a revision, which any open call may still raise.
     ///
-    /// Other calls of one grant run side by side. `is_reused` means that the grant has an open call
-    /// with this intent id, but another request.
+    /// Other calls of one grant run side by side. Another request under the id of a call in flight
+    /// is no repeat, so it waits: if that call fails, the id is free again.
     fn blocked(
         &self,
         entry: &Entry,
         call: Option<&Call>,
         raised: bool,
     ) -> Result<Option<Begun>, GuardError> {
-        let sql = "SELECT id, in_doubt, is_same AND NOT is_older AS is_repeat, is_reused FROM (
+        let sql = "SELECT id, in_doubt,
+            is_same AND NOT is_older AND (is_same_request OR in_doubt) AS is_repeat FROM (
             SELECT *, (incarnation, epoch) <> (:incarnation, :epoch) AS is_older,
                 (intent = :intent OR (in_doubt OR :intent IS NULL) AND is_same_request)
-                    IS TRUE AS is_same,
-                (intent = :intent AND NOT is_same_request AND epoch = :epoch) IS TRUE AS is_reused
+                    IS TRUE AS is_same
             FROM (SELECT *, cause IS NOT NULL OR doubt_at_ms <= :now AS in_doubt,
                     substr(payload, 1, length(:request)) = :request AS is_same_request
                 FROM main.epoch_call WHERE scope = :scope AND resolved IS NULL)
@@ -213,15 +232,11 @@ impl LedgerBatch<'_> {
             ":now": self.now_ms,
         };
         let step = "read the open calls";
-        let row: Option<(String, bool, bool, bool)> =
+        let row: Option<(String, bool, bool)> =
             query_row(&self.transaction, step, sql, params, |row| row.try_into())?;
-        let Some((id, in_doubt, is_repeat, is_reused)) = row else {
+        let Some((id, in_doubt, is_repeat)) = row else {
             return Ok(None);
         };
-        // This refusal advises a new intent id, which would be bad advice after a doubt.
-        if is_reused && !in_doubt {
-            return Ok(Some(refused(&Refusal::IntentReused)));
-        }
         Ok(Some(Begun::Blocked {
             call: id.parse().map_err(corrupt)?,
             in_doubt,
@@ -264,6 +279,18 @@ impl LedgerBatch<'_> {
             ON CONFLICT DO UPDATE SET call = ?3 WHERE call = ?3";
         let params = (proof.until_ms, proof.hash, call.id.to_string());
         Ok(execute(db, step, sql, params)? > 0)
+    }
+}
+
+/// The refusal of a call whose intent is done, with another request or for another addressee.
+fn reused(is_same_request: bool) -> Begun {
+    if !is_same_request {
+        return refused(&Refusal::IntentReused);
+    }
+    Begun::Refused {
+        reason: Reason::IntentReused,
+        message: OTHER_ADDRESSEE.to_owned(),
+        intent_recorded: false,
     }
 }
 

@@ -10,6 +10,9 @@
 //! an intent are numbered, and each is stored as an intent of its own. A successor is given its
 //! predecessor's occurrences in turn, until it writes something new.
 //!
+//! A call that has failed, but may have acted, counts as a write between. It does not count as
+//! something new, because a successor repeats its predecessor's mistakes too.
+//!
 //! | Grant | Requests | Occurrences | Result |
 //! | --- | --- | --- | --- |
 //! | first | A, A, B, A | A1, A1, B1, A2 | sent, replayed, sent, sent |
@@ -63,11 +66,12 @@ impl LedgerBatch<'_> {
 
         // `last_user` is the epoch of the last grant that has used this intent. It got the
         // occurrences from `first` to `latest`. `is_retry` says that the caller repeats its key, or
-        // that `latest` is done and none of the calls since is done or open.
+        // that `latest` is done and none of the calls since is done, failed or open.
         let sql = "SELECT epoch, first, latest, (caller_key = ?3) IS TRUE OR ?4 <= revision + 1
                 AND EXISTS (SELECT 1 FROM main.epoch_intent i WHERE i.scope = ?1 AND i.revision = ?4
                     AND i.intent = iif(latest = 1, ?5, stem || '#' || latest))
                 AND NOT EXISTS (SELECT 1 FROM main.epoch_call c WHERE c.scope = ?1 AND c.resolved IS NULL)
+                AND NOT EXISTS (SELECT 1 FROM main.epoch_failure f WHERE f.scope = ?1 AND f.acted_revision = ?4)
             FROM main.epoch_guess WHERE scope = ?1 AND stem = ?2";
         let key = matching.caller_key.as_ref().map(IntentId::as_str);
         let params = (scope, &stem, key, revision, first_id.as_str());

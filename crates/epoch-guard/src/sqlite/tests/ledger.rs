@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::jobs::{Jobs, PERIOD_MS};
 use super::*;
-use crate::ledger::{Begun, Call, Entry, Finish, Matching, Outcome, Resolution};
+use crate::ledger::{Begun, Call, Entry, Failed, Finish, Matching, Outcome, Resolution};
 
 fn ledger_of(jobs: &Jobs) -> SqliteLedger {
     SqliteLedger::open(&jobs.db.folder.path().join("content.db")).unwrap()
@@ -22,8 +22,35 @@ fn committed<T>(
     result
 }
 
-/// Begins a call whose intent is guessed from `request`. The cluster confirms every grant.
+/// Begins a call whose intent is guessed from `request`.
 fn begin(batch: &mut LedgerBatch<'_>, grant: &Certificate, request: &str) -> (Uuid, Begun) {
+    let matching = Matching {
+        is_guessed: true,
+        headers: Some(PayloadDigest::of(b"")),
+        ..Matching::default()
+    };
+    begin_as(&matching, batch, grant, request)
+}
+
+/// Makes a call under a named intent. If it is sent, it fails. Returns whether it was sent.
+fn fails(batch: &mut LedgerBatch<'_>, grant: &Certificate) -> bool {
+    let matching = Matching {
+        replays_failures: true,
+        ..Matching::default()
+    };
+    let (call, begun) = begin_as(&matching, batch, grant, "named");
+    let outcome = Some(b"error".to_vec());
+    batch.fail(&Failed { call, outcome }).unwrap();
+    matches!(begun, Begun::InFlight)
+}
+
+/// The cluster confirms every grant.
+fn begin_as(
+    matching: &Matching,
+    batch: &mut LedgerBatch<'_>,
+    grant: &Certificate,
+    request: &str,
+) -> (Uuid, Begun) {
     let id = Uuid::new_v4();
     let mut entry = Entry {
         scope: grant.scope().clone(),
@@ -40,12 +67,8 @@ fn begin(batch: &mut LedgerBatch<'_>, grant: &Certificate, request: &str) -> (Uu
             check: None,
         }),
     };
-    let matching = Matching {
-        is_guessed: true,
-        ..Matching::default()
-    };
     loop {
-        match batch.begin_matching(&entry, &matching).unwrap().begun {
+        match batch.begin_matching(&entry, matching).unwrap().begun {
             Begun::Unconfirmed { challenge, .. } => entry.confirmed = Some(challenge),
             begun => return (id, begun),
         }
@@ -99,6 +122,20 @@ fn a_recurring_job_is_sent_again_after_the_lifetime_and_its_retry_is_not() {
 }
 
 #[test]
+fn a_failure_is_replayed_for_the_lifetime_of_an_intent() {
+    let mut jobs = Jobs::keeping();
+    let mut ledger = ledger_of(&jobs);
+    for is_sent in [true, false, true, false] {
+        let grant = jobs.grant("monthly");
+        assert_eq!(
+            committed(&mut ledger, &jobs, |batch| fails(batch, &grant)),
+            is_sent
+        );
+        jobs.wait(PERIOD_MS / 2);
+    }
+}
+
+#[test]
 fn a_successor_still_follows_when_an_earlier_occurrence_expires() {
     let mut jobs = Jobs::keeping();
     let mut ledger = ledger_of(&jobs);
@@ -127,6 +164,7 @@ fn under_a_rule_no_table_grows_with_one_time_jobs() {
             let grant = jobs.grant(scope);
             committed(&mut ledger, jobs, |batch| {
                 send(batch, &grant, "AB");
+                assert!(fails(batch, &grant));
                 let call = doubt(batch, &grant);
                 finish(batch, call, Outcome::NotDone, Some("operator"));
             });

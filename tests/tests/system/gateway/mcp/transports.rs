@@ -5,7 +5,9 @@ use epoch_tests::{eventually, wait};
 use serde_json::{Value, json};
 
 use super::wire::{EVENT_STREAM, Http, Wire as _, Wrapper, last_message};
-use super::{TOOLS, assert_refused, assert_replayed, call, request, sent, uncertified};
+use super::{
+    TOOLS, assert_failed_before, assert_refused, assert_replayed, call, request, sent, uncertified,
+};
 use crate::gateway::answer::Call as _;
 use crate::gateway::site::Site;
 
@@ -118,7 +120,7 @@ async fn a_session_outlasts_its_call_whose_error_is_an_outcome(
     held.answer(400, &error.to_string()).await?;
     assert_eq!(caller.await??.json(), error);
     eventually!(is_deleted());
-    assert_eq!(wire.ask(&first).await?, error);
+    assert_failed_before(&wire.ask(&first).await?);
     Ok(())
 }
 

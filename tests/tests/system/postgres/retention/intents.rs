@@ -43,6 +43,30 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
 }
 
 #[tokio::test]
+async fn a_failure_and_the_headers_of_a_guess_last_as_long_as_an_intent() -> Result<()> {
+    let db = Database::new().await?;
+    let begin = |scope, rule: &str| begin_call(scope, 1).replace("'stem', 'stem'", rule);
+    let named = begin("named", "'replays_failures', true");
+    let guessed = begin("guessed", "'stem', 'stem', 'headers', '00'");
+    let fail = "SELECT revision FROM epoch_guard.fail_call(md5('named')::uuid, 'error');";
+    for revision in ["1", "2"] {
+        assert_eq!(db.write(&named).await, "t");
+        assert_eq!(db.write(fail).await, "0");
+        assert_eq!(db.write(&guessed).await, "t");
+        assert_eq!(db.write(&finish_call("guessed", DONE)).await, revision);
+        db.pass_and_sweep("6 days 23:50").await?;
+        assert_eq!(db.scopes_in("guessed_headers").await, "guessed");
+        assert_eq!(db.write(&named).await, "f");
+        db.pass("10 min").await?;
+    }
+    db.pass_and_sweep("7d").await?;
+    for table in ["failure", "guessed_headers"] {
+        assert_eq!(db.scopes_in(table).await, "");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_id_is_used_again_while_a_sweep_deletes_it() -> Result<()> {
     let db = Database::new().await?;
     for level in LEVELS {

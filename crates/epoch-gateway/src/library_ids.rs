@@ -1,0 +1,54 @@
+//! The intent ids that epochd's libraries make. Their form tells the gateway who chose them, also for
+//! a library that is older than the gateway.
+
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// The step of a task's intent, as [`epoch_core::Task::intent`] writes it. It may be empty.
+fn task_step(id: &str) -> Option<&str> {
+    let rest = id.strip_prefix("task:")?;
+    let (task, step) = rest.split_once(':').unwrap_or((rest, ""));
+    is_hex(task, 32).then_some(step)
+}
+
+/// Whether the id is a task's. All scopes of a job share it.
+pub(crate) fn is_of_task(id: &str) -> bool {
+    task_step(id).is_some()
+}
+
+/// Whether a library has given the id to a call that had none.
+pub(crate) fn is_guessed(id: &str) -> bool {
+    if let Some(random) = id.strip_prefix("guess:") {
+        return is_hex(&random.replace('-', ""), 32);
+    }
+    let step: Vec<_> = task_step(id).unwrap_or_default().split(':').collect();
+    let (digest, digits, count) = match step[..] {
+        ["post", digest, count] => (digest, 16, count),
+        ["tool", digest, count] => (digest, 64, count),
+        _ => return false,
+    };
+    is_hex(digest, digits) && count.parse::<u64>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_users_id_is_not_taken_for_a_librarys() {
+        let task = epoch_core::Task::parse("job").unwrap();
+        let of_task = |step: &str| String::from(task.intent(step).unwrap());
+        for (id, expected) in [
+            (of_task(""), (true, false)),
+            (of_task("post:7:1"), (true, false)),
+            (of_task("post:0123456789abcdef:2"), (true, true)),
+            (of_task(&format!("tool:{}:1", "a".repeat(64))), (true, true)),
+            (format!("guess:{}", uuid::Uuid::max()), (false, true)),
+            ("guess:42".to_owned(), (false, false)),
+            ("task:42:charge".to_owned(), (false, false)),
+        ] {
+            assert_eq!((is_of_task(&id), is_guessed(&id)), expected, "{id}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! A client's `tasks/cancel` for the task of a fenced call.
+//!
+//! **Invariant:** the server is not told while the task runs, as for any cancelled call. It would
+//! report the task as cancelled at once, although its work may go on, so the call could never be
+//! closed. The task runs to its end, and the client is not told that it has stopped.
+//!
+//! A task that waits for input does not run, and would never end. `task.rs` cancels that one.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::message::{Message, text_at};
+use super::tools::Tools;
+use crate::json::Object;
+
+pub(super) const TASKS_CANCEL: &str = "tasks/cancel";
+pub(super) const TASKS_GET: &str = "tasks/get";
+
+/// For each task that this process follows, whether its client has cancelled it.
+#[derive(Default)]
+pub(crate) struct Tasks(Mutex<BTreeMap<String, Weak<AtomicBool>>>);
+
+/// What takes the place of a `tasks/cancel`.
+pub(super) enum Instead {
+    /// This response. In revision 2026-07-28 it only acknowledges the request.
+    Respond(Bytes),
+    /// This `tasks/get`. In revision 2025-11-25 both are answered with the task's state.
+    Ask(Bytes),
+}
+
+impl Tasks {
+    /// The task counts as followed until the flag is dropped.
+    pub(super) fn follow(&self, task: &str) -> Arc<AtomicBool> {
+        let is_cancelled = Arc::default();
+        let mut tasks = self.0.lock();
+        tasks.retain(|_, flag| flag.strong_count() > 0);
+        tasks.insert(task.to_owned(), Arc::downgrade(&is_cancelled));
+        is_cancelled
+    }
+
+    /// `None` unless the message cancels the task of a fenced call.
+    pub(super) fn intercept(&self, message: &Message, tools: &Tools) -> Option<Instead> {
+        if message.method.as_deref() != Some(TASKS_CANCEL) {
+            return None;
+        }
+        let task = text_at(&message.bytes, "params.taskId")?;
+        let followed = self.0.lock().get(&task).and_then(Weak::upgrade);
+        match followed {
+            Some(is_cancelled) => is_cancelled.store(true, Ordering::Relaxed),
+            // It may be a read. If it is another gateway's call, that falls into doubt.
+            None if tools.has_reads() => return None,
+            None => {}
+        }
+        let envelope = Object::parse(&message.bytes)?;
+        let params = envelope.object("params").ok()?;
+        let meta = params.object("_meta").ok()?;
+        let version = meta
+            .member("io.modelcontextprotocol/protocolVersion")
+            .ok()?;
+        if version.is_none() {
+            return Some(Instead::Ask(
+                envelope.with("method", TASKS_GET).to_vec().into(),
+            ));
+        }
+        let response =
+            json!({"jsonrpc": "2.0", "id": message.id, "result": {"resultType": "complete"}});
+        Some(Instead::Respond(response.to_string().into()))
+    }
+}

@@ -1,0 +1,146 @@
+//! A job is a list of actions, in several scopes.
+
+use fastrand::Rng;
+
+const SCOPES: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Api {
+    /// It ignores idempotency keys.
+    Plain,
+    /// It keeps its answer for each key, errors too.
+    Keyed,
+    /// The same, and the route has `idempotent_for`.
+    Resent,
+    Tool,
+}
+
+/// Who gives the action its intent id.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Naming {
+    /// The caller, with a key that no other action has.
+    Key,
+    /// The route, from a value of the request.
+    Route,
+    /// The caller, with a task's intent. Actions in different scopes share it.
+    TaskIntent,
+    /// The route, as `{digest}`.
+    Digest,
+    /// The library, as it does under a task.
+    TaskDefault,
+}
+
+impl Naming {
+    pub(super) fn is_guessed(self) -> bool {
+        matches!(self, Self::Digest | Self::TaskDefault)
+    }
+}
+
+/// What an upstream does with a request.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Behaviour {
+    Succeeds,
+    /// An HTTP status, a JSON-RPC error, or 0 for `isError`.
+    Fails {
+        code: i32,
+        has_acted: bool,
+    },
+    /// The connection is reset.
+    IsLost {
+        has_acted: bool,
+    },
+}
+
+/// Upstreams give these errors only before they act.
+pub(super) const BEFORE_ACTING: [i32; 4] = [404, 422, 429, -32042];
+
+impl Behaviour {
+    /// An error that an upstream can give before or after it has acted.
+    fn unclear_error(rng: &mut Rng, api: Api) -> Self {
+        let codes: &[i32] = match api {
+            Api::Tool => &[0, -32600, -32602, -32603],
+            // Such a route takes a 409 for "the key is in use".
+            Api::Resent => &[302, 400, 402],
+            Api::Plain | Api::Keyed => &[302, 400, 402, 409],
+        };
+        Self::Fails {
+            code: codes[rng.usize(..codes.len())],
+            has_acted: rng.bool(),
+        }
+    }
+
+    fn error(rng: &mut Rng, api: Api) -> Self {
+        if rng.usize(..3) > 0 {
+            return Self::unclear_error(rng, api);
+        }
+        Self::Fails {
+            code: BEFORE_ACTING[if api == Api::Tool { 3 } else { rng.usize(..3) }],
+            has_acted: false,
+        }
+    }
+
+    /// For a request without a mistake.
+    pub(super) fn draw(rng: &mut Rng, api: Api) -> Self {
+        match rng.usize(..12) {
+            0 => Self::IsLost {
+                has_acted: rng.bool(),
+            },
+            1..4 => Self::error(rng, api),
+            _ => Self::Succeeds,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Action {
+    pub(super) scope: usize,
+    /// Its place among its scope's actions.
+    pub(super) step: usize,
+    pub(super) api: Api,
+    pub(super) naming: Naming,
+    /// Values come back, and some actions differ only in their header.
+    pub(super) value: usize,
+    pub(super) header: usize,
+    /// What the first version of its request always gets, if that has a mistake.
+    pub(super) mistake: Option<Behaviour>,
+    /// Whether the worker goes on without correcting the mistake.
+    pub(super) is_given_up: bool,
+}
+
+pub(super) fn draw(rng: &mut Rng) -> Vec<Action> {
+    use Naming::{Digest, Key, Route, TaskDefault, TaskIntent};
+    let mut job: Vec<Action> = Vec::new();
+    for _ in 0..rng.usize(8..24) {
+        let mut action = match job.last() {
+            // Equal actions, in one scope or in several, are what a guess can confuse.
+            Some(last) if rng.bool() => *last,
+            _ => Action {
+                scope: 0,
+                step: 0,
+                api: [Api::Plain, Api::Keyed, Api::Resent, Api::Tool][rng.usize(..4)],
+                naming: [Key, Route, TaskIntent, Digest, Digest, TaskDefault][rng.usize(..6)],
+                value: rng.usize(..2),
+                header: 0,
+                mistake: None,
+                is_given_up: false,
+            },
+        };
+        action.scope = rng.usize(..SCOPES);
+        action.header = rng.usize(..2);
+        action.is_given_up = rng.usize(..8) == 0;
+        action.mistake = match action.is_given_up {
+            true => Some(Behaviour::unclear_error(rng, action.api)),
+            false => (rng.usize(..4) == 0).then(|| Behaviour::error(rng, action.api)),
+        };
+        let in_scope = || job.iter().filter(|other| other.scope == action.scope);
+        let request = |action: &Action| (action.api, action.naming, action.value, action.header);
+        // Under `{digest}`, an equal request right after a success is its retry, by definition.
+        let is_retry = in_scope().next_back().is_some_and(|last| {
+            action.naming == Digest && !last.is_given_up && request(last) == request(&action)
+        });
+        action.step = in_scope().count();
+        action.header ^= usize::from(is_retry);
+        job.push(action);
+    }
+    job
+}

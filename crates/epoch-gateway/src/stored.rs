@@ -1,0 +1,24 @@
+//! Reads from a stored answer, of either protocol, how its call has ended.
+
+use crate::http::answer;
+use crate::mcp::result;
+
+/// The answer's code for the [`EffectTable`](crate::effect::EffectTable), if it is an error.
+pub(crate) fn error_code(outcome: &[u8]) -> Option<String> {
+    match answer::decode(outcome) {
+        Some(answer) if answer.status().is_success() => None,
+        Some(answer) => Some(answer.status().as_str().to_owned()),
+        None => {
+            Some(result::failure_code(result::decode(outcome)?)).filter(|code| !code.is_empty())
+        }
+    }
+}
+
+/// Continues "the first call", for a done one.
+pub(crate) fn ending(outcome: &[u8]) -> String {
+    match error_code(outcome) {
+        Some(code) => format!("ended with {code}, which the gateway's settings count as done"),
+        None if outcome.is_empty() => "is recorded as done, without its answer".to_owned(),
+        None => "succeeded".to_owned(),
+    }
+}

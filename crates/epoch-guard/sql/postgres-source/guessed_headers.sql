@@ -1,0 +1,53 @@
+-- Which headers a guessed intent id stands for. It repeats src/sqlite/ledger/headers.rs.
+--
+-- Invariant: two calls with different headers never share an intent. The first headers that come with
+-- an id keep it, and a call with others takes the id in its `variant`.
+
+CREATE TABLE epoch_guard.guessed_headers (
+    scope text COLLATE "C",
+    intent text COLLATE "C",
+    headers bytea NOT NULL,
+    -- The id under which the latest call with this intent id was sent or replayed, and when.
+    latest text COLLATE "C" NOT NULL,
+    used_at timestamptz NOT NULL,
+    PRIMARY KEY (scope, intent)
+);
+
+-- The call with the intent id that its headers have.
+CREATE FUNCTION epoch_guard.by_headers(scope text, call jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+BEGIN
+    IF call ? 'headers' THEN
+        PERFORM FROM epoch_guard.guessed_headers h WHERE h.scope = scope AND h.intent = call ->> 'intent'
+            AND h.headers <> decode(call ->> 'headers', 'hex');
+        IF FOUND THEN
+            RETURN call || (call -> 'variant');
+        END IF;
+    END IF;
+    RETURN call;
+END $$;
+
+-- Records that a call that came with the id `asked` is sent or replayed under `latest`.
+CREATE FUNCTION epoch_guard.record_headers(scope text, asked text, latest text, call jsonb) RETURNS void
+LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+BEGIN
+    IF call ? 'headers' THEN
+        INSERT INTO epoch_guard.guessed_headers VALUES (scope, asked, decode(call ->> 'headers', 'hex'), latest, now())
+        ON CONFLICT ON CONSTRAINT guessed_headers_pkey DO UPDATE SET latest = latest, used_at = now();
+    END IF;
+END $$;
+
+-- Deletes the expired rows of one batch (sweep.sql). A row stays while its latest call is open or recorded.
+CREATE FUNCTION epoch_guard.sweep_headers(page bigint, config epoch_guard.config) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
+BEGIN
+    DELETE FROM epoch_guard.guessed_headers WHERE ctid = ANY (ARRAY(
+        SELECT h.ctid FROM epoch_guard.guessed_headers h
+        WHERE epoch_guard.is_in_batch(h.ctid, page) AND h.used_at <= expired
+            AND (epoch_guard.live_intent(h.scope, h.latest)).intent IS NULL
+            AND NOT epoch_guard.has_open_call(h.scope, h.latest)
+        FOR UPDATE SKIP LOCKED));
+END $$;

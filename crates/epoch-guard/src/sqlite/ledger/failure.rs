@@ -1,0 +1,199 @@
+//! Calls that were answered with an error, and intents that are opened again. The PostgreSQL guard
+//! repeats this in SQL.
+//!
+//! **Invariants:**
+//!
+//! - A failure is never stored as an intent. Every other reader of the file takes an intent for a
+//!   success.
+//! - An intent's [round](crate::ledger::Matched::round) does not change while one of its calls is
+//!   open. That call may be sent again, and with another key it would take effect twice.
+
+use epoch_core::{IntentId, PayloadDigest, Scope};
+use rusqlite::named_params;
+
+use super::{LedgerBatch, corrupt};
+use crate::ledger::{
+    EndedIntent, Failed, Finish, Finished, OUTCOME_BYTES_MAX, Outcome, REQUEST_BYTES, Reopen,
+    Reopened, StoredError,
+};
+use crate::sqlite::statement::{execute, query_row};
+use crate::sqlite::{GuardError, intents};
+
+const STEP: &str = "keep the failed calls";
+
+impl LedgerBatch<'_> {
+    /// Ends a call as failed. `None` if it has ended before.
+    pub fn fail(&self, failed: &Failed) -> Result<Option<Finished>, GuardError> {
+        let sql = "SELECT scope, coalesce(intent, ''), iif(intent IS NULL, zeroblob(32), payload)
+            FROM main.epoch_call WHERE id = ? AND resolved IS NULL";
+        let id = [failed.call.to_string()];
+        let open: Option<(String, String, [u8; 32])> =
+            query_row(&self.transaction, STEP, sql, id, |row| row.try_into())?;
+        if let Some((scope, intent, payload)) = open {
+            let fits = |outcome: &[u8]| !intent.is_empty() && outcome.len() <= OUTCOME_BYTES_MAX;
+            let outcome = failed.outcome.as_deref();
+            let outcome = outcome.map(|outcome| if fits(outcome) { outcome } else { &[] });
+            self.record_failure(&scope, &intent, PayloadDigest(payload), outcome)?;
+        }
+        self.finish(&Finish {
+            call: failed.call,
+            outcome: Outcome::NotDone,
+            resolution: None,
+        })
+    }
+
+    /// Records a done intent as failed. The scope's revision stays.
+    pub fn fail_intent(&self, error: &StoredError) -> Result<(), GuardError> {
+        let done = intents::read(&self.transaction, &error.scope, &error.intent, self.now_ms)?;
+        let Some(done) = done.filter(|done| done.outcome == error.outcome) else {
+            return Ok(());
+        };
+        let key = (error.scope.as_str(), error.intent.as_str());
+        let outcome = error.may_have_acted.then_some(&*error.outcome);
+        self.expire_intent(key)?;
+        self.record_failure(key.0, key.1, done.payload, outcome)
+    }
+
+    /// Forgets how an intent has ended, and lists that among the resolved calls.
+    pub fn reopen(&self, reopen: &Reopen) -> Result<Reopened, GuardError> {
+        let db = &self.transaction;
+        let key = (reopen.scope.as_str(), reopen.intent.as_str());
+        let sql =
+            "SELECT 1 FROM main.epoch_call WHERE scope = ? AND intent = ? AND resolved IS NULL";
+        if query_row(db, STEP, sql, key, |_| Ok(()))?.is_some() {
+            return Ok(Reopened::StillOpen);
+        }
+        let done = intents::read(db, &reopen.scope, &reopen.intent, self.now_ms)?;
+        let sql = "SELECT payload FROM main.epoch_failure
+            WHERE scope = ?1 AND intent = ?2 AND outcome IS NOT NULL
+                AND failed_at_ms > ?3 - (SELECT intent_age_ms FROM main.epoch_retention)";
+        let failed = query_row(db, STEP, sql, (key.0, key.1, self.now_ms), |row| row.get(0))?;
+        let (state, payload) = match (done, failed) {
+            (Some(done), _) => ("done", done.payload),
+            (None, Some(payload)) => ("failed", PayloadDigest(payload)),
+            (None, None) => return Ok(Reopened::NotFound),
+        };
+        self.expire_intent(key)?;
+        let sql = "UPDATE main.epoch_failure SET outcome = NULL WHERE scope = ? AND intent = ?";
+        execute(db, STEP, sql, key)?;
+        self.record_failure(key.0, key.1, payload, None)?;
+
+        let sql =
+            "INSERT INTO main.epoch_call (id, scope, incarnation, epoch, holder, intent, payload,
+                summary, begun_at_ms, doubt_at_ms, resolved, resolved_by, resolved_at_ms, note)
+            SELECT :id, scope, incarnation, epoch, coalesce(holder, ''), :intent, :payload,
+                'reopen a ' || :state || ' intent', :now, :now, 'not_done', :by, :now, :note
+            FROM main.epoch_fence WHERE scope = :scope";
+        let params = named_params! {
+            ":id": reopen.id.to_string(),
+            ":scope": key.0,
+            ":intent": key.1,
+            ":payload": payload.0,
+            ":state": state,
+            ":now": self.now_ms,
+            ":by": reopen.resolution.by,
+            ":note": reopen.resolution.note,
+        };
+        execute(db, STEP, sql, params)?;
+        Ok(Reopened::Now)
+    }
+
+    /// A scope's done and failed intents, the newest first.
+    pub fn intents(&self, scope: &Scope, limit: u64) -> Result<Vec<EndedIntent>, GuardError> {
+        // With one `min`, SQLite takes the other columns from the row that has the minimum.
+        let sql = "SELECT json_object('intent', intent, 'state', min(state), 'at_ms', at_ms) FROM (
+                SELECT intent, 'done' AS state, recorded_at_ms AS at_ms
+                FROM main.epoch_intent WHERE scope = ?1
+                UNION ALL
+                SELECT intent, 'failed', max(failed_at_ms) FROM main.epoch_failure
+                WHERE scope = ?1 AND intent <> '' AND outcome IS NOT NULL GROUP BY intent
+            ) WHERE at_ms > ?2 - (SELECT intent_age_ms FROM main.epoch_retention)
+            GROUP BY intent ORDER BY at_ms DESC, intent LIMIT ?3";
+        let step = || GuardError::at("list the intents");
+        let mut statement = self.transaction.prepare_cached(sql).map_err(step())?;
+        let params = (scope.as_str(), self.now_ms, limit);
+        let rows = statement.query_map(params, |row| row.get::<_, String>(0));
+        let rows = rows.map_err(step())?;
+        rows.map(|row| serde_json::from_str(&row.map_err(step())?).map_err(corrupt))
+            .collect()
+    }
+
+    /// The answer to a failed call with the same request, if that may have acted. It is empty unless
+    /// the call had the same addressee too. `digests` are the request's own, and its stored one.
+    pub(super) fn failure(
+        &self,
+        scope: &Scope,
+        intent: &IntentId,
+        digests: [PayloadDigest; 2],
+    ) -> Result<Option<Vec<u8>>, GuardError> {
+        let sql = "SELECT iif(payload IN (:own, :stored), outcome, x'') AS answer
+            FROM main.epoch_failure
+            WHERE scope = :scope AND intent = :intent AND outcome IS NOT NULL
+                AND substr(payload, 1, length(:request)) = :request
+                AND failed_at_ms > :now - (SELECT intent_age_ms FROM main.epoch_retention)
+            ORDER BY length(answer) DESC";
+        let params = named_params! {
+            ":scope": scope.as_str(),
+            ":intent": intent.as_str(),
+            ":own": digests[0].0,
+            ":stored": digests[1].0,
+            ":request": &digests[0].0[..REQUEST_BYTES],
+            ":now": self.now_ms,
+        };
+        query_row(&self.transaction, STEP, sql, params, |row| row.get(0))
+    }
+
+    /// It counts expired rows too, because only the sweep knows that no call needs them.
+    pub(super) fn round(&self, scope: &str, intent: &str) -> Result<u64, GuardError> {
+        let sql =
+            "SELECT coalesce(max(round), 0) FROM main.epoch_failure WHERE scope = ? AND intent = ?";
+        let round = query_row(&self.transaction, STEP, sql, (scope, intent), |row| {
+            row.get(0)
+        })?;
+        Ok(round.unwrap_or_default())
+    }
+
+    /// Deletes as many expired rows as a sweep does of intents.
+    pub(super) fn sweep_failures(&self) -> Result<(), GuardError> {
+        let sql = "DELETE FROM main.epoch_failure NOT INDEXED WHERE rowid IN (
+            SELECT rowid FROM main.epoch_failure f INDEXED BY epoch_failure_by_age
+            WHERE failed_at_ms <= ?1 - (SELECT intent_age_ms FROM main.epoch_retention)
+                AND NOT EXISTS (SELECT 1 FROM main.epoch_call c
+                    WHERE c.scope = f.scope AND c.resolved IS NULL AND c.intent = f.intent)
+            LIMIT 64)";
+        execute(&self.transaction, STEP, sql, [self.now_ms]).map(drop)
+    }
+
+    /// Ends the intent's round. The call may have acted if it has an `outcome`.
+    fn record_failure(
+        &self,
+        scope: &str,
+        intent: &str,
+        payload: PayloadDigest,
+        outcome: Option<&[u8]>,
+    ) -> Result<(), GuardError> {
+        let sql = "INSERT INTO main.epoch_failure
+            SELECT scope, :intent, :payload, :round, :outcome,
+                iif(:outcome IS NULL, NULL, revision), :now
+            FROM main.epoch_fence WHERE scope = :scope
+            ON CONFLICT DO UPDATE SET round = :round, outcome = :outcome, failed_at_ms = :now,
+                acted_revision = coalesce(excluded.acted_revision, acted_revision)";
+        let params = named_params! {
+            ":scope": scope,
+            ":intent": intent,
+            ":payload": payload.0,
+            ":round": self.round(scope, intent)? + 1,
+            ":outcome": outcome,
+            ":now": self.now_ms,
+        };
+        execute(&self.transaction, STEP, sql, params).map(drop)
+    }
+
+    /// A trigger keeps a live intent from being deleted, so this leaves it to the next sweep.
+    fn expire_intent(&self, key: (&str, &str)) -> Result<(), GuardError> {
+        let sql = "UPDATE main.epoch_intent
+            SET recorded_at_ms = -(SELECT intent_age_ms FROM main.epoch_retention)
+            WHERE scope = ? AND intent = ?";
+        execute(&self.transaction, STEP, sql, key).map(drop)
+    }
+}

@@ -1,0 +1,87 @@
+//! Which `Idempotency-Key` the upstream gets.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result};
+use epoch_core::Task;
+
+use super::answer::{Call as _, IN_DOUBT};
+use super::process::Gateway;
+use super::site::{BY_PATH, Site};
+
+const ROUTES: &str = "[[route]]
+path = '/checked'
+scope = 'checked'
+check = { path = '/charges/{intent}', absent_after = '1ms' }
+";
+
+on_both_ledgers!(each_action_has_a_key_of_its_own);
+async fn each_action_has_a_key_of_its_own(mut site: Site) -> Result<()> {
+    let gateway = &site.gateway(&format!("{BY_PATH}{ROUTES}")).await?;
+    let charge = String::from(Task::parse("job")?.intent("charge")?);
+    a_tasks_key_differs_by_scope_and_after_an_error(&site, gateway, &charge).await?;
+    a_check_looks_for_the_key_that_was_sent(&site, gateway, &charge).await?;
+    site.unharmed()
+}
+
+fn last_key(site: &Site) -> Result<String> {
+    Ok(site
+        .upstream
+        .last()?
+        .header("idempotency-key")
+        .context("no key")?
+        .to_owned())
+}
+
+async fn a_tasks_key_differs_by_scope_and_after_an_error(
+    site: &Site,
+    gateway: &Gateway,
+    charge: &str,
+) -> Result<()> {
+    let mut keys = BTreeSet::new();
+    for customer in ["ada", "grace", "edsger"] {
+        let grant = site.grant(customer).await?;
+        let send = async |intent: &str, status: u16| {
+            let write = gateway.write(&grant, intent).body(status.to_string());
+            write.header("x-status", status).answer().await?.is(status);
+            last_key(site)
+        };
+        // An API keeps no 429 under a key.
+        let first = send(charge, 429).await?;
+        assert_eq!(send(charge, 400).await?, first);
+        keys.extend([first, send(charge, 404).await?, send(charge, 200).await?]);
+        site.run(["reopen", customer, charge, "--note", "refunded"])
+            .await?
+            .exits(0, &[])?;
+        keys.insert(send(charge, 200).await?);
+        for status in [400, 200] {
+            assert_eq!(send("the user's", status).await?, "the user's");
+        }
+    }
+    assert_eq!(keys.len(), 12, "{keys:?}");
+    Ok(())
+}
+
+async fn a_check_looks_for_the_key_that_was_sent(
+    site: &Site,
+    gateway: &Gateway,
+    charge: &str,
+) -> Result<()> {
+    let grant = site.grant("checked").await?;
+    let caller = gateway.write(&grant, charge).header("x-hold", 1).start();
+    let held = site.upstream.held("checked").await?;
+    let key = last_key(site)?;
+    let found = format!(r#"{{"key":"{key}"}}"#);
+    site.upstream
+        .set_page(&format!("/charges/{key}"), 200, &found);
+    site.upstream
+        .set_page(&format!("/charges/{}", charge.replace(':', "%3A")), 404, "");
+    drop(held);
+    caller.await??.refuses(IN_DOUBT);
+    gateway
+        .write(&grant, charge)
+        .answer_after(IN_DOUBT)
+        .await?
+        .replays(200, &found);
+    Ok(())
+}
