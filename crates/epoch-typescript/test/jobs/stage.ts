@@ -14,7 +14,7 @@ const upstream = await serve((request, body, response) => {
   return Promise.resolve();
 });
 const flags = [`--upstream=${upstream}`, `--ledger=${nodes.folder}/ledger.db`, '--scope-prefix=reports/'];
-const GATEWAY_URL = await startGatewayWith({ ...nodes.env, EPOCH_PIN: pin }, flags);
+export const GATEWAY_URL = await startGatewayWith({ ...nodes.env, EPOCH_PIN: pin }, flags);
 
 const children: ChildProcess[] = [];
 const stops: (() => unknown)[] = [];

@@ -8,9 +8,12 @@ import { test, type TestContext } from 'node:test';
 import { DelayedError, type Job, type Processor, type Queue, WaitingChildrenError, Worker } from 'bullmq';
 import type { Grant } from 'epochd';
 import { fenceJobs } from 'epochd/bullmq';
+import { Gateway } from 'epochd/gateway';
 import { client, nodes } from '../../postgres/stage.js';
 import { until } from '../../support/cluster.js';
+import { warningsWith } from '../../support/warnings.js';
 import { connection, openQueue, outcomeOf } from '../bullmq.js';
+import { GATEWAY_URL, mails } from '../stage.js';
 
 /** Each delivery takes the job's scope and keeps it, as stuck work does. Then it runs `then`. */
 function serve(t: TestContext, then: (...args: Parameters<Processor>) => unknown, queue = openQueue(randomUUID())) {
@@ -71,6 +74,28 @@ test('a job that delays itself and waits for a child stays one task', async (t) 
   assert.equal(await outcomeOf(queue, job), 'done');
   assert.deepEqual([numbers(), intentCount()], [[1, 2, 3], 1]);
 });
+
+for (const isNamed of [false, true]) {
+  test(`a job that delays itself ${isNamed ? 'sends each named reminder' : 'is warned of replayed ones'}`, async (t) => {
+    const queue = openQueue(randomUUID());
+    const remind = fenceJobs(async (job: Job<{ round: number }>, token) => {
+      const { round } = job.data;
+      await client.withGrant(`reports/${queue.name}`, async (g) => {
+        const headers = new Headers(isNamed ? { 'Idempotency-Key': g.taskIntent(`reminder-${round}`) } : {});
+        const mail = new Gateway(GATEWAY_URL).bind(g);
+        assert.ok((await mail.fetch('/remind', { method: 'POST', body: queue.name, headers })).ok);
+      });
+      if (round === 3) return 'done';
+      await job.updateData({ round: round + 1 });
+      return delay(job, token);
+    });
+    const worker = new Worker(queue.name, remind, { connection });
+    t.after(() => worker.close());
+    assert.equal(await outcomeOf(queue, await queue.add('a', { round: 1 })), 'done');
+    const sent = mails.filter(({ body }) => body === queue.name).length;
+    assert.deepEqual([sent, warningsWith(`${queue.name}" was not sent: the gateway guessed`)], isNamed ? [3, 0] : [1, 2]);
+  });
+}
 
 test('an id that is used again is a new task, however odd it is', async (t) => {
   const { queue, numbers, intentCount } = serve(t, (job) => assert.equal(job.attemptsStarted, 2));
