@@ -332,6 +332,7 @@ async fn write_record(to: Connection, write: Write) -> tonic::Result<Answer> {
         value,
         expected,
         has_intent,
+        request: request_id,
     } = write
     else {
         unreachable!()
@@ -346,10 +347,10 @@ async fn write_record(to: Connection, write: Write) -> tonic::Result<Answer> {
             session_id,
             expected_revision,
             intent_id: None,
+            request_id,
         };
-        return Ok(Answer::Written(
-            client.delete(request).await?.get_ref().revision,
-        ));
+        let reply = client.delete(request).await?.into_inner();
+        return Ok(written(reply.revision, reply.replayed));
     };
     let intent_id = has_intent.then(|| value.number.to_string());
     let value = value.bytes();
@@ -361,11 +362,17 @@ async fn write_record(to: Connection, write: Write) -> tonic::Result<Answer> {
         expected_revision,
         intent_id,
         ttl: None,
+        request_id,
     };
-    Ok(match client.put(request).await?.into_inner() {
-        reply if reply.replayed => Answer::Replayed(reply.revision),
-        reply => Answer::Written(reply.revision),
-    })
+    let reply = client.put(request).await?.into_inner();
+    Ok(written(reply.revision, reply.replayed))
+}
+
+fn written(revision: u64, is_replay: bool) -> Answer {
+    match is_replay {
+        true => Answer::Replayed(revision),
+        false => Answer::Written(revision),
+    }
 }
 
 async fn change_access(to: Connection, write: Write) -> tonic::Result<Answer> {

@@ -27,10 +27,10 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use uuid::Uuid;
 
-use crate::Millis;
 use crate::constants::{FIRST_WALL, INCARNATION};
 use crate::network::{Network, SimDialer};
 use crate::process::{Process, SimulatedProgram};
+use crate::{Millis, copies};
 
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
 /// The operator's name, and also its token.
@@ -304,7 +304,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
     ));
 
     let clients = ClientService::new(&node, Routes::default());
-    let respond = move |_, request| clients.clone().respond(request);
+    let tapped = network.clone();
+    let respond = move |from, request| clients.clone().respond(copies::tap(&tapped, from, request));
     let limits = Http2Limits::CLIENT;
     let accepted = listen(&own.client);
     tokio::spawn(serve(accepted, limits, respond, tasks, stop));

@@ -57,6 +57,8 @@ impl Scenario {
             _ => {}
         }
         scenario.has_jobs = random.bool();
+        scenario.work.writes = pick(random, &[0, 0, 0, 2, 2, 2, 2, 50]);
+        scenario.has_copies = random.bool();
         scenario
     }
 }

@@ -159,7 +159,8 @@ impl Ledger {
         let Step { write, model, .. } = &self.steps[at];
         if let (Some((write, expected)), Operation::Write(asked)) = (write, &call.operation)
             && at > call.from
-            && (write, expected) == (asked, outcome)
+            && write == asked
+            && (expected == outcome || is_too_old_to_replay(model, write, expected, outcome))
         {
             return true;
         }
@@ -268,6 +269,16 @@ impl Ledger {
     }
 }
 
+/// After a later write, a copy may be refused in place of its replay. Either way it changes nothing.
+fn is_too_old_to_replay(model: &Model, write: &Write, expected: &Outcome, got: &Outcome) -> bool {
+    match (write, expected, got) {
+        (Write::Record { scope, .. }, Ok(Answer::Replayed(at)), Err(Reason::RequestIdTooOld)) => {
+            model.is_replaced(scope, *at)
+        }
+        _ => false,
+    }
+}
+
 /// Whether a call acts in another tenant's session.
 fn is_foreign(model: &Model, call: &Call) -> bool {
     let owner = call.operation.session().and_then(|id| model.tenant_of(id));
@@ -337,7 +348,8 @@ impl Write {
                 epoch: command.epoch.get(),
                 value: command.value.map(|value| Value::of(value.as_bytes())),
                 expected: command.expected_revision,
-                has_intent: command.intent.is_some(),
+                has_intent: command.intent.is_some() && !command.is_call_id,
+                request: command.request_id.map(u64::from),
             },
             Command::AddToken(command) if command.by.is_some() => {
                 Self::AddToken(command.label.to_string())

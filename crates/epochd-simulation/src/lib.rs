@@ -14,6 +14,8 @@
 //! | `process.rs`, `network.rs`, `cluster.rs` | A process with its own runtime; connections; nodes and disks. |
 //! | `restore.rs` | A new incarnation from a backup. |
 //! | `workers.rs` | Users of the client library, and an operator. |
+//! | `writers.rs`, `writes.rs` | Their record writes; the check that each takes effect once, and in order. |
+//! | `copies.rs` | A proxy that repeats their calls late. |
 //! | `tenants.rs`, `hoarder.rs`, `probe.rs` | Clients that make single calls, through `caller.rs`. |
 //! | `jobs.rs`, `attempts.rs` | A job queue that delivers tasks repeatedly; the checks of what their attempts saw. |
 //! | `one_call.rs` | Workers that repeat the call that opens and acquires, and the check of their epochs. |
@@ -26,6 +28,7 @@ mod attempts;
 mod caller;
 mod cluster;
 mod constants;
+mod copies;
 mod draw;
 mod faults;
 mod history;
@@ -49,6 +52,8 @@ mod tenants;
 mod tests;
 mod workers;
 mod world;
+mod writers;
+mod writes;
 
 /// As in the program.
 #[global_allocator]

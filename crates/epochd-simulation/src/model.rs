@@ -3,6 +3,7 @@
 //! It covers the tenants' sessions and scopes. It knows no limits, and forgets nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use epoch_core::{Reason, Scope, SessionHash, SessionId};
 
@@ -66,8 +67,8 @@ struct Claim {
 struct Record {
     value: Option<Value>,
     revision: u64,
-    /// The last 16 values that were written with an intent, and their revisions.
-    intents: Vec<(Value, u64)>,
+    /// The revision of each write, by its grant's epoch and its request id.
+    done: Arc<BTreeMap<(u64, u64), u64>>,
 }
 
 impl Model {
@@ -256,11 +257,12 @@ impl Model {
                 epoch,
                 value,
                 expected,
-                has_intent,
+                request,
+                ..
             } => {
                 self.check_session_permitted(session)?;
                 self.grant(session, &scope, epoch)?;
-                self.write_record(scope, value, expected, has_intent)
+                self.write_record(scope, value, expected, request.map(|id| (epoch, id)))
             }
             access => Ok(Answer::Done(self.change_access(access))),
         }
@@ -473,35 +475,41 @@ impl Model {
         Ok(Answer::Epoch(epoch))
     }
 
+    /// `id` is the grant's epoch and the request id.
     fn write_record(
         &mut self,
         scope: Scope,
         value: Option<Value>,
         expected: Option<u64>,
-        has_intent: bool,
+        id: Option<(u64, u64)>,
     ) -> Outcome {
         let record = self.records.entry(scope).or_default();
-        let done = record.intents.iter().find(|(done, _)| Some(*done) == value);
-        if let Some((_, revision)) = done.filter(|_| has_intent) {
-            return Ok(Answer::Replayed(*revision));
+        if let Some(id) = id {
+            if let Some(revision) = record.done.get(&id) {
+                return Ok(Answer::Replayed(*revision));
+            }
+            if record.done.range(id..=(id.0, u64::MAX)).next().is_some() {
+                return Err(Reason::RequestIdTooOld);
+            }
         }
         let current = record.value.map_or(0, |_| record.revision);
         if expected.is_some_and(|expected| expected != current) {
             return Err(Reason::RevisionMismatch);
         }
-        if value.is_none() && current == 0 {
+        if value.is_none() && current == 0 && id.is_none() {
             return Ok(Answer::Written(0));
         }
         record.value = value;
         record.revision = record.revision.max(self.now_ms * 1_024) + 1;
-        let intent = value
-            .filter(|_| has_intent)
-            .map(|value| (value, record.revision));
-        record.intents.extend(intent);
-        record
-            .intents
-            .drain(..record.intents.len().saturating_sub(16));
+        if let Some(id) = id {
+            Arc::make_mut(&mut record.done).insert(id, record.revision);
+        }
         Ok(Answer::Written(record.revision))
+    }
+
+    /// Whether the record has changed since this revision.
+    pub(crate) fn is_replaced(&self, scope: &Scope, revision: u64) -> bool {
+        self.records[scope].revision > revision
     }
 
     fn spend(&mut self, id: SessionId, request: u64, why: Reason) {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,6 +23,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::constants::FIRST_WORKER;
+use crate::copies::CallCopy;
 use crate::{MachineId, Millis};
 
 /// More than HTTP/2 has in flight, so a delivery never waits for its reader.
@@ -49,6 +51,10 @@ pub(crate) struct Links {
     pub(crate) cannot_connect: BTreeMap<MachineId, bool>,
     /// More than this from a node to another in one step stalls the connection.
     pub(crate) write_bytes_max: BTreeMap<MachineId, usize>,
+    /// The machines whose calls are copied.
+    pub(crate) copied: Range<MachineId>,
+    /// What the nodes have received from them.
+    pub(crate) copies: Vec<CallCopy>,
     /// The machines at which something has arrived.
     woken: Vec<MachineId>,
     listeners: BTreeMap<String, (MachineId, mpsc::UnboundedSender<Accepted>)>,

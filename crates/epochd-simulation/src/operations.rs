@@ -61,7 +61,9 @@ pub(crate) enum Write {
         epoch: u64,
         value: Option<Value>,
         expected: Option<u64>,
+        /// Only a write with a request id has one.
         has_intent: bool,
+        request: Option<u64>,
     },
     /// A token's label is its tenant, a dash and a number. It is also its secret.
     AddToken(String),

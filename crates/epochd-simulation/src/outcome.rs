@@ -31,7 +31,8 @@ impl World<'_> {
             } else {
                 LASTING_FAULT_ADDS
             };
-            let job_within = probe::job_within(scenario.commit_time() + self.unavoidable_flush());
+            let needed_flush = self.unavoidable_flush();
+            let job_within = probe::job_within(scenario.commit_time() + needed_flush);
             within += 2 * job_within;
             let is_whole = scenario.changes_members()
                 || !self
@@ -40,7 +41,11 @@ impl World<'_> {
                     .any(|active| active.fault.kind.disables());
             let doubted = (1..=scenario.nodes).map(|node| (node, "is never probed".to_owned()));
             recording::with(|recording| recording.probes.doubted = doubted.collect());
-            self.add_client(|caller| probe::probe(caller, job_within, is_whole));
+            let damage = probe::Damage {
+                is_whole,
+                needed_flush,
+            };
+            self.add_client(|caller| probe::probe(caller, job_within, damage));
         }
         let stride = if scenario.is_probed { 50 } else { 1 };
         while let Some(lack) = self.lack() {

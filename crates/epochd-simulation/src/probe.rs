@@ -17,21 +17,42 @@ use crate::tenants::BURST;
 use crate::{Millis, recording};
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// From this flush time on, the manual lets calls fail although the verdict is `degraded`.
+const FAILING_FLUSH: Millis = 3_000;
 
 /// How long a job may take. Each of its calls is forwarded, and may wait for another entry and a purge.
 pub(crate) fn job_within(commit_time: Millis) -> Millis {
     ANSWER_WITHIN + 24 * commit_time
 }
 
-/// Probes through each node. `healthy` is wrong unless the cluster `is_whole`.
-pub(crate) async fn probe(caller: Caller, within: Millis, is_whole: bool) {
+/// What the verdicts may be, by the faults that stay.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Damage {
+    /// Otherwise `healthy` is wrong.
+    pub(crate) is_whole: bool,
+    /// The flush time of a slow disk that writes may need, or 0.
+    pub(crate) needed_flush: Millis,
+}
+
+impl Damage {
+    fn allows(self, verdict: &str, has_served: bool) -> bool {
+        match verdict {
+            health::HEALTHY => has_served && self.is_whole,
+            health::DEGRADED => has_served || self.needed_flush >= FAILING_FLUSH,
+            health::UNAVAILABLE => !has_served,
+            _ => false,
+        }
+    }
+}
+
+/// Probes through each node.
+pub(crate) async fn probe(caller: Caller, within: Millis, damage: Damage) {
     let through = async |node| {
         loop {
             let (verdict, served) = attempt(&caller, node, within).await;
-            let is_true = verdict.as_deref().is_none_or(|verdict| match &served {
-                Ok(()) => verdict == health::DEGRADED || verdict == health::HEALTHY && is_whole,
-                Err(_) => verdict == health::UNAVAILABLE,
-            });
+            let is_true = verdict
+                .as_deref()
+                .is_none_or(|verdict| damage.allows(verdict, served.is_ok()));
             let is_done = recording::with(|recording| {
                 let probes = &mut recording.probes;
                 match probes.doubted.get_mut(&node) {
@@ -115,4 +136,18 @@ async fn job(to: Connection, scope: String, writes: usize) -> tonic::Result<()> 
     let write = async |_| RecordServiceClient::new(to.clone()).put(put.clone()).await;
     try_join_all((0..writes).map(write)).await?;
     keep_alive(to, session_id).await
+}
+
+#[test]
+fn degraded_goes_with_a_failed_probe_only_beside_a_needed_disk_that_takes_seconds() {
+    let allows = |needed_flush, verdict| {
+        let is_whole = true;
+        Damage {
+            is_whole,
+            needed_flush,
+        }
+        .allows(verdict, false)
+    };
+    assert!(allows(5_000, health::DEGRADED) && allows(5_000, health::UNAVAILABLE));
+    assert!(!allows(1_000, health::DEGRADED) && !allows(5_000, health::HEALTHY));
 }

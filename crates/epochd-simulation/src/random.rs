@@ -33,6 +33,9 @@ const RARE: &[&str] = &[
     "an attempt that is refused",
     "a grant from an Open",
     "a copy of an Open after its close",
+    "a late copy of a call",
+    "a record write by the Holder",
+    "a record write by the Helper",
     "service beside a lasting fault",
     "a lasting outage",
     "Acquire: AlreadyHeld",
@@ -47,6 +50,7 @@ const RARE: &[&str] = &[
     "CancelWait: Done",
     "CancelWait: Epoch",
     "Record: Replayed",
+    "Record: RequestIdTooOld",
     "Record: RevisionMismatch",
     "Record: EpochSuperseded",
     "Revoke: Epoch",
@@ -142,6 +146,7 @@ fn a_seed_repeats_exactly() {
         faults: Vec::new(),
         is_probed: false,
         has_jobs: true,
+        has_copies: true,
         ..scenarios
             .find(|scenario| scenario.tenants > 0 && scenario.commit_time() < 20)
             .unwrap()
@@ -186,5 +191,17 @@ mod drawn_seeds_find {
     #[ignore = "it takes an optimised build"]
     fn a_membership_change_that_counts_on_a_hung_disk() {
         is_found(Bug::HungVoterCounts, "service has not resumed");
+    }
+
+    #[test]
+    #[ignore = "it takes an optimised build"]
+    fn a_late_copy_of_a_record_write_that_takes_effect_again() {
+        is_found(Bug::RecordWritesUnordered, "a write took effect twice");
+    }
+
+    #[test]
+    #[ignore = "it takes an optimised build"]
+    fn a_repeated_open_whose_renewal_no_majority_has() {
+        is_found(Bug::RepeatedOpenUnreplicated, "P6 no early loss");
     }
 }

@@ -23,6 +23,7 @@ use crate::constants::{FIRST_WALL, INCARNATION, WORK_PREFIX};
 use crate::ledger::Ledger;
 use crate::one_call::{self, OneCallGrants};
 use crate::raft_rules::RaftRules;
+use crate::writes::Writes;
 
 /// More grants than this must not end in one log entry.
 const ENDS_MAX: usize = 1_200;
@@ -60,6 +61,7 @@ pub(crate) struct Recording {
     pub(crate) ledger: Ledger,
     pub(crate) attempts: Attempts,
     pub(crate) one_call: OneCallGrants,
+    pub(crate) writes: Writes,
     pub(crate) probes: Probes,
     /// The operator's last backup.
     pub(crate) backup: Option<Vec<u8>>,
@@ -231,6 +233,9 @@ impl Recording {
     ) -> Result<(), String> {
         let index = state.index();
         let hash = state.hash();
+        if !self.hashes.contains_key(&index) {
+            self.writes.observe(state);
+        }
         match *self.hashes.entry(index).or_insert(hash) == hash {
             true => Ok(()),
             false => Err(format!("the state of node {node} differs at index {index}")),

@@ -20,6 +20,9 @@ pub(crate) struct Work {
     pub(crate) scopes: u64,
     /// Reads that are sent with each acquire. From four on, the acquire shares a batch with some.
     pub(crate) reads: u64,
+    /// The most record writes under one grant. None begins after `writes_until`.
+    pub(crate) writes: u64,
+    pub(crate) writes_until: Millis,
     /// Before and after these times it only keeps its session.
     pub(crate) from: Millis,
     pub(crate) until: Millis,
@@ -156,6 +159,8 @@ pub(crate) struct Scenario {
     pub(crate) has_hoarder: bool,
     /// Whether a job queue opens sessions for the attempts of its tasks, and workers get a grant in one call.
     pub(crate) has_jobs: bool,
+    /// Whether a proxy repeats some of the workers' calls late.
+    pub(crate) has_copies: bool,
     pub(crate) faults: Vec<Fault>,
     /// The run lasts until then, and further until a new acquire has been granted. Aimed faults end by
     /// then.
@@ -184,12 +189,15 @@ impl Scenario {
                 hold: 0,
                 scopes: 0,
                 reads: 0,
+                writes: 0,
+                writes_until: ends,
                 from: 0,
                 until: NEVER,
             },
             tenants: 0,
             has_hoarder: false,
             has_jobs: false,
+            has_copies: false,
             faults: Vec::new(),
             ends,
             is_probed: false,

@@ -80,6 +80,8 @@ pub(crate) struct Tenant {
     grants: Vec<(Scope, u64)>,
     revision: u64,
     last: Option<Write>,
+    /// The session's record writes, of which it sends late copies.
+    written: Vec<Write>,
     until: Millis,
 }
 
@@ -94,6 +96,7 @@ impl Tenant {
             grants: Vec::new(),
             revision: 0,
             last: None,
+            written: Vec::new(),
             until,
         };
         let name = tenant.name;
@@ -111,8 +114,9 @@ impl Tenant {
                 watch(&caller, board.token(name)).await;
             }
         };
-        let both = Box::pin(futures::future::join(working, watching));
-        let _elapsed = tokio::time::timeout(Duration::from_millis(until), both).await;
+        let reopening = reopen(&caller, &board, name);
+        let all = Box::pin(futures::future::join3(working, watching, reopening));
+        let _elapsed = tokio::time::timeout(Duration::from_millis(until), all).await;
     }
 
     fn count(&mut self, numbers: u64) -> u64 {
@@ -136,6 +140,7 @@ impl Tenant {
             if let Some(Ok(Answer::Opened(session))) = opening.await {
                 self.grants = Vec::new();
                 self.last = None;
+                self.written = Vec::new();
                 self.board
                     .posted()
                     .sessions
@@ -256,15 +261,19 @@ impl Tenant {
         let number = self.count(1);
         let value = (!one_in(8)).then_some(Value { number, size });
         let expected = one_in(3).then_some(self.revision);
-        let has_intent = value.is_some() && fastrand::bool();
-        Write::Record {
+        let request = (!one_in(4)).then_some(number);
+        let has_intent = request.is_some() && value.is_some() && fastrand::bool();
+        let write = Write::Record {
             session,
             scope,
             epoch,
             value,
             expected,
             has_intent,
-        }
+            request,
+        };
+        self.written.push(write.clone());
+        write
     }
 
     fn draw_write(&mut self, session: SessionId) -> Write {
@@ -294,6 +303,9 @@ impl Tenant {
             },
             // It may be another tenant's.
             (17, _, Some(other)) if one_in(3) => Write::Close(other),
+            (18..20, ..) if !self.written.is_empty() => {
+                fastrand::choice(&self.written).unwrap().clone()
+            }
             _ => self.acquire(session),
         }
     }
@@ -336,6 +348,26 @@ async fn renew(caller: &Caller, board: &Board, tenant: &str, session: SessionId)
             Some(Ok(_)) => pause(caller.ttl / 2).await,
             _ => pause(300).await,
         }
+    }
+}
+
+/// Opens sessions, renews each only by repeating its Open, and lets it expire.
+async fn reopen(caller: &Caller, board: &Board, tenant: &str) {
+    for number in caller.machine << 40.. {
+        let open = Operation::Write(Write::Open {
+            open_id: open_id(number),
+            tenant: tenant.to_owned(),
+            has_key: false,
+        });
+        let send = async || {
+            let token = board.token(tenant);
+            caller
+                .call(caller.any_node(), Some(&token), open.clone())
+                .await;
+        };
+        send().await;
+        pause(caller.ttl).await;
+        send().await;
     }
 }
 

@@ -38,6 +38,20 @@ fn no_session_is_lost_when_all_nodes_swap_addresses_or_one_is_updated() {
     }
 }
 
+#[test]
+fn no_record_write_fails_beside_late_copies_and_a_process_with_another_clock() {
+    let mut scenario = Scenario::steady(Pace::default(), 2_600);
+    scenario.workers = 2;
+    scenario.has_copies = true;
+    scenario.work.from = 1_500;
+    scenario.work.writes = 50;
+    scenario.work.hold = 300;
+    let recording = run(&scenario, None).unwrap();
+    assert!(recording.writes.answered() > 50);
+    assert!(recording.reached.contains("a late copy of a call"));
+    assert_eq!(recording.failed_calls, 0);
+}
+
 /// Runs `faults` on three nodes that have a leader by `begun`, and expects no ill effect. The workers are
 /// idle for the last 2 s.
 fn is_undisturbed(pace: Pace, begun: Millis, faults: Vec<Fault>) {

@@ -13,23 +13,31 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use crate::Millis;
 use crate::caller::Caller;
 use crate::cluster::{OPERATOR, addresses};
 use crate::constants::WORK_PREFIX;
 use crate::network::Network;
 use crate::recording::{self, Receipt, Release};
 use crate::scenario::Work;
+use crate::writers::write_records;
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// How far the clock of a worker's second process is ahead.
+const HELPER_AHEAD: [Millis; 2] = [0, 5_000];
 
 fn connect(caller: &Caller) -> Client {
+    connect_ahead(caller, 0)
+}
+
+fn connect_ahead(caller: &Caller, ahead: Millis) -> Client {
     let network = &caller.network;
     let machine = caller.machine;
     let nodes = caller.nodes;
     let links = network.clone();
     let time = network.clone();
     let options = Options {
-        clock: Clock::given(move || time.now()),
+        clock: Clock::given(move || time.now() + ahead),
         connector: Some(Connector::new(move |uri| {
             links.clone().connect(machine, uri)
         })),
@@ -48,6 +56,7 @@ fn connect(caller: &Caller) -> Client {
 /// Works in one session after another, forever.
 pub(crate) async fn work(caller: Caller, work: Work) {
     let client = connect(&caller);
+    let helper = connect_ahead(&caller, HELPER_AHEAD[usize::from(caller.machine % 2 == 1)]);
     let Caller {
         network, machine, ..
     } = caller;
@@ -72,7 +81,7 @@ pub(crate) async fn work(caller: Caller, work: Work) {
             ))
             .await;
             while network.now() < work.until {
-                if take_a_scope(&network, &client, &session, work)
+                if take_a_scope(&network, [&client, &helper], &session, work)
                     .await
                     .is_err()
                 {
@@ -98,7 +107,7 @@ pub(crate) async fn work(caller: Caller, work: Work) {
 
 async fn take_a_scope(
     network: &Network,
-    client: &Client,
+    [client, helper]: [&Client; 2],
     session: &Session,
     work: Work,
 ) -> Result<(), Error> {
@@ -133,6 +142,9 @@ async fn take_a_scope(
         recording.answered.push(answered);
         recording.certificates.push(grant.certificate());
     });
+    if work.writes > 0 {
+        write_records(network, &grant, helper, work).await;
+    }
     sleep(Duration::from_millis(work.hold)).await;
     match work.scopes {
         0 => grant.keep(),

@@ -20,7 +20,7 @@ use crate::process::{Process, STOPS};
 use crate::recording::{self, Recording};
 use crate::scenario::{Fault, Moment, Pace, Scenario};
 use crate::tenants::{self, Board, Tenant};
-use crate::{MachineId, Millis, history, hoarder, jobs, one_call, workers};
+use crate::{MachineId, Millis, copies, history, hoarder, jobs, one_call, workers};
 
 /// What a node says when it stops because a majority has lost what it has applied.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
@@ -52,6 +52,7 @@ pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, St
         ended.map_err(|why| format!("at {} ms: {why}", world.network.now()))?;
         recording.check_grants()?;
         if !scenario.has_rollback() {
+            recording.writes.check()?;
             recording.check_retries()?;
             recording.one_call.check()?;
             recording.attempts.check(scenario.work.ttl)?;
@@ -156,6 +157,10 @@ impl<'a> World<'a> {
         if scenario.has_jobs {
             world.add_client(|caller| jobs::deliver(caller, until));
             world.add_client(|caller| one_call::work(caller, until));
+        }
+        if scenario.has_copies {
+            world.network.links().copied = FIRST_WORKER..FIRST_WORKER + scenario.workers;
+            world.add_client(|caller| copies::repeat(caller, until));
         }
         world.apply_faults();
         world

@@ -1,0 +1,171 @@
+//! The workers' record writes, what the nodes have stored, and the comparison.
+//!
+//! The rules are the manual's, and count no remembered calls: a write takes effect once at most, and
+//! never after a later one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::{Epoch, Scope};
+use epoch_machine::State;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// Of a value that no other call writes.
+    Put(u64),
+    Delete,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Writer {
+    /// Its writes take turns, even those that it abandons.
+    Holder,
+    Helper,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct WriteAnswer {
+    revision: u64,
+    /// The number of the first call that began after it.
+    next_call: usize,
+}
+
+#[derive(Debug)]
+struct WriteCall {
+    writer: Writer,
+    effect: Effect,
+    /// `None` if it has failed. It may still take effect, through a copy.
+    answer: Option<WriteAnswer>,
+}
+
+#[derive(Debug, Default)]
+struct GrantWrites {
+    /// In the order in which they began.
+    calls: Vec<WriteCall>,
+    /// What any node has had, by revision.
+    stored: BTreeMap<u64, Effect>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Writes {
+    scopes: BTreeSet<Scope>,
+    grants: BTreeMap<(Scope, Epoch), GrantWrites>,
+}
+
+impl Writes {
+    /// Returns the call's number.
+    pub(crate) fn begin(
+        &mut self,
+        grant: &(Scope, Epoch),
+        writer: Writer,
+        effect: Effect,
+    ) -> usize {
+        self.scopes.insert(grant.0.clone());
+        let calls = &mut self.grants.entry(grant.clone()).or_default().calls;
+        let answer = None;
+        calls.push(WriteCall {
+            writer,
+            effect,
+            answer,
+        });
+        calls.len() - 1
+    }
+
+    pub(crate) fn answer(&mut self, grant: &(Scope, Epoch), call: usize, revision: u64) {
+        let calls = &mut self.grants.get_mut(grant).unwrap().calls;
+        let next_call = calls.len();
+        calls[call].answer = Some(WriteAnswer {
+            revision,
+            next_call,
+        });
+    }
+
+    pub(crate) fn observe(&mut self, state: &State) {
+        for scope in &self.scopes {
+            let Some(record) = state.record(scope) else {
+                continue;
+            };
+            let effect = record.value.as_ref().map_or(Effect::Delete, |value| {
+                Effect::Put(u64::from_le_bytes(value.as_bytes().try_into().unwrap()))
+            });
+            let writes = self
+                .grants
+                .entry((scope.clone(), record.epoch))
+                .or_default();
+            writes.stored.insert(record.revision.get(), effect);
+        }
+    }
+
+    pub(crate) fn answered(&self) -> usize {
+        let calls = self.grants.values().flat_map(|writes| &writes.calls);
+        calls.filter_map(WriteCall::revision).count()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        for check in [GrantWrites::check_once, GrantWrites::check_order] {
+            for ((scope, epoch), writes) in &self.grants {
+                check(writes).map_err(|why| format!("in {scope} at epoch {epoch}, {why}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl WriteCall {
+    fn revision(&self) -> Option<u64> {
+        self.answer.map(|answer| answer.revision)
+    }
+}
+
+impl GrantWrites {
+    /// Each revision has a call of its own.
+    fn check_once(&self) -> Result<(), String> {
+        let mut unexplained = self.stored.clone();
+        let mut open = Vec::new();
+        for call in &self.calls {
+            match call
+                .revision()
+                .map(|revision| unexplained.remove(&revision))
+            {
+                Some(Some(stored)) if stored != call.effect => {
+                    return Err(format!("the revision of {call:?} has {stored:?}"));
+                }
+                Some(_) => {}
+                None => open.push(call.effect),
+            }
+        }
+        for (revision, effect) in unexplained {
+            let Some(call) = open.iter().position(|open| *open == effect) else {
+                return Err(format!(
+                    "a write took effect twice: {effect:?}, at {revision}"
+                ));
+            };
+            open.swap_remove(call);
+        }
+        Ok(())
+    }
+
+    fn check_order(&self) -> Result<(), String> {
+        let revision_of = |call: &WriteCall| {
+            let mut stored = self.stored.iter();
+            let put =
+                stored.find(|(_, effect)| **effect == call.effect && **effect != Effect::Delete);
+            call.revision().or(put.map(|(revision, _)| *revision))
+        };
+        let revisions = Vec::from_iter(self.calls.iter().map(revision_of));
+        for (second, later) in self.calls.iter().enumerate() {
+            for (first, earlier) in self.calls[..second].iter().enumerate() {
+                let was_answered = earlier
+                    .answer
+                    .is_some_and(|answer| answer.next_call <= second);
+                let take_turns = [earlier.writer, later.writer] == [Writer::Holder; 2];
+                if (was_answered || take_turns)
+                    && revisions[second].is_some()
+                    && revisions[first] >= revisions[second]
+                {
+                    return Err(format!("{earlier:?} took effect after {later:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
