@@ -1,10 +1,12 @@
 //! The client of one cluster.
 
+mod record_order;
 mod replacement;
 mod rpc;
 mod wait;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use crate::error::Error;
 use crate::session_state::background_closes::BackgroundCloses;
@@ -33,6 +35,8 @@ struct SharedClient {
     transport: ClientTransport,
     sessions: OpenSessions,
     closes: BackgroundCloses,
+    /// The time of the last record write, as `record_order.rs` counts it.
+    last_write_us: AtomicU64,
 }
 
 impl Client {
@@ -60,6 +64,7 @@ impl Client {
             transport: ClientTransport::new(pool, options),
             sessions: OpenSessions::new(),
             closes: BackgroundCloses::default(),
+            last_write_us: AtomicU64::new(0),
         }))
     }
 

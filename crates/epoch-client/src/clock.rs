@@ -24,6 +24,14 @@ impl Clock {
             .map_or_else(epoch_clock::boot_ms, |read_ms| read_ms())
     }
 
+    /// Microseconds since 1970. A test's clock counts them from its own start.
+    pub(crate) fn wall_us(&self) -> u64 {
+        match &self.0 {
+            Some(read_ms) => read_ms().saturating_mul(1_000),
+            None => u64::try_from(epoch_clock::wall().as_micros()).unwrap_or(0),
+        }
+    }
+
     /// Sleeps until `wake_ms`, but no longer than one [`TICK`]. With `None` it sleeps forever.
     pub(crate) async fn sleep_until(&self, wake_ms: Option<u64>) {
         let Some(wake_ms) = wake_ms else {

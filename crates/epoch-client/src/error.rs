@@ -17,6 +17,17 @@ pub struct Error {
     /// Replaces the kind's default advice.
     next_step: Option<&'static str>,
     replaced_by: Option<AttemptNumber>,
+    /// Boxed, because it is rare, and every call's future has room for an error.
+    overtaken: Option<Box<Overtaken>>,
+}
+
+/// What the cluster says of a record write whose request id is too low.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Overtaken {
+    /// The highest id of the grant's writes.
+    pub(crate) highest: u64,
+    /// A write above this id has never taken effect.
+    pub(crate) forgotten: u64,
 }
 
 /// The kinds of failure.
@@ -42,6 +53,7 @@ impl Error {
             outcome_unknown: false,
             next_step: None,
             replaced_by: None,
+            overtaken: None,
         }
     }
 
@@ -100,6 +112,15 @@ impl Error {
     pub(crate) fn with_replaced_by(mut self, by: Option<AttemptNumber>) -> Self {
         self.replaced_by = by;
         self
+    }
+
+    pub(crate) fn with_overtaken(mut self, overtaken: Option<Overtaken>) -> Self {
+        self.overtaken = overtaken.map(Box::new);
+        self
+    }
+
+    pub(crate) fn overtaken(&self) -> Option<Overtaken> {
+        self.overtaken.as_deref().copied()
     }
 
     /// For `ATTEMPT_REPLACED`, the task's highest attempt.

@@ -30,8 +30,11 @@ impl Format {
     /// A session can belong to [an attempt of a task](crate::AttemptTerms), and be
     /// [opened with its first grant](crate::commands::OpenAndAcquire).
     pub const FOURTH: Self = Self(4);
+    /// Request ids order a grant's [record writes](crate::commands::WriteRecord). A reissue keeps a
+    /// record whose lifetime has ended under its holder.
+    pub const FIFTH: Self = Self(5);
     /// The highest format that this version reads.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
     /// The next one, for drills only, to show that a cluster can be raised. It adds
     /// [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);

@@ -6,7 +6,7 @@
 //! | --- | --- | --- |
 //! | The schema | `lib.rs` | The lists of all kinds of rows and commands. |
 //! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids. |
-//! | | `rows/record/expiry.rs`, `rows/record/room.rs` | When records and their intents end; the room that each principal has for them. |
+//! | | `rows/record/expiry.rs`, `rows/record/order.rs`, `rows/record/room.rs` | When records and their intents end; the order of a grant's writes; the room that each principal has for them. |
 //! | | `commands/` | One file for each kind of command: its type, stored form and effect. |
 //! | | `terms.rs`, `attempt.rs` | The bounds of TTL, wait, lock delay and metadata; a session's task and attempt. |
 //! | | `format.rs` | The versions of all that is replicated and stored. |

@@ -289,6 +289,14 @@ pub enum CommandError {
         /// The highest id forgotten.
         forgotten: u64,
     },
+    /// The grant has made a record write with this request id or a higher one.
+    #[error("the grant has written with request id {highest}, so this write changes nothing")]
+    WriteOvertaken {
+        /// The highest id of the grant's writes.
+        highest: u64,
+        /// A write above this id has never taken effect. For the others that is unknown.
+        forgotten: u64,
+    },
     /// No such epoch was granted.
     #[error("epoch {epoch} was never granted in this scope")]
     EpochUnknown {
@@ -453,7 +461,7 @@ impl CommandError {
             Self::RequestIdReused | Self::OpenIdReused | Self::TokenReused => {
                 Reason::RequestIdReused
             }
-            Self::RequestIdTooOld { .. } => Reason::RequestIdTooOld,
+            Self::RequestIdTooOld { .. } | Self::WriteOvertaken { .. } => Reason::RequestIdTooOld,
             Self::RequestIdsOver | Self::TaskRunning | Self::EpochUnknown { .. } => {
                 Reason::InvalidArgument
             }

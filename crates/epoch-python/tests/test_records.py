@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import runpy
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
 
@@ -53,6 +54,15 @@ def test_a_record_expires_but_not_under_its_holder(client: epochd.Client, scope:
         until(lambda: not client.get_record(free.scope))
         assert [record.scope for record in client.list_records(scope)] == [held.scope]
     assert client.list_records(scope) == []
+
+
+def test_threads_of_one_grant_all_write(client: epochd.Client, scope: str) -> None:
+    with client.grant(scope) as g, ThreadPoolExecutor(24) as threads:
+        pages = [str(page) for page in range(48)]
+        changes = threads.map(g.put_record, pages)
+        by_revision = {change.revision: page for change, page in zip(changes, pages, strict=True)}
+        assert len(by_revision) == len(pages)
+        assert g.get_record().text == by_revision[max(by_revision)]
 
 
 def test_a_grant_that_has_ended_writes_nothing(client: epochd.Client, scope: str) -> None:

@@ -91,7 +91,7 @@ mod tests {
         let unreadable = Unreadable::behind(error).unwrap();
         assert_eq!(unreadable.format, UNREADABLE);
         let said = unreadable.to_string();
-        assert!(said.starts_with("this cluster is at format 6, "), "{said}");
+        assert!(said.starts_with("this cluster is at format 7, "), "{said}");
         assert!(said.ends_with(": use a newer one"), "{said}");
     }
 
@@ -108,18 +108,18 @@ mod tests {
         // The chain starts at a snapshot of the previous format.
         state.track_changes();
         let mut state = raised(state, Format::DRILL);
-        apply_batch(&mut state, 5, &limit(Some(7)));
+        apply_batch(&mut state, 7, &limit(Some(7)));
         let changes = state.take_changes();
         let folder = root.path().join("checkpoint");
         let (mut state_cache, _) = StateCache::open(&folder, &fresh_state()).unwrap();
         let base = Some((&first.meta).into());
-        let saved = state_cache.save(&state, &meta(5), Some(1), &changes, base, &mut || ());
+        let saved = state_cache.save(&state, &meta(7), Some(1), &changes, base, &mut || ());
         assert!(matches!(saved.unwrap(), Saved::Begun { .. }));
         let loaded = state_cache.load(&RealFs, Some(&first)).unwrap().unwrap();
         let (loaded, _) = loaded.unwrap();
         assert_eq!((&loaded, loaded.hash()), (&state, state.hash()));
 
-        let second = snapshots.write(&state, &meta(5), &mut || ()).unwrap().file;
+        let second = snapshots.write(&state, &meta(7), &mut || ()).unwrap().file;
         let (loaded, _) = snapshot::load(&RealFs, &second).unwrap();
         assert_eq!((&loaded, loaded.hash()), (&state, state.hash()));
     }

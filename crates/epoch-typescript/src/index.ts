@@ -14,7 +14,7 @@
 // | A lease's end | `keepalive/cell.ts` keeps it in shared memory, so a check needs no event loop. |
 // | Taking a grant | `acquire.ts` opens a session (`session.ts`), on which a block has a hold (`hold.ts`). |
 // | The open | `opening.ts` opens and acquires in one call, and knows if that is in doubt. |
-// | Using a grant | For users (`grant.ts`) and for drivers (`lease.ts`). Records (`records.ts`). |
+// | Using a grant | For users (`grant.ts`) and for drivers (`lease.ts`). Records (`records.ts`), and the order of their writes (`record-order.ts`). |
 // | Certificates | `certificates.ts` replaces them before they expire, and when their key is retired. |
 // | Ending | A block's error (`ending.ts`), and the holds that the process gives back (`holds.ts`). |
 // | Async context | The caller's grants (`current.ts`), and a warning if they may be another job's (`overlap.ts`). |

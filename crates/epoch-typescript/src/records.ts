@@ -5,11 +5,14 @@ import { randomUUID } from 'node:crypto';
 import type { Cluster } from './cluster.js';
 import { EpochError } from './errors.js';
 import type { Hold } from './hold.js';
+import { RecordOrder } from './record-order.js';
 import { checkIntent, checkOptions, type Duration, durationMs, text, whole } from './values.js';
 
 const TTL_DAYS_MAX = 365;
 /** Marks an intent that serves only one call's retries, so that a deleted record need not stay for it. */
 const CALL_ID_PREFIX = 'epochd-call:';
+
+const orders = new WeakMap<Hold, RecordOrder>();
 
 /** It outlives the grant that wrote it: the next holder reads it. */
 export interface ScopeRecord {
@@ -107,11 +110,14 @@ export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, val
   };
   hold.signal.throwIfAborted();
   const request = { method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body } as const;
-  const answer = hold.session.callAsHolder<{ ttl?: string }>(request).catch((error: unknown) => {
+  const order = orders.get(hold) ?? new RecordOrder(hold.session);
+  orders.set(hold, order);
+  const answer = order.write<{ ttl?: string; request_id?: number }>(request).catch((error: unknown) => {
     const isOlderNode = error instanceof EpochError && error.message.includes('unknown field `ttl`');
     throw isOlderNode ? needsUpgrade("a node is too old for a record's ttl") : error;
   });
   const { ttl: confirmed, ...change } = await answer;
+  delete change.request_id;
   if (ttl !== undefined && confirmed === undefined) {
     throw needsUpgrade('an older node wrote the record without its ttl, so it will not expire');
   }

@@ -107,8 +107,8 @@ export class Session implements Certified {
   }
 
   /** A call that the cluster serves only while the grant is current. */
-  async callAsHolder<T>({ method, path, body }: Call): Promise<T> {
-    const request = { method, path, body: { ...body, epoch: this.epoch, session_id: this.#id } };
+  async callAsHolder<T>(call: Call): Promise<T> {
+    const request = { ...call, body: { ...call.body, epoch: this.epoch, session_id: this.#id } };
     try {
       return (await this.cluster.call<T>(request, { signal: this.#over.signal })).body;
     } catch (error) {

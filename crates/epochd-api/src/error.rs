@@ -114,7 +114,7 @@ impl ApiError {
                 let number = text
                     .parse::<u64>()
                     .ok()
-                    .filter(|_| name == "epoch" || name == "attempt");
+                    .filter(|_| matches!(&*name, "epoch" | "attempt" | "forgotten" | "highest"));
                 let value = number.map_or_else(|| json!(text), |n| json!(n));
                 members.entry(name).or_insert(value);
             }
@@ -141,6 +141,15 @@ fn truncated(message: impl Display) -> String {
 
 impl From<CommandError> for ApiError {
     fn from(refusal: CommandError) -> Self {
+        if let CommandError::WriteOvertaken { highest, forgotten } = refusal {
+            let next_step = format!(
+                "a write with an id above {forgotten} has never taken effect, so send it with a \
+                 higher id if it is still wanted; otherwise read the record first"
+            );
+            return Self::verbatim(refusal.reason(), format!("{refusal}; {next_step}"))
+                .with_detail("forgotten", forgotten)
+                .with_detail("highest", highest);
+        }
         let error = Self::new(refusal.reason(), refusal);
         if let CommandError::AttemptReplaced { highest } = refusal {
             return error.with_detail("attempt", highest);

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 type Addresses = [String; 3];
 
 /// The addresses of node `id` in a block of ports.
-fn place(ports: &Ports, id: u64) -> Addresses {
+pub(crate) fn place(ports: &Ports, id: u64) -> Addresses {
     let firsts = [ports.client(), ports.peer(), ports.admin()];
     firsts.map(|first| format!("127.0.0.1:{}", u64::from(first) + id - 1))
 }
@@ -48,7 +48,7 @@ async fn run_move(cluster: &Cluster, on: u64, nodes: &[impl AsRef<str>]) -> Resu
 }
 
 /// Runs the same `epochd move` on each of these stopped nodes.
-async fn move_nodes(cluster: &mut Cluster, moves: &[(u64, Addresses)]) -> Result<()> {
+pub(crate) async fn move_nodes(cluster: &mut Cluster, moves: &[(u64, Addresses)]) -> Result<()> {
     let nodes = Vec::from_iter(
         moves
             .iter()

@@ -284,3 +284,21 @@ async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
     ensure!(matches!(&late, Err(WriteError::Guard(error)) if error.reason() == reason));
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_write_that_timed_out_never_undoes_later_ones() -> Result<()> {
+    const WORKER: &str = "
+import epochd
+with epochd.connect(ttl='10m') as client, client.grant('crawl') as g:
+    for page in range(20):
+        g.put_record(str(page))
+    g.put_record('done')
+    assert g.get_record().text == 'done'
+";
+    crate::retries::records::with_a_late_first_write(async |endpoint| {
+        let mut python = Python::without_cluster()?;
+        python.command.env("EPOCHCTL_ENDPOINTS", endpoint);
+        python.run(&["-c", WORKER]).await
+    })
+    .await
+}

@@ -3,6 +3,7 @@
 mod clusters;
 mod late;
 mod one_call;
+pub(crate) mod records;
 mod relay;
 mod release;
 mod removals;

@@ -6,6 +6,10 @@
 //! The nodes have their own loopback addresses (127.0.19.N).
 //! Each later sample is the previous one's cluster, raised and written to.
 //! From format 3 on, it has an identity rule with a JWT for it, and a history.
+//!
+//! `format-4.tar.gz` is a cluster of its own, from `epochctl cluster form`, with the answers to its
+//! acquires. Its nodes have the default addresses, so the test moves them. Their certificates for the
+//! client listeners are left out.
 
 use std::cell::Cell;
 use std::fs;
@@ -14,24 +18,89 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_core::Scope;
 use epoch_guard::sqlite::SqliteGuard;
 use epoch_machine::Format;
-use epoch_tests::cluster::{Cluster, number, text};
+use epoch_tests::cluster::{Cluster, array, number, text};
 use epoch_tests::eventually;
 use epoch_tests::json_client::JsonClient;
+use epoch_tests::ports::Ports;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
 use serde_json::{Value, json};
 
+use crate::addresses::{move_nodes, place};
 use crate::history::grants;
 
 const SCOPE: &str = "reports/note";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_folders_the_backup_and_the_fences_of_every_format_open_whole() -> Result<()> {
+async fn the_folders_the_backup_and_the_fences_of_formats_1_to_3_open_whole() -> Result<()> {
     // One after the other, because they have the same addresses.
     for format in 1..=Format::THIRD.0 {
         let opened = Box::pin(open_sample(format)).await;
         opened.with_context(|| format!("format {format}"))?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> Result<()> {
+    let (mut cluster, ports) = (Cluster::stored("format-4")?, Ports::claim()?);
+    let folder = cluster.path().to_path_buf();
+    let read = |file| fs::read_to_string(folder.join(file));
+    let stored = read("grants.jsonl")?;
+    let stored: Vec<Value> = stored
+        .lines()
+        .map(serde_json::from_str)
+        .collect::<Result<_, _>>()?;
+    let (revoked, held) = stored.split_last().context("no grants")?;
+    let mut restored = cluster.restored(&folder.join("last.backup"), 0)?;
+    for id in cluster.ids() {
+        cluster.inspect(id, &[])?;
+    }
+    move_nodes(&mut cluster, &[1, 2, 3].map(|id| (id, place(&ports, id)))).await?;
+    cluster.call_as(read("operator.token")?.trim_end());
+    restored.call_as(read("operator.token")?.trim_end());
+    tokio::try_join!(cluster.start_all(), restored.start_all())?;
+
+    for client in [cluster.client(2)?, restored.client(1)?] {
+        assert_eq!(client.cluster().await?["format"], 4);
+        let record = client
+            .get("/v1/record", &[("scope", "jobs/1")])
+            .await?
+            .ok()?;
+        // "state"
+        assert_eq!(
+            [&record["value"], &record["epoch"]],
+            [&json!("c3RhdGU"), &held[0]["epoch"]]
+        );
+        let rules = client.get("/v1/identity", &[]).await?.ok()?;
+        assert_eq!(array(&rules, "rules")?[0]["name"], "workers");
+    }
+    let client = cluster.client(2)?;
+    assert_eq!(client.scopes("", 100).await?.len(), held.len());
+    for grant in held {
+        let found = client.scope(text(grant, "scope")?).await?;
+        for field in ["epoch", "holder", "position"] {
+            assert_eq!(found[field], grant[field]);
+        }
+    }
+    for client in cluster.clients() {
+        let ended = grants(&client, &[("scope", text(revoked, "scope")?)]).await?;
+        assert_eq!(ended[0]["cause"], "revoked");
+    }
+
+    // A grant from before the raise orders its writes after it.
+    raise_to_newest(client).await?;
+    let tenant = client.with_token(Some(read("team-a.token")?.trim_end()));
+    let (session, epoch) = (&held[0]["session_id"], &held[0]["epoch"]);
+    for (request_id, status) in [(2, 200), (1, 422)] {
+        let put =
+            json!({"session_id": session, "epoch": epoch, "value": "", "request_id": request_id});
+        let answer = tenant
+            .raw("PUT", "/v1/record?scope=jobs/1", put.to_string())
+            .await?;
+        ensure!(answer.status == status, "{answer:?}");
+    }
+    restored.unharmed()?;
+    cluster.stop_and_compare().await
 }
 
 async fn open_sample(format: u8) -> Result<()> {

@@ -58,6 +58,29 @@ macro_rules! call {
     };
 }
 
+/// Calls `Records.method` with the caller's request id, or else in the order of the grant's writes.
+macro_rules! write_record {
+    ($client:expr, $last_id:expr, $method:ident, $request:expr) => {{
+        let send = |id| {
+            let mut request = $request.clone();
+            request.request_id = Some(id);
+            async move {
+                call!(
+                    $client,
+                    CallEffect::Repeatable,
+                    Records.$method,
+                    request,
+                    batched
+                )
+            }
+        };
+        match $request.request_id {
+            Some(id) => send(id).await,
+            None => $client.write_in_order($last_id, send).await,
+        }
+    }};
+}
+
 /// Defines the methods that send their request unchanged. A row is
 /// `name(Request) -> Response = CallEffect Service.method;`
 macro_rules! unary_rpcs {
@@ -310,20 +333,31 @@ impl Client {
         call!(self, effect, Epochs.revoke, request)
     }
 
-    /// Writes a scope's record. A missing `intent_id` is generated, so a late or duplicate attempt
-    /// never undoes a later write.
+    /// Writes a scope's record. A missing `intent_id` and `request_id` are generated, so from format 5
+    /// on a late or duplicate attempt never undoes a later write. Concurrent calls take effect in any
+    /// order.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current, `REVISION_MISMATCH` if the record is
     /// not at the expected revision. `UNIMPLEMENTED` if an older node wrote it without its `ttl`.
+    /// `REQUEST_ID_TOO_OLD` if the given `request_id` is too low, or if an attempt got no answer and
+    /// so many writes have overtaken it that its outcome is unknown.
     pub async fn record_put(
         &self,
+        request: v1::PutRecordRequest,
+    ) -> Result<v1::PutRecordResponse, Error> {
+        self.record_put_after(&mut 0, request).await
+    }
+
+    /// With a request id above `last_id`, which it updates.
+    pub(crate) async fn record_put_after(
+        &self,
+        last_id: &mut u64,
         mut request: v1::PutRecordRequest,
     ) -> Result<v1::PutRecordResponse, Error> {
         request.intent_id.get_or_insert_with(call_id);
         let has_ttl = request.ttl.is_some();
-        let answer: v1::PutRecordResponse =
-            call!(self, CallEffect::Repeatable, Records.put, request, batched)?;
+        let answer: v1::PutRecordResponse = write_record!(self, last_id, put, request)?;
         match has_ttl && answer.ttl.is_none() {
             true => Err(ignored_option(
                 "wrote the record without its ttl, so it will not expire",
@@ -347,22 +381,25 @@ impl Client {
         }
     }
 
-    /// Deletes a scope's record. A missing `intent_id` is generated.
+    /// Deletes a scope's record. A missing `intent_id` and `request_id` are generated.
     ///
     /// # Errors
     /// As for [`Client::record_put`].
     pub async fn record_delete(
         &self,
+        request: v1::DeleteRecordRequest,
+    ) -> Result<v1::DeleteRecordResponse, Error> {
+        self.record_delete_after(&mut 0, request).await
+    }
+
+    /// With a request id above `last_id`, which it updates.
+    pub(crate) async fn record_delete_after(
+        &self,
+        last_id: &mut u64,
         mut request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse, Error> {
         request.intent_id.get_or_insert_with(call_id);
-        call!(
-            self,
-            CallEffect::Repeatable,
-            Records.delete,
-            request,
-            batched
-        )
+        write_record!(self, last_id, delete, request)
     }
 
     /// Replaces all limits of a principal.

@@ -66,7 +66,8 @@ pub struct RecordDeleted {
 
 impl Grant {
     /// Writes the scope's record, at most 4 KiB. The cluster checks the grant and writes in one
-    /// step, so a handover blocks the old holder at once.
+    /// step, so a handover blocks the old holder at once. Concurrent writes and deletes of one grant
+    /// take turns. From format 5 on, a late copy of one never undoes a later one.
     ///
     /// # Errors
     /// After `EPOCH_SUPERSEDED` the grant is lost. `REVISION_MISMATCH` if the record is not at the
@@ -107,8 +108,13 @@ impl Grant {
             ttl: ttl.map(|ttl| duration::from_ms(duration::ceil_ms(ttl))),
             expected_revision: options.expected_revision,
             intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
+            request_id: None,
         };
-        let call = self.session().client().record_put(request);
+        let call = async {
+            let mut last_id = self.shared().last_write_id.lock().await;
+            let client = self.session().client();
+            client.record_put_after(&mut last_id, request).await
+        };
         let answer = self.call(call).await?;
         Ok(RecordWritten {
             revision: answer.revision,
@@ -127,8 +133,13 @@ impl Grant {
             session_id: self.session().id().to_string(),
             expected_revision: options.expected_revision,
             intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
+            request_id: None,
         };
-        let call = self.session().client().record_delete(request);
+        let call = async {
+            let mut last_id = self.shared().last_write_id.lock().await;
+            let client = self.session().client();
+            client.record_delete_after(&mut last_id, request).await
+        };
         let answer = self.call(call).await?;
         Ok(RecordDeleted {
             revision: answer.revision,

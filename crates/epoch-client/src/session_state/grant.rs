@@ -60,6 +60,9 @@ pub(crate) struct SharedGrant {
     certificate: Mutex<CurrentCertificate>,
     pub(crate) lost: CancellationToken,
     loss: OnceLock<GrantLoss>,
+    /// The request id of the last record write. A write holds the lock until its answer, so the writes
+    /// take effect in the order of their calls, and none overtakes another's retry.
+    pub(crate) last_write_id: tokio::sync::Mutex<u64>,
 }
 
 impl SharedGrant {
@@ -76,6 +79,7 @@ impl SharedGrant {
             certificate: Mutex::new(certificate),
             lost: session_lost.child_token(),
             loss: OnceLock::new(),
+            last_write_id: tokio::sync::Mutex::new(0),
         }
     }
 

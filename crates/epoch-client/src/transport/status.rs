@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::retry::{AttemptOutcome, classify, sources};
-use crate::error::Error;
+use crate::error::{Error, Overtaken};
 
 /// The metadata key under which every answer names the leader.
 pub(crate) const LEADER_KEY: &str = "epochd-leader";
@@ -33,6 +33,12 @@ pub(crate) fn to_error(status: &Status) -> Error {
         (Some(reason @ Reason::AttemptReplaced), _) => {
             let by = epoch_proto::detail_of(status, "attempt").and_then(|by| by.parse().ok());
             Error::refused(reason, status.message()).with_replaced_by(by)
+        }
+        (Some(reason @ Reason::RequestIdTooOld), _) => {
+            let number = |name| epoch_proto::detail_of(status, name)?.parse().ok();
+            let ids = number("highest").zip(number("forgotten"));
+            let overtaken = ids.map(|(highest, forgotten)| Overtaken { highest, forgotten });
+            Error::refused(reason, status.message()).with_overtaken(overtaken)
         }
         (Some(reason), _) => Error::refused(reason, status.message()),
         // tonic's code for a message above the server's size limit.

@@ -30,6 +30,7 @@ impl Applying<'_> {
             leadership: plain.leadership,
             terms,
             before,
+            forgotten_write: None,
         };
         let status = ScopeStatus::Held(CurrentGrant {
             session_index: session.index,

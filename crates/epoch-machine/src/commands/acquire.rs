@@ -68,6 +68,7 @@ impl CommandKind for Acquire {
         let epoch = cx.next_epoch(last)?;
         if ended.is_some() {
             cx.spend_grant(&scope);
+            cx.state.keep_record_for(&scope, epoch);
         }
         let grant = cx.grant(
             &scope,

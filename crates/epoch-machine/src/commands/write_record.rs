@@ -1,14 +1,14 @@
 //! Writing a scope's record.
 
-use epoch_core::{Epoch, Scope, SessionId};
+use epoch_core::{Epoch, RequestId, Scope, SessionId};
 
 use crate::{
     Applying, CommandError, CommandKind, CommandResult, DoneIntent, Format, INTENTS_KEPT,
     IntentDigest, Outcome, RecordTtl, ScopeRecord, State, Value, epoch_rule, stored_struct,
 };
 
-/// Writes or deletes a scope's record. The checks of grant, intent and revision and the write are one
-/// step, so the old holder's write is refused from the very entry that hands the scope over.
+/// Writes or deletes a scope's record. The checks of grant, intent, order and revision and the write
+/// are one step, so the old holder's write is refused from the very entry that hands the scope over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteRecord {
     /// The scope.
@@ -27,9 +27,11 @@ pub struct WriteRecord {
     pub is_call_id: bool,
     /// The value's lifetime.
     pub ttl: Option<RecordTtl>,
+    /// Its place among the grant's writes. Without one, only its intent shows that it is a copy.
+    pub request_id: Option<RequestId>,
 }
 
-stored_struct!(WriteRecord as WriteRecord { scope, session, epoch, value, expected_revision, intent, is_call_id, ttl as ttl_ms });
+stored_struct!(WriteRecord as WriteRecord { scope, session, epoch, value, expected_revision, intent, is_call_id, ttl as ttl_ms, request_id });
 
 impl CommandKind for WriteRecord {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
@@ -37,23 +39,24 @@ impl CommandKind for WriteRecord {
         let scope = &self.scope;
         state.check_may_acquire(&self.session, scope)?;
         state.current_grant(scope, &self.session, self.epoch)?;
-        let written = |revision, had_effect, replayed| {
-            Ok(Outcome::RecordWritten {
-                revision,
-                had_effect,
-                replayed,
-            })
-        };
+        let in_order = self
+            .request_id
+            .map_or(Ok(()), |id| state.check_write_order(scope, self.epoch, id));
         let old = state.record(scope);
         let intents = old.map_or_else(Vec::new, |old| self.live_intents(state, old));
         if let Some(intent) = self.intent
             && let Some(done) = intents.iter().find(|done| done.intent.id == intent.id)
         {
-            return match done.intent == intent {
-                true => written(done.revision.get(), done.had_effect, true),
-                false => Err(CommandError::IntentReused),
-            };
+            if done.intent != intent {
+                return Err(CommandError::IntentReused);
+            }
+            // A new call repeats the intent. Its copies must change nothing after that is forgotten.
+            if in_order.is_ok() {
+                state.forget_write(scope, self.epoch, self.request_id);
+            }
+            return Ok(written(done.revision.get(), done.had_effect, true));
         }
+        in_order?;
         let current = old.map_or(0, ScopeRecord::expected);
         if self
             .expected_revision
@@ -63,7 +66,8 @@ impl CommandKind for WriteRecord {
         }
         let had_effect = self.value.is_some() || current != 0;
         if !had_effect && self.intent.is_none() {
-            return written(current, had_effect, false);
+            state.forget_write(scope, self.epoch, self.request_id);
+            return Ok(written(current, had_effect, false));
         }
         // Replicated time may then be far behind, and the record would expire early.
         if self.ttl.is_some() && cx.wall_ms.is_none() {
@@ -78,6 +82,7 @@ impl CommandKind for WriteRecord {
             revision,
             had_effect,
             is_call_id: self.is_call_id,
+            request_id: self.request_id,
         });
         let dropped = (intents.len() + usize::from(done.is_some())).saturating_sub(INTENTS_KEPT);
         let record = ScopeRecord {
@@ -91,14 +96,18 @@ impl CommandKind for WriteRecord {
                 None => old.and_then(|old| old.expires_ms),
             },
             postponed_to_ms: None,
+            kept_for: None,
         };
+        let forgotten = self.forgotten_id(old, &record);
         let writer = state.principal_of((&self.session).into()).cloned();
         state.store_record(scope, record, writer)?;
-        written(revision.get(), had_effect, false)
+        state.forget_write(scope, self.epoch, forgotten);
+        Ok(written(revision.get(), had_effect, false))
     }
 
     fn format(&self) -> Format {
-        Format::FOURTH.if_used(self.ttl.is_some() || self.is_call_id)
+        let fourth = Format::FOURTH.if_used(self.ttl.is_some() || self.is_call_id);
+        fourth.max(Format::FIFTH.if_used(self.request_id.is_some()))
     }
 }
 
@@ -110,7 +119,28 @@ impl WriteRecord {
             intents.retain(|done| state.now_ms < done.end_ms());
             intents.retain(|done| !done.is_call_id || old.epoch == self.epoch);
         }
+        if old.epoch != self.epoch {
+            intents.iter_mut().for_each(|done| done.request_id = None);
+        }
         intents
+    }
+
+    /// The highest request id, of this write and of its grant's writes in `old`, that `new` lacks.
+    fn forgotten_id(&self, old: Option<&ScopeRecord>, new: &ScopeRecord) -> Option<RequestId> {
+        let own = old.filter(|old| old.epoch == self.epoch);
+        let earlier = own.into_iter().flat_map(|old| old.intents.iter());
+        let ids = earlier.filter_map(|done| done.request_id);
+        let is_lacking =
+            |id: &RequestId| new.intents.iter().all(|done| done.request_id != Some(*id));
+        ids.chain(self.request_id).filter(is_lacking).max()
+    }
+}
+
+fn written(revision: u64, had_effect: bool, replayed: bool) -> Outcome {
+    Outcome::RecordWritten {
+        revision,
+        had_effect,
+        replayed,
     }
 }
 
@@ -133,6 +163,7 @@ mod tests {
             )),
             is_call_id: false,
             ttl: None,
+            request_id: None,
         };
         assert_command(
             command,
@@ -153,12 +184,34 @@ mod tests {
             intent: None,
             is_call_id: true,
             ttl: RecordTtl::from_ms(1_000).ok(),
+            request_id: None,
         };
         assert_eq!(command.format(), Format::FOURTH);
         assert_command(
             command,
             "2230622e0a016112190a1000000000000000000000000000000007120508ac021002188180808a97\
              8ca303220038e8074001",
+        );
+    }
+
+    #[test]
+    fn a_request_id_needs_the_fifth_format() {
+        let command = WriteRecord {
+            scope: scope("a"),
+            session: session(),
+            epoch: epoch(1),
+            value: None,
+            expected_revision: None,
+            intent: None,
+            is_call_id: false,
+            ttl: None,
+            request_id: RequestId::new(9).ok(),
+        };
+        assert_eq!(command.format(), Format::FIFTH);
+        assert_command(
+            command,
+            "222b62290a016112190a1000000000000000000000000000000007120508ac021002188180808a97\
+             8ca3034809",
         );
     }
 }

@@ -1,12 +1,13 @@
 //! Records: one small value for each scope, which only its current holder can write.
 
 mod expiry;
+mod order;
 mod room;
 
 use std::fmt;
 use std::sync::Arc;
 
-use epoch_core::{Epoch, IntentId, PayloadDigest, Principal, Scope};
+use epoch_core::{Epoch, IntentId, PayloadDigest, Principal, RequestId, Scope};
 
 pub use self::expiry::{RecordTtl, RecordTtlError};
 pub use self::room::{RecordUsage, record_bytes_max};
@@ -121,9 +122,11 @@ pub(crate) struct DoneIntent {
     pub(crate) had_effect: bool,
     /// It names one call, so no later grant repeats it.
     pub(crate) is_call_id: bool,
+    /// That of its write, if the record's last writer made it.
+    pub(crate) request_id: Option<RequestId>,
 }
 
-stored_struct!(DoneIntent as DoneIntent { intent, revision, had_effect, is_call_id });
+stored_struct!(DoneIntent as DoneIntent { intent, revision, had_effect, is_call_id, request_id });
 
 /// A scope's record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +145,8 @@ pub struct ScopeRecord {
     pub expires_ms: Option<u64>,
     /// When its removal is next tried, if a grant has kept it past its end.
     pub(crate) postponed_to_ms: Option<u64>,
+    /// A reissued grant that keeps it past its end, as the grant before it did.
+    pub(crate) kept_for: Option<Epoch>,
 }
 
 impl ScopeRecord {
@@ -174,6 +179,7 @@ impl RowKind for ScopeRecord {
             owner: self.owner.store(),
             expires_ms: self.expires_ms,
             postponed_to_ms: self.postponed_to_ms,
+            kept_for: self.kept_for.store(),
         }
     }
 
@@ -190,6 +196,7 @@ impl RowKind for ScopeRecord {
             owner: field!(row.owner),
             expires_ms: row.expires_ms,
             postponed_to_ms: row.postponed_to_ms,
+            kept_for: field!(row.kept_for),
         };
         Ok((field!(row.scope), record))
     }
@@ -213,13 +220,20 @@ impl RowKind for ScopeRecord {
             hasher.u64(done.revision.get()).flag(done.had_effect);
         }
         // Only if any is set, so that the rows of earlier formats keep their hash.
-        if self.format() >= Format::FOURTH {
+        let format = self.format();
+        if format >= Format::FOURTH {
             hasher.principal(self.owner.as_ref());
             for time_ms in [self.expires_ms, self.postponed_to_ms] {
                 hasher.flag(time_ms.is_some()).u64(time_ms.unwrap_or(0));
             }
             for done in self.intents.iter() {
                 hasher.flag(done.is_call_id);
+            }
+        }
+        if format >= Format::FIFTH {
+            hasher.u64(self.kept_for.map_or(0, Epoch::get));
+            for done in self.intents.iter() {
+                hasher.u64(done.request_id.map_or(0, RequestId::get));
             }
         }
     }
@@ -229,6 +243,9 @@ impl RowKind for ScopeRecord {
     }
 
     fn format(&self) -> Format {
+        if self.kept_for.is_some() || self.last_request_id().is_some() {
+            return Format::FIFTH;
+        }
         let has_time = self.expires_ms.is_some() || self.postponed_to_ms.is_some();
         let has_call_id = self.intents.iter().any(|done| done.is_call_id);
         Format::FOURTH.if_used(self.owner.is_some() || has_time || has_call_id)
@@ -321,7 +338,8 @@ pub(crate) mod tests {
                     intent,
                     revision,
                     had_effect: true,
-                    is_call_id: false
+                    is_call_id: false,
+                    request_id: None,
                 };
                 intents
             ]
@@ -329,6 +347,7 @@ pub(crate) mod tests {
             owner: None,
             expires_ms: None,
             postponed_to_ms: None,
+            kept_for: None,
         }
     }
 
@@ -372,6 +391,32 @@ pub(crate) mod tests {
         AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
     }
 
+    fn of_fifth_format(record: ScopeRecord, request_id: u64) -> ScopeRecord {
+        let ordered = |done: &DoneIntent| DoneIntent {
+            request_id: RequestId::new(request_id).ok(),
+            ..*done
+        };
+        ScopeRecord {
+            intents: record.intents.iter().map(ordered).collect(),
+            kept_for: Some(epoch(2)),
+            ..record
+        }
+    }
+
+    #[test]
+    fn request_ids_and_a_reissue_are_stored_only_from_the_fifth_format_on() {
+        let row = AnyRow::Record(scope("a"), of_fifth_format(record(None, 1), 9));
+        assert_row(
+            &row,
+            "2a530a0161108380808a978ca303208180808a978ca3032a330a240a100707070707070707070707\
+             0707070707121008080808080808080808080808080808108380808a978ca3031801280948828080\
+             8a978ca303",
+            "0561",
+            "7a3e9cd87b4f28b810a3a7d7ec6f58f7",
+        );
+        AnyRow::decode(&row.encode(), Format::FOURTH).unwrap_err();
+    }
+
     #[test]
     fn a_deleted_value_differs_from_an_empty_one() {
         assert_row(
@@ -392,10 +437,9 @@ pub(crate) mod tests {
     fn the_largest_record_fits_a_row_and_a_larger_one_is_refused() {
         let scope = scope(&"s".repeat(512));
         let value = [255; VALUE_BYTES_MAX];
-        assert_fits(&AnyRow::Record(
-            scope.clone(),
-            of_fourth_format(record(Some(&value), INTENTS_KEPT), &"p".repeat(256)),
-        ));
+        let largest = of_fourth_format(record(Some(&value), INTENTS_KEPT), &"p".repeat(256));
+        let largest = of_fifth_format(largest, (1 << 53) - 1);
+        assert_fits(&AnyRow::Record(scope.clone(), largest));
         ScopeRecord::from_message(record(None, INTENTS_KEPT + 1).to_message(&scope)).unwrap_err();
         assert_invalid::<Value, _>([vec![7; VALUE_BYTES_MAX + 1]]);
     }

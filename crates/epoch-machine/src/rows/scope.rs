@@ -61,6 +61,8 @@ pub(crate) struct GrantOrigin {
     pub(crate) terms: GrantTerms,
     /// The grant that was transferred to make this one.
     pub(crate) before: Option<(SessionKey, Epoch)>,
+    /// The highest request id among the grant's record writes that the record does not remember.
+    pub(crate) forgotten_write: Option<RequestId>,
 }
 
 impl GrantOrigin {
@@ -71,11 +73,14 @@ impl GrantOrigin {
             leadership,
             terms,
             before,
+            forgotten_write: None,
         })
     }
 
     pub(crate) fn is_plain(&self) -> bool {
-        self.before.is_none() && self.terms == GrantTerms::default()
+        self.before.is_none()
+            && self.forgotten_write.is_none()
+            && self.terms == GrantTerms::default()
     }
 }
 
@@ -138,6 +143,7 @@ impl Stored<proto::HeldRow> for CurrentGrant {
             terms: origin.terms.store(),
             before_session: origin.before.map(|(key, _)| key.store()),
             before_epoch: origin.before.map_or(0, |(_, epoch)| epoch.get()),
+            forgotten_write: origin.forgotten_write.store(),
         }
     }
 
@@ -151,6 +157,7 @@ impl Stored<proto::HeldRow> for CurrentGrant {
                 (None, 0) => None,
                 _ => Some((field!(held.before_session), field!(held.before_epoch))),
             },
+            forgotten_write: field!(held.forgotten_write),
         };
         Ok(Self {
             session_index: session.index,
@@ -214,6 +221,7 @@ impl RowKind for ScopeRow {
             leadership,
             terms,
             before,
+            forgotten_write,
         } = &*held.origin;
         hasher.session(held.session());
         hasher.u64(held.request_id.map_or(0, RequestId::get));
@@ -222,6 +230,10 @@ impl RowKind for ScopeRow {
         hasher.flag(before.is_some());
         if let Some((session, epoch)) = before {
             hasher.session(*session).u64(epoch.get());
+        }
+        // No flag, so that the rows of earlier formats keep their hash.
+        if let Some(request_id) = forgotten_write {
+            hasher.u64(request_id.get());
         }
     }
 
@@ -238,7 +250,10 @@ impl RowKind for ScopeRow {
     }
 
     fn format(&self) -> Format {
-        Format::FOURTH.if_used(self.delayed_for().is_some())
+        match self.held() {
+            Some(held) => Format::FIFTH.if_used(held.origin.forgotten_write.is_some()),
+            None => Format::FOURTH.if_used(self.delayed_for().is_some()),
+        }
     }
 }
 
@@ -428,6 +443,7 @@ pub(crate) mod tests {
             leadership: Leadership { term: 6, node: 2 },
             terms: grant_terms(),
             before: Some((key(2, 0), epoch(0))),
+            forgotten_write: None,
         };
         let status = ScopeStatus::Held(CurrentGrant {
             session_index: 3,
@@ -481,6 +497,24 @@ pub(crate) mod tests {
         assert!(row.encode().ends_with(b"\x20\xa8\x46\x2a\x01b"));
         assert_eq!(AnyRow::decode(&row.encode(), Format::FOURTH).unwrap(), row);
         AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
+    }
+
+    #[test]
+    fn a_forgotten_write_needs_format_5() {
+        let AnyRow::Scope(scope, row) = sample() else {
+            unreachable!()
+        };
+        let mut message = row.to_message(&scope);
+        message.held.as_mut().unwrap().forgotten_write = 7;
+        let row = AnyRow::Scope(scope, ScopeRow::from_message(message).unwrap().1);
+        assert_row(
+            &row,
+            "12440a0c7265706f7274732f68656c64108180808a978ca3031a2b0a04080310011009180c200528\
+             0630023a0a088827120572756e203742020802488080808a978ca3035007",
+            "027265706f7274732f68656c64",
+            "6d31e68f711ec49376cd551d556b933c",
+        );
+        AnyRow::decode(&row.encode(), Format::FOURTH).unwrap_err();
     }
 
     #[test]

@@ -107,6 +107,7 @@ mutants! {
     executes_an_intent_again: CLIENTS, 15, ["records"];
     forgets_an_intent: CLIENTS, 1, ["records"];
     ignores_a_records_ttl: NEWEST, 1, ["records"];
+    applies_an_overtaken_write: NEWEST, 1, ["records"];
     expires_a_record_under_its_holder: NEWEST, 1, ["records"];
 
     opens_sessions_for_another_principal: OPERATORS, 1, ["permissions"];

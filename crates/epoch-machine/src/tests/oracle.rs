@@ -48,7 +48,7 @@ impl Oracle {
         Self {
             events: EventModel::of(state),
             permissions: PermissionModel::of(state),
-            records: RecordModel::of(state),
+            records: RecordModel::of(state).with_request_ids(state),
             trust: TrustModel::of(state),
         }
     }
@@ -93,7 +93,13 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
         _ => false,
     };
     let ended_leftovers = !events.is_empty() && events.iter().all(is_leftover);
-    if began_wait || ended_leftovers || !step.outcomes.iter().all(is_no_op) {
+    // The grant keeps the request id of a new call that repeats an intent.
+    let is_ordered_replay = |result: (&Command, &Outcome)| match result {
+        (Command::WriteRecord(write), Outcome::RecordWritten { .. }) => write.request_id.is_some(),
+        _ => false,
+    };
+    let has_kept_id = step.results().any(is_ordered_replay);
+    if began_wait || ended_leftovers || has_kept_id || !step.outcomes.iter().all(is_no_op) {
         return Ok(());
     }
     ensure!(events.is_empty(), "{batch:?} caused {events:?}");

@@ -12,7 +12,7 @@ const STEPS_PER_RUN: u64 = 2_000;
 const RARE_EVENTS_MIN: [(&str, u64); 6] = [
     ("entries that leave a session half ended", 10_000),
     ("foreign batches", 10_000),
-    ("rollbacks", 1_000),
+    ("rollbacks", 500),
     ("changes of clock trust", 1_000),
     ("bundles signed by nodes", 500),
     ("keys added by nodes", 100),

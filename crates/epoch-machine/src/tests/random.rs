@@ -58,8 +58,10 @@ pub(super) struct Workload {
     access: Option<u64>,
     /// Bundles, keys and statements.
     trust: Option<u64>,
-    /// Whether it runs at format 4, where sessions end in pieces.
+    /// Whether it runs at format 4 or later, where sessions end in pieces.
     pub(super) sweeps: bool,
+    /// With `sweeps`, whether it runs at format 5, where record writes have request ids.
+    pub(super) orders_writes: bool,
     /// Whether sessions name tasks. That needs format 4.
     attempts: bool,
 }
@@ -68,6 +70,7 @@ impl Workload {
     pub(super) const CLIENTS: Self = Self::new(None, None);
     pub(super) const NEWEST: Self = Self {
         sweeps: true,
+        orders_writes: true,
         ..Self::CLIENTS
     };
     pub(super) const PRINCIPALS: Self = Self::new(Some(12), None);
@@ -83,6 +86,7 @@ impl Workload {
             access,
             trust,
             sweeps: false,
+            orders_writes: false,
             attempts: false,
         }
     }
@@ -91,6 +95,7 @@ impl Workload {
         let every = |nth| seed.is_multiple_of(nth).then_some(12);
         Self {
             sweeps: seed % 2 == 1,
+            orders_writes: seed % 8 != 7,
             attempts: seed % 4 == 3,
             ..Self::new(every(3), every(2))
         }
@@ -366,7 +371,14 @@ impl CommandSource {
         let is_fourth = format >= Format::FOURTH;
         let ttl =
             (is_fourth && value.is_some() && random.one_in(2)).then(|| 1_000 + random.below(2_000));
+        // 0 is no id.
+        let request_id = if format >= Format::FIFTH {
+            random.below(8)
+        } else {
+            0
+        };
         Command::WriteRecord(WriteRecord {
+            request_id: RequestId::new(request_id).ok(),
             ttl: ttl.map(|ms| RecordTtl::from_ms(ms).unwrap()),
             is_call_id: is_fourth && random.one_in(2),
             scope,

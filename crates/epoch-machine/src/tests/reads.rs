@@ -229,6 +229,7 @@ fn many_removed_records_are_forgotten_over_several_batches() {
             owner: None,
             expires_ms: None,
             postponed_to_ms: None,
+            kept_for: None,
         };
         machine
             .state

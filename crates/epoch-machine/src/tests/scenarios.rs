@@ -36,7 +36,7 @@ fn all_refusals() -> BTreeSet<String> {
         PrincipalSessionLimit PrincipalWaitLimit QueueFull RecordLimit RequestIdReused
         RequestIdTooOld RequestIdsOver RevisionMismatch ScopeHeld SessionExpired SessionLimit
         StatementInvalid StatementOlder Superseded TargetExpired TargetIsSelf TokenLimit
-        TokenReused WaitCancelled WaitExpired WaitLimit RuleLimit RuleOverlap
+        TokenReused WaitCancelled WaitExpired WaitLimit RuleLimit RuleOverlap WriteOvertaken
     }
 }
 

@@ -84,6 +84,7 @@ impl RandomBatches {
                 intent: None,
                 is_call_id: false,
                 ttl: None,
+                request_id: None,
             }),
             _ => Command::Acquire(Acquire {
                 scope,

@@ -32,13 +32,13 @@ export async function attempt<T>(pool: Pool, origin: string, call: Call, signal:
     const body = await readJson(response);
     if (status === 200 && body) return { body: body as T, sentMs };
     if (typeof body?.reason !== 'string') return withoutReason(origin, status, call);
-    const { reason, detail, field, scope, epoch } = body;
+    const { reason, detail, field, scope, epoch, highest, forgotten } = body;
     const message = pool.withoutSecrets(String(detail));
     if (TRANSIENT.includes(reason) || (status === 503 && reason !== 'CLOCK_POISONED')) {
       // The node's advice is to retry.
       return { cause: message.replace(/; [^;]*$/, ''), reason };
     }
-    const members = { reason, message, field, scope, epoch, attempt: body.attempt };
+    const members = { reason, message, field, scope, epoch, attempt: body.attempt, highest, forgotten };
     const given = Object.entries(members).filter(([, value]) => value !== undefined);
     return { refusal: fromDetail(Object.fromEntries(given)) };
   } catch (error) {

@@ -40,3 +40,74 @@ test('a node that refuses or drops the lifetime is named as too old', async () =
     await assert.rejects(g.putRecord('x', { ttl: '1h' }), { reason: 'UNIMPLEMENTED', message: /upgrade every node/ });
   }
 });
+
+const isWrite = (url: string, { method }: { method: string }) => url.includes('/v1/record?') && method !== 'GET';
+
+/** Writes as another process under the same grant, with a clock that is an hour ahead. */
+async function overtake(url: string, body: string | undefined, writes: number): Promise<void> {
+  const { epoch, session_id, request_id } = JSON.parse(body ?? '') as Record<string, number>;
+  for (let count = 1; count <= writes; count++) {
+    const other = { epoch, session_id, value: '', request_id: Number(request_id) + 3_600_000_000 + count };
+    assert.equal((await fetch(url, { method: 'PUT', body: JSON.stringify(other) })).status, 200);
+  }
+}
+
+test('a late copy of a write or a delete changes nothing, after any number of later ones', async () => {
+  const copies: (() => Promise<Response>)[] = [];
+  const holdsFirstAttempts: Fetch = (url, init) => {
+    if (!isWrite(url, init) || copies.length === 2 || (copies.length === 1 && init.method === 'PUT')) {
+      return fetch(url, init);
+    }
+    copies.push(() => fetch(url, { ...init, signal: null }));
+    return Promise.resolve(new Response('', { status: 504 }));
+  };
+  await using g = await connect({ endpoints, fetch: holdsFirstAttempts }).grant('late copies');
+  await g.putRecord('page 1');
+  await g.deleteRecord();
+  for (let page = 2; page < 20; page++) await g.putRecord(`page ${page}`);
+  const { revision } = await g.putRecord('done');
+  assert.equal(copies.length, 2);
+  for (const send of copies) assert.match(await (await send()).text(), /REQUEST_ID_TOO_OLD/);
+  const record = await g.getRecord();
+  assert.deepEqual([record.text, record.revision], ['done', revision]);
+});
+
+test('concurrent writes of a grant all take effect, in the order of their calls', async () => {
+  await using g = await client.grant('concurrent');
+  const changes = await Promise.all(Array.from({ length: 30 }, (_, page) => g.putRecord(String(page))));
+  const revisions = changes.map(({ revision }) => revision);
+  assert.deepEqual(revisions, [...new Set(revisions)].toSorted());
+  assert.equal((await g.getRecord()).text, '29');
+});
+
+test('an overtaken write is sent again, unless it may have taken effect', async () => {
+  for (const [isDelivered, isAnswered, writes] of [
+    [false, true, 20],
+    [false, false, 1],
+    [true, false, 20],
+  ] as const) {
+    let isFirst = true;
+    const overtaken: Fetch = async (url, init) => {
+      if (!isWrite(url, init) || !isFirst) return fetch(url, init);
+      isFirst = false;
+      if (isDelivered) await fetch(url, init);
+      await overtake(url, init.body, writes);
+      return isAnswered ? fetch(url, init) : new Response('', { status: 504 });
+    };
+    await using g = await connect({ endpoints, fetch: overtaken }).grant(`overtaken ${isAnswered} ${writes}`);
+    if (isDelivered) await assert.rejects(g.putRecord('own'), { name: 'Unavailable', message: /outcome is unknown/ });
+    else await g.putRecord('own');
+    assert.equal((await g.getRecord()).text, isDelivered ? '' : 'own');
+  }
+});
+
+test('a node that knows no request id gets the write without one', async () => {
+  const older: Fetch = async (url, init) => {
+    if (!isWrite(url, init) || !init.body?.includes('"request_id"')) return fetch(url, init);
+    const refusal = await fetch(url, { ...init, body: init.body.replace('"request_id"', '"request_ix"') });
+    return new Response((await refusal.text()).replaceAll('request_ix', 'request_id'), refusal);
+  };
+  await using g = await connect({ endpoints, fetch: older }).grant('unordered');
+  await g.putRecord('x');
+  assert.equal((await g.deleteRecord()).deleted, true);
+});

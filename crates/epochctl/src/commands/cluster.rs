@@ -44,7 +44,8 @@ pub(crate) enum VersionCommand {
     /// older versions can never read the cluster's data again.
     ///
     /// Format 2 raises the limit of grants from 4 to 8 million. Format 3 adds the verb `metrics`.
-    /// Format 4 ends a large session piece by piece, so that it holds up no other.
+    /// Format 4 ends a large session piece by piece, so that it holds up no other. Format 5 orders
+    /// the record writes of a grant.
     Raise {
         /// Raise it step by step, up to this format.
         #[arg(long, value_name = "FORMAT", value_parser = clap::value_parser!(u32).range(1..=255))]

@@ -6,7 +6,7 @@ mod list;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use epoch_core::{IntentId, Scope};
+use epoch_core::{IntentId, Reason, Scope};
 use epoch_proto::{CALL_ID_PREFIX, v1};
 
 use crate::args::{Globals, positive};
@@ -107,6 +107,7 @@ impl RecordWriteArgs {
             ttl: ttl.map(times::to_api),
             expected_revision: self.expected_revision,
             intent_id: Some(intent),
+            request_id: None,
         };
         let answer = cli.client()?.record_put(request).await.map_err(failed)?;
         let text = revision_text(answer.revision, answer.replayed);
@@ -121,6 +122,7 @@ impl RecordWriteArgs {
             session_id: self.grant.session.id()?,
             expected_revision: self.expected_revision,
             intent_id: Some(intent),
+            request_id: None,
         };
         let answer = cli.client()?.record_delete(request).await.map_err(failed)?;
         let revision = revision_text(answer.revision, answer.replayed);
@@ -136,5 +138,10 @@ fn intent(given: Option<IntentId>) -> (String, impl FnOnce(epoch_client::Error) 
     let call_id = || format!("{CALL_ID_PREFIX}{}", uuid::Uuid::new_v4());
     let id = given.map_or_else(call_id, |id| id.to_string());
     let advice = format!("the outcome is unknown; retry with --intent {id}");
-    (id, remark_if_unknown(advice))
+    let failed = |error: epoch_client::Error| match error.reason() {
+        // The record has forgotten the intent, so a retry could write twice.
+        Some(Reason::RequestIdTooOld) => error.into(),
+        _ => remark_if_unknown(advice)(error),
+    };
+    (id, failed)
 }

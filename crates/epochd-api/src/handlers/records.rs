@@ -1,6 +1,6 @@
 //! Records: one small value for each scope, which only the scope's current grant may write.
 
-use epoch_core::{IntentId, Reason, Scope};
+use epoch_core::{IntentId, Reason, RequestId, Scope};
 use epoch_machine::commands::{Sweep, WriteRecord};
 use epoch_machine::{Format, IntentDigest, Outcome, ScopeRecord, State, Value};
 use epoch_proto::{CALL_ID_PREFIX, v1};
@@ -21,11 +21,7 @@ impl Api {
     ) -> Result<v1::PutRecordResponse> {
         let value = Value::new(&request.value).in_field("value")?;
         let ttl = request.ttl.as_ref().map(parse::record_ttl).transpose()?;
-        let id = request
-            .intent_id
-            .as_deref()
-            .map(parse::intent_id)
-            .transpose()?;
+        let (id, request_id) = self.write_ids(request.intent_id.as_deref(), request.request_id)?;
         let write = WriteRecord {
             intent: id.as_ref().map(|id| match ttl {
                 Some(_) => IntentDigest::of_expiring(id, &value),
@@ -38,6 +34,7 @@ impl Api {
             expected_revision: request.expected_revision,
             value: Some(value),
             ttl,
+            request_id,
         };
         if ttl.is_some() {
             let target = AccessTarget::Scope(&write.scope);
@@ -46,13 +43,15 @@ impl Api {
                 .await?;
         }
         forward_unless_leader!(self, request);
-        match self.write_record(rpcs::PUT_RECORD, write).await? {
+        let is_named = request.intent_id.is_some();
+        match self.write_record(rpcs::PUT_RECORD, write, is_named).await? {
             Outcome::RecordWritten {
                 revision, replayed, ..
             } => Ok(v1::PutRecordResponse {
                 revision,
                 replayed,
                 ttl: request.ttl,
+                request_id: request_id.map(RequestId::get),
             }),
             other => Err(unexpected(&other)),
         }
@@ -62,11 +61,7 @@ impl Api {
         &self,
         request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse> {
-        let id = request
-            .intent_id
-            .as_deref()
-            .map(parse::intent_id)
-            .transpose()?;
+        let (id, request_id) = self.write_ids(request.intent_id.as_deref(), request.request_id)?;
         let write = WriteRecord {
             intent: id.as_ref().map(|id| IntentDigest::of(id, None)),
             is_call_id: id.as_ref().is_some_and(is_call_id),
@@ -76,9 +71,14 @@ impl Api {
             expected_revision: request.expected_revision,
             value: None,
             ttl: None,
+            request_id,
         };
         forward_unless_leader!(self, request);
-        match self.write_record(rpcs::DELETE_RECORD, write).await? {
+        let is_named = request.intent_id.is_some();
+        match self
+            .write_record(rpcs::DELETE_RECORD, write, is_named)
+            .await?
+        {
             Outcome::RecordWritten {
                 revision,
                 had_effect,
@@ -87,12 +87,36 @@ impl Api {
                 revision,
                 deleted: had_effect,
                 replayed,
+                request_id: request_id.map(RequestId::get),
             }),
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn write_record(&self, rpc: Rpc, mut write: WriteRecord) -> Result<Outcome> {
+    /// A write's intent, and the request id that orders it. Below format 5 it has no order. Without an
+    /// intent, the request id names the call, so that its retry is a replay.
+    fn write_ids(
+        &self,
+        intent_id: Option<&str>,
+        request_id: Option<u64>,
+    ) -> Result<(Option<IntentId>, Option<RequestId>)> {
+        let request_id = request_id.map(parse::request_id).transpose()?;
+        let request_id = request_id.filter(|_| self.node.state.read().format() >= Format::FIFTH);
+        let intent_id = match (intent_id, request_id) {
+            (Some(text), _) => Some(parse::intent_id(text)?),
+            (None, Some(id)) => Some(parse::intent_id(&format!("{CALL_ID_PREFIX}request-{id}"))?),
+            (None, None) => None,
+        };
+        Ok((intent_id, request_id))
+    }
+
+    /// `is_named` says whether the caller has given the intent.
+    async fn write_record(
+        &self,
+        rpc: Rpc,
+        mut write: WriteRecord,
+        is_named: bool,
+    ) -> Result<Outcome> {
         let WriteRecord {
             scope,
             session,
@@ -106,12 +130,17 @@ impl Api {
         }
         // Earlier formats keep a call's id as any other intent.
         write.is_call_id &= self.node.state.read().format() >= Format::FOURTH;
+        epoch_consensus::plant!(RecordWritesUnordered => write.request_id = None);
         match self.propose(write.clone()).await {
             // Before format 4, a full cluster refuses a delete whose intent is larger than the value.
             // The refusal shows that it is no replay, and without the intent it needs no room.
             Err(error) if error.reason == Reason::RecordLimit && write.value.is_none() => {
                 write.intent = None;
                 self.propose(write).await
+            }
+            Err(error) if error.reason == Reason::IntentReused && !is_named => {
+                let why = "the request id was used before, for another write of this grant";
+                Err(ApiError::new(Reason::RequestIdReused, why))
             }
             result => result,
         }

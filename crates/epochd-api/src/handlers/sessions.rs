@@ -125,6 +125,7 @@ impl Api {
         }
         renewed.ok_or(CommandError::SessionExpired)??;
         if !is_new {
+            epoch_consensus::plant!(RepeatedOpenUnreplicated => return Ok(()));
             let renewed = vec![(SessionKey::from(session), arrived)];
             self.node.keepalives.confirm(renewed).await?;
         }

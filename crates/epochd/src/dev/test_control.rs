@@ -161,6 +161,7 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
             intent: Some(IntentDigest { id, payload: id }),
             is_call_id: false,
             ttl: None,
+            request_id: None,
         })
     };
     try_join_all((0..INTENTS_KEPT).map(|_| apply(leader, delete()))).await?;

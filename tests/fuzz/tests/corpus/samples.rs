@@ -352,6 +352,7 @@ fn commands_of_sessions() -> Vec<Command> {
             value: Some(value),
             is_call_id: false,
             ttl: None,
+            request_id: None,
         }),
         Command::Transfer(Transfer {
             scope: scope(),

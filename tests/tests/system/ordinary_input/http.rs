@@ -112,6 +112,36 @@ async fn a_bad_encoding_or_type_is_named(client: &JsonClient) -> Result<()> {
     Ok(())
 }
 
+/// Some proxies send an empty DATA frame between a request's message and its end. h2 allows one after
+/// each frame with data, and closes a connection at its 101st other one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_serves_on_after_hundreds_of_empty_data_frames() -> Result<()> {
+    let cluster = Cluster::init_single_as(&[])?.started().await?;
+    let url = cluster.client(1)?.url();
+    let message = raw_grpc::request("EpochService.Get", json!({"scope": "a"}))?;
+    let length = u32::try_from(message.len())?.to_be_bytes();
+    let stream = TcpStream::connect(url.trim_start_matches("http://")).await?;
+    stream.set_nodelay(true)?;
+    let (sender, connection) = h2::client::handshake(stream).await?;
+    tokio::spawn(connection);
+    for _ in 0..250 {
+        let request = http::Request::post(format!("{url}/epochd.v1.EpochService/Get"))
+            .header("content-type", "application/grpc")
+            .body(())?;
+        let (response, mut body) = sender.clone().ready().await?.send_request(request, false)?;
+        body.send_data([&[0], &length[..], &message].concat().into(), false)?;
+        body.send_data(bytes::Bytes::new(), false)?;
+        body.send_data(bytes::Bytes::new(), true)?;
+        let mut answer = response.await?.into_body();
+        while answer.data().await.transpose()?.is_some() {}
+        assert_eq!(
+            answer.trailers().await?.context("no trailers")?["grpc-status"],
+            "0"
+        );
+    }
+    Ok(())
+}
+
 /// Over bare HTTP/2: a gRPC library would end the call by its own timer.
 async fn a_grpc_timeout_ends_a_wait(node: &JsonClient) -> Result<()> {
     let session = node.open("other", "1h").await?;

@@ -39,15 +39,19 @@ async fn serve(caller: TcpStream, node: String, arrivals: UnboundedSender<Call>)
         let (node, arrivals) = (node.clone(), arrivals.clone());
         tokio::spawn(async move {
             let (head, mut body) = request.into_parts();
-            let message = read(&mut body).await.ok()?;
-            arrivals
-                .send(Call {
-                    node,
-                    head,
-                    message,
-                    reply,
-                })
-                .ok()
+            let message = Bytes::new();
+            let mut call = Call {
+                node,
+                head,
+                message,
+                reply,
+            };
+            // The caller then makes single calls.
+            if call.is("epochd.v1.BatchService") {
+                return call.fail(Code::Unimplemented).ok();
+            }
+            call.message = read(&mut body).await.ok()?;
+            arrivals.send(call).ok()
         });
     }
     Ok(())

@@ -155,13 +155,13 @@ fake_service! {
 fake_service! {
     RecordService {
         put(PutRecordRequest) -> PutRecordResponse
-            = |_, _| v1::PutRecordResponse { revision: 7, replayed: false, ttl: None };
+            = |_, _| v1::PutRecordResponse { revision: 7, ..Default::default() };
         get(GetRecordRequest) -> Record = |_, request| {
             let value = Some(b"stored".to_vec());
             v1::Record { scope: request.scope, value, revision: 7, epoch: Some(42), expires_ms: None }
         };
         delete(DeleteRecordRequest) -> DeleteRecordResponse
-            = |_, _| v1::DeleteRecordResponse { revision: 8, deleted: true, replayed: false };
+            = |_, _| v1::DeleteRecordResponse { revision: 8, deleted: true, ..Default::default() };
     }
 }
 

@@ -7,8 +7,8 @@
 
 use std::ops::RangeInclusive;
 
-use epoch_core::Scope;
 use epoch_core::epoch_time::ms_of;
+use epoch_core::{Epoch, Scope};
 
 use super::{DoneIntent, INTENT_KEPT_MS, ScopeRecord};
 use crate::{Format, State, stored_value};
@@ -81,7 +81,8 @@ impl ScopeRecord {
 
 impl State {
     /// Whether `record` is gone at `time_ms`. It never vanishes under a holder: a grant that began
-    /// before its end keeps it. Later grants do not, so an expired record never comes back.
+    /// before its end keeps it, and so do its reissues. Later grants do not, so an expired record never
+    /// comes back.
     #[must_use]
     pub fn has_expired(&self, scope: &Scope, record: &ScopeRecord, time_ms: u64) -> bool {
         let Some(end_ms) = record.end_ms().filter(|end_ms| *end_ms <= time_ms) else {
@@ -92,9 +93,26 @@ impl State {
             .scopes
             .get(scope)
             .filter(|row| row.held().is_some());
-        let is_kept =
-            held.is_some_and(|row| row.epoch == record.epoch || ms_of(row.epoch.get()) < end_ms);
+        let is_kept = held.is_some_and(|row| {
+            row.epoch == record.epoch
+                || Some(row.epoch) == record.kept_for
+                || ms_of(row.epoch.get()) < end_ms
+        });
         !is_kept && self.format() >= Format::FOURTH
+    }
+
+    /// Call this before a grant is reissued at `epoch`. The new grant keeps what the old one has kept.
+    pub(crate) fn keep_record_for(&mut self, scope: &Scope, epoch: Epoch) {
+        let has_ended = |record: &&ScopeRecord| {
+            let end_ms = record.end_ms();
+            end_ms.is_some_and(|end_ms| end_ms <= ms_of(epoch.get()))
+        };
+        if self.format() >= Format::FIFTH
+            && let Some(mut record) = self.record(scope).filter(has_ended).cloned()
+        {
+            record.kept_for = Some(epoch);
+            self.rows.records.put(scope.clone(), record);
+        }
     }
 
     /// The time from which a log entry has a record to remove.

@@ -176,6 +176,8 @@ impl State {
         if of != *owner || !epoch_rule::forgettable(revision, time_ms) {
             return None;
         }
-        Some(self.rows.records.remove(&scope)?.bytes(&scope))
+        let record = self.rows.records.remove(&scope)?;
+        self.forget_write(&scope, record.epoch, record.last_request_id());
+        Some(record.bytes(&scope))
     }
 }

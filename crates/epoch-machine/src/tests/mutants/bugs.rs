@@ -201,6 +201,7 @@ pub(super) fn lets_an_old_holder_write(step: &mut Mutation<'_>) {
                 owner: None,
                 expires_ms: None,
                 postponed_to_ms: None,
+                kept_for: None,
             };
             state.rows.records.put(scope.clone(), record);
             *outcome = Outcome::RecordWritten {
@@ -234,6 +235,18 @@ pub(super) fn ignores_a_records_ttl(step: &mut Mutation<'_>) {
     for command in &mut step.batch.commands {
         if let Command::WriteRecord(write) = command {
             write.ttl = None;
+        }
+    }
+    step.apply();
+}
+
+pub(super) fn applies_an_overtaken_write(step: &mut Mutation<'_>) {
+    for command in &mut step.batch.commands {
+        if let Command::WriteRecord(write) = command
+            && let Some(id) = write.request_id
+            && let Err(_overtaken) = step.state.check_write_order(&write.scope, write.epoch, id)
+        {
+            write.request_id = None;
         }
     }
     step.apply();

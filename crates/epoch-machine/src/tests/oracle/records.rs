@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use epoch_core::{Epoch, Scope};
+use epoch_core::{Epoch, RequestId, Scope};
 
 use super::{CheckResult, Transition};
 use crate::commands::WriteRecord;
 use crate::{
-    Command, DoneIntent, Format, GrantEventKind, INTENT_KEPT_MS, INTENTS_KEPT, Outcome, State,
-    StateEvent, Value,
+    Command, CommandError, DoneIntent, Format, GrantEventKind, INTENT_KEPT_MS, INTENTS_KEPT,
+    Outcome, ScopeRecord, State, StateEvent, Value,
 };
 
 #[derive(Debug, PartialEq, Eq)]
@@ -21,18 +21,22 @@ struct ModelRecord {
     epoch: Epoch,
     intents: Vec<DoneIntent>,
     expires_ms: Option<u64>,
+    kept_for: Option<Epoch>,
 }
 
 impl ModelRecord {
     /// From format 4 on. `held` is the epoch of the scope's current grant.
     fn exists(&self, now_ms: u64, held: Option<Epoch>) -> bool {
-        let lasts_at = |time_ms| {
-            let is_repeatable = |done: &DoneIntent| !done.is_call_id && is_young(done, time_ms);
-            self.expires_ms.is_none_or(|end_ms| time_ms < end_ms)
-                && (self.value.is_some() || self.intents.iter().any(is_repeatable))
+        let keeps = |held: Epoch| {
+            held == self.epoch || Some(held) == self.kept_for || self.lasts_at(held.get() >> 10)
         };
-        lasts_at(now_ms)
-            || held.is_some_and(|held| held == self.epoch || lasts_at(held.get() >> 10))
+        self.lasts_at(now_ms) || held.is_some_and(keeps)
+    }
+
+    fn lasts_at(&self, time_ms: u64) -> bool {
+        let is_repeatable = |done: &DoneIntent| !done.is_call_id && is_young(done, time_ms);
+        self.expires_ms.is_none_or(|end_ms| time_ms < end_ms)
+            && (self.value.is_some() || self.intents.iter().any(is_repeatable))
     }
 }
 
@@ -40,9 +44,11 @@ fn is_young(done: &DoneIntent, now_ms: u64) -> bool {
     now_ms < (done.revision.get() >> 10) + INTENT_KEPT_MS
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct RecordModel {
     records: BTreeMap<Scope, ModelRecord>,
+    /// The highest request id of each grant's accepted writes.
+    highest: BTreeMap<(Scope, Epoch), RequestId>,
     format: Format,
     now_ms: u64,
 }
@@ -57,14 +63,28 @@ impl RecordModel {
                 epoch: row.epoch,
                 intents: row.intents.to_vec(),
                 expires_ms: row.expires_ms,
+                kept_for: row.kept_for,
             };
             Some((scope.clone(), record))
         });
         Self {
             records: records.collect(),
+            highest: BTreeMap::new(),
             format: state.format(),
             now_ms: state.now_ms(),
         }
+    }
+
+    /// For a model that begins in the middle of a run, as after a rollback.
+    pub(super) fn with_request_ids(mut self, state: &State) -> Self {
+        for (scope, row) in state.rows.scopes.iter() {
+            let forgotten = row.held().and_then(|held| held.origin.forgotten_write);
+            let own = state.record(scope).filter(|own| own.epoch == row.epoch);
+            let highest = own.and_then(ScopeRecord::last_request_id).max(forgotten);
+            self.highest
+                .extend(highest.map(|id| ((scope.clone(), row.epoch), id)));
+        }
+        self
     }
 
     pub(super) fn follow(&mut self, step: &Transition<'_>) -> CheckResult {
@@ -82,6 +102,15 @@ impl RecordModel {
                     let possible = self.write(write, outcome).is_some();
                     ensure!(possible, "{command:?} cannot result in {outcome:?}");
                 }
+                (
+                    Command::WriteRecord(write),
+                    Outcome::Refused(CommandError::WriteOvertaken { .. }),
+                ) => {
+                    ensure!(self.is_overtaken(write), "{command:?} is in order");
+                }
+                (Command::Acquire(_), Outcome::Granted { grant, new: true }) => {
+                    self.granted(step, &grant.scope, grant.epoch);
+                }
                 _ => {}
             }
         }
@@ -92,8 +121,32 @@ impl RecordModel {
                 record.exists(self.now_ms, held) && !made_room
             });
         }
-        ensure!(*self == Self::of(step.after), "expected {self:?}");
+        let actual = Self::of(step.after);
+        let is_equal = self.records == actual.records && self.format == actual.format;
+        ensure!(is_equal, "expected {self:?}");
         Ok(())
+    }
+
+    /// From format 5 on, a reissue keeps what the grant before it has kept.
+    fn granted(&mut self, step: &Transition<'_>, scope: &Scope, epoch: Epoch) {
+        let reissued = step.events.iter().find_map(|event| match event {
+            StateEvent::Grant(change) if (&change.scope, change.epoch) == (scope, epoch) => {
+                Some(change.ended)
+            }
+            _ => None,
+        });
+        if let Some(Some(ended)) = reissued.filter(|_| self.format >= Format::FIFTH)
+            && let Some(record) = self.records.get_mut(scope)
+            && record.exists(self.now_ms, Some(ended))
+            && !record.lasts_at(epoch.get() >> 10)
+        {
+            record.kept_for = Some(epoch);
+        }
+    }
+
+    fn is_overtaken(&self, write: &WriteRecord) -> bool {
+        let highest = self.highest.get(&(write.scope.clone(), write.epoch));
+        write.request_id.is_some_and(|id| Some(&id) <= highest)
     }
 
     /// `None` when the write cannot have had this outcome.
@@ -106,6 +159,11 @@ impl RecordModel {
         else {
             return None;
         };
+        match (write.request_id, self.is_overtaken(write)) {
+            (_, true) if !replayed => return None,
+            (Some(id), false) => drop(self.highest.insert((write.scope.clone(), write.epoch), id)),
+            _ => {}
+        }
         let expires = self.format >= Format::FOURTH;
         let last = self.records.get(&write.scope);
         let old = last.filter(|old| !expires || old.exists(self.now_ms, Some(write.epoch)));
@@ -114,6 +172,9 @@ impl RecordModel {
         if expires {
             intents
                 .retain(|done| is_young(done, self.now_ms) && (is_same_grant || !done.is_call_id));
+        }
+        for done in intents.iter_mut().filter(|_| !is_same_grant) {
+            done.request_id = None;
         }
         let known = write
             .intent
@@ -143,6 +204,7 @@ impl RecordModel {
             revision,
             had_effect,
             is_call_id: write.is_call_id,
+            request_id: write.request_id,
         }));
         let inherited = old
             .filter(|_| write.value.is_none())
@@ -153,6 +215,7 @@ impl RecordModel {
             epoch: write.epoch,
             intents: intents.split_off(intents.len().saturating_sub(INTENTS_KEPT)),
             expires_ms: write.ttl.map(|ttl| self.now_ms + ttl.ms()).or(inherited),
+            kept_for: None,
         };
         self.records.insert(write.scope.clone(), record);
         rises.then_some(())

@@ -264,7 +264,9 @@ impl SessionNames {
         let intent = intent.transpose().map_err(text)?;
         let ttl = line.optional("ttl").map(milliseconds).transpose()?;
         let expected = line.optional("expect").map(stamp);
+        let id = line.optional("id").map(number).transpose()?;
         Ok(Command::WriteRecord(WriteRecord {
+            request_id: id.map(RequestId::new).transpose().map_err(text)?,
             session: self.of(line)?,
             scope: line.scope()?,
             epoch: line.epoch()?,

@@ -227,6 +227,9 @@ pub(super) fn refusal(refusal: &CommandError) -> String {
         CommandError::EpochUnknown { epoch } => &format!("{} was never granted", shown(*epoch)),
         CommandError::RevisionMismatch { revision } => &format!("it is {}", stamp(*revision)),
         CommandError::RequestIdTooOld { forgotten } => &format!("up to {forgotten} are forgotten"),
+        CommandError::WriteOvertaken { highest, forgotten } => {
+            &format!("the highest is {highest}, and up to {forgotten} are forgotten")
+        }
         CommandError::TargetIsSelf => "to the session itself",
         CommandError::RequestIdsOver => "ids end at 2^53",
         CommandError::OpenIdReused => "an open id",

@@ -1,0 +1,64 @@
+//! The order of a grant's record writes.
+//!
+//! **Invariant: a write takes effect only if its request id is above that of every earlier write of
+//! the grant.** Each id stays with its intent in the record. Before the record forgets an intent, or
+//! goes itself, the grant takes the id over. So the highest id is known for as long as the grant lasts,
+//! and the number of remembered intents decides only how a copy is answered.
+
+use std::sync::Arc;
+
+use epoch_core::{Epoch, RequestId, Scope};
+
+use super::ScopeRecord;
+use crate::{CommandError, ScopeRow, ScopeStatus, State};
+
+impl ScopeRecord {
+    /// The highest request id that it remembers. All are of the grant that wrote it last.
+    pub(crate) fn last_request_id(&self) -> Option<RequestId> {
+        self.intents.iter().rev().find_map(|done| done.request_id)
+    }
+}
+
+impl State {
+    /// Refuses a write of the current grant `epoch` that comes after one with the same or a higher id.
+    pub(crate) fn check_write_order(
+        &self,
+        scope: &Scope,
+        epoch: Epoch,
+        request_id: RequestId,
+    ) -> Result<(), CommandError> {
+        let held = self.rows.scopes.get(scope).and_then(ScopeRow::held);
+        let record = self.rows.records.get(scope);
+        let own = record.filter(|record| record.epoch == epoch);
+        // An intent that has ended is not replayed, although it is still in the row.
+        let intents = own.into_iter().flat_map(|record| record.intents.iter());
+        let ended = intents.filter(|done| done.end_ms() <= self.now_ms);
+        let ended = ended.filter_map(|done| done.request_id).max();
+        let forgotten = ended.max(held.and_then(|held| held.origin.forgotten_write));
+        let remembered = own.and_then(ScopeRecord::last_request_id);
+        match remembered.max(forgotten) {
+            Some(highest) if request_id <= highest => Err(CommandError::WriteOvertaken {
+                highest: highest.get(),
+                forgotten: forgotten.map_or(0, RequestId::get),
+            }),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Has the grant `epoch`, if it is current, keep a request id that its record does not remember.
+    pub(crate) fn forget_write(&mut self, scope: &Scope, epoch: Epoch, id: Option<RequestId>) {
+        let row = id.and_then(|_| self.rows.scopes.get(scope));
+        let held = row
+            .filter(|row| row.epoch == epoch)
+            .and_then(ScopeRow::held);
+        if let Some(mut held) = held
+            .filter(|held| held.origin.forgotten_write < id)
+            .cloned()
+        {
+            Arc::make_mut(&mut held.origin).forgotten_write = id;
+            let status = ScopeStatus::Held(held);
+            let scope = self.interned(scope);
+            self.rows.scopes.put(scope, ScopeRow { epoch, status });
+        }
+    }
+}
