@@ -5,7 +5,6 @@ mod files;
 mod folders;
 mod intents;
 mod many;
-mod odd_keys;
 mod probe;
 mod prune;
 mod readers;
@@ -77,7 +76,7 @@ async fn awkward_scopes_get_distinct_fences_and_keys_stay_text() -> Result<()> {
 
     let a = Writer::take(&shell, "a", "-s", "10m").await?;
     let object = async |args: &str| succeeds(&mut site.command(&a, args)?).await;
-    let keys = ["--help", "-", "..out", "pointer.json", "k", "K", "data/k"];
+    let keys = ["--help", "-", "../../out", "pointer.json", "k", "K", "k/k"];
     for key in keys {
         fs::write(site.folder.path().join("text"), key)?;
         object(&format!("put --scope -s -- {key} text")).await?;

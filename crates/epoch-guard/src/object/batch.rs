@@ -77,7 +77,8 @@ impl Batch {
 
     /// Adds each file below a folder as `PREFIX/PATH`, or as `PATH` if the prefix is empty. Empty folders
     /// and the [drafts](super::draft_name) of downloads leave no trace. A special file, a name that makes
-    /// no [`Key`], or no file at all refuses the write.
+    /// no [`Key`], or no file at all refuses the write. So does a file where the scope has a folder, or
+    /// the reverse, because no download could save both.
     pub fn add_folder(&mut self, prefix: &str, path: impl Into<PathBuf>, symlinks: Symlinks) {
         let folder = Part::Folder(folder_prefix(prefix), path.into(), symlinks);
         self.parts.push(folder);
@@ -86,6 +87,15 @@ impl Batch {
     /// Has the write call `report` after each step, with the bytes that it has read in that step.
     pub fn on_progress(&mut self, report: impl Fn(u64) + Send + Sync + 'static) {
         self.progress = Progress::new(report);
+    }
+
+    /// The prefixes of its folders.
+    pub(super) fn folders(&self) -> Vec<String> {
+        let prefix = |part: &Part| match part {
+            Part::Folder(prefix, ..) => Some(prefix.clone()),
+            Part::Bytes(..) | Part::File(..) => None,
+        };
+        self.parts.iter().filter_map(prefix).collect()
     }
 
     /// Finds and checks all files. It blocks.

@@ -118,13 +118,14 @@ impl ReadPointer {
         state: &FenceDocument,
         certificate: &Certificate,
         sizes: &[(&Key, u64)],
+        folders: &[String],
     ) -> ObjectResult<()> {
         let none = Objects::new();
         let stored = self
             .listing
             .as_ref()
             .map_or(&none, |listing| &listing.objects);
-        tree::check_put(sizes.iter().map(|&(key, _)| key), stored)?;
+        tree::check_folders(folders, sizes.iter().map(|&(key, _)| key), stored)?;
         // JSON can double a key's length.
         let added = sizes
             .iter()
@@ -143,7 +144,7 @@ impl ReadPointer {
             };
             (key.clone(), object)
         }));
-        let edit = Edit::Put(&objects, &Progress::default());
+        let edit = Edit::Put(&objects, &[], &Progress::default());
         self.next_pointer(state, Some((Uuid::new_v4(), &edit)))
             .map(drop)
     }
@@ -165,9 +166,9 @@ impl ReadPointer {
         writes.drain(..writes.len().saturating_sub(WRITES_KEPT));
         let revision = state.revision;
         let replaced: Vec<StoredObject> = match edit {
-            Some(Edit::Put(uploaded, _)) => {
+            Some(Edit::Put(uploaded, folders, _)) => {
                 // Again, because another write may have come between the first check and this pointer.
-                tree::check_put(uploaded.keys(), &objects)?;
+                tree::check_folders(folders, uploaded.keys(), &objects)?;
                 Vec::from_iter(uploaded.iter().filter_map(|(key, object)| {
                     objects.insert(
                         key.clone(),
@@ -216,7 +217,8 @@ where
 /// What an admitted write does to the objects.
 #[derive(Debug)]
 pub(super) enum Edit<'a> {
-    Put(&'a Objects, &'a Progress),
+    /// With the prefixes of the folders that it stores.
+    Put(&'a Objects, &'a [String], &'a Progress),
     Delete(Deletion<'a>),
     /// For a barrier, and for a put that was not uploaded because it could not be admitted.
     Nothing,
@@ -384,7 +386,7 @@ impl Commit<'_> {
         {
             failures += usize::from(result.is_err());
             marked.contents.extend(result.ok());
-            if let Edit::Put(_, progress) = self.edit {
+            if let Edit::Put(.., progress) = self.edit {
                 progress.report(0);
             }
         }
@@ -393,7 +395,7 @@ impl Commit<'_> {
 
     /// Removes the uploads of a write that can no longer land, unless it landed long ago.
     async fn discard_upload(&self, read: &ReadPointer) {
-        let Edit::Put(uploaded, _) = self.edit else {
+        let Edit::Put(uploaded, ..) = self.edit else {
             return;
         };
         let mut paths = Vec::new();

@@ -119,10 +119,6 @@ impl ObjectGuard {
 
     /// Stores an object, or replaces it. A replay, or a write that is refused already, uploads nothing.
     ///
-    /// It refuses a key that [`get_folder`](Self::get_folder) could not save ([`ObjectError::Invalid`]): one
-    /// with a part that is empty, `.`, `..` or longer than 255 bytes, one below an object, and one that has
-    /// objects below it.
-    ///
     /// Each write stores the scope's whole list of objects again. For many objects, use
     /// [`put_many`](Self::put_many).
     pub async fn put(
@@ -132,26 +128,27 @@ impl ObjectGuard {
         content: Content,
     ) -> Result<Accepted, ObjectError> {
         let sources = Sources::from([(key.clone(), Source::Stream(Box::new(content)))]);
-        let (accepted, _) = self.store(write, sources, Progress::default()).await?;
+        let (accepted, _) = self.store(write, sources, &[], Progress::default()).await?;
         Ok(accepted)
     }
 
     /// Stores or replaces all objects of a batch in one write, or none. Other keys stay. A replay reads
     /// the contents, to compare them, and uploads nothing.
     ///
-    /// Before any upload, it refuses a key that occurs twice or that [`put`](Self::put) refuses, or a file
-    /// that it cannot use ([`ObjectError::Invalid`]), [too many objects](ObjectError::TooManyObjects), and a
-    /// list that would be [too long](ObjectError::Full). A file that changes or vanishes before it has been
-    /// read fails the write with [`ObjectError::Content`].
+    /// Before any upload, it refuses a key that occurs twice, or a file or folder that it cannot use
+    /// ([`ObjectError::Invalid`]), [too many objects](ObjectError::TooManyObjects), and a list that would be
+    /// [too long](ObjectError::Full). A file that changes or vanishes before it has been read fails the
+    /// write with [`ObjectError::Content`].
     pub async fn put_many(
         &self,
         write: &Write<'_>,
         batch: Batch,
     ) -> Result<AcceptedBatch, ObjectError> {
+        let folders = batch.folders();
         let resolved = tokio::task::spawn_blocking(|| batch.resolve()).await;
         let (sources, progress) =
             resolved.map_err(|error| ObjectError::Content(error.into()))??;
-        let (accepted, objects) = self.store(write, sources, progress).await?;
+        let (accepted, objects) = self.store(write, sources, &folders, progress).await?;
         Ok(AcceptedBatch {
             revision: accepted.revision,
             replayed: accepted.replayed,
@@ -162,8 +159,8 @@ impl ObjectGuard {
 
     /// Deletes objects in one write. The fence stays.
     ///
-    /// A missing key is no error, unless it is a folder, or has a `*` and other keys begin with the text
-    /// before that ([`ObjectError::Invalid`]).
+    /// A missing key is no error, unless it evidently means others ([`ObjectError::Invalid`]): it is a folder,
+    /// a pattern with `*`, or a stored key with an empty part or `.` added.
     pub async fn delete(&self, write: &Write<'_>, keys: &[Key]) -> Result<Accepted, ObjectError> {
         let names = Vec::from_iter(keys.iter().map(Key::as_str)).join("\n");
         let action = write.action(&format!("delete\n{names}"));
@@ -175,8 +172,8 @@ impl ObjectGuard {
     /// Deletes the object `NAME` and each object `NAME/PATH`, for all names in one write. An empty name means
     /// all objects. The fence stays.
     ///
-    /// A name without objects is no error, unless [`delete`](Self::delete) refuses it, or it has an empty
-    /// part, `.` or `..` ([`ObjectError::Invalid`]). An intent's payload is the names, so a replay leaves
+    /// A name without objects is no error, unless [`delete`](Self::delete) refuses it for its form
+    /// ([`ObjectError::Invalid`]). An intent's payload is the names, so a replay leaves
     /// objects that were stored since.
     pub async fn delete_folders(
         &self,
@@ -357,6 +354,7 @@ impl ObjectGuard {
         &self,
         write: &Write<'_>,
         sources: Sources,
+        folders: &[String],
         progress: Progress,
     ) -> Result<(Accepted, Objects), ObjectError> {
         let Write {
@@ -365,7 +363,7 @@ impl ObjectGuard {
         let store = self.location.store();
         let progress = Arc::new(progress);
         let sizes = Vec::from_iter(sources.iter().map(|(key, source)| (key, source.size())));
-        let needs_upload = self.prepare(write, &sizes).await?;
+        let needs_upload = self.prepare(write, &sizes, folders).await?;
         let upload = Upload {
             store: needs_upload.then_some(store),
             write,
@@ -373,7 +371,7 @@ impl ObjectGuard {
         };
         let objects = upload.run(sources).await?;
         let edit = match needs_upload {
-            true => Edit::Put(&objects, &progress),
+            true => Edit::Put(&objects, folders, &progress),
             false => Edit::Nothing,
         };
         // In the order of the keys, none of which has a line break.
@@ -398,7 +396,12 @@ impl ObjectGuard {
 
     /// Refuses a put that cannot be admitted. Returns false if its intent is recorded: then only the
     /// digests are needed, to tell a replay from a reused id.
-    async fn prepare(&self, write: &Write<'_>, sizes: &[(&Key, u64)]) -> Result<bool, ObjectError> {
+    async fn prepare(
+        &self,
+        write: &Write<'_>,
+        sizes: &[(&Key, u64)],
+        folders: &[String],
+    ) -> Result<bool, ObjectError> {
         let Write {
             scope, certificate, ..
         } = *write;
@@ -420,7 +423,7 @@ impl ObjectGuard {
             return Err(denied.into());
         }
         if let Some(next) = &decided.next {
-            read.check_put(next, certificate, sizes)?;
+            read.check_put(next, certificate, sizes, folders)?;
         }
         read.create_if_missing(store, certificate).await?;
         Ok(true)
@@ -436,7 +439,7 @@ impl ObjectGuard {
         let store = self.location.store();
         let folder = stored_name(write.scope);
         let read = ReadPointer::of(store, &folder).await;
-        if let (Err(ObjectError::Damaged { .. }), Edit::Put(objects, _)) = (&read, edit)
+        if let (Err(ObjectError::Damaged { .. }), Edit::Put(objects, ..)) = (&read, edit)
             && store.read(&format!("{folder}/{POINTER}")).await?.is_none()
         {
             sweep::remove(store, data_paths(write, objects)).await?;

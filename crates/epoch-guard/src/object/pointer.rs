@@ -36,7 +36,7 @@ pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
 const KEY_BYTES_MAX: usize = 1_024;
 
 /// An object's name within its scope: 1 to 1,024 bytes without control characters. It is stored only
-/// inside the pointer, and never becomes a path in the store. A [write](super::ObjectGuard::put) asks more of it.
+/// inside the pointer, and never becomes a path in the store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Key(String);

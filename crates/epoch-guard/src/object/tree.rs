@@ -1,7 +1,7 @@
 //! A scope's keys as a tree of folders and files.
 //!
-//! Invariant: a write adds only keys that a download can save as files beside the scope's other keys.
-//! Earlier versions stored any [`Key`], so reads, deletes and replays still take every one.
+//! Invariant: the write of a folder adds only keys that a download of that folder can save as files.
+//! A [`Key`] that the caller names may be any, as in S3, since it is read back by that name.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,6 @@ use uuid::Uuid;
 use super::error::{ObjectError, ObjectResult};
 use super::pointer::{Key, Objects};
 
-/// The longest name of a file on common file systems.
-const PART_BYTES_MAX: usize = 255;
 const DRAFT: &str = ".epochd-";
 
 /// A new name for an unfinished download's file or folder. [`Batch::add_folder`](super::Batch::add_folder)
@@ -47,44 +45,31 @@ pub(super) fn keys_from<'a>(objects: &'a Objects, start: &'a str) -> impl Iterat
     following.take_while(move |key| key.as_str().starts_with(start))
 }
 
-/// Refuses a write whose keys could not all be saved as files, beside the `stored` ones.
-pub(super) fn check_put<'a>(
+/// Refuses a write that would make a path within one of its `folders` both a file and a folder.
+pub(super) fn check_folders<'a>(
+    folders: &[String],
     keys: impl Iterator<Item = &'a Key>,
     stored: &Objects,
 ) -> ObjectResult<()> {
-    let keys = BTreeSet::from_iter(keys.map(Key::as_str));
-    for key in &keys {
-        if let Some(fault) = fault_of_path(key).or_else(|| conflict(key, &keys, stored)) {
-            return Err(ObjectError::Invalid(format!(
-                "nothing was written: the key {key:?} {fault}"
-            )));
+    let keys: BTreeSet<_> = keys.map(Key::as_str).collect();
+    for prefix in folders {
+        for key in keys.iter().filter(|key| key.starts_with(prefix)) {
+            if let Some(fault) = conflict(prefix, key, &keys, stored) {
+                return Err(ObjectError::Invalid(format!(
+                    "nothing was written: the key {key:?} {fault}"
+                )));
+            }
         }
     }
     Ok(())
 }
 
-fn fault_of_path(key: &str) -> Option<String> {
-    let fault = if key.ends_with('/') {
-        "ends with a slash, so it names a folder; add the object's name".to_owned()
-    } else if !is_relative_path(key) {
-        "has an empty part, `.` or `..`, so it cannot be saved as a file; write it as \"a/b\""
-            .to_owned()
-    } else if key.split('/').any(|part| part.len() > PART_BYTES_MAX) {
-        format!(
-            "has a part of more than {PART_BYTES_MAX} bytes, so it cannot be saved as a file; \
-             shorten that part"
-        )
-    } else if key.split('/').any(is_draft) {
-        "has the name of an unfinished download; leave that out".to_owned()
-    } else {
-        return None;
-    };
-    Some(fault)
-}
-
-/// Why `key` would make one path both a file and a folder.
-fn conflict(key: &str, written: &BTreeSet<&str>, stored: &Objects) -> Option<String> {
-    for (end, _) in key.match_indices('/') {
+/// Why `key` would make one path below `prefix` both a file and a folder.
+fn conflict(prefix: &str, key: &str, written: &BTreeSet<&str>, stored: &Objects) -> Option<String> {
+    for (end, _) in key
+        .match_indices('/')
+        .filter(|(end, _)| *end >= prefix.len())
+    {
         let folder = &key[..end];
         if written.contains(folder) {
             return Some(format!(
@@ -97,11 +82,10 @@ fn conflict(key: &str, written: &BTreeSet<&str>, stored: &Objects) -> Option<Str
             ));
         }
     }
-    let prefix = folder_prefix(key);
-    let below = keys_from(stored, &prefix).next()?;
+    let as_folder = folder_prefix(key);
+    let below = keys_from(stored, &as_folder).next()?;
     Some(format!(
-        "is a folder, which holds {:?}; store the object below it, or delete the folder \
-         recursively first",
+        "is a folder, which holds {:?}; delete that folder recursively first",
         below.as_str()
     ))
 }
@@ -129,7 +113,7 @@ impl Deletion<'_> {
                 selected.extend(keys_from(stored, &folder_prefix(name)).cloned());
             }
             if selected.len() == count_before
-                && let Some(fault) = misnamed(name, is_recursive, stored)
+                && let Some(fault) = misnamed(name, stored)
             {
                 return Err(ObjectError::Invalid(format!(
                     "nothing was deleted: {name:?} {fault}"
@@ -141,7 +125,7 @@ impl Deletion<'_> {
 }
 
 /// Why a name that selects nothing must not pass for an object that is gone already.
-fn misnamed(name: &str, is_recursive: bool, stored: &Objects) -> Option<String> {
+fn misnamed(name: &str, stored: &Objects) -> Option<String> {
     if let Some(below) = keys_from(stored, &folder_prefix(name)).next() {
         return Some(format!(
             "is a folder, which holds {:?}; delete it recursively, or name its objects",
@@ -155,8 +139,12 @@ fn misnamed(name: &str, is_recursive: bool, stored: &Objects) -> Option<String> 
             "is no key, and `*` is no wildcard; delete a folder recursively, or name its objects";
         return Some(fault.to_owned());
     }
-    let path = name.strip_suffix('/').unwrap_or(name);
-    (is_recursive && !name.is_empty() && !is_relative_path(path)).then(|| {
-        "has an empty part, `.` or `..`; write the folder as \"a/b\", or as \"\" for all".to_owned()
-    })
+    let parts: Vec<_> = name
+        .split('/')
+        .filter(|part| !matches!(*part, "" | "."))
+        .collect();
+    let plain = parts.join("/");
+    let is_meant = stored.contains_key(&Key::bound(&plain))
+        || keys_from(stored, &folder_prefix(&plain)).next().is_some();
+    is_meant.then(|| format!("has an empty part or `.`, unlike the stored keys; write {plain:?}"))
 }

@@ -9,7 +9,6 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::many::tree;
-use super::odd_keys::rename_stand_in;
 use super::site::{ObjectPoint, ObjectSite};
 use crate::writers::{Site as _, Writer, is_superseded};
 
@@ -57,7 +56,6 @@ async fn a_file_keeps_its_name_in_a_folder_of_the_store_or_of_the_host() -> Resu
         ("put reports/ /dev/stdin", 2, "add the object's name"),
         ("put reports/ a.csv /dev/fd/0", 2, "has no name"),
         ("put reports/ in", 2, "--recursive"),
-        ("put reports a.csv", 2, "is a folder"),
         ("put / a.csv", 2, "empty part"),
         ("get reports out", 1, "--recursive"),
         ("get reports/", 1, "--recursive"),
@@ -101,6 +99,8 @@ async fn a_folder_is_deleted_recursively_and_never_missed_in_silence() -> Result
         ("delete w/site/*", "no wildcard"),
         ("delete -r w/*.txt", "no wildcard"),
         ("delete -r /w/site", "empty part"),
+        ("delete /w/site/", "empty part"),
+        ("delete ./w/x", "unlike the stored keys"),
     ] {
         a.exits(args, 2, cause).await?;
     }
@@ -137,7 +137,7 @@ async fn a_file_becomes_a_folder_or_the_reverse_only_after_a_delete() -> Result<
     a.does("put site file -r").await?;
     for (source, cause) in [
         ("folder", "delete that object"),
-        ("file", "delete the folder"),
+        ("file", "delete that folder"),
     ] {
         let put = format!("put site {source} -r");
         a.exits(&put, 2, cause).await?;
@@ -163,16 +163,21 @@ async fn a_file_becomes_a_folder_or_the_reverse_only_after_a_delete() -> Result<
 }
 
 #[tokio::test]
-async fn an_earlier_versions_object_with_a_final_slash_goes_without_its_folder() -> Result<()> {
+async fn a_key_that_is_no_path_is_written_read_and_deleted_by_its_name() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Holder(&site, Writer::next(&shell, "a").await?);
-    create(&site, &["text"])?;
-    a.does("put stand-in text").await?;
-    rename_stand_in(&site.path("pointer.json")?, "reports/")?;
-    a.does("put reports/ text").await?;
-    assert_eq!(a.does("get reports/").await?.stdout, "text");
-    a.exits("get reports/ .", 2, "give a file").await?;
-    a.exits("delete reports/", 0, "--recursive").await?;
-    assert_eq!(a.keys().await?, "reports/text");
+    create(&site, &["old", "in/new"])?;
+    let keys = ["/var/log", "https://example.com/a", "blog/post", "blog"];
+    for key in keys {
+        for file in ["old", "in/new"] {
+            a.does(&format!("put {key} {file}")).await?;
+            assert_eq!(a.does(&format!("get {key}")).await?.stdout, file);
+        }
+    }
+    // The object `blog` is not within the folder `blog`.
+    a.does("put blog in -r").await?;
+    a.does("get blog copy -r").await?;
+    a.does(&format!("delete {}", keys.join(" "))).await?;
+    assert_eq!(a.keys().await?, "blog/new");
     shell.cluster.unharmed()
 }

@@ -53,7 +53,7 @@ fn batch(folder: impl AsRef<Path>) -> Batch {
     batch
 }
 
-pub(super) fn texts(keys: impl IntoIterator<Item: AsRef<str>>) -> Result<Batch> {
+fn texts(keys: impl IntoIterator<Item: AsRef<str>>) -> Result<Batch> {
     let mut batch = Batch::new();
     for key in keys {
         batch.add_bytes(key.as_ref().parse()?, "text");
@@ -61,7 +61,7 @@ pub(super) fn texts(keys: impl IntoIterator<Item: AsRef<str>>) -> Result<Batch> 
     Ok(batch)
 }
 
-pub(super) fn plain(certificate: &Certificate) -> Write<'_> {
+fn plain(certificate: &Certificate) -> Write<'_> {
     Write {
         scope: certificate.scope(),
         certificate,
@@ -70,18 +70,18 @@ pub(super) fn plain(certificate: &Certificate) -> Write<'_> {
     }
 }
 
-pub(super) fn in_a_folder() -> Result<(TempDir, ObjectGuard)> {
+fn in_a_folder() -> Result<(TempDir, ObjectGuard)> {
     let store = TempDir::new()?;
     let guard = ObjectGuard::open(&format!("file://{}", store.path().display()), [])?;
     Ok((store, guard))
 }
 
-pub(super) fn stored_contents(store: &TempDir) -> Result<Vec<(PathBuf, Vec<u8>)>> {
+fn stored_contents(store: &TempDir) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     tree(&store.path().join(stored_scope()?).join("data"))
 }
 
 #[track_caller]
-pub(super) fn assert_fails<T: std::fmt::Debug>(result: Result<T, ObjectError>, part: &str) {
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, ObjectError>, part: &str) {
     let is_named = |error: &ObjectError| error.to_string().contains(part);
     assert!(result.as_ref().is_err_and(is_named), "{part}: {result:?}");
 }
@@ -250,8 +250,8 @@ async fn a_bad_batch_is_refused_before_anything_is_stored() -> Result<()> {
     let too_many = texts((0..=100_000).map(|number| number.to_string()))?;
     assert_fails(put(too_many).await, "more than 100000 objects");
     // JSON doubles each of these characters.
-    let quotes = vec!["\"".repeat(250); 4].join("/");
-    let too_long = texts((0..15_000).map(|number| format!("{number}/{quotes}")))?;
+    let quotes = "\"".repeat(1_000);
+    let too_long = texts((0..15_000).map(|number| format!("{number}{quotes}")))?;
     assert_fails(put(too_long).await, "list of objects would exceed");
     assert_eq!(fs::read_dir(&store)?.count(), 0);
     Ok(())
@@ -353,10 +353,15 @@ async fn a_saved_folder_changes_only_if_every_object_fits_and_is_whole() -> Resu
     fs::set_permissions(copy.join("0/00000"), fs::Permissions::from_mode(0o604))?;
     let before = tree(outside.path())?;
     let get = async |prefix| guard.get_folder(own.scope(), prefix, &copy, drop).await;
+    let long = format!("long/new/{}", "n".repeat(300));
     for (keys, prefix, cause) in [
+        (["up/a", "up/../escaped"], "up", "`..`"),
+        (["root/a", "root//escaped"], "root", "empty part"),
+        (["both/a", "both/a/b"], "both/", "needs it as a folder"),
         (["taken/a", "taken/folder"], "taken", "no regular file"),
         (["file/a", "file/0/00000/b"], "file", "00000\" is a file"),
-        (["pages/a", "page"], "page", "no object below \"page/\""),
+        (["long/a", &long], "long", "name too long"),
+        (["sites/a", "site"], "site", "no object below \"site/\""),
     ] {
         guard.put_many(&plain(&own), texts(keys)?).await?;
         assert_fails(get(prefix).await, cause);

@@ -77,7 +77,7 @@ class Objects(ObjectReader):
     async def _delete(
         self, *keys: str, intent: str | None = None, expected_revision: int | None = None
     ) -> Admission:
-        """Deletes objects in one write. A missing key is no error."""
+        """Deletes objects in one write. A missing key is no error, unless it names a folder."""
         return await self._write(Write(self._scope, intent, None, expected_revision), keys)
 
     async def _advance(self) -> bool:

@@ -50,7 +50,10 @@ impl ObjectPutArgs {
             [path] if self.name.ends_with('/') && !is_stream(path) => {
                 Key::below(&self.name, file_name(path)?)?
             }
-            // The guard refuses a folder's key, unless it replays an earlier version's write.
+            _ if self.name.ends_with('/') => {
+                let message = format!("{:?} names a folder, and a stream has no name", self.name);
+                return Err(CliError::usage(message, "add the object's name"));
+            }
             _ => self.name.parse()?,
         };
         let writer = self.write.writer.verify(cli).await?;
