@@ -10,31 +10,40 @@ import type { Call } from './transport/pool.js';
 
 export class RecordOrder {
   #lastId = 0;
+  #answeredMs = -Infinity;
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(private readonly session: Session) {}
 
   /** Writes take turns, so they take effect in the order of their calls, and none overtakes another's retry. */
   write<T>(call: Call): Promise<T> {
-    const written = this.#turn.then(() => this.#send<T>(call));
-    this.#turn = written.catch(() => undefined);
+    const calledMs = nowMs();
+    const { deadlineMs } = this.session.cluster.settings;
+    // The deadline includes the wait, but counts anew while the earlier writes are answered.
+    const written = this.#turn.then(() => this.#send<T>(call, Math.max(calledMs, this.#answeredMs) + deadlineMs));
+    const noteAnswer = (error?: unknown) => {
+      if (!(error instanceof Unavailable)) this.#answeredMs = nowMs();
+    };
+    this.#turn = written.then(noteAnswer, noteAnswer);
     return written;
   }
 
-  async #send<T>(call: Call): Promise<T> {
+  async #send<T>(call: Call, endMs: number): Promise<T> {
     const startMs = nowMs();
+    if (startMs >= endMs) throw new Unavailable('nothing was written: earlier writes of the grant got no answer in time');
+    const send = (request: Call) => this.session.callAsHolder<T>(request, Math.max(1, Math.ceil(endMs - nowMs())));
     for (let leadMs = 0; ; ) {
       const triedMs = nowMs() - startMs;
       const id = Math.max(wallMs() * 1000, this.#lastId + 1) + Math.ceil(leadMs * 1000);
       this.#lastId = Math.min(id, Number.MAX_SAFE_INTEGER);
       const doubts = { count: 0 };
       try {
-        return await this.session.callAsHolder<T>({ ...call, body: { ...call.body, request_id: this.#lastId }, doubts });
+        return await send({ ...call, body: { ...call.body, request_id: this.#lastId }, doubts });
       } catch (error) {
         if (!(error instanceof EpochError)) throw error;
         // A cluster with such a node is below format 5. The next write tries again, since that may change.
-        if (error.message.includes('unknown field `request_id`')) return this.session.callAsHolder<T>(call);
-        this.#follow(error, doubts.count > 0, nowMs() - startMs);
+        if (error.message.includes('unknown field `request_id`')) return send(call);
+        this.#follow(error, doubts.count > 0, endMs);
       }
       // Without a growing lead, a busy writer that is nearer to the leader would always win.
       leadMs = triedMs;
@@ -42,14 +51,14 @@ export class RecordOrder {
   }
 
   /** Goes on from the id that has overtaken a write. Throws if the write must not be sent again. */
-  #follow(error: EpochError, isInDoubt: boolean, triedMs: number): void {
+  #follow(error: EpochError, isInDoubt: boolean, endMs: number): void {
     const { reason, highest, forgotten } = error.detail;
     if (typeof highest !== 'number' || typeof forgotten !== 'number') throw error;
     if (isInDoubt && this.#lastId <= forgotten) {
       const cause = 'an attempt got no answer, and later writes of the grant have overtaken it';
       throw new Unavailable(`${cause}; the outcome is unknown: read the record before you write again`, { reason });
     }
-    if (highest >= Number.MAX_SAFE_INTEGER || triedMs >= this.session.cluster.settings.deadlineMs) {
+    if (highest >= Number.MAX_SAFE_INTEGER || nowMs() >= endMs) {
       const cause = `nothing was written: other writes of the grant came first, up to request id ${highest}`;
       throw new Unavailable(`${cause}; let fewer processes write under this grant, or take a new one`, { reason });
     }

@@ -107,10 +107,10 @@ export class Session implements Certified {
   }
 
   /** A call that the cluster serves only while the grant is current. */
-  async callAsHolder<T>(call: Call): Promise<T> {
+  async callAsHolder<T>(call: Call, deadlineMs?: number): Promise<T> {
     const request = { ...call, body: { ...call.body, epoch: this.epoch, session_id: this.#id } };
     try {
-      return (await this.cluster.call<T>(request, { signal: this.#over.signal })).body;
+      return (await this.cluster.call<T>(request, { signal: this.#over.signal, deadlineMs })).body;
     } catch (error) {
       const reason = error instanceof EpochError ? error.reason : undefined;
       if (reason === 'EPOCH_SUPERSEDED') this.#lose('superseded');

@@ -6,20 +6,66 @@
 //! Invariant: a write gets a new id only if its old one has never taken effect. The refusal shows that
 //! the old one never will. So a write takes effect once at most.
 
-use std::sync::atomic::Ordering;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::Client;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
+use crate::session_state::grant::WriteTurn;
+use crate::sync::lock;
 
 const REQUEST_ID_MAX: u64 = (1 << 53) - 1;
 
 impl Client {
+    /// Waits for the `turn`, and writes. A write that must wait fails once no write of the grant has
+    /// been answered for a whole deadline.
+    pub(super) async fn write_in_order<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        turn: &WriteTurn,
+        send: impl Fn(u64) -> F,
+    ) -> Result<T, Error> {
+        let free = turn.last_id.try_lock().ok();
+        let must_wait = free.is_none();
+        let has_begun = AtomicBool::new(false);
+        let mut write = pin!(async {
+            let mut last_id = match free {
+                Some(last_id) => last_id,
+                None => turn.last_id.lock().await,
+            };
+            has_begun.store(true, Ordering::Relaxed);
+            let written = self.write_above(&mut last_id, send).await;
+            if !written
+                .as_ref()
+                .is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable(_)))
+            {
+                *lock(&turn.answered_at) = Some(Instant::now());
+            }
+            written
+        });
+        if !must_wait {
+            return write.await;
+        }
+        let deadline = self.transport().options.deadline;
+        let mut since = Instant::now();
+        loop {
+            if let Ok(written) = timeout_at(since + deadline, &mut write).await {
+                return written;
+            }
+            let Some(answered_at) = lock(&turn.answered_at).filter(|at| *at > since) else {
+                let why = format!("no write of the grant was answered within {deadline:?}");
+                let has_begun = has_begun.load(Ordering::Relaxed);
+                return Err(Error::unavailable(None, why).with_outcome_unknown(has_begun));
+            };
+            since = answered_at;
+        }
+    }
+
     /// Calls `send` with an id above `last_id`, until no other write has overtaken it. Leaves the last
     /// id that it has sent in `last_id`, also if it is cancelled.
-    pub(super) async fn write_in_order<T, F: Future<Output = Result<T, Error>>>(
+    async fn write_above<T, F: Future<Output = Result<T, Error>>>(
         &self,
         last_id: &mut u64,
         send: impl Fn(u64) -> F,

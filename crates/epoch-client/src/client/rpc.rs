@@ -24,6 +24,7 @@ use uuid::Uuid;
 
 use super::Client;
 use crate::error::Error;
+use crate::session_state::grant::WriteTurn;
 use crate::transport::attempts::CallEffect;
 use crate::transport::batch::{batched, unbatched};
 use crate::transport::channel::Channel;
@@ -60,7 +61,7 @@ macro_rules! call {
 
 /// Calls `Records.method` with the caller's request id, or else in the order of the grant's writes.
 macro_rules! write_record {
-    ($client:expr, $last_id:expr, $method:ident, $request:expr) => {{
+    ($client:expr, $turn:expr, $method:ident, $request:expr) => {{
         let send = |id| {
             let mut request = $request.clone();
             request.request_id = Some(id);
@@ -76,7 +77,7 @@ macro_rules! write_record {
         };
         match $request.request_id {
             Some(id) => send(id).await,
-            None => $client.write_in_order($last_id, send).await,
+            None => $client.write_in_order($turn, send).await,
         }
     }};
 }
@@ -346,18 +347,19 @@ impl Client {
         &self,
         request: v1::PutRecordRequest,
     ) -> Result<v1::PutRecordResponse, Error> {
-        self.record_put_after(&mut 0, request).await
+        self.record_put_in_turn(&WriteTurn::default(), request)
+            .await
     }
 
-    /// With a request id above `last_id`, which it updates.
-    pub(crate) async fn record_put_after(
+    /// After the other writes that share the `turn`.
+    pub(crate) async fn record_put_in_turn(
         &self,
-        last_id: &mut u64,
+        turn: &WriteTurn,
         mut request: v1::PutRecordRequest,
     ) -> Result<v1::PutRecordResponse, Error> {
         request.intent_id.get_or_insert_with(call_id);
         let has_ttl = request.ttl.is_some();
-        let answer: v1::PutRecordResponse = write_record!(self, last_id, put, request)?;
+        let answer: v1::PutRecordResponse = write_record!(self, turn, put, request)?;
         match has_ttl && answer.ttl.is_none() {
             true => Err(ignored_option(
                 "wrote the record without its ttl, so it will not expire",
@@ -389,17 +391,18 @@ impl Client {
         &self,
         request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse, Error> {
-        self.record_delete_after(&mut 0, request).await
+        self.record_delete_in_turn(&WriteTurn::default(), request)
+            .await
     }
 
-    /// With a request id above `last_id`, which it updates.
-    pub(crate) async fn record_delete_after(
+    /// After the other writes that share the `turn`.
+    pub(crate) async fn record_delete_in_turn(
         &self,
-        last_id: &mut u64,
+        turn: &WriteTurn,
         mut request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse, Error> {
         request.intent_id.get_or_insert_with(call_id);
-        write_record!(self, last_id, delete, request)
+        write_record!(self, turn, delete, request)
     }
 
     /// Replaces all limits of a principal.

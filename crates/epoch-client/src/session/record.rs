@@ -110,11 +110,8 @@ impl Grant {
             intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
             request_id: None,
         };
-        let call = async {
-            let mut last_id = self.shared().last_write_id.lock().await;
-            let client = self.session().client();
-            client.record_put_after(&mut last_id, request).await
-        };
+        let turn = &self.shared().write_turn;
+        let call = self.session().client().record_put_in_turn(turn, request);
         let answer = self.call(call).await?;
         Ok(RecordWritten {
             revision: answer.revision,
@@ -135,11 +132,8 @@ impl Grant {
             intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
             request_id: None,
         };
-        let call = async {
-            let mut last_id = self.shared().last_write_id.lock().await;
-            let client = self.session().client();
-            client.record_delete_after(&mut last_id, request).await
-        };
+        let turn = &self.shared().write_turn;
+        let call = self.session().client().record_delete_in_turn(turn, request);
         let answer = self.call(call).await?;
         Ok(RecordDeleted {
             revision: answer.revision,

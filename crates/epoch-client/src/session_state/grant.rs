@@ -60,9 +60,16 @@ pub(crate) struct SharedGrant {
     certificate: Mutex<CurrentCertificate>,
     pub(crate) lost: CancellationToken,
     loss: OnceLock<GrantLoss>,
-    /// The request id of the last record write. A write holds the lock until its answer, so the writes
-    /// take effect in the order of their calls, and none overtakes another's retry.
-    pub(crate) last_write_id: tokio::sync::Mutex<u64>,
+    pub(crate) write_turn: WriteTurn,
+}
+
+/// What the record writes of one grant share.
+#[derive(Debug, Default)]
+pub(crate) struct WriteTurn {
+    /// The last one's request id. A write holds the lock until its answer, so the writes take effect in
+    /// the order of their calls, and none overtakes another's retry.
+    pub(crate) last_id: tokio::sync::Mutex<u64>,
+    pub(crate) answered_at: Mutex<Option<tokio::time::Instant>>,
 }
 
 impl SharedGrant {
@@ -79,7 +86,7 @@ impl SharedGrant {
             certificate: Mutex::new(certificate),
             lost: session_lost.child_token(),
             loss: OnceLock::new(),
-            last_write_id: tokio::sync::Mutex::new(0),
+            write_turn: WriteTurn::default(),
         }
     }
 

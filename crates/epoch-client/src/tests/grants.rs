@@ -158,6 +158,25 @@ async fn a_record_is_written_under_the_grants_epoch_with_one_intent_for_all_atte
 }
 
 #[tokio::test(start_paused = true)]
+async fn queued_record_writes_fail_together_but_only_if_none_is_answered() {
+    let (node, _session, grant) = node_and_grant().await;
+    let grant = Arc::new(grant);
+    let put = |_| {
+        let grant = Arc::clone(&grant);
+        async move { grant.put_record("x", RecordOptions::default()).await }
+    };
+    let write = |count: u32| (0..count).map(put).collect::<JoinSet<_>>().join_all();
+    node.reply::<PutRecordRequest>(&[Late(500); 100]);
+    assert!(write(100).await.iter().all(Result::is_ok));
+
+    node.reply::<PutRecordRequest>(&[Silence; 100]);
+    let failures = write(9).await.into_iter().map(Result::unwrap_err);
+    // The second may get its turn at the very end.
+    let sent = failures.filter(Error::outcome_unknown).count();
+    assert!((1..=2).contains(&sent), "{sent}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refused_call_loses_the_grant_or_the_session_only_if_its_reason_says_so() {
     let expired = Some(GrantLoss::Session(Loss::Expired));
     for (reason, grant_loss, session_loss) in [

@@ -80,6 +80,14 @@ test('concurrent writes of a grant all take effect, in the order of their calls'
   assert.equal((await g.getRecord()).text, '29');
 });
 
+test('writes that wait behind an unanswered one share its deadline', async () => {
+  const unanswered: Fetch = (url, init) =>
+    isWrite(url, init) ? Promise.resolve(new Response('', { status: 504 })) : fetch(url, init);
+  await using g = await connect({ endpoints, fetch: unanswered, deadline: '3s' }).grant('queued');
+  const writes = Array.from({ length: 20 }, () => g.putRecord('x').catch((error: unknown) => String(error)));
+  assert.match(JSON.stringify((await Promise.all(writes)).at(-1)), /nothing was written/);
+});
+
 test('an overtaken write is sent again, unless it may have taken effect', async () => {
   for (const [isDelivered, isAnswered, writes] of [
     [false, true, 20],
