@@ -40,18 +40,20 @@ pub(crate) struct Check {
     pub(crate) login: Option<[u8; 32]>,
     /// The route's intent id. A call that has another is a later occurrence of a guessed intent.
     pub(crate) intent: Option<String>,
-    /// The caller's key, if the check has it and the upstream got another in its place.
+    /// The caller's key, if the upstream got another in its place.
     pub(crate) replaced_key: Option<String>,
 }
 
 impl Check {
-    /// The same check for the key that the upstream got, if that was not the caller's.
+    /// The same check for the key that the upstream got. `None` unless it has a replaced key.
     pub(crate) fn for_key(&self, sent: &str) -> Option<Self> {
         let key = self.replaced_key.as_deref()?;
         let encoded = utf8_percent_encode(key, RESERVED).to_string();
-        Some(Self {
-            path: self.path.replace(&encoded, sent),
-            contains: self.contains.as_ref().map(|text| text.replace(key, sent)),
+        let path = self.path.replace(&encoded, sent);
+        let contains = self.contains.as_ref().map(|text| text.replace(key, sent));
+        (path != self.path || contains != self.contains).then(|| Self {
+            path,
+            contains,
             ..self.clone()
         })
     }
@@ -107,12 +109,6 @@ impl CheckRule {
         })
     }
 
-    /// Whether its templates can have the caller's idempotency key.
-    pub(crate) fn reads_key(&self) -> bool {
-        let mut templates = self.contains.iter().chain([&self.path]);
-        templates.any(|template| template.uses("intent") || template.uses("header.idempotency-key"))
-    }
-
     /// The [`Check`] of one call, as JSON. `task_key` is the caller's key, if it is a task's intent.
     pub(crate) fn render(
         &self,
@@ -145,7 +141,7 @@ impl CheckRule {
             absent_after_ms: self.absent_after_ms,
             login: addressee.login.map(|digest| digest.0),
             intent,
-            replaced_key: task_key.filter(|_| self.reads_key()).map(Into::into),
+            replaced_key: task_key.map(Into::into),
         };
         let json = serde_json::to_string(&check).ok();
         let json = json.filter(|json| json.len() <= CHECK_BYTES_MAX);

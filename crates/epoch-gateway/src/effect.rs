@@ -108,10 +108,7 @@ impl EffectTable {
             return self.of_answer(head);
         }
         let code = head.status.as_str();
-        let is_keys_result = head
-            .headers
-            .get("idempotent-replayed")
-            .is_some_and(|value| value == "true")
+        let is_keys_result = is_replayed(head)
             || head.status == 402
             || matches!(self.listed(code), Some(Effect::Done | Effect::Failed));
         match self.of(code) {
@@ -156,10 +153,16 @@ fn default_effect(code: &str) -> Effect {
 }
 
 /// Whether an upstream that honours idempotency keys may keep this error as the key's answer. It does
-/// not keep one that says "try again", or "the key is in use".
+/// not keep one that says "try again", or "the key is in use", unless it says so.
 pub(crate) fn may_be_kept(head: &Parts) -> bool {
     let is_passing = matches!(head.status.as_u16(), 408 | 409 | 425 | 429) || asks_for_retry(head);
-    head.status.is_client_error() && !is_passing
+    head.status.is_client_error() && (!is_passing || is_replayed(head))
+}
+
+fn is_replayed(head: &Parts) -> bool {
+    head.headers
+        .get("idempotent-replayed")
+        .is_some_and(|value| value == "true")
 }
 
 /// The SDKs of Stripe and OpenAI obey `Stripe-Should-Retry` and `X-Should-Retry` before all else.

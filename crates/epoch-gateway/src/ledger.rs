@@ -15,8 +15,8 @@ pub(crate) mod sqlite;
 use anyhow::Context as _;
 use epoch_core::Scope;
 use epoch_guard::ledger::{
-    CallRecord, EndedIntent, Entry, Failed, Finish, Finished, Matched, Matching, RefusalRecord,
-    Reopen, Reopened, Resend, StoredError,
+    CallRecord, EndedIntent, Entry, Failed, Finish, Finished, IntentPast, Matched, Matching,
+    RefusalRecord, Reopen, Reopened, Resend, StoredError,
 };
 use futures::FutureExt as _;
 use uuid::Uuid;
@@ -197,6 +197,22 @@ impl Ledger {
             Self::Postgres(pool) => {
                 pool.run(&scope, |guard, db, scope| {
                     guard.ended_intents(db, scope, limit).boxed()
+                })
+                .await
+            }
+        }
+    }
+
+    pub(crate) async fn past(&self, scope: String, intent: String) -> Result<IntentPast> {
+        match self {
+            Self::Sqlite(committer) => {
+                committer
+                    .read(move |batch| batch.past(&scope, &intent))
+                    .await
+            }
+            Self::Postgres(pool) => {
+                pool.run(&(scope, intent), |guard, db, (scope, intent)| {
+                    guard.intent_past(db, scope, intent).boxed()
                 })
                 .await
             }

@@ -22,13 +22,19 @@ pub(crate) fn is_guessed(id: &str) -> bool {
     if let Some(random) = id.strip_prefix("guess:") {
         return is_hex(&random.replace('-', ""), 32);
     }
-    let step: Vec<_> = task_step(id).unwrap_or_default().split(':').collect();
+    next_count(id).is_some()
+}
+
+/// If the id stands for the n-th equal call of a task, that of the next one.
+pub(crate) fn next_count(id: &str) -> Option<String> {
+    let step: Vec<_> = task_step(id)?.split(':').collect();
     let (digest, digits, count) = match step[..] {
         ["post", digest, count] => (digest, 16, count),
         ["tool", digest, count] => (digest, 64, count),
-        _ => return false,
+        _ => return None,
     };
-    is_hex(digest, digits) && count.parse::<u64>().is_ok()
+    let next = count.parse::<u64>().ok()?.checked_add(1)?;
+    is_hex(digest, digits).then_some(format!("{}{next}", id.strip_suffix(count)?))
 }
 
 #[cfg(test)]

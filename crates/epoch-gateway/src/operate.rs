@@ -63,6 +63,7 @@ pub(crate) enum Operation {
         #[arg(value_parser = |text: &str| Scope::parse(trimmed(text)))]
         scope: Scope,
         /// The intent's id, from `intents` or `refusals`.
+        #[arg(allow_hyphen_values = true)]
         #[arg(value_parser = |text: &str| IntentId::parse(text.trim_end_matches(['\r', '\n'])))]
         intent: IntentId,
         /// Why the action may run again. It is recorded with your user name.
@@ -173,8 +174,8 @@ async fn reopen(ledger: &Ledger, scope: &Scope, intent: &IntentId, note: &str) -
             Ok(serde_json::to_value(calls)?)
         }
         Reopened::NotFound => bail!(
-            "{named} is neither done nor failed, so nothing was changed; `epoch-gateway intents SCOPE` \
-             lists those that are"
+            "{named} is neither done nor failed, and had no doubt, so nothing was changed; \
+             `epoch-gateway intents SCOPE` lists the ids"
         ),
         Reopened::StillOpen => bail!(
             "{named} has an open call, so nothing was changed; wait for it, or find it with \

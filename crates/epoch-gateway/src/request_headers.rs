@@ -10,26 +10,25 @@ use hyper::header::HeaderName;
 use crate::http::upstream::HOP_BY_HOP;
 use crate::settings::RuleSettings;
 
-/// The headers that differ between a request and its retry. A final `*` stands for any text.
+/// The headers that differ between a request and its retry. A `*` stands for any text.
 const IGNORED: &[&str] = &[
     // Tracing.
-    "b3 baggage newrelic request-id sentry-trace traceparent tracestate uber-trace-id",
-    "x-amzn-trace-id x-b3-* x-cloud-trace-context x-correlation-id x-datadog-* x-request-id",
+    "b3 baggage newrelic request-id sentry-trace *traceparent tracestate uber-trace-id x-b3-*",
+    "x-amzn-trace-id x-cloud-trace-context x-correlation-id x-datadog-* x-request-id *client-request-id",
     // Dates.
     "date x-amz-date x-ms-date",
     // The client's version and its count of retries.
-    "amz-sdk-* sec-fetch-* user-agent x-stainless-* x-stripe-client-*",
+    "amz-sdk-* sec-fetch-* user-agent x-stainless-* x-stripe-client-* x-goog-api-client *retry-count",
     // Proxies.
     "forwarded via x-envoy-* x-forwarded-* x-real-ip",
     // Credentials, which are renewed. `addressee.rs` compares them.
-    "api-key authorization cookie private-token x-api-key x-auth-token x-goog-api-key",
-    "x-csrf-token x-csrftoken x-xsrf-token",
+    "*api-key *apikey *authorization cookie *token",
     // The gateway removes, replaces or reads these. MCP's repeat the body, or name the session.
     "accept-encoding content-length epoch-* epoch_* host idempotency-key mcp-*",
 ];
 
 #[derive(Debug, thiserror::Error)]
-#[error("ignored_headers has {0:?}; list names of headers, which may end in *")]
+#[error("ignored_headers has {0:?}; list names of headers, each with one * at most")]
 pub(crate) struct NotAHeader(String);
 
 /// A rule's ignored headers, in lower case.
@@ -43,8 +42,7 @@ impl IgnoredHeaders {
             .flat_map(|line| line.split(' '));
         let mut ignored: Vec<_> = defaults.map(str::to_owned).collect();
         for name in settings.ignored_headers.iter().flat_map(|words| &words.0) {
-            let has_inner_star = name.strip_suffix('*').unwrap_or(name).contains('*');
-            if has_inner_star || HeaderName::try_from(name).is_err() {
+            if name.matches('*').count() > 1 || HeaderName::try_from(name).is_err() {
                 return Err(NotAHeader(name.clone()));
             }
             ignored.push(name.to_ascii_lowercase());
@@ -53,12 +51,12 @@ impl IgnoredHeaders {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.0
-            .iter()
-            .any(|ignored| match ignored.strip_suffix('*') {
-                Some(start) => name.starts_with(start),
-                None => name == ignored,
-            })
+        self.0.iter().any(|ignored| match ignored.split_once('*') {
+            Some((start, end)) => name
+                .strip_prefix(start)
+                .is_some_and(|rest| rest.ends_with(end)),
+            None => name == ignored,
+        })
     }
 
     /// The digest of the other headers. Ledgers store it.
@@ -117,6 +115,8 @@ mod tests {
             ("", "Traceparent: 1\nX-Stainless-Retry-Count: 1", "Accept: */*", true),
             ("", "Content-Type: multipart/mixed; boundary=a", "Content-Type: multipart/mixed;boundary=b", true),
             ("X-Trace, X-Try-*", "X-Trace: 1\nX-Try-Count: 1\nDate: 1", "", true),
+            ("", "X-Vault-Token: 1\nX-Ms-Client-Request-Id: 1\nX-Retry-Count: 1", "", true),
+            ("X-*-Id", "X-Trace-Id: 1", "", true),
             ("X-Trace", "X-Trace-Of: 1", "", false),
             ("*", "X-Unknown: 1", "", true),
         ];
@@ -126,7 +126,7 @@ mod tests {
                 [one, other].map(|lines| ignored.digest(&head("POST /", lines).headers));
             assert_eq!(one == other, is_equal, "{case:?}");
         }
-        for wrong in ["X-Trace:", "X-*-Id"] {
+        for wrong in ["X-Trace:", "X-*-*"] {
             assert!(ignoring(wrong).is_err(), "{wrong}");
         }
     }

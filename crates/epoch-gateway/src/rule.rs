@@ -219,11 +219,6 @@ impl Rule {
             .is_some_and(|template| template.uses(variable))
     }
 
-    /// Whether the rule's check can look a call up by its idempotency key.
-    pub(crate) fn checks_by_key(&self) -> bool {
-        self.check.as_ref().is_some_and(CheckRule::reads_key)
-    }
-
     /// Whether the upstream must get the intent's key in place of the caller's, which an SDK draws
     /// anew for each call.
     pub(crate) fn replaces_key(&self) -> bool {

@@ -296,10 +296,22 @@ pub struct Reopen {
 pub enum Reopened {
     /// The intent's next call is admitted.
     Now,
-    /// Nothing has changed: the intent is neither done nor failed.
+    /// Nothing has changed: the intent is not done, has not failed, and had no doubt.
     NotFound,
     /// Nothing has changed: a call of the intent is open.
     StillOpen,
+}
+
+/// What has become of an intent's earlier calls.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct IntentPast {
+    /// As [`Matched::round`].
+    pub round: u64,
+    /// Whether one may have had an effect: it has failed, or was reopened.
+    pub may_have_acted: bool,
+    /// Whether one is done or open.
+    pub is_used: bool,
 }
 
 /// An intent whose calls can be replayed.

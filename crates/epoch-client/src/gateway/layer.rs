@@ -140,7 +140,8 @@ where
             }
             if header("idempotent-replayed").is_some() {
                 let replay = Replay {
-                    is_failure: header("epoch-outcome") == Some("failed"),
+                    // Not `epoch-outcome`, which is also on an error that the API itself has replayed.
+                    is_failure: header("epoch-detail").is_some(),
                     is_guessed: header("epoch-guessed").is_some(),
                     detail: header("epoch-detail"),
                 };

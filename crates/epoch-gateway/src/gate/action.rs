@@ -104,5 +104,5 @@ pub(crate) enum Replay {
 
 /// What the caller of a [`Replay::Failure`] is told.
 pub(crate) const FAILED_BEFORE: &str = "this request has failed before, and may have had an effect, \
-    so it was not sent again; to send it again, correct it or give it another intent id, or have an \
-    operator run `epoch-gateway reopen`";
+    so it was not sent again; to send it again, correct its body or arguments, give it another intent \
+    id unless the route sets that, or have an operator run `epoch-gateway reopen`";

@@ -9,7 +9,7 @@ use epoch_guard::ledger::{Begun, Entry, Matched, StoredError};
 use super::{Action, Gate};
 use crate::effect::Effect;
 use crate::ledger::error::LedgerError;
-use crate::stored;
+use crate::{library_ids, stored};
 
 impl Gate {
     /// If the decision rests on an error that the action's rule does not count as done, this records
@@ -29,6 +29,17 @@ impl Gate {
         };
         let effect = stored::error_code(outcome).map(|code| action.effects.of(&code));
         if effect.is_none_or(|effect| effect == Effect::Done) {
+            return Ok(false);
+        }
+        // The task has counted the error, and tried again under the next id. If this call were sent,
+        // it would repeat that one's effect.
+        if let Some(next) = library_ids::next_count(intent.as_str())
+            && self
+                .ledger
+                .past(entry.scope.as_str().to_owned(), next)
+                .await?
+                .is_used
+        {
             return Ok(false);
         }
         let error = StoredError {

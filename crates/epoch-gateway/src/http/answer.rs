@@ -81,7 +81,7 @@ pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
 fn replayed(outcome: &[u8], kind: Replay) -> Answer {
     let mut answer = decode(outcome).unwrap_or_else(|| match kind {
         // No client repeats a request by itself after this status.
-        Replay::Failure => omitted(StatusCode::UNPROCESSABLE_ENTITY),
+        Replay::Failure => stand_in(StatusCode::UNPROCESSABLE_ENTITY, FAILED_BEFORE),
         Replay::Named | Replay::Guessed => omitted(StatusCode::OK),
     });
     let headers = answer.headers_mut();
@@ -99,8 +99,14 @@ fn replayed(outcome: &[u8], kind: Replay) -> Answer {
 
 /// Stands in for an answer that is not stored.
 fn omitted(status: StatusCode) -> Answer {
-    let body = r#"{"detail":"this call was made before; its answer is not stored"}"#;
-    let mut answer = typed("application/json", body);
+    stand_in(
+        status,
+        "this call was made before; its answer is not stored",
+    )
+}
+
+fn stand_in(status: StatusCode, detail: &str) -> Answer {
+    let mut answer = typed("application/json", json!({"detail": detail}).to_string());
     *answer.status_mut() = status;
     set(answer.headers_mut(), "epoch-outcome", "omitted");
     answer

@@ -1,9 +1,11 @@
 //! Resolves doubts in the background, by sending the checks that are stored with their calls.
 //!
-//! **Invariant:** a hit resolves a call as done. A miss resolves it as not done only if the call's
-//! gateway has reported the doubt, the rule's `absent_after` has passed since, and the check was
-//! sent with the caller's credential. Otherwise the effect could still come, or be hidden from the
-//! check, and the caller's retry would repeat it.
+//! **Invariants:**
+//!
+//! - A hit resolves a call as done only if no other call that the ledger knows can explain it.
+//! - A miss resolves it as not done only if the call's gateway has reported the doubt, the rule's
+//!   `absent_after` has passed since, and the check was sent with the caller's credential. Otherwise
+//!   the effect could still come, or be hidden from the check, and the caller's retry would repeat it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,8 +38,12 @@ const AT_ONCE_MAX: usize = 4;
 enum CheckError {
     #[error(transparent)]
     Unreadable(#[from] serde_json::Error),
-    #[error("an equal call was done before, and the check would find that one's effect")]
+    #[error("an equal call came before, and the check could find that one's effect")]
     LaterOccurrence,
+    #[error("it may have found the effect of an earlier call, which has failed or was reopened")]
+    EarlierRound,
+    #[error("it has found the task's intent id, which all scopes of the job share")]
+    SharedKey,
     #[error(transparent)]
     InvalidPath(#[from] hyper::http::Error),
     #[error("this gateway has not seen the caller's credential since its start")]
@@ -81,28 +87,14 @@ pub(super) async fn run(ledger: &Ledger, site: &ArcSwap<Site>) {
 
 async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Result<(), CheckError> {
     let site = site.load_full();
-    let mut check: Check = match call.check_request.as_deref() {
+    let check: Check = match call.check_request.as_deref() {
         None | Some(SETTLED_BY_RESENDING | SETTLED_BY_RESENDING_4) => return Ok(()),
         Some(json) => serde_json::from_str(json)?,
     };
     if check.upstream != site.upstream.url {
         return Ok(());
     }
-    if check.intent.is_some() && check.intent != call.intent {
-        return Err(CheckError::LaterOccurrence);
-    }
-    let mut answer = ask(&site, &check).await?;
-    // A task's intent may be in the request's body, or the upstream may know only the key that it got.
-    let sent_key = key_of(&call.scope, call.intent.as_deref().unwrap_or_default(), 0);
-    if let Some(by_key) = check.for_key(&sent_key) {
-        let first = check.evidence(&answer);
-        if first != Evidence::Present {
-            let second = ask(&site, &by_key).await?;
-            if first == Evidence::Absent || by_key.evidence(&second) == Evidence::Present {
-                (check, answer) = (by_key, second);
-            }
-        }
-    }
+    let (check, answer) = find(ledger, &site, call, check).await?;
     let finding = format!("GET {} answered {}", check.path, answer.status());
     // Without a cause, the call's gateway has not reported, and may still send it.
     let is_miss_final = call.cause.is_some()
@@ -136,6 +128,36 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
         tracing::info!(call = %call.id, is_done, "a check has resolved a doubt");
     }
     Ok(())
+}
+
+/// Returns the check that decides, and its answer. Fails on a hit that may be another call's.
+async fn find(
+    ledger: &Ledger,
+    site: &Site,
+    call: &CallRecord,
+    check: Check,
+) -> Result<(Check, Answer), CheckError> {
+    if check.intent.is_some() && check.intent != call.intent {
+        return Err(CheckError::LaterOccurrence);
+    }
+    let Some(intent) = &call.intent else {
+        return ask(site, &check).await.map(|answer| (check, answer));
+    };
+    let past = ledger.past(call.scope.clone(), intent.clone()).await?;
+    let by_key = check.for_key(&key_of(&call.scope, intent, past.round));
+    if let Some(by_key) = &by_key {
+        let answer = ask(site, by_key).await?;
+        if by_key.evidence(&answer) != Evidence::Absent {
+            return Ok((by_key.clone(), answer));
+        }
+    }
+    // Also after a miss by the key, because the upstream may know the task's intent from the body.
+    let answer = ask(site, &check).await?;
+    match check.evidence(&answer) {
+        Evidence::Present if by_key.is_some() => Err(CheckError::SharedKey),
+        Evidence::Present if past.may_have_acted => Err(CheckError::EarlierRound),
+        _ => Ok((check, answer)),
+    }
 }
 
 /// Sends the check as the call's caller. Another account's answer would prove nothing.

@@ -23,8 +23,6 @@ pub(crate) struct Keying {
     replaces_callers: bool,
     /// Whether the call may be sent again, and so needs a key even without an intent.
     is_needed: bool,
-    /// Whether a check must be able to compute the key, which it can only for the first round.
-    is_checked: bool,
 }
 
 impl Keying {
@@ -32,7 +30,6 @@ impl Keying {
         Self {
             replaces_callers: rule.replaces_key(),
             is_needed: action.idempotent_for.is_some(),
-            is_checked: rule.checks_by_key(),
         }
     }
 
@@ -49,7 +46,7 @@ impl Keying {
         if callers.is_some() && !self.replaces_callers && !is_of_task {
             return;
         }
-        let has_rounds = !(permit.is_of_format_4 || is_of_task && self.is_checked);
+        let has_rounds = !permit.is_of_format_4;
         #[cfg(feature = "planted-bugs")]
         let has_rounds = has_rounds && !epoch_lab::planted::Bug::KeyOutlivesFailure.is_planted();
         let round = if has_rounds { permit.round } else { 0 };

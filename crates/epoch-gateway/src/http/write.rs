@@ -87,6 +87,10 @@ pub(crate) fn with_ending(
     };
     mark_failure(&mut head, effect);
     let ending = ending(effect, &head, &body);
+    if is_repetition {
+        // The upstream replays this very call. The caller would take that for an earlier one.
+        head.headers.remove("idempotent-replayed");
+    }
     (Answer::from_parts(head, body), ending)
 }
 

@@ -12,6 +12,7 @@ use super::transport::{Request, Response, Transport};
 use super::{result, task};
 use crate::effect::{Effect, EffectTable, IS_ERROR};
 use crate::gate::{Action, Ending, Failure, Gate, Passed, Permit, Sent};
+use crate::library_ids;
 use crate::refusal::{Result, excerpt};
 
 /// Returns the caller's response.
@@ -22,6 +23,11 @@ pub(crate) async fn pass<T: Transport>(
     transport: T,
 ) -> Response<T::Rejection> {
     let id = message.id.clone();
+    let intent = action
+        .as_ref()
+        .ok()
+        .and_then(|action| action.call.as_ref()?.intent.as_ref());
+    let is_counted = intent.is_some_and(|id| library_ids::next_count(id.as_str()).is_some());
     let passed = match action {
         Ok(action) => {
             let effects = action.effects.clone();
@@ -40,7 +46,12 @@ pub(crate) async fn pass<T: Transport>(
             answer: Response::Message(response),
             revision,
             effect,
-        }) => result::answered(&response, revision, effect),
+        }) => {
+            // A released library counts each result with a revision, and its task's retry would then
+            // send the failed call's successor again.
+            let is_hidden = is_counted && effect == Effect::Failed;
+            result::answered(&response, revision.filter(|_| !is_hidden), effect)
+        }
         Ok(Passed::Answered { answer, .. }) => return answer,
         Ok(Passed::Replay {
             outcome,

@@ -68,8 +68,7 @@ pub(crate) fn failure_code(response: &[u8]) -> String {
 pub(super) fn answered(response: &[u8], revision: Option<u64>, effect: Effect) -> Vec<u8> {
     let has_failed = effect == Effect::Failed;
     let keys = [
-        // The libraries take a result with a revision, and without `not-done`, for a used intent.
-        ("revision", revision.filter(|_| !has_failed).into()),
+        ("revision", revision.into()),
         (
             "not-done",
             (effect == Effect::NotDone).then_some(true).into(),

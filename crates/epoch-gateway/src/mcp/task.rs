@@ -57,8 +57,13 @@ pub(super) async fn follow<T: Transport>(
             .as_deref()
             .is_some_and(|code| NO_SUCH_TASK.contains(&code));
         if method == "tasks/result" {
-            // A completed task whose result has expired has not failed.
-            return (!(is_completed && is_unknown)).then_some(response);
+            // A completed task has not failed, also if its result has expired or cannot be read now.
+            match (is_completed, code) {
+                (false, _) => return Some(as_failure(response)),
+                (true, None) => return Some(response),
+                (true, Some(_)) if is_unknown => return None,
+                (true, Some(_)) => continue,
+            }
         }
         if method == TASKS_CANCEL {
             method = TASKS_GET;
@@ -86,9 +91,28 @@ pub(super) async fn follow<T: Transport>(
         let result = ended.member("result").ok()?;
         let error = ended.member("error").ok()?;
         if result.is_some() || error.is_some() {
-            return Some(ended.with("jsonrpc", "2.0").to_vec().into());
+            let response = ended.with("jsonrpc", "2.0").to_vec().into();
+            return Some(if is_completed {
+                response
+            } else {
+                as_failure(response)
+            });
         }
     }
+}
+
+/// The response of a failed task, whose result need not say that it is an error.
+fn as_failure(response: Bytes) -> Bytes {
+    let mark = || {
+        let envelope = Object::parse(&response)?;
+        let result = Object::parse(envelope.member("result").ok()??.as_bytes())?;
+        Some(
+            envelope
+                .with("result", result.with("isError", true))
+                .to_vec(),
+        )
+    };
+    mark().map_or(response, Bytes::from)
 }
 
 /// The response of a call whose task the gateway has cancelled.

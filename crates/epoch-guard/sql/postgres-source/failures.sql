@@ -4,6 +4,7 @@
 -- Invariant: a failure is never stored as an intent, which every other writer takes for a success.
 -- And an intent's round does not change while one of its calls is open: that call may be sent again,
 -- and with another key it would take effect twice. So rows change only under the lock of the fence.
+-- Nor does the round fall while the intent is done: a reopening would return to a key that was used.
 
 CREATE TABLE epoch_guard.failure (
     scope text COLLATE "C",
@@ -19,6 +20,7 @@ CREATE TABLE epoch_guard.failure (
     failed_at timestamptz NOT NULL,
     -- When a call of the intent last came.
     used_at timestamptz NOT NULL,
+    is_reopened boolean NOT NULL,
     PRIMARY KEY (scope, intent, payload_sha256)
 );
 CREATE INDEX ON epoch_guard.failure (scope, acted_revision);
@@ -72,7 +74,9 @@ DECLARE
     done CONSTANT epoch_guard.intent := epoch_guard.live_intent(scope, intent);
     payload CONSTANT bytea := coalesce(done.payload_sha256, (
         SELECT f.payload_sha256 FROM epoch_guard.failure f WHERE f.scope = scope AND f.intent = intent
-            AND f.outcome IS NOT NULL AND epoch_guard.is_live(f.failed_at) LIMIT 1));
+            AND f.outcome IS NOT NULL AND epoch_guard.is_live(f.failed_at) LIMIT 1), (
+        -- An upstream may keep the answer that has caused a doubt under its key.
+        SELECT c.payload_sha256 FROM epoch_guard.call c WHERE c.scope = scope AND c.intent = intent LIMIT 1));
 BEGIN
     IF epoch_guard.has_open_call(scope, intent) THEN
         RETURN 'still_open';
@@ -80,8 +84,8 @@ BEGIN
         RETURN 'not_found';
     END IF;
     DELETE FROM epoch_guard.intent i WHERE i.scope = scope AND i.number = done.number;
-    UPDATE epoch_guard.failure f SET outcome = NULL WHERE f.scope = scope AND f.intent = intent;
     PERFORM epoch_guard.record_failure(fence, intent, payload, NULL);
+    UPDATE epoch_guard.failure f SET outcome = NULL, is_reopened = true WHERE f.scope = scope AND f.intent = intent;
     INSERT INTO epoch_guard.call VALUES (id, scope, fence.incarnation, fence.epoch, coalesce(fence.holder, ''),
         intent, payload, format('reopen a %s intent', CASE WHEN done.intent IS NULL THEN 'failed' ELSE 'done' END),
         NULL, now(), now(), NULL, 'not_done', resolver, now(), note);
@@ -103,6 +107,16 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     ) latest ORDER BY latest.at_ms DESC, latest.intent LIMIT $2
 $$;
 
+-- An intent's round, whether an earlier call of it may have had an effect, and whether one is done or open.
+CREATE FUNCTION epoch_guard.intent_past(scope text, intent text)
+RETURNS TABLE (round bigint, may_have_acted boolean, is_used boolean)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN QUERY SELECT coalesce(max(f.round), 0), coalesce(bool_or(f.is_reopened OR f.acted_revision IS NOT NULL), false),
+        (epoch_guard.live_intent($1, $2)).intent IS NOT NULL OR epoch_guard.has_open_call($1, $2)
+    FROM epoch_guard.failure f WHERE f.scope = $1 AND f.intent = $2;
+END $$;
+
 -- Locks a scope's fence, for a change of its calls or intents.
 CREATE FUNCTION epoch_guard.lock_ledger(scope text) RETURNS epoch_guard.fence LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
@@ -122,7 +136,7 @@ DECLARE
     round CONSTANT bigint := epoch_guard.use_round(fence.scope, intent) + 1;
 BEGIN
     INSERT INTO epoch_guard.failure AS f VALUES (fence.scope, intent, payload, round, outcome,
-        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now())
+        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now(), false)
     ON CONFLICT ON CONSTRAINT failure_pkey DO UPDATE SET round = round, outcome = outcome, failed_at = now(),
         used_at = now(), acted_revision = coalesce(excluded.acted_revision, f.acted_revision);
 END $$;
@@ -167,6 +181,7 @@ BEGIN
     DELETE FROM epoch_guard.failure WHERE ctid = ANY (ARRAY(
         SELECT f.ctid FROM epoch_guard.failure f
         WHERE epoch_guard.is_in_batch(f.ctid, page) AND f.used_at <= expired
+            AND (epoch_guard.live_intent(f.scope, f.intent)).intent IS NULL
             AND NOT epoch_guard.has_open_call(f.scope, f.intent)
         FOR UPDATE SKIP LOCKED));
 END $$;

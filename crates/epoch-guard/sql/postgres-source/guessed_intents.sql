@@ -13,7 +13,7 @@ CREATE TABLE epoch_guard.call_order (
     scope text COLLATE "C" PRIMARY KEY,
     -- That of the last call that was sent or replayed, if its intent was guessed.
     last_stem text COLLATE "C",
-    -- The epoch of the last grant that has sent a call, and the revision before its first one.
+    -- The epoch of the last grant that has sent a new call, and the revision before its first one.
     sender bigint NOT NULL DEFAULT 0,
     sender_revision bigint NOT NULL DEFAULT 0,
     -- The epoch of the last grant before the sender that has a done call.
@@ -88,9 +88,13 @@ CREATE FUNCTION epoch_guard.record_order(
 DECLARE
     stem CONSTANT text := call ->> 'stem';
     known epoch_guard.call_order;
+    -- Such a call is nothing new: it makes up for one that was tried in vain.
+    was_tried CONSTANT boolean := number IS NOT NULL AND EXISTS (
+        SELECT FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem
+            AND number <= g.latest AND g.epoch >= epoch_guard.last_writer(fence));
 BEGIN
     SELECT * INTO known FROM epoch_guard.call_order o WHERE o.scope = fence.scope;
-    IF is_sent AND known.sender IS DISTINCT FROM fence.epoch THEN
+    IF is_sent AND NOT was_tried AND known.sender IS DISTINCT FROM fence.epoch THEN
         INSERT INTO epoch_guard.call_order
         VALUES (fence.scope, stem, fence.epoch, fence.revision, epoch_guard.last_writer(fence))
         ON CONFLICT ON CONSTRAINT call_order_pkey DO UPDATE SET last_stem = stem, sender = fence.epoch,

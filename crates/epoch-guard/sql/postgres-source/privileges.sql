@@ -45,7 +45,8 @@ BEGIN
         GRANT EXECUTE ON FUNCTION epoch_guard.confirm_grant, epoch_guard.try_begin_call,
             epoch_guard.begin_call, epoch_guard.renew_call, epoch_guard.finish_call,
             epoch_guard.resend_call, epoch_guard.probe_ledger, epoch_guard.fail_call,
-            epoch_guard.fail_intent, epoch_guard.reopen_intent, epoch_guard.ended_intents TO %1$s', gateway);
+            epoch_guard.fail_intent, epoch_guard.reopen_intent, epoch_guard.ended_intents,
+            epoch_guard.intent_past TO %1$s', gateway);
 END $$;
 
 -- Every object of the schema, named as GRANT wants it, and the privilege that its users need.

@@ -11,6 +11,7 @@ CREATE TABLE epoch_guard.failure (
     acted_revision bigint,
     failed_at timestamptz NOT NULL,
     used_at timestamptz NOT NULL,
+    is_reopened boolean NOT NULL,
     PRIMARY KEY (scope, intent, payload_sha256)
 );
 CREATE INDEX ON epoch_guard.failure (scope, acted_revision);
@@ -49,7 +50,8 @@ BEGIN
         GRANT EXECUTE ON FUNCTION epoch_guard.confirm_grant, epoch_guard.try_begin_call,
             epoch_guard.begin_call, epoch_guard.renew_call, epoch_guard.finish_call,
             epoch_guard.resend_call, epoch_guard.probe_ledger, epoch_guard.fail_call,
-            epoch_guard.fail_intent, epoch_guard.reopen_intent, epoch_guard.ended_intents TO %1$s', gateway);
+            epoch_guard.fail_intent, epoch_guard.reopen_intent, epoch_guard.ended_intents,
+            epoch_guard.intent_past TO %1$s', gateway);
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.by_headers(scope text, call jsonb)
@@ -249,6 +251,18 @@ BEGIN
     RETURN EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = scope AND c.resolved IS NULL AND c.intent = intent);
 END $function$;
 
+CREATE OR REPLACE FUNCTION epoch_guard.intent_past(scope text, intent text)
+ RETURNS TABLE(round bigint, may_have_acted boolean, is_used boolean)
+ LANGUAGE plpgsql
+ SECURITY DEFINER
+ SET search_path TO 'pg_catalog', 'pg_temp'
+AS $function$
+BEGIN
+    RETURN QUERY SELECT coalesce(max(f.round), 0), coalesce(bool_or(f.is_reopened OR f.acted_revision IS NOT NULL), false),
+        (epoch_guard.live_intent($1, $2)).intent IS NOT NULL OR epoch_guard.has_open_call($1, $2)
+    FROM epoch_guard.failure f WHERE f.scope = $1 AND f.intent = $2;
+END $function$;
+
 CREATE OR REPLACE FUNCTION epoch_guard.intent_reused(done epoch_guard.intent, request bytea)
  RETURNS jsonb
  LANGUAGE sql
@@ -324,7 +338,7 @@ DECLARE
     round CONSTANT bigint := epoch_guard.use_round(fence.scope, intent) + 1;
 BEGIN
     INSERT INTO epoch_guard.failure AS f VALUES (fence.scope, intent, payload, round, outcome,
-        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now())
+        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now(), false)
     ON CONFLICT ON CONSTRAINT failure_pkey DO UPDATE SET round = round, outcome = outcome, failed_at = now(),
         used_at = now(), acted_revision = coalesce(excluded.acted_revision, f.acted_revision);
 END $function$;
@@ -339,6 +353,41 @@ BEGIN
         INSERT INTO epoch_guard.guessed_headers VALUES (scope, asked, decode(call ->> 'headers', 'hex'), latest, now())
         ON CONFLICT ON CONSTRAINT guessed_headers_pkey DO UPDATE SET latest = latest, used_at = now();
     END IF;
+END $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.record_order(fence epoch_guard.fence, call jsonb, number bigint, is_sent boolean)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+#variable_conflict use_variable
+DECLARE
+    stem CONSTANT text := call ->> 'stem';
+    known epoch_guard.call_order;
+    -- Such a call is nothing new: it makes up for one that was tried in vain.
+    was_tried CONSTANT boolean := number IS NOT NULL AND EXISTS (
+        SELECT FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem
+            AND number <= g.latest AND g.epoch >= epoch_guard.last_writer(fence));
+BEGIN
+    SELECT * INTO known FROM epoch_guard.call_order o WHERE o.scope = fence.scope;
+    IF is_sent AND NOT was_tried AND known.sender IS DISTINCT FROM fence.epoch THEN
+        INSERT INTO epoch_guard.call_order
+        VALUES (fence.scope, stem, fence.epoch, fence.revision, epoch_guard.last_writer(fence))
+        ON CONFLICT ON CONSTRAINT call_order_pkey DO UPDATE SET last_stem = stem, sender = fence.epoch,
+            sender_revision = fence.revision, earlier_writer = excluded.earlier_writer;
+    ELSIF known.last_stem IS DISTINCT FROM stem THEN
+        INSERT INTO epoch_guard.call_order VALUES (fence.scope, stem)
+        ON CONFLICT ON CONSTRAINT call_order_pkey DO UPDATE SET last_stem = stem;
+    END IF;
+    IF number IS NULL THEN
+        RETURN;
+    END IF;
+    INSERT INTO epoch_guard.guess AS g
+    VALUES (fence.scope, stem, fence.epoch, number, number, call ->> 'caller_key', fence.revision,
+        epoch_guard.occurrence_id(call, number))
+    ON CONFLICT ON CONSTRAINT guess_pkey DO UPDATE
+    SET first = CASE g.epoch WHEN fence.epoch THEN g.first ELSE number END,
+        epoch = fence.epoch, latest = number, caller_key = excluded.caller_key, revision = fence.revision,
+        intent = excluded.intent, used_at = excluded.used_at;
 END $function$;
 
 CREATE OR REPLACE PROCEDURE epoch_guard.refill()
@@ -367,7 +416,9 @@ DECLARE
     done CONSTANT epoch_guard.intent := epoch_guard.live_intent(scope, intent);
     payload CONSTANT bytea := coalesce(done.payload_sha256, (
         SELECT f.payload_sha256 FROM epoch_guard.failure f WHERE f.scope = scope AND f.intent = intent
-            AND f.outcome IS NOT NULL AND epoch_guard.is_live(f.failed_at) LIMIT 1));
+            AND f.outcome IS NOT NULL AND epoch_guard.is_live(f.failed_at) LIMIT 1), (
+        -- An upstream may keep the answer that has caused a doubt under its key.
+        SELECT c.payload_sha256 FROM epoch_guard.call c WHERE c.scope = scope AND c.intent = intent LIMIT 1));
 BEGIN
     IF epoch_guard.has_open_call(scope, intent) THEN
         RETURN 'still_open';
@@ -375,8 +426,8 @@ BEGIN
         RETURN 'not_found';
     END IF;
     DELETE FROM epoch_guard.intent i WHERE i.scope = scope AND i.number = done.number;
-    UPDATE epoch_guard.failure f SET outcome = NULL WHERE f.scope = scope AND f.intent = intent;
     PERFORM epoch_guard.record_failure(fence, intent, payload, NULL);
+    UPDATE epoch_guard.failure f SET outcome = NULL, is_reopened = true WHERE f.scope = scope AND f.intent = intent;
     INSERT INTO epoch_guard.call VALUES (id, scope, fence.incarnation, fence.epoch, coalesce(fence.holder, ''),
         intent, payload, format('reopen a %s intent', CASE WHEN done.intent IS NULL THEN 'failed' ELSE 'done' END),
         NULL, now(), now(), NULL, 'not_done', resolver, now(), note);
@@ -417,6 +468,7 @@ BEGIN
     DELETE FROM epoch_guard.failure WHERE ctid = ANY (ARRAY(
         SELECT f.ctid FROM epoch_guard.failure f
         WHERE epoch_guard.is_in_batch(f.ctid, page) AND f.used_at <= expired
+            AND (epoch_guard.live_intent(f.scope, f.intent)).intent IS NULL
             AND NOT epoch_guard.has_open_call(f.scope, f.intent)
         FOR UPDATE SKIP LOCKED));
 END $function$;

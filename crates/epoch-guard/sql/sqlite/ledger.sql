@@ -23,7 +23,7 @@ CREATE TABLE IF NOT EXISTS epoch_ledger_probe (
 ) STRICT;
 
 -- The calls that were answered with an error, and the intents that were reopened. A row stays as long
--- as an intent would, and while a call of its intent is open.
+-- as an intent would, and while its intent is done or has an open call.
 CREATE TABLE IF NOT EXISTS epoch_failure (
     scope TEXT NOT NULL,
     -- Empty for calls without one.
@@ -36,6 +36,7 @@ CREATE TABLE IF NOT EXISTS epoch_failure (
     -- The scope's revision when the call last failed and may have acted.
     acted_revision INTEGER,
     failed_at_ms INTEGER NOT NULL,
+    is_reopened INTEGER NOT NULL,
     PRIMARY KEY (scope, intent, payload)
 ) STRICT;
 CREATE INDEX IF NOT EXISTS epoch_failure_by_revision ON epoch_failure (scope, acted_revision);

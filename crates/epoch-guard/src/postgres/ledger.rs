@@ -11,8 +11,8 @@ use super::driver::Connection;
 use super::error::GuardError;
 use super::guard::PostgresGuard;
 use crate::ledger::{
-    Begun, CALL_LEASE_MS, Call, CallRecord, EndedIntent, Entry, Failed, Finish, Finished, Matched,
-    Matching, Outcome, RefusalRecord, Reopen, Reopened, Resend, StoredError,
+    Begun, CALL_LEASE_MS, Call, CallRecord, EndedIntent, Entry, Failed, Finish, Finished,
+    IntentPast, Matched, Matching, Outcome, RefusalRecord, Reopen, Reopened, Resend, StoredError,
 };
 
 #[derive(Deserialize)]
@@ -256,6 +256,18 @@ impl PostgresGuard {
             .text(scope.as_str())
             .number(Some(limit));
         call.run(connection).await
+    }
+
+    /// What has become of an intent's earlier calls.
+    pub async fn intent_past(
+        &self,
+        connection: &mut impl Connection,
+        scope: &str,
+        intent: &str,
+    ) -> Result<IntentPast, GuardError> {
+        let select = "SELECT * FROM epoch_guard.intent_past($1, $2)";
+        let call = SqlCall::new(&self.schema, "read the intent's past", select);
+        call.text(scope).text(intent).row(connection).await
     }
 
     /// The calls in doubt, the oldest first. `all` adds those in flight and the resolved ones.

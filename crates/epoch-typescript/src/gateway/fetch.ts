@@ -77,7 +77,8 @@ async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, h
 
 function warnIfReplayed(lease: Lease | undefined, call: string, { headers }: Response): void {
   if (!headers.has('idempotent-replayed')) return;
-  if (headers.get('epoch-outcome') === 'failed') warnOfFailure(lease, call, headers.get('epoch-detail'));
+  // Not `epoch-outcome`, which is also on an error that the API itself has replayed.
+  if (headers.has('epoch-detail')) warnOfFailure(lease, call, headers.get('epoch-detail'));
   else if (headers.has('epoch-guessed')) warnOfGuess(lease, call);
 }
 

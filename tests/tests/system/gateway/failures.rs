@@ -21,6 +21,7 @@ async fn an_error_does_not_use_an_intent_up(mut site: Site) -> Result<()> {
     only_an_equal_request_gets_the_error_again(&site, gateway).await?;
     other_content_waits_for_the_first_call(&site, gateway).await?;
     a_guess_is_forwarded_after_an_error(&site, gateway).await?;
+    making_up_for_an_error_repeats_no_later_success(&site, gateway).await?;
     a_header_makes_another_guess(&site, gateway).await?;
     an_operator_reopens_any_intent(&site, gateway).await?;
     an_error_that_is_stored_as_done_is_corrected(&site, gateway).await?;
@@ -106,6 +107,27 @@ async fn a_guess_is_forwarded_after_an_error(site: &Site, gateway: &Gateway) -> 
     Ok(())
 }
 
+async fn making_up_for_an_error_repeats_no_later_success(
+    site: &Site,
+    gateway: &Gateway,
+) -> Result<()> {
+    let old = site.grant("guessed/batch").await?;
+    let write = |grant, body: &'static str| gateway.post_as(grant, "guessed/batch").body(body);
+    write(&old, "A")
+        .header("x-status", 409)
+        .answer()
+        .await?
+        .is(409);
+    let sent = write(&old, "B").answer().await?.is(200);
+    let new = site.successor(&old).await?;
+    write(&new, "A").answer().await?.is(200);
+    write(&new, "B").answer().await?.replays(200, &sent.text);
+    for body in ["new", "B"] {
+        write(&new, body).answer().await?.is(200);
+    }
+    Ok(())
+}
+
 async fn a_header_makes_another_guess(site: &Site, gateway: &Gateway) -> Result<()> {
     let by_library = format!("task:{}:post:{}:1", "a".repeat(32), "b".repeat(16));
     for (scope, key) in [("guessed/headers", "unused"), ("by-library", &*by_library)] {
@@ -137,7 +159,7 @@ async fn an_operator_reopens_any_intent(site: &Site, gateway: &Gateway) -> Resul
     for (state, status) in [("done", 200), ("failed", 400)] {
         let scope = &format!("reopened/{state}");
         let grant = site.grant(scope).await?;
-        let write = || gateway.write(&grant, "a mail");
+        let write = || gateway.write(&grant, "-a mail");
         write()
             .header("x-status", status)
             .answer()
@@ -145,18 +167,18 @@ async fn an_operator_reopens_any_intent(site: &Site, gateway: &Gateway) -> Resul
             .is(status);
         let listed = site.list(&format!("intents {scope}")).await?;
         assert!(
-            listed.len() == 1 && listed[0]["intent"] == "a mail" && listed[0]["state"] == state,
+            listed.len() == 1 && listed[0]["intent"] == "-a mail" && listed[0]["state"] == state,
             "{listed:?}"
         );
 
         reopen(site, scope, "another")
             .await?
             .exits(1, &["neither done nor failed"])?;
-        reopen(site, scope, "a mail").await?.exits(0, &[])?;
+        reopen(site, scope, "-a mail").await?.exits(0, &[])?;
         assert!(site.list(&format!("intents {scope}")).await?.is_empty());
         let record = site.call(scope).await?;
         assert!(
-            record["note"] == "it bounced" && record["intent"] == "a mail",
+            record["note"] == "it bounced" && record["intent"] == "-a mail",
             "{record}"
         );
         let again = write().answer().await?.is(200);
@@ -176,7 +198,25 @@ async fn an_error_that_is_stored_as_done_is_corrected(site: &Site, old: &Gateway
         let refusal = write().body("right").answer().await?.refuses(REUSED);
         assert!(refusal.text.contains("ended with 400"), "{refusal:?}");
     }
-    let new = site.gateway(BY_PATH).await?;
+    // A library has counted these errors, so an SDK's retry had the next id.
+    let counted = |step, n| format!("task:{}:post:{step:016}:{n}", "a".repeat(32));
+    for (step, n, status) in [(1, 1, 409), (1, 2, 200), (2, 1, 409)] {
+        let write = old.write(&grant, &counted(step, n));
+        write.header("x-status", status).answer().await?.is(status);
+    }
+    let new = site
+        .gateway(&format!("{BY_PATH}ignored_headers = 'X-Status'"))
+        .await?;
+    for (step, n, status, is_replay) in [(1, 1, 409, true), (1, 2, 200, true), (2, 1, 200, false)] {
+        let answer = new.write(&grant, &counted(step, n)).answer().await?;
+        assert_eq!(
+            (
+                answer.status,
+                answer.header("idempotent-replayed").is_some()
+            ),
+            (status, is_replay)
+        );
+    }
     new.write(&grant, "repeated")
         .answer()
         .await?

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
 use epoch_core::Task;
+use epoch_tests::eventually;
 
 use super::answer::{Call as _, IN_DOUBT};
 use super::process::Gateway;
 use super::site::{BY_PATH, Site};
 
 const ROUTES: &str = "[[route]]
-path = '/checked'
-scope = 'checked'
+path = '/checked/{id}'
+scope = 'checked/{id}'
 check = { path = '/charges/{intent}', absent_after = '1ms' }
 ";
 
@@ -21,6 +22,8 @@ async fn each_action_has_a_key_of_its_own(mut site: Site) -> Result<()> {
     let charge = String::from(Task::parse("job")?.intent("charge")?);
     a_tasks_key_differs_by_scope_and_after_an_error(&site, gateway, &charge).await?;
     a_check_looks_for_the_key_that_was_sent(&site, gateway, &charge).await?;
+    a_check_takes_no_other_calls_effect_for_proof(&site, gateway, &charge).await?;
+    an_answer_that_the_api_keeps_does_not_stick(&site, gateway, &charge).await?;
     site.unharmed()
 }
 
@@ -67,10 +70,14 @@ async fn a_check_looks_for_the_key_that_was_sent(
     gateway: &Gateway,
     charge: &str,
 ) -> Result<()> {
-    let grant = site.grant("checked").await?;
+    let grant = site.grant("checked/key").await?;
+    let rejected = gateway.write(&grant, charge).body("wrong");
+    rejected.header("x-status", 400).answer().await?.is(400);
+    let failed_key = last_key(site)?;
     let caller = gateway.write(&grant, charge).header("x-hold", 1).start();
-    let held = site.upstream.held("checked").await?;
+    let held = site.upstream.held("checked/key").await?;
     let key = last_key(site)?;
+    assert_ne!(key, failed_key);
     let found = format!(r#"{{"key":"{key}"}}"#);
     site.upstream
         .set_page(&format!("/charges/{key}"), 200, &found);
@@ -83,5 +90,78 @@ async fn a_check_looks_for_the_key_that_was_sent(
         .answer_after(IN_DOUBT)
         .await?
         .replays(200, &found);
+    Ok(())
+}
+
+async fn a_check_takes_no_other_calls_effect_for_proof(
+    site: &Site,
+    gateway: &Gateway,
+    charge: &str,
+) -> Result<()> {
+    for (name, intent, first, why) in [
+        ("failed", "one", Some(400), "has failed or was reopened"),
+        ("reopened", "two", Some(200), "has failed or was reopened"),
+        ("shared", charge, None, "all scopes of the job share"),
+    ] {
+        let scope = &format!("checked/{name}");
+        let grant = site.grant(scope).await?;
+        if let Some(status) = first {
+            let write = gateway.write(&grant, intent).body("first");
+            write.header("x-status", status).answer().await?.is(status);
+        }
+        if name == "reopened" {
+            site.run(["reopen", scope, intent, "--note", "again"])
+                .await?
+                .exits(0, &[])?;
+        }
+        let caller = gateway.write(&grant, intent).header("x-hold", 1).start();
+        let held = site.upstream.held(scope).await?;
+        let key = held.request.headers("idempotency-key").concat();
+        site.upstream.set_page(&format!("/charges/{key}"), 404, "");
+        let found = format!(r#"{{"key":"{intent}"}}"#);
+        site.upstream.set_page(
+            &format!("/charges/{}", intent.replace(':', "%3A")),
+            200,
+            &found,
+        );
+        drop(held);
+        let call = caller.await??.refuses(IN_DOUBT).json()["call"].take();
+        let call = call.as_str().context("no call")?;
+        eventually!(
+            gateway
+                .log()?
+                .lines()
+                .any(|line| line.contains(call) && line.contains(why))
+        );
+        gateway
+            .write(&grant, intent)
+            .answer()
+            .await?
+            .refuses(IN_DOUBT);
+    }
+    Ok(())
+}
+
+async fn an_answer_that_the_api_keeps_does_not_stick(
+    site: &Site,
+    gateway: &Gateway,
+    charge: &str,
+) -> Result<()> {
+    let grant = site.grant("kept").await?;
+    let mut keys = BTreeSet::new();
+    for status in [429, 500, 200] {
+        let caller = gateway.write(&grant, charge).header("x-hold", 1).start();
+        let held = site.upstream.held("kept").await?;
+        keys.insert(held.request.headers("idempotency-key").concat());
+        held.replay(status, "").await?;
+        let answer = caller.await??;
+        if let Some(call) = answer.header("epoch-call") {
+            site.resolve(call, "--not-done").await?.exits(0, &[])?;
+            site.run(["reopen", "kept", charge, "--note", "kept"])
+                .await?
+                .exits(0, &[])?;
+        }
+    }
+    assert_eq!(keys.len(), 3, "{keys:?}");
     Ok(())
 }

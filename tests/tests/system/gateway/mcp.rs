@@ -117,6 +117,7 @@ async fn all_cases(mut wire: impl Wire, mut site: Site) -> Result<()> {
     ambiguous_messages_are_refused(&site, &mut wire).await?;
     only_an_outcome_is_replayed(&site, &mut wire).await?;
     a_task_is_in_flight_until_it_ends(&site, &mut wire).await?;
+    a_tasks_status_decides_how_its_call_ends(&site, &mut wire).await?;
     a_cancelled_task_leaves_no_doubt(&site, &mut wire).await?;
 
     let received = wire.forward(&call(&site.grant("dies").await?, "1")).await?;
@@ -228,6 +229,14 @@ async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Re
 
 async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Result<()> {
     let grant = site.grant("outcomes").await?;
+    // A released library takes a result with a revision for a write, and counts it under a task.
+    let counted = format!("task:{}:tool:{}:1", "a".repeat(32), "b".repeat(64));
+    for (intent, has_revision) in [("named", true), (&*counted, false)] {
+        let error = json!({"result": {"content": [], "isError": true}});
+        let failed = wire.round_trip(&call(&grant, intent), error).await?;
+        let revision = failed["result"]["_meta"].get("epochd/revision");
+        assert_eq!(revision.is_some(), has_revision, "{failed}");
+    }
     for (part, may_have_acted, outcome) in [
         (
             "/error/code",
@@ -310,6 +319,37 @@ async fn a_task_is_in_flight_until_it_ends(site: &Site, wire: &mut impl Wire) ->
         }
         eventually!(site.call("task").await?.is_null());
         assert_replayed(&wire.ask(&call(&grant, revision)).await?);
+    }
+    Ok(())
+}
+
+async fn a_tasks_status_decides_how_its_call_ends(site: &Site, wire: &mut impl Wire) -> Result<()> {
+    let grant = site.grant("status").await?;
+    let state = |status: &str| json!({"result": {"taskId": "s", "status": status}});
+    let created = json!({"result": {"task": state("working")["result"]}});
+    let busy = json!({"error": {"code": -32603, "message": "busy"}});
+    let mut with_result = state("failed");
+    with_result["result"]["result"] = sent()["result"].take();
+    for (intent, polls) in [
+        ("completed", vec![state("completed"), busy, sent()]),
+        ("failed", vec![state("failed"), sent()]),
+        ("failed at once", vec![with_result]),
+    ] {
+        wire.round_trip(&call(&grant, intent), created.clone())
+            .await?;
+        for outcome in polls {
+            let poll = wire.receive().await?;
+            wire.finish(poll, outcome).await?;
+        }
+        eventually!(site.call("status").await?.is_null());
+        let replay = wire.ask(&call(&grant, intent)).await?;
+        let has_failed = replay["result"]["_meta"]["epochd/outcome"] == "failed";
+        assert_eq!(has_failed, replay["result"]["isError"] == true, "{replay}");
+        assert_eq!(has_failed, intent != "completed", "{replay}");
+        assert_eq!(
+            replay["result"]["content"][0],
+            sent()["result"]["content"][0]
+        );
     }
     Ok(())
 }

@@ -40,8 +40,12 @@ async fn only_done_ends_a_call_that_may_have_acted(site: &Site, settings: &str) 
             .answer()
             .await?
             .refuses(IN_FLIGHT);
-        again.answer(status, "charged").await?;
+        match status {
+            201 => again.replay(status, "charged").await?,
+            _ => again.answer(status, "charged").await?,
+        }
     }
+    // To its caller, the call is no replay.
     caller.await??.is(201);
     gateway
         .write(&successor, "open")

@@ -70,6 +70,12 @@ impl Held {
     pub(super) async fn answer(mut self, status: u16, body: &str) -> Result<()> {
         self.write(&response(status, "close", body)).await
     }
+
+    /// Answers as an API that knows the request's key.
+    pub(super) async fn replay(mut self, status: u16, body: &str) -> Result<()> {
+        let headers = "close\r\nIdempotent-Replayed: true";
+        self.write(&response(status, headers, body)).await
+    }
 }
 
 fn response(status: u16, connection: &str, body: &str) -> String {

@@ -105,7 +105,9 @@ impl LedgerBatch<'_> {
         let mut matched = self.decide_call(entry, &call, matching, found)?;
         if matched.begun == Begun::InFlight {
             self.insert(entry, &call, matching)?;
-            self.record_sender(entry, revision)?;
+            if occurrence.as_ref().is_none_or(|guessed| !guessed.was_tried) {
+                self.record_sender(entry, revision)?;
+            }
         }
         if matches!(matched.begun, Begun::InFlight | Begun::Replay { .. }) {
             self.record_latest(entry, occurrence.as_ref(), revision)?;
@@ -114,7 +116,7 @@ impl LedgerBatch<'_> {
             }
         }
         if let Some(intent) = &call.intent {
-            matched.round = self.round(scope.as_str(), intent.as_str())?;
+            matched.round = self.past(scope.as_str(), intent.as_str())?.round;
         }
         matched.intent = call.intent;
         Ok(matched)

@@ -7,14 +7,15 @@
 //!   success.
 //! - An intent's [round](crate::ledger::Matched::round) does not change while one of its calls is
 //!   open. That call may be sent again, and with another key it would take effect twice.
+//! - Nor does it fall while the intent is done. A reopening would return to a key that was used.
 
 use epoch_core::{IntentId, PayloadDigest, Scope};
 use rusqlite::named_params;
 
 use super::{LedgerBatch, corrupt};
 use crate::ledger::{
-    EndedIntent, Failed, Finish, Finished, OUTCOME_BYTES_MAX, Outcome, REQUEST_BYTES, Reopen,
-    Reopened, StoredError,
+    EndedIntent, Failed, Finish, Finished, IntentPast, OUTCOME_BYTES_MAX, Outcome, REQUEST_BYTES,
+    Reopen, Reopened, StoredError,
 };
 use crate::sqlite::statement::{execute, query_row};
 use crate::sqlite::{GuardError, intents};
@@ -68,15 +69,19 @@ impl LedgerBatch<'_> {
             WHERE scope = ?1 AND intent = ?2 AND outcome IS NOT NULL
                 AND failed_at_ms > ?3 - (SELECT intent_age_ms FROM main.epoch_retention)";
         let failed = query_row(db, STEP, sql, (key.0, key.1, self.now_ms), |row| row.get(0))?;
-        let (state, payload) = match (done, failed) {
+        // An upstream may keep the answer that has caused a doubt under its key.
+        let sql = "SELECT payload FROM main.epoch_call WHERE scope = ? AND intent = ?";
+        let resolved = query_row(db, STEP, sql, key, |row| row.get(0))?;
+        let (state, payload) = match (done, failed.or(resolved)) {
             (Some(done), _) => ("done", done.payload),
             (None, Some(payload)) => ("failed", PayloadDigest(payload)),
             (None, None) => return Ok(Reopened::NotFound),
         };
         self.expire_intent(key)?;
-        let sql = "UPDATE main.epoch_failure SET outcome = NULL WHERE scope = ? AND intent = ?";
-        execute(db, STEP, sql, key)?;
         self.record_failure(key.0, key.1, payload, None)?;
+        let sql = "UPDATE main.epoch_failure SET outcome = NULL, is_reopened = true
+            WHERE scope = ? AND intent = ?";
+        execute(db, STEP, sql, key)?;
 
         let sql =
             "INSERT INTO main.epoch_call (id, scope, incarnation, epoch, holder, intent, payload,
@@ -143,14 +148,31 @@ impl LedgerBatch<'_> {
         query_row(&self.transaction, STEP, sql, params, |row| row.get(0))
     }
 
-    /// It counts expired rows too, because only the sweep knows that no call needs them.
-    pub(super) fn round(&self, scope: &str, intent: &str) -> Result<u64, GuardError> {
-        let sql =
-            "SELECT coalesce(max(round), 0) FROM main.epoch_failure WHERE scope = ? AND intent = ?";
-        let round = query_row(&self.transaction, STEP, sql, (scope, intent), |row| {
-            row.get(0)
-        })?;
-        Ok(round.unwrap_or_default())
+    /// What has become of an intent's earlier calls. Expired failures count too, because only the sweep
+    /// knows that no call needs them.
+    pub fn past(&self, scope: &str, intent: &str) -> Result<IntentPast, GuardError> {
+        let sql = "SELECT coalesce(max(round), 0),
+                max(is_reopened OR acted_revision IS NOT NULL) IS TRUE,
+                EXISTS (SELECT 1 FROM main.epoch_intent WHERE scope = ?1 AND intent = ?2
+                    AND recorded_at_ms > ?3 - (SELECT intent_age_ms FROM main.epoch_retention))
+                OR EXISTS (SELECT 1 FROM main.epoch_call
+                    WHERE scope = ?1 AND resolved IS NULL AND intent = ?2)
+            FROM main.epoch_failure WHERE scope = ?1 AND intent = ?2";
+        let past = query_row(
+            &self.transaction,
+            STEP,
+            sql,
+            (scope, intent, self.now_ms),
+            |row| {
+                let (round, may_have_acted, is_used) = row.try_into()?;
+                Ok(IntentPast {
+                    round,
+                    may_have_acted,
+                    is_used,
+                })
+            },
+        )?;
+        Ok(past.unwrap_or_default())
     }
 
     /// Deletes as many expired rows as a sweep does of intents.
@@ -158,6 +180,8 @@ impl LedgerBatch<'_> {
         let sql = "DELETE FROM main.epoch_failure NOT INDEXED WHERE rowid IN (
             SELECT rowid FROM main.epoch_failure f INDEXED BY epoch_failure_by_age
             WHERE failed_at_ms <= ?1 - (SELECT intent_age_ms FROM main.epoch_retention)
+                AND NOT EXISTS (SELECT 1 FROM main.epoch_intent i
+                    WHERE i.scope = f.scope AND i.intent = f.intent)
                 AND NOT EXISTS (SELECT 1 FROM main.epoch_call c
                     WHERE c.scope = f.scope AND c.resolved IS NULL AND c.intent = f.intent)
             LIMIT 64)";
@@ -174,7 +198,7 @@ impl LedgerBatch<'_> {
     ) -> Result<(), GuardError> {
         let sql = "INSERT INTO main.epoch_failure
             SELECT scope, :intent, :payload, :round, :outcome,
-                iif(:outcome IS NULL, NULL, revision), :now
+                iif(:outcome IS NULL, NULL, revision), :now, false
             FROM main.epoch_fence WHERE scope = :scope
             ON CONFLICT DO UPDATE SET round = :round, outcome = :outcome, failed_at_ms = :now,
                 acted_revision = coalesce(excluded.acted_revision, acted_revision)";
@@ -182,7 +206,7 @@ impl LedgerBatch<'_> {
             ":scope": scope,
             ":intent": intent,
             ":payload": payload.0,
-            ":round": self.round(scope, intent)? + 1,
+            ":round": self.past(scope, intent)?.round + 1,
             ":outcome": outcome,
             ":now": self.now_ms,
         };

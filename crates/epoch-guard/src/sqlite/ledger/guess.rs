@@ -11,7 +11,9 @@
 //! predecessor's occurrences in turn, until it writes something new.
 //!
 //! A call that has failed, but may have acted, counts as a write between. It does not count as
-//! something new, because a successor repeats its predecessor's mistakes too.
+//! something new, because a successor repeats its predecessor's mistakes too. Nor is it new if a
+//! successor makes up for a call that its predecessor has tried in vain. The rest of the job would
+//! otherwise be sent again.
 //!
 //! | Grant | Requests | Occurrences | Result |
 //! | --- | --- | --- | --- |
@@ -37,6 +39,8 @@ pub(super) struct Occurrence {
     caller_key: Option<IntentId>,
     /// The id under which this occurrence is stored.
     pub(super) intent: IntentId,
+    /// Whether it was tried before, by this grant or by one that it follows.
+    pub(super) was_tried: bool,
 }
 
 impl LedgerBatch<'_> {
@@ -76,6 +80,7 @@ impl LedgerBatch<'_> {
         let key = matching.caller_key.as_ref().map(IntentId::as_str);
         let params = (scope, &stem, key, revision, first_id.as_str());
         let known = query_row(db, STEP, sql, params, |row| row.try_into())?;
+        let is_known = known.is_some();
         let (last_user, first, latest, is_retry): (u64, u64, u64, bool) =
             known.unwrap_or((0, 1, 1, false));
 
@@ -119,13 +124,14 @@ impl LedgerBatch<'_> {
                     number,
                     caller_key,
                     intent,
+                    was_tried: is_known && number <= latest && last_user >= last_writer,
                 }));
             }
             number += 1;
         }
     }
 
-    /// Records that the grant sends a call. No older call is open then, so all later revisions are
+    /// Records that the grant sends a new call. No older call is open then, so all later revisions are
     /// this grant's.
     pub(super) fn record_sender(&self, entry: &Entry, revision: u64) -> Result<(), GuardError> {
         let sql = "INSERT INTO main.epoch_call_order (scope, sender, sender_revision)

@@ -136,6 +136,24 @@ fn a_failure_is_replayed_for_the_lifetime_of_an_intent() {
 }
 
 #[test]
+fn the_round_of_a_done_intent_outlasts_its_failure() {
+    let mut jobs = Jobs::keeping();
+    let mut ledger = ledger_of(&jobs);
+    let grant = jobs.grant("a");
+    committed(&mut ledger, &jobs, |batch| fails(batch, &grant));
+    for (requests, round) in [("named", 1), ("other", 1), ("third", 0)] {
+        jobs.wait(PERIOD_MS * 3 / 5);
+        committed(&mut ledger, &jobs, |batch| {
+            let (call, _) = begin_as(&Matching::default(), batch, &grant, requests);
+            finish(batch, call, Outcome::Done(Vec::new()), None);
+        });
+        jobs.sweep_after(0);
+        let past = committed(&mut ledger, &jobs, |batch| batch.past("a", "named"));
+        assert_eq!(past.unwrap().round, round, "{requests}");
+    }
+}
+
+#[test]
 fn a_successor_still_follows_when_an_earlier_occurrence_expires() {
     let mut jobs = Jobs::keeping();
     let mut ledger = ledger_of(&jobs);

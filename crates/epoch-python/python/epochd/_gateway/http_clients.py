@@ -146,7 +146,8 @@ class _Hop:
         if "idempotent-replayed" not in marks:
             return
         call = f"a {self._request.method} to {origin_of(self._url)}"
-        if marks.get("epoch-outcome") == "failed":
+        # Not `epoch-outcome`, which is also on an error that the API itself has replayed.
+        if "epoch-detail" in marks:
             warn_of_failure(self._lease, call, marks.get("epoch-detail"))
         elif "epoch-guessed" in marks:
             warn_of_guess(self._lease, call)
