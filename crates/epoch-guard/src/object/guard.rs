@@ -160,7 +160,7 @@ impl ObjectGuard {
     /// Deletes objects in one write. The fence stays.
     ///
     /// A missing key is no error, unless it evidently means others ([`ObjectError::Invalid`]): it is a folder,
-    /// a pattern with `*`, or a stored key with an empty part or `.` added.
+    /// a pattern with `*`, or a stored key with an empty part, `.` or `..` added.
     pub async fn delete(&self, write: &Write<'_>, keys: &[Key]) -> Result<Accepted, ObjectError> {
         let names = Vec::from_iter(keys.iter().map(Key::as_str)).join("\n");
         let action = write.action(&format!("delete\n{names}"));

@@ -45,7 +45,7 @@ pub(super) fn keys_from<'a>(objects: &'a Objects, start: &'a str) -> impl Iterat
     following.take_while(move |key| key.as_str().starts_with(start))
 }
 
-/// Refuses a write that would make a path within one of its `folders` both a file and a folder.
+/// Refuses a write that would make a path of one of its `folders` both a file and a folder.
 pub(super) fn check_folders<'a>(
     folders: &[String],
     keys: impl Iterator<Item = &'a Key>,
@@ -54,7 +54,7 @@ pub(super) fn check_folders<'a>(
     let keys: BTreeSet<_> = keys.map(Key::as_str).collect();
     for prefix in folders {
         for key in keys.iter().filter(|key| key.starts_with(prefix)) {
-            if let Some(fault) = conflict(prefix, key, &keys, stored) {
+            if let Some(fault) = conflict(key, &keys, stored) {
                 return Err(ObjectError::Invalid(format!(
                     "nothing was written: the key {key:?} {fault}"
                 )));
@@ -64,12 +64,9 @@ pub(super) fn check_folders<'a>(
     Ok(())
 }
 
-/// Why `key` would make one path below `prefix` both a file and a folder.
-fn conflict(prefix: &str, key: &str, written: &BTreeSet<&str>, stored: &Objects) -> Option<String> {
-    for (end, _) in key
-        .match_indices('/')
-        .filter(|(end, _)| *end >= prefix.len())
-    {
+/// Why `key` would make one path both a file and a folder.
+fn conflict(key: &str, written: &BTreeSet<&str>, stored: &Objects) -> Option<String> {
+    for (end, _) in key.match_indices('/') {
         let folder = &key[..end];
         if written.contains(folder) {
             return Some(format!(
@@ -132,19 +129,21 @@ fn misnamed(name: &str, stored: &Objects) -> Option<String> {
             below.as_str()
         ));
     }
-    if let Some((start, _)) = name.split_once('*')
-        && keys_from(stored, start).next().is_some()
-    {
+    let parts: Vec<_> = name
+        .split('/')
+        .filter(|part| is_relative_path(part))
+        .collect();
+    let plain = parts.join("/");
+    let mut starts = [name, &plain]
+        .into_iter()
+        .filter_map(|text| text.split_once('*'));
+    if starts.any(|(start, _)| keys_from(stored, start).next().is_some()) {
         let fault =
             "is no key, and `*` is no wildcard; delete a folder recursively, or name its objects";
         return Some(fault.to_owned());
     }
-    let parts: Vec<_> = name
-        .split('/')
-        .filter(|part| !matches!(*part, "" | "."))
-        .collect();
-    let plain = parts.join("/");
     let is_meant = stored.contains_key(&Key::bound(&plain))
         || keys_from(stored, &folder_prefix(&plain)).next().is_some();
-    is_meant.then(|| format!("has an empty part or `.`, unlike the stored keys; write {plain:?}"))
+    is_meant
+        .then(|| format!("has an empty part, `.` or `..`, unlike the stored keys; write {plain:?}"))
 }

@@ -100,6 +100,8 @@ async fn a_folder_is_deleted_recursively_and_never_missed_in_silence() -> Result
         ("delete -r w/*.txt", "no wildcard"),
         ("delete -r /w/site", "empty part"),
         ("delete /w/site/", "empty part"),
+        ("delete -r ../w", "empty part"),
+        ("delete ./w/*", "no wildcard"),
         ("delete ./w/x", "unlike the stored keys"),
     ] {
         a.exits(args, 2, cause).await?;
@@ -174,10 +176,8 @@ async fn a_key_that_is_no_path_is_written_read_and_deleted_by_its_name() -> Resu
             assert_eq!(a.does(&format!("get {key}")).await?.stdout, file);
         }
     }
-    // The object `blog` is not within the folder `blog`.
-    a.does("put blog in -r").await?;
-    a.does("get blog copy -r").await?;
+    a.exits("put blog in -r", 2, "delete that object").await?;
     a.does(&format!("delete {}", keys.join(" "))).await?;
-    assert_eq!(a.keys().await?, "blog/new");
+    assert_eq!(a.keys().await?, "");
     shell.cluster.unharmed()
 }

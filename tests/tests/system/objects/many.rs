@@ -361,7 +361,7 @@ async fn a_saved_folder_changes_only_if_every_object_fits_and_is_whole() -> Resu
         (["taken/a", "taken/folder"], "taken", "no regular file"),
         (["file/a", "file/0/00000/b"], "file", "00000\" is a file"),
         (["long/a", &long], "long", "name too long"),
-        (["sites/a", "site"], "site", "no object below \"site/\""),
+        (["pages/a", "page"], "page", "no object below \"page/\""),
     ] {
         guard.put_many(&plain(&own), texts(keys)?).await?;
         assert_fails(get(prefix).await, cause);
