@@ -13,6 +13,7 @@ use epoch_core::IntentId;
 use epoch_proto::duration::ceil_ms;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 pub(crate) use self::evidence::Evidence;
 use crate::addressee::Addressee;
@@ -24,7 +25,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b
 /// Common servers take no longer URL.
 const CHECK_BYTES_MAX: usize = 8 * 1024;
 
-/// One call's check. The ledger stores it as JSON.
+/// One call's check. The ledger stores it as JSON, whose first fields are its [subject](Self::subject).
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Check {
     /// Only gateways in front of this upstream send it.
@@ -45,6 +46,13 @@ pub(crate) struct Check {
 }
 
 impl Check {
+    /// How the JSON of each check begins that looks for the same effect.
+    pub(crate) fn subject(&self) -> String {
+        let [upstream, path] = [&self.upstream, &self.path].map(|text| json!(text));
+        let contains = json!(self.contains);
+        format!(r#"{{"upstream":{upstream},"path":{path},"contains":{contains},"#)
+    }
+
     /// The same check for the key that the upstream got. `None` unless it has a replaced key.
     pub(crate) fn for_key(&self, sent: &str) -> Option<Self> {
         let key = self.replaced_key.as_deref()?;

@@ -203,17 +203,27 @@ impl Ledger {
         }
     }
 
-    pub(crate) async fn past(&self, scope: String, intent: String) -> Result<IntentPast> {
+    pub(crate) async fn past(
+        &self,
+        scope: String,
+        intent: String,
+        check: Option<String>,
+    ) -> Result<IntentPast> {
         match self {
             Self::Sqlite(committer) => {
                 committer
-                    .read(move |batch| batch.past(&scope, &intent))
+                    .read(move |batch| batch.past(&scope, &intent, check.as_deref()))
                     .await
             }
             Self::Postgres(pool) => {
-                pool.run(&(scope, intent), |guard, db, (scope, intent)| {
-                    guard.intent_past(db, scope, intent).boxed()
-                })
+                pool.run(
+                    &(scope, intent, check),
+                    |guard, db, (scope, intent, check)| {
+                        guard
+                            .intent_past(db, scope, intent, check.as_deref())
+                            .boxed()
+                    },
+                )
                 .await
             }
         }

@@ -25,6 +25,11 @@ pub(crate) fn is_guessed(id: &str) -> bool {
     next_count(id).is_some()
 }
 
+/// Whether the id stands for a task's second equal call, or a later one.
+pub(crate) fn is_later_count(id: &str) -> bool {
+    next_count(id).is_some() && !id.ends_with(":1")
+}
+
 /// If the id stands for the n-th equal call of a task, that of the next one.
 pub(crate) fn next_count(id: &str) -> Option<String> {
     let step: Vec<_> = task_step(id)?.split(':').collect();

@@ -22,7 +22,8 @@ const IGNORED: &[&str] = &[
     // Proxies.
     "forwarded via x-envoy-* x-forwarded-* x-real-ip",
     // Credentials, which are renewed. `addressee.rs` compares them.
-    "*api-key *apikey *authorization cookie *token",
+    "*api-key *apikey *authorization cookie *access-token *api-token *auth-token private-token",
+    "*security-token *session-token x-vault-token *csrf-token *csrftoken *xsrf-token",
     // The gateway removes, replaces or reads these. MCP's repeat the body, or name the session.
     "accept-encoding content-length epoch-* epoch_* host idempotency-key mcp-*",
 ];
@@ -109,6 +110,7 @@ mod tests {
         let cases = [
             ("", "Content-Disposition: a", "Content-Disposition: b", false),
             ("", "X-Unknown: 1", "", false),
+            ("", "X-Device-Token: 1", "X-Device-Token: 2", false),
             ("", "Content-Type: text/csv", "Content-Type: text/plain", false),
             ("", "Accept-Language: de", "Accept-Language: *", false),
             ("", "X-A: 1\nX-B: 2", "x-b: 2\nx-a: 1", true),

@@ -308,7 +308,8 @@ pub enum Reopened {
 pub struct IntentPast {
     /// As [`Matched::round`].
     pub round: u64,
-    /// Whether one may have had an effect: it has failed, or was reopened.
+    /// Whether one may have had an effect: it has failed, or was reopened. A failed call of another
+    /// intent counts if its [check](Call::check) begins with the text that was asked for.
     pub may_have_acted: bool,
     /// Whether one is done or open.
     pub is_used: bool,

@@ -36,7 +36,7 @@ impl Gate {
         if let Some(next) = library_ids::next_count(intent.as_str())
             && self
                 .ledger
-                .past(entry.scope.as_str().to_owned(), next)
+                .past(entry.scope.as_str().to_owned(), next, None)
                 .await?
                 .is_used
         {

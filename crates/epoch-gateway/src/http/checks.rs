@@ -2,7 +2,7 @@
 //!
 //! **Invariants:**
 //!
-//! - A hit resolves a call as done only if no other call that the ledger knows can explain it.
+//! - A hit resolves a call as done only if no equal, failed or reopened call can explain it.
 //! - A miss resolves it as not done only if the call's gateway has reported the doubt, the rule's
 //!   `absent_after` has passed since, and the check was sent with the caller's credential. Otherwise
 //!   the effect could still come, or be hidden from the check, and the caller's retry would repeat it.
@@ -26,6 +26,7 @@ use crate::clock::uptime;
 use crate::gate::{Failure, SETTLED_BY_RESENDING, SETTLED_BY_RESENDING_4};
 use crate::ledger::Ledger;
 use crate::ledger::error::LedgerError;
+use crate::library_ids;
 
 /// Between these bounds, a doubt is checked again after a quarter of its age.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -140,10 +141,9 @@ async fn find(
     if check.intent.is_some() && check.intent != call.intent {
         return Err(CheckError::LaterOccurrence);
     }
-    let Some(intent) = &call.intent else {
-        return ask(site, &check).await.map(|answer| (check, answer));
-    };
-    let past = ledger.past(call.scope.clone(), intent.clone()).await?;
+    let intent = call.intent.as_deref().unwrap_or_default();
+    let past = ledger.past(call.scope.clone(), intent.to_owned(), Some(check.subject()));
+    let past = past.await?;
     let by_key = check.for_key(&key_of(&call.scope, intent, past.round));
     if let Some(by_key) = &by_key {
         let answer = ask(site, by_key).await?;
@@ -156,6 +156,9 @@ async fn find(
     match check.evidence(&answer) {
         Evidence::Present if by_key.is_some() => Err(CheckError::SharedKey),
         Evidence::Present if past.may_have_acted => Err(CheckError::EarlierRound),
+        Evidence::Present if library_ids::is_later_count(intent) => {
+            Err(CheckError::LaterOccurrence)
+        }
         _ => Ok((check, answer)),
     }
 }

@@ -21,6 +21,8 @@ CREATE TABLE epoch_guard.failure (
     -- When a call of the intent last came.
     used_at timestamptz NOT NULL,
     is_reopened boolean NOT NULL,
+    -- That of the last call that may have acted.
+    check_request text,
     PRIMARY KEY (scope, intent, payload_sha256)
 );
 CREATE INDEX ON epoch_guard.failure (scope, acted_revision);
@@ -43,6 +45,11 @@ BEGIN
         END IF;
         PERFORM epoch_guard.record_failure(fence, coalesce(failed.intent, ''),
             CASE WHEN failed.intent IS NULL THEN '' ELSE failed.payload_sha256 END, outcome);
+        IF outcome IS NOT NULL AND failed.check_request IS NOT NULL THEN
+            UPDATE epoch_guard.failure f SET check_request = failed.check_request
+            WHERE f.scope = fence.scope AND f.intent = coalesce(failed.intent, '')
+                AND f.payload_sha256 IN (failed.payload_sha256, '');
+        END IF;
     END IF;
     RETURN QUERY SELECT * FROM epoch_guard.finish_call(id, NULL, NULL, NULL, NULL);
 END $$;
@@ -108,11 +115,13 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- An intent's round, whether an earlier call of it may have had an effect, and whether one is done or open.
-CREATE FUNCTION epoch_guard.intent_past(scope text, intent text)
+-- A failed call of another intent counts too, if its check begins with `check_start`.
+CREATE FUNCTION epoch_guard.intent_past(scope text, intent text, check_start text)
 RETURNS TABLE (round bigint, may_have_acted boolean, is_used boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    RETURN QUERY SELECT coalesce(max(f.round), 0), coalesce(bool_or(f.is_reopened OR f.acted_revision IS NOT NULL), false),
+    RETURN QUERY SELECT coalesce(max(f.round), 0), coalesce(bool_or(f.is_reopened OR f.acted_revision IS NOT NULL), false)
+        AND $2 <> '' OR EXISTS (SELECT FROM epoch_guard.failure o WHERE o.scope = $1 AND starts_with(o.check_request, $3)),
         (epoch_guard.live_intent($1, $2)).intent IS NOT NULL OR epoch_guard.has_open_call($1, $2)
     FROM epoch_guard.failure f WHERE f.scope = $1 AND f.intent = $2;
 END $$;
@@ -136,7 +145,7 @@ DECLARE
     round CONSTANT bigint := epoch_guard.use_round(fence.scope, intent) + 1;
 BEGIN
     INSERT INTO epoch_guard.failure AS f VALUES (fence.scope, intent, payload, round, outcome,
-        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now(), false)
+        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now(), false, NULL)
     ON CONFLICT ON CONSTRAINT failure_pkey DO UPDATE SET round = round, outcome = outcome, failed_at = now(),
         used_at = now(), acted_revision = coalesce(excluded.acted_revision, f.acted_revision);
 END $$;

@@ -91,7 +91,9 @@ DECLARE
     -- Such a call is nothing new: it makes up for one that was tried in vain.
     was_tried CONSTANT boolean := number IS NOT NULL AND EXISTS (
         SELECT FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem
-            AND number <= g.latest AND g.epoch >= epoch_guard.last_writer(fence));
+            AND g.epoch >= epoch_guard.last_writer(fence) AND (number <= g.latest OR EXISTS (
+                SELECT FROM epoch_guard.failure f
+                WHERE f.scope = fence.scope AND f.intent = epoch_guard.occurrence_id(call, number))));
 BEGIN
     SELECT * INTO known FROM epoch_guard.call_order o WHERE o.scope = fence.scope;
     IF is_sent AND NOT was_tried AND known.sender IS DISTINCT FROM fence.epoch THEN

@@ -12,6 +12,7 @@ CREATE TABLE epoch_guard.failure (
     failed_at timestamptz NOT NULL,
     used_at timestamptz NOT NULL,
     is_reopened boolean NOT NULL,
+    check_request text,
     PRIMARY KEY (scope, intent, payload_sha256)
 );
 CREATE INDEX ON epoch_guard.failure (scope, acted_revision);
@@ -205,6 +206,11 @@ BEGIN
         END IF;
         PERFORM epoch_guard.record_failure(fence, coalesce(failed.intent, ''),
             CASE WHEN failed.intent IS NULL THEN '' ELSE failed.payload_sha256 END, outcome);
+        IF outcome IS NOT NULL AND failed.check_request IS NOT NULL THEN
+            UPDATE epoch_guard.failure f SET check_request = failed.check_request
+            WHERE f.scope = fence.scope AND f.intent = coalesce(failed.intent, '')
+                AND f.payload_sha256 IN (failed.payload_sha256, '');
+        END IF;
     END IF;
     RETURN QUERY SELECT * FROM epoch_guard.finish_call(id, NULL, NULL, NULL, NULL);
 END $function$;
@@ -251,14 +257,15 @@ BEGIN
     RETURN EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = scope AND c.resolved IS NULL AND c.intent = intent);
 END $function$;
 
-CREATE OR REPLACE FUNCTION epoch_guard.intent_past(scope text, intent text)
+CREATE OR REPLACE FUNCTION epoch_guard.intent_past(scope text, intent text, check_start text)
  RETURNS TABLE(round bigint, may_have_acted boolean, is_used boolean)
  LANGUAGE plpgsql
  SECURITY DEFINER
  SET search_path TO 'pg_catalog', 'pg_temp'
 AS $function$
 BEGIN
-    RETURN QUERY SELECT coalesce(max(f.round), 0), coalesce(bool_or(f.is_reopened OR f.acted_revision IS NOT NULL), false),
+    RETURN QUERY SELECT coalesce(max(f.round), 0), coalesce(bool_or(f.is_reopened OR f.acted_revision IS NOT NULL), false)
+        AND $2 <> '' OR EXISTS (SELECT FROM epoch_guard.failure o WHERE o.scope = $1 AND starts_with(o.check_request, $3)),
         (epoch_guard.live_intent($1, $2)).intent IS NOT NULL OR epoch_guard.has_open_call($1, $2)
     FROM epoch_guard.failure f WHERE f.scope = $1 AND f.intent = $2;
 END $function$;
@@ -338,7 +345,7 @@ DECLARE
     round CONSTANT bigint := epoch_guard.use_round(fence.scope, intent) + 1;
 BEGIN
     INSERT INTO epoch_guard.failure AS f VALUES (fence.scope, intent, payload, round, outcome,
-        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now(), false)
+        CASE WHEN outcome IS NOT NULL THEN fence.revision END, now(), now(), false, NULL)
     ON CONFLICT ON CONSTRAINT failure_pkey DO UPDATE SET round = round, outcome = outcome, failed_at = now(),
         used_at = now(), acted_revision = coalesce(excluded.acted_revision, f.acted_revision);
 END $function$;
@@ -366,7 +373,9 @@ DECLARE
     -- Such a call is nothing new: it makes up for one that was tried in vain.
     was_tried CONSTANT boolean := number IS NOT NULL AND EXISTS (
         SELECT FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem
-            AND number <= g.latest AND g.epoch >= epoch_guard.last_writer(fence));
+            AND g.epoch >= epoch_guard.last_writer(fence) AND (number <= g.latest OR EXISTS (
+                SELECT FROM epoch_guard.failure f
+                WHERE f.scope = fence.scope AND f.intent = epoch_guard.occurrence_id(call, number))));
 BEGIN
     SELECT * INTO known FROM epoch_guard.call_order o WHERE o.scope = fence.scope;
     IF is_sent AND NOT was_tried AND known.sender IS DISTINCT FROM fence.epoch THEN

@@ -37,6 +37,8 @@ CREATE TABLE IF NOT EXISTS epoch_failure (
     acted_revision INTEGER,
     failed_at_ms INTEGER NOT NULL,
     is_reopened INTEGER NOT NULL,
+    -- That of the last call that may have acted.
+    check_request TEXT,
     PRIMARY KEY (scope, intent, payload)
 ) STRICT;
 CREATE INDEX IF NOT EXISTS epoch_failure_by_revision ON epoch_failure (scope, acted_revision);

@@ -264,10 +264,15 @@ impl PostgresGuard {
         connection: &mut impl Connection,
         scope: &str,
         intent: &str,
+        check: Option<&str>,
     ) -> Result<IntentPast, GuardError> {
-        let select = "SELECT * FROM epoch_guard.intent_past($1, $2)";
+        let select = "SELECT * FROM epoch_guard.intent_past($1, $2, $3)";
         let call = SqlCall::new(&self.schema, "read the intent's past", select);
-        call.text(scope).text(intent).row(connection).await
+        call.text(scope)
+            .text(intent)
+            .text(check)
+            .row(connection)
+            .await
     }
 
     /// The calls in doubt, the oldest first. `all` adds those in flight and the resolved ones.

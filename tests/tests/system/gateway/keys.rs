@@ -14,6 +14,11 @@ const ROUTES: &str = "[[route]]
 path = '/checked/{id}'
 scope = 'checked/{id}'
 check = { path = '/charges/{intent}', absent_after = '1ms' }
+
+[[route]]
+path = '/by-reference/{id}'
+scope = 'by-reference/{id}'
+check = { path = '/mails/{header.x-reference}' }
 ";
 
 on_both_ledgers!(each_action_has_a_key_of_its_own);
@@ -23,6 +28,7 @@ async fn each_action_has_a_key_of_its_own(mut site: Site) -> Result<()> {
     a_tasks_key_differs_by_scope_and_after_an_error(&site, gateway, &charge).await?;
     a_check_looks_for_the_key_that_was_sent(&site, gateway, &charge).await?;
     a_check_takes_no_other_calls_effect_for_proof(&site, gateway, &charge).await?;
+    a_check_by_reference_minds_calls_under_other_ids(&site, gateway).await?;
     an_answer_that_the_api_keeps_does_not_stick(&site, gateway, &charge).await?;
     site.unharmed()
 }
@@ -138,6 +144,35 @@ async fn a_check_takes_no_other_calls_effect_for_proof(
             .answer()
             .await?
             .refuses(IN_DOUBT);
+    }
+    Ok(())
+}
+
+async fn a_check_by_reference_minds_calls_under_other_ids(
+    site: &Site,
+    gateway: &Gateway,
+) -> Result<()> {
+    let second = format!("task:{}:post:{}:2", "a".repeat(32), "b".repeat(16));
+    site.upstream.set_page("/mails/own", 200, r#"{"id":"own"}"#);
+    for (name, failed, intent, why) in [
+        ("corrected", "own", "new", "has failed or was reopened"),
+        ("repeated", "other", &second, "an equal call came before"),
+        ("unrelated", "other", "new", "a check has resolved a doubt"),
+    ] {
+        let grant = site.grant(&format!("by-reference/{name}")).await?;
+        let write = |intent, reference: &str, status: u16| {
+            let write = gateway.write(&grant, intent).header("x-status", status);
+            write.header("x-reference", reference).answer()
+        };
+        write("first", failed, 400).await?.is(400);
+        let lost = write(intent, "own", 500).await?;
+        let call = lost.header("epoch-call").context("no call")?;
+        eventually!(
+            gateway
+                .log()?
+                .lines()
+                .any(|line| line.contains(call) && line.contains(why))
+        );
     }
     Ok(())
 }

@@ -116,7 +116,7 @@ impl LedgerBatch<'_> {
             }
         }
         if let Some(intent) = &call.intent {
-            matched.round = self.past(scope.as_str(), intent.as_str())?.round;
+            matched.round = self.past(scope.as_str(), intent.as_str(), None)?.round;
         }
         matched.intent = call.intent;
         Ok(matched)

@@ -25,16 +25,26 @@ const STEP: &str = "keep the failed calls";
 impl LedgerBatch<'_> {
     /// Ends a call as failed. `None` if it has ended before.
     pub fn fail(&self, failed: &Failed) -> Result<Option<Finished>, GuardError> {
-        let sql = "SELECT scope, coalesce(intent, ''), iif(intent IS NULL, zeroblob(32), payload)
-            FROM main.epoch_call WHERE id = ? AND resolved IS NULL";
+        let sql = "SELECT scope, coalesce(intent, ''), iif(intent IS NULL, zeroblob(32), payload),
+            check_request FROM main.epoch_call WHERE id = ? AND resolved IS NULL";
         let id = [failed.call.to_string()];
-        let open: Option<(String, String, [u8; 32])> =
+        let open: Option<(String, String, [u8; 32], Option<String>)> =
             query_row(&self.transaction, STEP, sql, id, |row| row.try_into())?;
-        if let Some((scope, intent, payload)) = open {
+        if let Some((scope, intent, payload, check)) = open {
             let fits = |outcome: &[u8]| !intent.is_empty() && outcome.len() <= OUTCOME_BYTES_MAX;
             let outcome = failed.outcome.as_deref();
             let outcome = outcome.map(|outcome| if fits(outcome) { outcome } else { &[] });
             self.record_failure(&scope, &intent, PayloadDigest(payload), outcome)?;
+            if outcome.is_some() && check.is_some() {
+                let sql = "UPDATE main.epoch_failure SET check_request = ?
+                    WHERE scope = ? AND intent = ? AND payload = ?";
+                execute(
+                    &self.transaction,
+                    STEP,
+                    sql,
+                    (check, scope, intent, payload),
+                )?;
+            }
         }
         self.finish(&Finish {
             call: failed.call,
@@ -150,9 +160,16 @@ impl LedgerBatch<'_> {
 
     /// What has become of an intent's earlier calls. Expired failures count too, because only the sweep
     /// knows that no call needs them.
-    pub fn past(&self, scope: &str, intent: &str) -> Result<IntentPast, GuardError> {
+    pub fn past(
+        &self,
+        scope: &str,
+        intent: &str,
+        check: Option<&str>,
+    ) -> Result<IntentPast, GuardError> {
         let sql = "SELECT coalesce(max(round), 0),
-                max(is_reopened OR acted_revision IS NOT NULL) IS TRUE,
+                max(is_reopened OR acted_revision IS NOT NULL) IS TRUE AND ?2 <> ''
+                OR ?4 IS NOT NULL AND EXISTS (SELECT 1 FROM main.epoch_failure
+                    WHERE scope = ?1 AND substr(check_request, 1, length(?4)) = ?4),
                 EXISTS (SELECT 1 FROM main.epoch_intent WHERE scope = ?1 AND intent = ?2
                     AND recorded_at_ms > ?3 - (SELECT intent_age_ms FROM main.epoch_retention))
                 OR EXISTS (SELECT 1 FROM main.epoch_call
@@ -162,7 +179,7 @@ impl LedgerBatch<'_> {
             &self.transaction,
             STEP,
             sql,
-            (scope, intent, self.now_ms),
+            (scope, intent, self.now_ms, check),
             |row| {
                 let (round, may_have_acted, is_used) = row.try_into()?;
                 Ok(IntentPast {
@@ -198,7 +215,7 @@ impl LedgerBatch<'_> {
     ) -> Result<(), GuardError> {
         let sql = "INSERT INTO main.epoch_failure
             SELECT scope, :intent, :payload, :round, :outcome,
-                iif(:outcome IS NULL, NULL, revision), :now, false
+                iif(:outcome IS NULL, NULL, revision), :now, false, NULL
             FROM main.epoch_fence WHERE scope = :scope
             ON CONFLICT DO UPDATE SET round = :round, outcome = :outcome, failed_at_ms = :now,
                 acted_revision = coalesce(excluded.acted_revision, acted_revision)";
@@ -206,7 +223,7 @@ impl LedgerBatch<'_> {
             ":scope": scope,
             ":intent": intent,
             ":payload": payload.0,
-            ":round": self.past(scope, intent)?.round + 1,
+            ":round": self.past(scope, intent, None)?.round + 1,
             ":outcome": outcome,
             ":now": self.now_ms,
         };

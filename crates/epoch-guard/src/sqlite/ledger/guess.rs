@@ -119,12 +119,15 @@ impl LedgerBatch<'_> {
             let intent = id_of(number)?;
             if number == last || !is_done(&intent)? {
                 let caller_key = matching.caller_key.clone();
+                let was_tried = is_known
+                    && last_user >= last_writer
+                    && (number <= latest || self.past(scope, intent.as_str(), None)?.round > 0);
                 return Ok(Some(Occurrence {
                     stem,
                     number,
                     caller_key,
                     intent,
-                    was_tried: is_known && number <= latest && last_user >= last_writer,
+                    was_tried,
                 }));
             }
             number += 1;

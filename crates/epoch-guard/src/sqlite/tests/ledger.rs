@@ -148,7 +148,7 @@ fn the_round_of_a_done_intent_outlasts_its_failure() {
             finish(batch, call, Outcome::Done(Vec::new()), None);
         });
         jobs.sweep_after(0);
-        let past = committed(&mut ledger, &jobs, |batch| batch.past("a", "named"));
+        let past = committed(&mut ledger, &jobs, |batch| batch.past("a", "named", None));
         assert_eq!(past.unwrap().round, round, "{requests}");
     }
 }
