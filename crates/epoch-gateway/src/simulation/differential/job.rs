@@ -107,6 +107,13 @@ pub(super) struct Action {
     pub(super) is_given_up: bool,
 }
 
+impl Action {
+    /// Whether its API keeps an error for good, under the caller's own key.
+    pub(super) fn can_be_stuck(self) -> bool {
+        self.naming == Naming::Key && matches!(self.api, Api::Keyed | Api::Resent)
+    }
+}
+
 pub(super) fn draw(rng: &mut Rng) -> Vec<Action> {
     use Naming::{Digest, Key, Route, TaskDefault, TaskIntent};
     let mut job: Vec<Action> = Vec::new();
@@ -134,8 +141,10 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Action> {
         };
         let in_scope = || job.iter().filter(|other| other.scope == action.scope);
         let request = |action: &Action| (action.api, action.naming, action.value, action.header);
-        // Under `{digest}`, an equal request right after a success is its retry, by definition.
-        let is_retry = in_scope().next_back().is_some_and(|last| {
+        // Under `{digest}`, an equal request right after a success is its retry, by definition. An action
+        // that is stuck does not come between them, because it has not written.
+        let last = in_scope().rfind(|other| !other.can_be_stuck());
+        let is_retry = last.is_some_and(|last| {
             action.naming == Digest && !last.is_given_up && request(last) == request(&action)
         });
         action.step = in_scope().count();

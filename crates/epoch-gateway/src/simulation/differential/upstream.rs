@@ -20,7 +20,7 @@ pub(super) struct Served {
     pub(super) behaviour: Behaviour,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Upstream {
     /// For each key, the content and how it was answered.
     kept: BTreeMap<String, (String, Behaviour)>,

@@ -109,9 +109,7 @@ impl Worker<'_> {
             return false;
         };
         let is_kept_error = |served: &Served| matches!(served.behaviour, Behaviour::Fails { code, .. } if code != 429);
-        action.naming == Naming::Key
-            && matches!(action.api, Api::Keyed | Api::Resent)
-            && served.iter().any(is_kept_error)
+        action.can_be_stuck() && served.iter().any(is_kept_error)
     }
 
     async fn reopen(&mut self, place: usize) {
@@ -206,13 +204,18 @@ impl Worker<'_> {
 
         // Without epochd, a job has no keys but its own.
         let own_key = intent.as_deref().filter(|_| action.naming == Naming::Key);
-        self.direct.serve(&request, own_key);
+        let served = std::mem::take(&mut self.gateway.upstream.lock().served);
+        // The judge decides whether a call may be withheld. Neither API may remember such a call's key.
+        let mut forgetful = served.is_empty().then(|| self.direct.clone());
+        let direct = forgetful.as_mut().unwrap_or(&mut self.direct);
+        direct.serve(&request, own_key);
+        let served_directly = direct.served.pop().unwrap();
         self.history.push(Event::Call(Made {
             place,
             has_mistake,
             told,
-            served: std::mem::take(&mut self.gateway.upstream.lock().served),
-            served_directly: self.direct.served.pop().unwrap(),
+            served,
+            served_directly,
         }));
         Some(told)
     }
