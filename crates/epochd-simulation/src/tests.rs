@@ -87,6 +87,20 @@ fn neither_does_a_throttle_or_a_pause_of_all_nodes() {
 }
 
 #[test]
+fn sessions_that_expire_faster_than_the_disks_flush_cost_a_live_worker_nothing() {
+    let mut scenario = Scenario::steady(Pace::default(), 40_000);
+    scenario.workers = 1;
+    scenario.work.ttl = 6_000;
+    scenario.work.hold = 100;
+    scenario.work.from = 1_500;
+    scenario.has_jobs = true;
+    scenario.faults = vec![FaultKind::SlowDisk(1_000).of(Target::All, 1_500..Millis::MAX)];
+    let recording = run(&scenario, None).unwrap();
+    assert!(recording.expiries > 100);
+    assert_eq!((recording.failed_calls, recording.lost_sessions), (0, 0));
+}
+
+#[test]
 fn a_leader_with_a_slow_disk_hands_over_only_if_the_others_reach_each_other() {
     for (cut, leaderships) in [((1, 3), 2), ((2, 3), 1)] {
         let mut scenario = Scenario::steady(Pace::default(), 4_000);

@@ -9,6 +9,8 @@
 //! - **A key that has come due stays marked as ending, even if its proposal fails.** That proposal
 //!   may still commit. The mark lets the owner refuse a renewal that the commit would break. Only
 //!   [`Deadlines::set`] and removal clear it.
+//! - **One proposal is in flight at a time.** Each costs the leader a flush. If a slow disk got one
+//!   at every tick, its queue would grow without end, and no call would be answered in time.
 //!
 //! A key is `set`, returned by `tick` once it is due, and then removed or retried by `settle`.
 
@@ -36,8 +38,8 @@ pub(crate) struct Deadlines<K> {
     last_tick: Duration,
     /// All pauses since the beginning. They are added to every deadline.
     paused: Duration,
-    /// How many keys were returned by a tick, and are not settled yet.
-    unsettled: usize,
+    /// Whether a tick has returned keys that are not settled yet.
+    is_unsettled: bool,
 }
 
 impl<K> Default for Deadlines<K> {
@@ -47,7 +49,7 @@ impl<K> Default for Deadlines<K> {
             by_time: BTreeSet::new(),
             last_tick: Duration::ZERO,
             paused: Duration::ZERO,
-            unsettled: 0,
+            is_unsettled: false,
         }
     }
 }
@@ -109,8 +111,8 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         }
     }
 
-    /// Returns the keys that are due at `now`, and marks them as ending. Also returns the length of
-    /// a pause, if there was one.
+    /// Returns the keys that are due at `now`, and marks them as ending, unless earlier ones are not
+    /// settled yet. Also returns the length of a pause, if there was one.
     ///
     /// A gap of more than `gap_max` since the last call means that this process was paused. Nobody
     /// could renew anything meanwhile, so the gap is first added to every deadline.
@@ -120,7 +122,8 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         let paused = (gap > gap_max).then_some(gap);
         self.paused += paused.unwrap_or_default();
         let mut due = Vec::new();
-        while self.unsettled + due.len() < DUE_MAX
+        while !self.is_unsettled
+            && due.len() < DUE_MAX
             && let Some((at, key)) = self.by_time.pop_first()
         {
             if at + self.paused > now {
@@ -132,7 +135,7 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
             }
             due.push(key);
         }
-        self.unsettled += due.len();
+        self.is_unsettled |= !due.is_empty();
         (due, paused)
     }
 
@@ -140,7 +143,7 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
     /// unless they have a new deadline by now. If not, they are due again at once, and stay marked
     /// as ending, because the proposal may still take effect.
     pub(crate) fn settle(&mut self, keys: &[K], took_effect: bool) {
-        self.unsettled = self.unsettled.saturating_sub(keys.len());
+        self.is_unsettled = false;
         for key in keys {
             match self.all.get(key) {
                 Some(deadline) if !took_effect => {
@@ -180,7 +183,17 @@ mod tests {
     }
 
     #[test]
-    fn no_more_keys_are_due_while_a_full_batch_is_unsettled() {
+    fn keys_wait_until_the_proposal_before_them_is_settled() {
+        let mut deadlines = two();
+        assert_eq!(deadlines.tick(ms(100), GAP_MAX).0, ["early"]);
+        assert_eq!(deadlines.tick(ms(400), GAP_MAX).0, [""; 0]);
+        assert!(!deadlines.is_ending(&"late"));
+        deadlines.settle(&["early"], true);
+        assert_eq!(deadlines.tick(ms(450), GAP_MAX).0, ["late"]);
+    }
+
+    #[test]
+    fn more_keys_than_fit_a_batch_are_due_in_two() {
         let mut deadlines = Deadlines::default();
         (0..=DUE_MAX).for_each(|key| deadlines.set(key, ms(0)));
         let (first, _) = deadlines.tick(ms(0), ms(1));
@@ -209,6 +222,7 @@ mod tests {
         let mut deadlines = two();
         deadlines.set("early", ms(350));
         assert_eq!(deadlines.tick(ms(300), GAP_MAX).0, ["late"]);
+        deadlines.settle(&["late"], true);
         deadlines.remove(&"early");
         assert_eq!(deadlines.tick(ms(400), GAP_MAX).0, [""; 0]);
     }
