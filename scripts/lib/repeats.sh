@@ -50,8 +50,8 @@ repeat_soak() {
     local -x EPOCH_CLUSTERS=10000       # simulated whole, under random faults
     local -x EPOCH_CALLS=100000         # through simulated gateways
     repeat "soak, EPOCH_SEED=$EPOCH_SEED" 'epochd_simulation::!(*::drawn_seeds_find::*)' 'system::@(failover|alive|damage)::*' \
-        'system::storage::*churned*' 'system::watch::every_watch*' 'epoch_store::*::@(damage|crashes)::*' 'epoch_gateway::simulation::*each_*' \
-        'epoch_machine::*::promises::*' 'epoch_consensus::*::traces::*' 'system::drills::!(rolled_back_node|large_session|*::*)'
+        'system::storage::*churned*' 'system::watch::every_watch*' 'epochd_store::*::@(damage|crashes)::*' 'epoch_gateway::simulation::*each_*' \
+        'epochd_machine::*::promises::*' 'epochd_consensus::*::traces::*' 'system::drills::!(rolled_back_node|large_session|*::*)'
     # Its calls wait while two nodes start, one after the other, and each round adds to what they
     # load. After eight rounds, unoptimised nodes take longer than a call's deadline.
     local also_alone=system::drills::rolled_back_node

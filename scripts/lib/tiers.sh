@@ -9,7 +9,7 @@ TIERS_OF_ALL=(core cluster drills guards clients operations)
 REPEATING_TIERS=(full-size soak versions)
 TIERS_OF_LONG=(slow optimised "${REPEATING_TIERS[@]}" packages)
 # In the long tiers, these crates' tests are bound by their own CPU time.
-OPTIMISED_CRATES=(epoch-machine epoch-store epochd-simulation)
+OPTIMISED_CRATES=(epochd-machine epochd-store epochd-simulation)
 
 # A test is named after its program, as in epoch_core::scope::…, system::failover::… or script::wheels.
 # `tests` has them in the order of the table's rows, which is the order in which they start.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{Certificate, GrantHash, KeySet, RequestId, Scope, SessionId, Verifier};
-use epoch_drill::workers::{Purpose, Worker, WorkerSession, Workers, Workload};
 use epoch_lab::Recording;
 use epoch_proto::v1::ReleaseRequest;
+use epochctl_drill::workers::{Purpose, Worker, WorkerSession, Workers, Workload};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use serde_json::json;

@@ -11,19 +11,19 @@
 //! | Holding | `commands/session.rs`, `commands/task.rs` | `session`; `task` |
 //! | | `commands/acquire.rs` | `acquire`, `cancel-wait` |
 //! | | `commands/grant.rs` | `release`, `transfer`, `certify` |
-//! | | `commands/run.rs`, `commands/held.rs` | `run` and `held`, on top of [`epoch_supervisor`] |
+//! | | `commands/run.rs`, `commands/held.rs` | `run` and `held`, on top of [`epochctl_supervisor`] |
 //! | Scopes | `commands/scope.rs`, `commands/watch.rs` | `get`, `list`, `revoke`; `watch` |
 //! | History | `commands/history.rs`, `commands/explain.rs` | `history` and `explain`, which search it |
 //! | | `commands/archive.rs` | `history export`, `history verify`, `history keys` |
 //! | Resources | `commands/record.rs`, `commands/object.rs` | `record`; `object` |
-//! | | `commands/git.rs` | `git`, on top of [`epoch_git`] |
+//! | | `commands/git.rs` | `git`, on top of [`epochctl_git`] |
 //! | | `commands/guard.rs`, `sqlite_file.rs` | `guard`, for PostgreSQL, SQLite and a git server; opening a SQLite file |
 //! | Trust | `commands/verify.rs`, `commands/proof.rs` | `verify`; `holder-key`, `proof` |
 //! | | `commands/key.rs`, `commands/statement.rs` | `key`; `statement` |
 //! | Access | `commands/permission.rs`, `commands/identity.rs` | `permission`; `identity` |
 //! | | `commands/whoami.rs`, `commands/audit.rs` | `whoami`; `audit` |
 //! | Cluster | `commands/cluster.rs` | `status`, `leader`, `version` |
-//! | | `commands/form.rs` | `cluster ticket` and `cluster form`, on top of [`epoch_forming`] |
+//! | | `commands/form.rs` | `cluster ticket` and `cluster form`, on top of [`epochctl_forming`] |
 //! | | `commands/member.rs`, `commands/backup.rs` | `member`; `backup` |
 //! | | `commands/drill.rs`, `commands/bench.rs` | `drill`; `bench` |
 //!
@@ -69,7 +69,7 @@ mod writer;
 
 use std::process::ExitCode;
 
-use epoch_supervisor::{signals, watchdog};
+use epochctl_supervisor::{signals, watchdog};
 
 use crate::commands::CtlArgs;
 

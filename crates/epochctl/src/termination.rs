@@ -1,6 +1,6 @@
 //! Cleaning up when a signal ends a command that does not wait for signals itself.
 
-use epoch_supervisor::signals::CaughtSignals;
+use epochctl_supervisor::signals::CaughtSignals;
 
 use crate::exit::CliResult;
 

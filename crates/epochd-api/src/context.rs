@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
-use epoch_machine::{Command, Format, Outcome};
+use epochd_machine::{Command, Format, Outcome};
 use epochd_net::connections::{ConnectionHandle, LargeReply};
 use epochd_node::{Node, Source, Urgency};
 

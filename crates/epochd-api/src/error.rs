@@ -4,10 +4,10 @@ use std::fmt::Display;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use epoch_consensus::{BackupError, ChangeError, HandOverError, NoSuccessor};
 use epoch_core::Reason;
-use epoch_machine::{CommandError, Outcome};
 use epoch_proto::{http_status, reason_of, refusal};
+use epochd_consensus::{BackupError, ChangeError, HandOverError, NoSuccessor};
+use epochd_machine::{CommandError, Outcome};
 use epochd_node::{CheckError, ProposeError, RenewError, Unready};
 use serde_json::json;
 use tonic::Status;

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use epoch_core::{AttemptNumber, Principal, RequestId};
 use epoch_lab::planted::Bug;
-use epoch_machine::commands::{Acquire, OpenAndAcquire};
-use epoch_machine::{AttemptTerms, RequestStatus, TaskKey};
+use epochd_machine::commands::{Acquire, OpenAndAcquire};
+use epochd_machine::{AttemptTerms, RequestStatus, TaskKey};
 use epochd_node::Node;
 
 /// `Bug::RetryReissues`.

@@ -6,9 +6,9 @@
 
 use axum::Router;
 use axum::routing::{delete, get, post, put};
-use epoch_machine::Verb::{Acquire, Operate, Read, Revoke};
 use epoch_proto::batch;
 use epoch_proto::v1::*;
+use epochd_machine::Verb::{Acquire, Operate, Read, Revoke};
 use futures::TryFutureExt as _;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Streaming};

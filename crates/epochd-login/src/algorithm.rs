@@ -5,7 +5,7 @@
 //! key, anyone could make a valid signature (RFC 8725, 2.1).
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
-use epoch_machine::IssuerKey;
+use epochd_machine::IssuerKey;
 use jsonwebtoken::crypto::aws_lc::DEFAULT_PROVIDER;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use epoch_core::EncodingError;
-use epoch_machine::{IssuerKeys, TokenIssuer};
+use epochd_machine::{IssuerKeys, TokenIssuer};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Client, StatusCode, Url, redirect};
 use serde::Deserialize;

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_machine::{IdentityText, IdentityView};
+use epochd_machine::{IdentityText, IdentityView};
 use serde_json::Value;
 
 use crate::algorithm::JwsAlgorithm;

@@ -11,7 +11,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::EncodingError;
-use epoch_machine::{BoundedList, IdentityBoundError, IdentityText, IssuerKey, IssuerKeys};
+use epochd_machine::{BoundedList, IdentityBoundError, IdentityText, IssuerKey, IssuerKeys};
 use serde_json::Value;
 
 use crate::algorithm::ALGORITHMS;

@@ -4,7 +4,7 @@
 //! validly signed token from a public issuer.
 
 use epoch_core::Principal;
-use epoch_machine::IdentityText;
+use epochd_machine::IdentityText;
 
 use crate::template::UnfitPrincipal;
 

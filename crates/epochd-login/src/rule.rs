@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use epoch_core::Principal;
-use epoch_machine::{ClaimMatch, IdentityRule, IdentityText, TokenLabel};
+use epochd_machine::{ClaimMatch, IdentityRule, IdentityText, TokenLabel};
 use serde_json::Value;
 
 use crate::claims::{claim, claim_text, shown};

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeSet;
 
-use epoch_machine::commands::PutIdentityRule;
-use epoch_machine::{IdentityText, IdentityView, IssuerKey};
+use epochd_machine::commands::PutIdentityRule;
+use epochd_machine::{IdentityText, IdentityView, IssuerKey};
 
 /// The new keys may be another signer's.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use epoch_core::Principal;
-use epoch_machine::{IdentityRule, IdentityView, State, TokenHash};
+use epochd_machine::{IdentityRule, IdentityView, State, TokenHash};
 use parking_lot::Mutex;
 
 use crate::jwt::{Jwt, TokenLifetime};

@@ -3,7 +3,7 @@
 use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_machine::TokenHash;
+use epochd_machine::TokenHash;
 
 /// The SHA-256 of a token's text.
 pub fn hash_of_token(token: &str) -> TokenHash {

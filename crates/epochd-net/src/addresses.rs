@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 
-use epoch_consensus::Addresses;
 use epoch_core::NodeId;
+use epochd_consensus::Addresses;
 
 pub use self::change::{AddressChange, check_free};
 

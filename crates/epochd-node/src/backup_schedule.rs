@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use epoch_proto::v1::StatusRequest;
-use epoch_store::{AddBackupError, BackupFolder, RealFs};
+use epochd_store::{AddBackupError, BackupFolder, RealFs};
 use tonic::Request;
 
 use crate::config::BackupSettings;

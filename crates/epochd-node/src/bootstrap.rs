@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use epoch_consensus::Addresses;
-use epoch_consensus::offline::StoredAddresses;
 use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
-use epoch_machine::commands::{AddToken, BeginHistory, GrantPermission, PutBundle, RaiseFormat};
-use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verbs};
-use epoch_store::{HOW_TO_REPLACE, RealFs, read_bounded};
+use epochd_consensus::Addresses;
+use epochd_consensus::offline::StoredAddresses;
+use epochd_machine::commands::{AddToken, BeginHistory, GrantPermission, PutBundle, RaiseFormat};
+use epochd_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verbs};
 use epochd_net::tls::PeerName;
+use epochd_store::{HOW_TO_REPLACE, RealFs, read_bounded};
 use serde::{Deserialize, Serialize};
 
 pub use self::join_token::JoinToken;
@@ -78,7 +78,7 @@ pub struct FirstTrust {
 }
 
 mod token_hash {
-    use epoch_machine::TokenHash;
+    use epochd_machine::TokenHash;
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
@@ -123,8 +123,8 @@ impl BootstrapFile {
     }
 
     /// What consensus needs of it.
-    pub fn for_consensus(&self) -> epoch_consensus::Bootstrap {
-        epoch_consensus::Bootstrap {
+    pub fn for_consensus(&self) -> epochd_consensus::Bootstrap {
+        epochd_consensus::Bootstrap {
             cluster_id: self.cluster_id,
             incarnation: self.incarnation,
             node: self.node,
@@ -212,7 +212,7 @@ impl BootstrapFile {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(error).context(format!("{file} cannot be read"));
             }
-            Err(_) if epoch_consensus::offline::has_been_served(folder) => bail!(
+            Err(_) if epochd_consensus::offline::has_been_served(folder) => bail!(
                 "{dir} has been a node's folder, but its {FILE_NAME} is gone: put it back, {REPAIR}. \
                  If more is gone, replace the node. {HOW_TO_REPLACE}"
             ),
@@ -248,7 +248,7 @@ impl BootstrapFile {
         let Self { format, node, .. } = *self;
         ensure!(format == FORMAT, "format {format} is not {FORMAT}");
         if let Some(format) = self.raise_to {
-            epoch_store::readable().check(Format(format))?;
+            epochd_store::readable().check(Format(format))?;
         }
         let is_member = node != 0 && self.nodes.contains_key(&node);
         ensure!(is_member, "node {node} is not among the nodes");

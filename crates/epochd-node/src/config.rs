@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use epoch_consensus::Storage;
-use epoch_consensus::timing::Timing;
-use epoch_machine::TaskRetention;
-use epoch_store::history::Bounds;
+use epochd_consensus::Storage;
+use epochd_consensus::timing::Timing;
 use epochd_login::fetch::IssuerCredentials;
+use epochd_machine::TaskRetention;
+use epochd_store::history::Bounds;
 use reqwest::Url;
 
 use crate::monitoring::traces::Collector;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use epoch_consensus::offline::check_owner;
-use epoch_consensus::{Dialer, clock};
-use epoch_store::recovery::StorePaths;
-use epoch_store::{FolderLock, RealFs};
+use epochd_consensus::offline::check_owner;
+use epochd_consensus::{Dialer, clock};
 use epochd_net::tls::PeerTls;
+use epochd_store::recovery::StorePaths;
+use epochd_store::{FolderLock, RealFs};
 
 use crate::bootstrap::BootstrapFile;
 use crate::signing::keys::Keys;

@@ -20,10 +20,10 @@ mod witness;
 
 use std::sync::Arc;
 
-use epoch_machine::Format;
-use epoch_machine::commands::BeginHistory;
 use epoch_proto::raft::HistoryFinding;
 use epoch_proto::v1;
+use epochd_machine::Format;
+use epochd_machine::commands::BeginHistory;
 use futures::future::join_all;
 
 pub use self::peers::HistoryServer;
@@ -34,7 +34,7 @@ impl Node {
     /// On the leader: begins the history if the format has one. After a failure, the next round of
     /// checkpoints tries again.
     pub async fn begin_history(&self) {
-        let is_due = |state: &epoch_machine::State| {
+        let is_due = |state: &epochd_machine::State| {
             state.format() >= Format::THIRD && state.history().is_none()
         };
         // Builds that read format 3 but have no history report no version. They would stop.

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::Host;
-use epoch_history::Block;
-use epoch_machine::{GrantEventKind, State, StateEvent};
+use epochd_consensus::Host;
+use epochd_history::Block;
+use epochd_machine::{GrantEventKind, State, StateEvent};
 use tokio::sync::mpsc;
 
 use crate::events::notices::Notices;
@@ -72,7 +72,7 @@ impl Host for NodeHost {
     }
 
     fn saving(&self) {
-        epoch_consensus::plant!(HistoryNotFlushed => return);
+        epochd_consensus::plant!(HistoryNotFlushed => return);
         self.history.flush();
     }
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::{clock, plant};
-use epoch_machine::{Leadership, Outcome};
+use epochd_consensus::{clock, plant};
+use epochd_machine::{Leadership, Outcome};
 
 use crate::leases::renewals::{RecoveredRenewals, RenewalRecovery};
 use crate::leases::takeover::Takeover;

@@ -1,4 +1,4 @@
-//! One node: [consensus](epoch_consensus), and what a node does on top of it. It opens no listener:
+//! One node: [consensus](epochd_consensus), and what a node does on top of it. It opens no listener:
 //! `epochd-api` answers calls with a [`Node`], and the program `epochd` joins the two.
 //!
 //! | Subject | File | Holds |
@@ -37,7 +37,7 @@
 //!   No grant waits for it, and its faults end no process.
 //! - **No step grows with the state.** An entry, a message and a turn under a lock each take a bounded
 //!   piece (`leases/pieces.rs`).
-//! - **Time comes from [`epoch_consensus::clock`],** which drills bend and the simulation replaces.
+//! - **Time comes from [`epochd_consensus::clock`],** which drills bend and the simulation replaces.
 
 pub mod access;
 pub mod backup_schedule;

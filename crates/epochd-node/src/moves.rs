@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::{Addresses, Member, clock};
 use epoch_core::NodeId;
+use epochd_consensus::{Addresses, Member, clock};
 use epochd_net::addresses::check_free;
 
 use crate::node::Node;

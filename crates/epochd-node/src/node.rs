@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use epoch_consensus::{CommitError, Consensus, PeerStreams, SharedState, Traffic, clock};
 use epoch_core::NodeId;
-use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome, SessionKey};
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
 use epoch_proto::raft::{NoteRequest, NoteResponse};
-use epoch_store::FolderLock;
+use epochd_consensus::{CommitError, Consensus, PeerStreams, SharedState, Traffic, clock};
 use epochd_login::{WorkloadToken, WorkloadTokens};
+use epochd_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome, SessionKey};
 use epochd_net::tls::PeerTls;
+use epochd_store::FolderLock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -99,7 +99,7 @@ pub struct Node {
     /// Cancelled when the node stops.
     pub stopping: CancellationToken,
     /// How long a task's highest attempt is kept after its last session.
-    pub task_retention: epoch_machine::TaskRetention,
+    pub task_retention: epochd_machine::TaskRetention,
     pub(crate) program: &'static dyn Program,
     pub(crate) _lock: FolderLock,
 }

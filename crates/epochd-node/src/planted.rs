@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use epoch_consensus::{CommitError, Consensus};
-use epoch_machine::{Batch, EncodedCommand, EntryId, ForeignLeadership, Outcome, State};
+use epochd_consensus::{CommitError, Consensus};
+use epochd_machine::{Batch, EncodedCommand, EntryId, ForeignLeadership, Outcome, State};
 use tokio::sync::oneshot;
 
 type Written = Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError>;
@@ -15,9 +15,9 @@ fn foreseen(consensus: &Consensus, batch: &Batch<EncodedCommand>) -> Vec<Outcome
             let state = consensus.state.read();
             (State::clone(&state), state.index() + 1)
         };
-        let batch = Batch::decode(&batch.encode(state.format()), epoch_store::readable()).ok()?;
+        let batch = Batch::decode(&batch.encode(state.format()), epochd_store::readable()).ok()?;
         let leadership = batch.leadership;
-        let applied = epoch_machine::apply(&mut state, EntryId { leadership, index }, &batch);
+        let applied = epochd_machine::apply(&mut state, EntryId { leadership, index }, &batch);
         Some(applied.ok()?.outcomes)
     };
     foresee().unwrap_or_default()

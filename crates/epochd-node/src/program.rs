@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use epoch_machine::StateEvent;
+use epochd_machine::StateEvent;
 
 /// The program around a node.
 pub trait Program: Debug + Sync {

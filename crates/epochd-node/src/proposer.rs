@@ -14,8 +14,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::{CommitError, Consensus, plant};
-use epoch_machine::{Batch, Command, EncodedCommand, Leadership, Outcome};
+use epochd_consensus::{CommitError, Consensus, plant};
+use epochd_machine::{Batch, Command, EncodedCommand, Leadership, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
@@ -274,7 +274,7 @@ async fn commit(
 #[cfg(test)]
 mod tests {
     use epoch_core::Scope;
-    use epoch_machine::commands::Revoke;
+    use epochd_machine::commands::Revoke;
 
     use super::*;
 

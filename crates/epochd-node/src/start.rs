@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use epoch_consensus::{Config, Consensus, PeerStreams, Tasks};
+use epochd_consensus::{Config, Consensus, PeerStreams, Tasks};
 use epochd_login::WorkloadTokens;
 use futures::FutureExt as _;
 use parking_lot::Mutex;

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use epoch_store::{RealFs, snapshot};
+use epochd_store::{RealFs, snapshot};
 
 use crate::inspect;
 

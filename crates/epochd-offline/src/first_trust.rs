@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use clap::Args;
-use epoch_consensus::clock;
 use epoch_core::{BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, Principal, RootKey};
-use epoch_enrolment::BundleTimes;
-use epoch_enrolment::secrets::{new_token, random};
+use epochd_consensus::clock;
+use epochd_enrolment::BundleTimes;
+use epochd_enrolment::secrets::{new_token, random};
 use epochd_login::token_hash::hash_of_token;
 use epochd_net::tls::write_private;
 use epochd_node::bootstrap::{FirstOperator, FirstTrust};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use epoch_consensus::Addresses;
 use epoch_core::{ClusterId, NodeId};
-use epoch_enrolment::FIRST_NODES_MAX;
+use epochd_consensus::Addresses;
+use epochd_enrolment::FIRST_NODES_MAX;
 use epochd_net::addresses::check_wildcards;
 use epochd_net::tls::{self, DevCertificates, PeerCa, PeerCertificates};
 use epochd_node::bootstrap::{BootstrapFile, FirstTrust};
@@ -54,7 +54,7 @@ pub(crate) fn check_count(count: usize) -> Result<()> {
 pub(crate) fn check_unused(folder: &Path) -> Result<()> {
     BootstrapFile::check_absent(folder)?;
     ensure!(
-        !epoch_consensus::offline::has_been_served(folder),
+        !epochd_consensus::offline::has_been_served(folder),
         "{} has been a node's folder: put its seed.json back, or choose another folder",
         folder.display()
     );

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
-use epoch_consensus::Addresses;
 use epoch_core::{ClusterId, Incarnation, NodeId, RootKey};
-use epoch_machine::Format;
+use epochd_consensus::Addresses;
+use epochd_machine::Format;
 use epochd_net::tls::PeerCa;
 use uuid::Uuid;
 

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
-use epoch_consensus::GROUP;
-use epoch_consensus::offline::{Replay, check_owner, has_been_served, remembered_loss};
-use epoch_machine::{State, Unreadable};
-use epoch_store::snapshot::{self, SnapshotFile, SnapshotMeta};
-use epoch_store::state_cache::{self, StateCache, TableError, Unusable};
-use epoch_store::{FolderLock, HOW_TO_REPLACE, LogReader, LogReport, RealFs, inspect_log};
+use epochd_consensus::GROUP;
+use epochd_consensus::offline::{Replay, check_owner, has_been_served, remembered_loss};
+use epochd_machine::{State, Unreadable};
+use epochd_store::snapshot::{self, SnapshotFile, SnapshotMeta};
+use epochd_store::state_cache::{self, StateCache, TableError, Unusable};
+use epochd_store::{FolderLock, HOW_TO_REPLACE, LogReader, LogReport, RealFs, inspect_log};
 
 pub use self::report::InspectReport;
 use epochd_net::tls::PeerTls;
@@ -98,7 +98,7 @@ pub(crate) fn lock(folder: &Path) -> anyhow::Result<Option<FolderLock>> {
     }
     match FolderLock::acquire(&RealFs, folder) {
         Ok(lock) => Ok(Some(lock)),
-        Err(error @ epoch_store::LockError::Held(_)) => Err(error.into()),
+        Err(error @ epochd_store::LockError::Held(_)) => Err(error.into()),
         // On a disk that is mounted read-only nothing can start either.
         Err(_) => Ok(None),
     }

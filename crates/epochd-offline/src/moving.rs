@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use epoch_consensus::offline::StoredAddresses;
 use epoch_core::NodeId;
+use epochd_consensus::offline::StoredAddresses;
 use epochd_net::addresses::{AddressChange, check_free, check_wildcards};
 use epochd_node::bootstrap::BootstrapFile;
 

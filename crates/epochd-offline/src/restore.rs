@@ -12,18 +12,18 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
-use epoch_consensus::offline::{voters_of, write_restored_folder};
-use epoch_consensus::{Addresses, clock};
 use epoch_core::epoch_time::{floor_at, ms_of};
 use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
-use epoch_enrolment::secrets::random;
-use epoch_history::Block;
-use epoch_machine::{AHEAD_MS_MAX, NewIncarnation, State};
-use epoch_store::history::History;
-use epoch_store::snapshot::Backup;
-use epoch_store::{RealFs, read_bounded};
+use epochd_consensus::offline::{voters_of, write_restored_folder};
+use epochd_consensus::{Addresses, clock};
+use epochd_enrolment::secrets::random;
+use epochd_history::Block;
+use epochd_machine::{AHEAD_MS_MAX, NewIncarnation, State};
 use epochd_net::tls::PeerCa;
 use epochd_node::HistorySettings;
+use epochd_store::history::History;
+use epochd_store::snapshot::Backup;
+use epochd_store::{RealFs, read_bounded};
 
 use self::operator::OperatorArgs;
 use crate::created::CreatedFolders;

@@ -5,21 +5,21 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use epoch_consensus::offline::StoredAddresses;
-use epoch_consensus::timing::Timing;
-use epoch_consensus::{Addresses, Inspection, Simulated, Storage, clock};
 use epoch_core::{
     BundleKey, ClusterId, FirstTerms, NodeId, RootKey, SigningKey, Verifier, VerifyingKey,
 };
-use epoch_machine::Format;
-use epoch_store::recovery::StorePaths;
-use epoch_store::{DiskFault, FileSystem as _, FolderLock, Repeat, SimFs};
 use epochd_api::{ClientService, PeerService};
+use epochd_consensus::offline::StoredAddresses;
+use epochd_consensus::timing::Timing;
+use epochd_consensus::{Addresses, Inspection, Simulated, Storage, clock};
 use epochd_login::token_hash::hash_of_token;
+use epochd_machine::Format;
 use epochd_net::connections::{Http2Limits, serve};
 use epochd_net::tls::PeerName;
 use epochd_node::bootstrap::{BootstrapFile, FirstOperator, FirstTrust};
 use epochd_node::{Foundation, HistorySettings, Keys, Node, NodeConfig, Program as _};
+use epochd_store::recovery::StorePaths;
+use epochd_store::{DiskFault, FileSystem as _, FolderLock, Repeat, SimFs};
 use tempfile::TempDir;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -273,7 +273,7 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
         storage: STORAGE,
         collector: None,
         history: HistorySettings::default(),
-        task_retention: epoch_machine::TaskRetention::default(),
+        task_retention: epochd_machine::TaskRetention::default(),
         issuer_credentials: Vec::new(),
         timed_calls: epochd_api::timed_calls().collect(),
         program: &SimulatedProgram,

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use epoch_core::NodeId;
-use epoch_store::DiskFault;
+use epochd_store::DiskFault;
 use fastrand::Rng;
 
 use crate::Millis;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use epoch_core::SessionHash;
-use epoch_history::{Block, Cause, Leaf, Query, Scopes};
 use epoch_lab::LoggedGrant;
+use epochd_history::{Block, Cause, Leaf, Query, Scopes};
 use epochd_node::Node;
 
 use crate::constants::WORK_PREFIX;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use epoch_core::{OpenId, Reason, SessionId};
-use epoch_machine::{Batch, Command, SessionKey};
+use epochd_machine::{Batch, Command, SessionKey};
 
 use crate::Millis;
 use crate::constants::DRIFT;

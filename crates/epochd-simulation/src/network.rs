@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
-use epoch_consensus::{Attempts, Dialer};
 use epoch_core::NodeId;
+use epochd_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
+use epochd_consensus::{Attempts, Dialer};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, DuplexStream, ReadBuf, duplex};

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use epoch_consensus::clock;
 use epoch_core::{Epoch, Incarnation, Scope};
 use epoch_proto::v1::session_service_client::SessionServiceClient;
 use epoch_proto::{duration, v1};
+use epochd_consensus::clock;
 use tokio::time::sleep;
 use uuid::Uuid;
 

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Once;
 use std::time::Duration;
 
-use epoch_machine::StateEvent;
+use epochd_machine::StateEvent;
 use epochd_node::Program;
 use tokio::runtime::{Builder, Runtime};
 

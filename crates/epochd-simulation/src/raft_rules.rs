@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use epoch_consensus::Consensus;
 use epoch_core::NodeId;
-use epoch_machine::{EntryId, Leadership};
+use epochd_consensus::Consensus;
+use epochd_machine::{EntryId, Leadership};
 
 #[derive(Debug, Default)]
 pub(crate) struct RaftRules {

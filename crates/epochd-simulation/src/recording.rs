@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use epoch_client::Session;
-use epoch_consensus::{AppliedEntry, StateRead, clock};
 use epoch_core::{
     Advance, Fence, Holder, Incarnation, NodeId, Position, Scope, SessionHash, Verifier,
     decide_advance,
@@ -15,7 +14,8 @@ use epoch_lab::{
     AnsweredGrant, KeepaliveAck, LoggedGrant, ObservedExpiry, committed_before_seen, no_early_loss,
     unique_and_rising,
 };
-use epoch_machine::{Batch, GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
+use epochd_consensus::{AppliedEntry, StateRead, clock};
+use epochd_machine::{Batch, GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
 
 use crate::Millis;
 use crate::attempts::Attempts;
@@ -138,7 +138,7 @@ impl Recording {
         let Some(batch) = entry.batch.as_ref().filter(|_| is_first) else {
             return Ok(());
         };
-        let batch = Batch::decode(batch, epoch_store::readable()).unwrap();
+        let batch = Batch::decode(batch, epochd_store::readable()).unwrap();
         if batch.leadership != entry.id.leadership {
             self.reach("a void batch");
             return Ok(());

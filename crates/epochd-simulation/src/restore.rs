@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use clap::Parser;
-use epoch_store::SimFs;
-use epoch_store::snapshot::Backup;
 use epochd_node::bootstrap::BootstrapFile;
 use epochd_offline::restore::{self, RestoreArgs};
+use epochd_store::SimFs;
+use epochd_store::snapshot::Backup;
 
 use crate::cluster::{NodeMachine, root_key};
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use epoch_core::NodeId;
-use epoch_store::DiskFault;
+use epochd_store::DiskFault;
 
 use crate::Millis;
 

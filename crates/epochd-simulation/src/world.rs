@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use epoch_consensus::{AppliedEntry, Inspection};
 use epoch_core::{NodeId, VerifyingKey};
 use epoch_lab::planted::Bug;
-use epoch_store::SimFs;
+use epochd_consensus::{AppliedEntry, Inspection};
 use epochd_node::bootstrap::BootstrapFile;
+use epochd_store::SimFs;
 use parking_lot::Mutex;
 
 use crate::caller::Caller;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::{Epoch, Scope};
-use epoch_machine::State;
+use epochd_machine::State;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {

@@ -1,7 +1,7 @@
 //! What a viewer needs for each page.
 
-use epoch_machine::Verb;
 use epochd_api::{Needs, Rpc};
+use epochd_machine::Verb;
 
 /// The page needs what Status needs. Each part of it then shows only what the viewer may read.
 pub(crate) const PAGE: Rpc = Rpc {

@@ -1,8 +1,8 @@
 //! The latest changes of holder, from grant events.
 
 use epoch_core::{AttemptNumber, Scope};
-use epoch_history::Cause;
-use epoch_machine::GrantEventKind::{Expired, Granted, Released, Revoked, Transferred};
+use epochd_history::Cause;
+use epochd_machine::GrantEventKind::{Expired, Granted, Released, Revoked, Transferred};
 use epochd_node::events::watch::WatchEvent;
 
 use crate::text;
@@ -62,7 +62,7 @@ pub(crate) fn of(events: &[WatchEvent], now_ms: u64) -> Vec<Handover> {
 #[cfg(test)]
 mod tests {
     use epoch_core::{Holder, OpenId};
-    use epoch_machine::SessionKey;
+    use epochd_machine::SessionKey;
     use epochd_node::grant_event;
 
     use super::*;
@@ -82,7 +82,7 @@ mod tests {
             ("a", Granted, "x"),
         ];
         let events = newest_first.map(|(scope, kind, holder)| {
-            let event = epoch_machine::GrantEvent {
+            let event = epochd_machine::GrantEvent {
                 kind,
                 who: Some((Holder::parse(holder).unwrap(), session)),
                 ..grant_event(scope, 1, 1)

@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 
 use askama::Template;
 use epoch_core::{Principal, Scope};
-use epoch_machine::{ScopeState, State, Verb};
 use epoch_proto::health::{self, ClockSummary};
 use epoch_proto::v1;
 use epochd_api::{AccessTarget, Api, Result};
+use epochd_machine::{ScopeState, State, Verb};
 use epochd_node::Node;
 
 use crate::access::PAGE;
@@ -189,7 +189,7 @@ fn totals(state: &State, viewer: Option<&Principal>) -> Vec<(&'static str, Strin
 impl ScopeRow {
     fn of(scope: &ScopeState, now_ms: u64) -> Option<Self> {
         let grant = scope.held.as_ref()?;
-        let granted_ms = epoch_history::start_ms(grant.epoch.get(), now_ms);
+        let granted_ms = epochd_history::start_ms(grant.epoch.get(), now_ms);
         Some(Self {
             scope: scope.scope.clone(),
             holder: text::name(grant.holder.as_str()),
@@ -229,7 +229,7 @@ impl RefusalRows {
             (refusals.reason.as_str(), count, age)
         });
         let (denials, _more) = node.denials.latest(None, DENIAL_ROWS);
-        let now_ms = epoch_consensus::clock::wall_ms();
+        let now_ms = epochd_consensus::clock::wall_ms();
         let denials = denials.into_iter().map(|denial| DenialRow {
             age: text::age(denial.time_ms, now_ms),
             principal: denial.principal.map(|who| text::name(who.as_str())),

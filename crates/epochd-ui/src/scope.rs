@@ -1,11 +1,11 @@
 //! The page of one scope. Like the overview, it asks no peer, and no session id reaches its template.
 
 use askama::Template;
-use epoch_consensus::clock;
 use epoch_core::{Principal, Scope, SessionId};
-use epoch_machine::{AttemptTerms, ScopeState, SessionState};
 use epoch_proto::duration;
 use epochd_api::{AccessTarget, Api, Result};
+use epochd_consensus::clock;
+use epochd_machine::{AttemptTerms, ScopeState, SessionState};
 use epochd_node::Node;
 
 use crate::access::SCOPE_PAGE;

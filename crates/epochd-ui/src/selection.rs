@@ -2,9 +2,9 @@
 
 use axum::http::Uri;
 use epoch_core::{Principal, Scope};
-use epoch_machine::{State, Verb};
 use epochd_api::Result;
 use epochd_api::fields::parse;
+use epochd_machine::{State, Verb};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 

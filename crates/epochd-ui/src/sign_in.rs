@@ -15,10 +15,10 @@ use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{NodeId, Reason};
-use epoch_machine::TokenHash;
 use epochd_api::{AccessTarget, Api, ApiError, Credential, JsonBody, Result};
 use epochd_login::WorkloadToken;
 use epochd_login::token_hash::hash_of_token;
+use epochd_machine::TokenHash;
 use serde::Deserialize;
 
 use crate::access::PAGE;

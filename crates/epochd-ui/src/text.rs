@@ -2,8 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use epoch_machine::Ttl;
 use epoch_proto::{duration, v1};
+use epochd_machine::Ttl;
 
 /// With the numbers of rows, this keeps a page under 200 KB whatever the names are.
 const NAME_LETTERS_MAX: usize = 128;

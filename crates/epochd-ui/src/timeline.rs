@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use epoch_core::Scope;
-use epoch_machine::Format;
 use epoch_proto::raft::LostPeriod;
 use epoch_proto::v1;
 use epochd_api::{Api, Result};
+use epochd_machine::Format;
 use epochd_node::events::watch::{WatchFilter, WatchReader, Watches};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;

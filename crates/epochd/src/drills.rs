@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use epoch_consensus::drills::{CLOCK_OFFSET_MS, FLUSH_DELAY_MS};
+use epochd_consensus::drills::{CLOCK_OFFSET_MS, FLUSH_DELAY_MS};
 
 /// How often the files of `--bend-clock` and `--slow-disk` are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -52,7 +52,7 @@ impl DrillArgs {
             crate::platform::die_with_parent()?;
         }
         if self.next_format {
-            epoch_store::read_drill_format();
+            epochd_store::read_drill_format();
         }
         if let Some(file) = self.bend_clock {
             tracing::error!(

@@ -14,9 +14,9 @@ mod desk;
 mod folder;
 mod waiting;
 
-use epoch_store::{FolderLock, RealFs};
 use epochd_net::tls::own_keys::ServerFiles;
 use epochd_node::bootstrap::BootstrapFile;
+use epochd_store::{FolderLock, RealFs};
 
 pub(crate) use self::desk::Desk;
 use self::folder::WaitingFolder;

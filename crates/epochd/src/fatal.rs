@@ -42,7 +42,7 @@ fn stop(why: &str) -> ! {
 /// and leave a node that looks alive.
 pub fn stop_on_panic() {
     panic::set_hook(Box::new(|info| {
-        if epoch_store::state_cache::contains_panic() {
+        if epochd_store::state_cache::contains_panic() {
             // The store reports the failed state cache, and continues without it.
             tracing::warn!(%info, "a panic in the checkpoint's table");
             return;

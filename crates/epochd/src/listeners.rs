@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::{fmt, io};
 
-use epoch_consensus::{Addresses, Member};
 use epoch_core::NodeId;
+use epochd_consensus::{Addresses, Member};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::sync::OnceCell;
 

@@ -170,11 +170,11 @@ fn directives(given: &str) -> String {
     parts.join(",")
 }
 
-/// A directive for `epochd` also covers `epoch_consensus`, and `epochd::raft` is an alias of that.
+/// A directive for `epochd` also covers `epochd_consensus`, and `epochd::raft` is an alias of that.
 fn consensus_directive(part: &str) -> Option<String> {
     let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
     let covers = module == "epochd" || module.starts_with("epochd::raft");
-    covers.then(|| format!("epoch_consensus={level}"))
+    covers.then(|| format!("epochd_consensus={level}"))
 }
 
 /// The same directive for today's target, if it names one of the [`ALIASES`].
@@ -233,11 +233,11 @@ mod tests {
             ("wran", "wran,warn,openraft=off"),
             (
                 "epochd=debug",
-                "epoch_consensus=debug,epochd=debug,warn,openraft=off",
+                "epochd_consensus=debug,epochd=debug,warn,openraft=off",
             ),
             (
                 "info,epochd::raft=debug",
-                "epoch_consensus=debug,info,epochd::raft=debug,openraft=off",
+                "epochd_consensus=debug,info,epochd::raft=debug,openraft=off",
             ),
             ("info, openraft=warning", "info,openraft=warn"),
             (

@@ -12,7 +12,7 @@ pub(crate) use self::vm_generation::run as watch_vm_generation;
 
 /// macOS reports no rollback of a virtual machine. Never returns.
 #[cfg(target_os = "macos")]
-pub(crate) async fn watch_vm_generation(_consensus: epoch_consensus::Consensus) {
+pub(crate) async fn watch_vm_generation(_consensus: epochd_consensus::Consensus) {
     std::future::pending().await
 }
 

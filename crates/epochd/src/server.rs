@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{Request, Response};
-use epoch_consensus::Addresses;
-use epoch_consensus::offline::has_been_served;
+use epochd_consensus::Addresses;
+use epochd_consensus::offline::has_been_served;
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
 use tokio::time::Instant;
@@ -286,7 +286,7 @@ async fn report_health(node: Arc<Node>, reporter: tonic_health::server::HealthRe
         };
         // The empty name is the server as a whole.
         reporter.set_service_status("", status).await;
-        epoch_consensus::clock::next_tick(INTERVAL).await;
+        epochd_consensus::clock::next_tick(INTERVAL).await;
     }
 }
 

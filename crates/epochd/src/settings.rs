@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
-use epoch_store::LogOptions;
+use epochd_store::LogOptions;
 use serde::Deserialize;
 
 use self::backups::BackupArgs;
@@ -18,15 +18,15 @@ pub use self::error::SettingsError;
 pub(crate) use self::history::HistoryArgs;
 pub(crate) use self::tasks::TaskArgs;
 pub use self::ticket::TicketSource;
-use epoch_machine::TaskRetention;
 use epochd_login::fetch::IssuerCredentials;
+use epochd_machine::TaskRetention;
 use epochd_net::tls::TlsFiles;
 use epochd_node::monitoring::traces::Collector;
 use epochd_node::{BackupSettings, HistorySettings, NodeConfig};
 
 use crate::fatal::Epochd;
-pub use epoch_consensus::Storage;
-pub use epoch_consensus::timing::Timing;
+pub use epochd_consensus::Storage;
+pub use epochd_consensus::timing::Timing;
 
 /// A node's settings as given on the command line or in the file. Each is optional in both.
 #[derive(Debug, Clone, Default, Args, Deserialize)]

@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use epoch_core::TextKind;
-use epoch_history::{
+use epochd_history::{
     ARCHIVE_FORMAT, Block, Checkpoint, Edge, Hash, Head, Leaf, Note, NoteKey, Query, Scopes,
     append_line, audit, origin,
 };
-use epoch_store::RealFs;
-use epoch_store::history::{Bounds, History};
+use epochd_store::RealFs;
+use epochd_store::history::{Bounds, History};
 
 use crate::world::{ROOT, bundle, cluster, incarnation, key, pin, signed_by};
 

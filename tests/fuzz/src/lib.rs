@@ -36,7 +36,7 @@ pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
 pub const TARGETS: [(&str, FuzzTarget); 29] = [
-    ("address_file", epoch_consensus::fuzz_address_file),
+    ("address_file", epochd_consensus::fuzz_address_file),
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
@@ -57,7 +57,7 @@ pub const TARGETS: [(&str, FuzzTarget); 29] = [
     ("join_token", stored::join_token),
     ("key_offer", signed::key_offer),
     ("key_set", stored::key_set),
-    ("peer_message", epoch_consensus::fuzz_peer_message),
+    ("peer_message", epochd_consensus::fuzz_peer_message),
     ("pointer", stored::pointer),
     ("proc_receive", stored::proc_receive),
     ("proof", signed::proof),

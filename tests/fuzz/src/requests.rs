@@ -30,7 +30,7 @@ impl LoneNode {
         let free = Some("127.0.0.1:0".to_owned());
         let defaults: NodeArgs = serde_json::from_str(r#"{"data_dir": "."}"#)?;
         let settings = Settings {
-            task_retention: epoch_machine::TaskRetention::default(),
+            task_retention: epochd_machine::TaskRetention::default(),
             data_dir: folders.swap_remove(0),
             client_listen: free.clone(),
             peer_listen: free.clone(),

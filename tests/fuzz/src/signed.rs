@@ -7,8 +7,8 @@ use epoch_core::{
     CachedVerifier, Certificate, KeyOffer, Presented, ProofVerifier, SignedBundle, Statement,
     TextKind, Thumbprint, Trust, Verifier,
 };
-use epoch_enrolment::messages::{ListedNode, Request};
-use epoch_enrolment::{FormingSecret, Ticket};
+use epochd_enrolment::messages::{ListedNode, Request};
+use epochd_enrolment::{FormingSecret, Ticket};
 
 use crate::world::{self, METHOD, NOW_MS, ROOT, URL, cluster, pin, signed_by, trust};
 
@@ -220,5 +220,5 @@ pub(crate) fn enrolment(input: &[u8]) -> bool {
         assert!(!node.client.contains(['/', '@', '?', '#', '\\']));
         return true;
     }
-    epoch_enrolment::Certificate::parse(&text).is_ok()
+    epochd_enrolment::Certificate::parse(&text).is_ok()
 }

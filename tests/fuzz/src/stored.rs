@@ -9,10 +9,10 @@ use epoch_guard::document;
 use epoch_guard::object::Listing;
 use epoch_guard::postgres::split_hosts;
 use epoch_guard::proc_receive::Push;
-use epoch_machine::{Batch, Format};
 use epoch_proto::ClusterName;
-use epoch_store::{BackupFolder, RealFs, readable};
+use epochd_machine::{Batch, Format};
 use epochd_node::bootstrap::JoinToken;
+use epochd_store::{BackupFolder, RealFs, readable};
 
 use crate::world::{incarnation, pin};
 

@@ -8,11 +8,11 @@ use std::cell::Cell;
 use anyhow::{Result, ensure};
 use clap::Parser;
 use epoch_client::Client;
-use epoch_history::{Hash, start_ms};
 use epoch_proto::v1::{AcquireManyRequest, CloseRequest};
 use epoch_tests::clock::{boot, since};
 use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::{folder, scale};
+use epochd_history::{Hash, start_ms};
 use futures::future::try_join_all;
 
 #[derive(Debug, Parser)]

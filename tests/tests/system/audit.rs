@@ -1,4 +1,4 @@
-//! Archives of real clusters. `epoch-history` tests the checks themselves, on forged archives.
+//! Archives of real clusters. `epochd-history` tests the checks themselves, on forged archives.
 
 mod export;
 mod outsider;

@@ -65,7 +65,7 @@ async fn a_node_without_its_log_does_not_start_and_a_wiped_one_harms_no_leader()
     cluster.start_node(wiped)?;
     eventually!(cluster.log_line(leader, "a peer has lost")?["peer"] == wiped);
     let advice = &cluster.log_line(leader, "a peer has lost")?["advice"];
-    assert_eq!(advice, epoch_store::HOW_TO_REPLACE);
+    assert_eq!(advice, epochd_store::HOW_TO_REPLACE);
     take(cluster.client(leader)?, "after", 20).await?;
     cluster.unharmed()
 }

@@ -9,12 +9,12 @@ mod running;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_drill::DRILLS;
 use epoch_tests::binaries::binary;
 use epoch_tests::command_line::{ProcessOutput, epochctl, run_long};
 use epoch_tests::ports::Ports;
 use epoch_tests::seed;
 use epoch_tests::setting::setting;
+use epochctl_drill::DRILLS;
 use rand::RngExt as _;
 use serde_json::Value;
 use tokio::process::Command;

@@ -10,8 +10,8 @@ mod signers;
 use std::fs;
 
 use anyhow::{Result, ensure};
-use epoch_enrolment::{Authority, Certificate, HostName, TlsKey};
 use epoch_tests::folder;
+use epochd_enrolment::{Authority, Certificate, HostName, TlsKey};
 
 use self::hosts::Hosts;
 

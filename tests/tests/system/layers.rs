@@ -10,23 +10,23 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-clock", 0),
     ("epoch-core", 0),
     ("epoch-resolver", 0),
-    ("epoch-history", 1),
+    ("epochd-history", 1),
     ("epoch-lab", 2),
-    ("epoch-machine", 2),
+    ("epochd-machine", 2),
     ("epoch-proto", 2),
-    ("epoch-store", 3),
+    ("epochd-store", 3),
     ("epoch-guard", 3),
     ("epoch-client", 3),
     ("epoch-launcher", 3),
-    ("epoch-enrolment", 3),
-    ("epoch-forming", 4),
-    ("epoch-consensus", 4),
+    ("epochd-enrolment", 3),
+    ("epochctl-forming", 4),
+    ("epochd-consensus", 4),
     ("epoch-python", 4),
-    ("epoch-git", 4),
-    ("epoch-supervisor", 4),
+    ("epochctl-git", 4),
+    ("epochctl-supervisor", 4),
     ("epoch-gateway", 4),
-    ("epoch-drill", 5),
-    ("epoch-bench", 4),
+    ("epochctl-drill", 5),
+    ("epochctl-bench", 4),
     ("epochd-login", 3),
     ("epochd-net", 5),
     ("epochd-node", 6),
@@ -41,18 +41,18 @@ const LEVELS: &[(&str, u32)] = &[
 ];
 
 /// The one exception: the state machine's tests, but not its library, use the promise checkers.
-const TESTS_ONLY: (&str, &str) = ("epoch-machine", "epoch-lab");
+const TESTS_ONLY: (&str, &str) = ("epochd-machine", "epoch-lab");
 
 /// Who may depend on a crate directly: everyone else goes through those.
 const WALLS: &[(&str, &[&str])] = &[
-    ("openraft", &["epoch-consensus"]),
-    ("sled", &["epoch-store"]),
+    ("openraft", &["epochd-consensus"]),
+    ("sled", &["epochd-store"]),
     ("raft-engine", &[]),
     // The log's owner: nobody else opens a log. epochctl reads backups.
     (
-        "epoch-store",
+        "epochd-store",
         &[
-            "epoch-consensus",
+            "epochd-consensus",
             "epochd",
             "epochd-api",
             "epochd-net",
@@ -67,7 +67,7 @@ const WALLS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that are a function of their arguments.
-const PURE: &[&str] = &["epoch-core", "epoch-history", "epoch-machine"];
+const PURE: &[&str] = &["epoch-core", "epochd-history", "epochd-machine"];
 
 /// What a pure crate may not reach, not even through others.
 const IMPURE: &[&str] = &[
@@ -210,21 +210,21 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
     let sound = DependencyGraph::of_workspace()?;
     assert_eq!(violations(&sound), Vec::<String>::new());
     // A wall around a misspelt name would hold nothing back.
-    for name in ["openraft", "epoch-store", "epoch-machine"] {
+    for name in ["openraft", "epochd-store", "epochd-machine"] {
         assert!(
-            sound.direct("epoch-consensus").any(|found| found == name),
+            sound.direct("epochd-consensus").any(|found| found == name),
             "{name}"
         );
     }
     for (from, to, expected) in [
-        ("epoch-core", "epoch-machine", "not below it"),
-        ("epoch-machine", "epoch-proto", "not below it"),
-        ("epoch-machine", "epoch-lab", "not below it"),
-        ("epoch-lab", "epoch-machine", "not below it"),
-        ("epoch-store", "openraft", "behind a wall"),
+        ("epoch-core", "epochd-machine", "not below it"),
+        ("epochd-machine", "epoch-proto", "not below it"),
+        ("epochd-machine", "epoch-lab", "not below it"),
+        ("epoch-lab", "epochd-machine", "not below it"),
+        ("epochd-store", "openraft", "behind a wall"),
         ("epochd", "sled", "behind a wall"),
         ("epochd", "openraft", "behind a wall"),
-        ("epoch-machine", "tokio", "reaches tokio"),
+        ("epochd-machine", "tokio", "reaches tokio"),
         ("siphasher", "mio", "reaches mio"),
         ("epoch-core", "rand", "names rand"),
     ] {

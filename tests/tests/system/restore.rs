@@ -137,7 +137,7 @@ async fn a_stopped_nodes_folder_restores_and_holders_learn_of_it_at_once() -> Re
     assert_eq!(session.loss(), Some(Loss::Expired));
     ensure!(new_grant(&second).await?.epoch > before.epoch);
 
-    // `epoch-store` tries every byte of a backup. These show that both readers check it.
+    // `epochd-store` tries every byte of a backup. These show that both readers check it.
     let file = save(&second).await?;
     ensure!(save(&second).await.is_err(), "a backup was overwritten");
     let mut flipped = fs::read(&file)?;

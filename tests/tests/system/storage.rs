@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_machine::{LoadError, Loader, Row, StateHeader};
-use epoch_store::RealFs;
-use epoch_store::snapshot::{self, Snapshots};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::grants::take;
 use epoch_tests::load::Load;
 use epoch_tests::setting::setting;
 use epoch_tests::{eventually, folder, scale};
+use epochd_machine::{LoadError, Loader, Row, StateHeader};
+use epochd_store::RealFs;
+use epochd_store::snapshot::{self, Snapshots};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_of_a_million_names_is_churned_within_bounds() -> Result<()> {

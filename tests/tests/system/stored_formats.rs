@@ -17,12 +17,12 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::Scope;
 use epoch_guard::sqlite::SqliteGuard;
-use epoch_machine::Format;
 use epoch_tests::cluster::{Cluster, array, number, text};
 use epoch_tests::eventually;
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::ports::Ports;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
+use epochd_machine::Format;
 use serde_json::{Value, json};
 
 use crate::addresses::{move_nodes, place};

@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn credentials_that_can_be_read_only_once_serve_every_client() {
-        let key = epoch_enrolment::TlsKey::generate().unwrap();
+        let key = epochd_enrolment::TlsKey::generate().unwrap();
         let (_ca_file, ca) = file_with(&key.as_authority("a CA").unwrap());
         let (_token_file, token) = file_with("s3cret");
         let globals = parse(&format!("status --ca {ca} --token-file {token}"))

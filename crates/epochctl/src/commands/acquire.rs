@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use epoch_client::{Client, Error, ErrorKind};
 use epoch_core::{Reason, RequestId, Scope};
 use epoch_proto::v1;
-use epoch_supervisor::signals::CaughtSignals;
+use epochctl_supervisor::signals::CaughtSignals;
 
 use self::settle::SentAcquire;
 use crate::args::{AcquireFlags, Globals, SessionFlag};

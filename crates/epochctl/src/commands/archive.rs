@@ -4,7 +4,7 @@ mod export;
 mod file;
 mod verify;
 
-use epoch_history::{NoteKey, origin};
+use epochd_history::{NoteKey, origin};
 use serde_json::json;
 
 use crate::args::Globals;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use epoch_core::error_chain;
-use epoch_store::snapshot::Backup;
+use epochd_store::snapshot::Backup;
 use serde::Serialize;
 
 use self::source::{behind, most_advanced_node, reach_current_node};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::value_parser;
-use epoch_bench::{Bench, Calls, Packages, Report, Settings, Shape};
-use epoch_supervisor::signals::CaughtSignals;
+use epochctl_bench::{Bench, Calls, Packages, Report, Settings, Shape};
+use epochctl_supervisor::signals::CaughtSignals;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 

@@ -9,9 +9,9 @@ use std::io::{BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use epoch_drill::report::{BEGINNING, Section};
-use epoch_drill::{DRILLS, Drill};
 use epoch_lab::Recording;
+use epochctl_drill::report::{BEGINNING, Section};
+use epochctl_drill::{DRILLS, Drill};
 use serde_json::json;
 
 use self::results::Results;

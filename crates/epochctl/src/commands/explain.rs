@@ -193,7 +193,7 @@ impl Fate {
         let mut found = search::grants(client, request, 1).await?;
         let grant = found.list.grants.pop();
         let now_ms = found.list.now_ms;
-        let start_ms = epoch_history::start_ms(claims.epoch().get(), now_ms);
+        let start_ms = epochd_history::start_ms(claims.epoch().get(), now_ms);
         let is_current = found.list.incarnation == claims.incarnation().to_string();
         let is_restored = |grant: &HistoryGrant| grant.cause.as_deref() == Some("restore");
         let is_claimed = |grant: &HistoryGrant| {

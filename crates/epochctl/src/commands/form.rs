@@ -5,9 +5,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use epoch_core::{Principal, Reason, error_chain};
-use epoch_enrolment::messages::ListedNode;
-use epoch_enrolment::{BundleTimes, HostName};
-use epoch_forming::{Event, FormError, Goal, KeyStore, Worker};
+use epochctl_forming::{Event, FormError, Goal, KeyStore, Worker};
+use epochd_enrolment::messages::ListedNode;
+use epochd_enrolment::{BundleTimes, HostName};
 use serde_json::json;
 
 use crate::args::{Globals, positive};
@@ -140,7 +140,7 @@ impl FormArgs {
             Event::Waiting(why) => remark(format!("waiting: {why}")),
             Event::Warning(text) => remark(text),
         };
-        let formed = epoch_forming::form(&store, &goal, &report).await?;
+        let formed = epochctl_forming::form(&store, &goal, &report).await?;
         let changes: Vec<_> = changes.try_iter().collect();
         let json = json!({
             "changed": !changes.is_empty(),

@@ -1,10 +1,10 @@
 //! `git`: pushes that move a branch and its scope's fence ref in one atomic step.
-//! [`epoch_git`] does the work. The server's side is `guard git`.
+//! [`epochctl_git`] does the work. The server's side is `guard git`.
 
 mod push_args;
 
-use epoch_git::prune::FenceRepository;
-use epoch_git::{FencedPush, Git, PushOutput, Pusher, Stream, needs_other_repository};
+use epochctl_git::prune::FenceRepository;
+use epochctl_git::{FencedPush, Git, PushOutput, Pusher, Stream, needs_other_repository};
 
 use self::push_args::GitPushArgs;
 use crate::args::Globals;
@@ -64,7 +64,7 @@ pub(crate) struct RepositoryArg {
 
 impl GitCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
-        before_termination(epoch_git::terminate_running_git)?;
+        before_termination(epochctl_git::terminate_running_git)?;
         match self {
             Self::Push { write, push, .. } => fenced_push(cli, write, &push).await,
             Self::Advance { remote, barrier } => advance(cli, remote.as_deref(), &barrier).await,

@@ -1,4 +1,4 @@
-//! `run`: holds a scope while a command runs. [`epoch_supervisor`] controls the processes.
+//! `run`: holds a scope while a command runs. [`epochctl_supervisor`] controls the processes.
 
 mod args;
 mod bundles;
@@ -10,8 +10,8 @@ mod session;
 use std::process::ExitCode;
 
 use epoch_client::Grant;
-use epoch_supervisor::signals::CaughtSignals;
-use epoch_supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise};
+use epochctl_supervisor::signals::CaughtSignals;
+use epochctl_supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise};
 
 pub(crate) use self::args::RunArgs;
 use self::errors::{lost, not_started, ran_out, run_failed, watchdog_died};

@@ -3,7 +3,7 @@
 use epoch_client::{Ending, Error, Event, Watched};
 use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
-use epoch_supervisor::signals::CaughtSignals;
+use epochctl_supervisor::signals::CaughtSignals;
 
 use crate::args::Globals;
 use crate::escape::shell_word;

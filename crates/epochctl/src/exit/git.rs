@@ -1,10 +1,10 @@
 //! The exit code, reason and next step for each error of the git guard.
 
 use epoch_core::Reason;
-use epoch_git::hook::HookError;
-use epoch_git::install::InstallError;
-use epoch_git::prune::PruneError;
-use epoch_git::{FENCE_REFS, PlanError, PushError, RepositoryError};
+use epochctl_git::hook::HookError;
+use epochctl_git::install::InstallError;
+use epochctl_git::prune::PruneError;
+use epochctl_git::{FENCE_REFS, PlanError, PushError, RepositoryError};
 
 use crate::exit::CliError;
 use crate::files;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use epoch_core::{Holder, Principal, Reason, Scope, SessionId};
-use epoch_machine::{CommandError, State, Verb};
+use epochd_machine::{CommandError, State, Verb};
 use tokio::sync::SemaphorePermit;
 
 use super::credential::Credential;

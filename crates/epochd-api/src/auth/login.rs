@@ -4,9 +4,9 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use epoch_core::{Principal, Reason, SessionId};
-use epoch_machine::State;
 use epoch_proto::v1;
 use epochd_login::LoginRefusal;
+use epochd_machine::State;
 use epochd_node::access::issuer_keys::{COOL_DOWN, KeyAsker};
 
 use super::access::AccessTarget;

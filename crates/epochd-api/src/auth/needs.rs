@@ -1,6 +1,6 @@
 //! What a call requires of its caller. Each row of `rpcs.rs` states it, and `access.rs` checks it.
 
-use epoch_machine::Verb;
+use epochd_machine::Verb;
 
 /// What the access check knows of an RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

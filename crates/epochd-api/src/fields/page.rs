@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{Principal, RequestId, Scope};
-use epoch_machine::{SessionCursor, SessionKey};
+use epochd_machine::{SessionCursor, SessionKey};
 
 use crate::error::{ApiError, Result};
 

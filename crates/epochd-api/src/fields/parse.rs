@@ -6,11 +6,11 @@ use epoch_core::{
     AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Epoch, Holder, IntentId, Principal, RequestId, Scope,
     SessionId, is_placeholder,
 };
-use epoch_machine::{
+use epoch_proto::duration;
+use epochd_machine::{
     GrantTerms, LockDelay, Metadata, Prefix, RecordTtl, RecordTtlError, SCOPES_MAX, Scopes,
     ScopesError, Ttl, Verb, Verbs, VerbsError, Wait,
 };
-use epoch_proto::duration;
 use prost_types::Duration;
 use uuid::Uuid;
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use epoch_core::{RequestId, Scope, SessionId};
-use epoch_machine::commands::{Acquire, AcquireMany, CancelWait};
-use epoch_machine::{
+use epoch_proto::v1;
+use epochd_machine::commands::{Acquire, AcquireMany, CancelWait};
+use epochd_machine::{
     CommandError, GrantTerms, IssuedGrant, Outcome, RequestStatus, SessionKey, Wait,
 };
-use epoch_proto::v1;
 use epochd_node::{Attached, Urgency};
 
 use super::certify;
@@ -52,7 +52,7 @@ impl Api {
             wait,
             reissue: request.reissue,
         };
-        let acquire = epoch_consensus::plant!(RetryReissues, acquire => crate::planted::retry(acquire, &self.node));
+        let acquire = epochd_consensus::plant!(RetryReissues, acquire => crate::planted::retry(acquire, &self.node));
         // A request that will only join the queue must not hold up the release that it waits for.
         let will_queue =
             wait.ms() > 0 && !request.reissue && self.node.state.read().held(&scope).is_some();

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use epoch_consensus::{Addresses, ClusterView};
 use epoch_core::{NodeId, Principal, Reason};
 use epoch_proto::v1;
+use epochd_consensus::{Addresses, ClusterView};
 use epochd_net::addresses::{AddressChange, check_free, check_wildcards};
 
 use crate::auth::access::AccessTarget;

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::plant;
 use epoch_core::{
     Claims, Fence, GrantHash, KeyId, NodeId, Position, Reason, Scope, Signature, SigningKey,
     TextKind, Thumbprint, Validity, compose,
 };
-use epoch_machine::{CERTIFICATE_LIFE_S, IssuedGrant};
 use epoch_proto::raft::CertifyByPeerRequest;
+use epochd_consensus::plant;
+use epochd_machine::{CERTIFICATE_LIFE_S, IssuedGrant};
 use epochd_node::{Node, verified};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;

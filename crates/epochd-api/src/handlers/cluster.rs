@@ -3,11 +3,11 @@
 use std::io;
 
 use bytes::Bytes;
-use epoch_consensus::{NoSuccessor, blocking};
 use epoch_core::{NodeId, Reason};
-use epoch_machine::Format;
-use epoch_machine::commands::{RaiseFormat, TransferLeader};
 use epoch_proto::v1;
+use epochd_consensus::{NoSuccessor, blocking};
+use epochd_machine::Format;
+use epochd_machine::commands::{RaiseFormat, TransferLeader};
 use epochd_node::BACKUPS_MAX;
 use futures::{Stream, StreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;

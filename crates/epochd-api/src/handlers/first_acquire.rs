@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use epoch_core::{RequestId, Scope};
-use epoch_machine::commands::{Open, OpenAndAcquire};
-use epoch_machine::{Command, Format, GrantTerms, IssuedGrant, Ttl};
 use epoch_proto::v1;
+use epochd_machine::commands::{Open, OpenAndAcquire};
+use epochd_machine::{Command, Format, GrantTerms, IssuedGrant, Ttl};
 use tokio::time::timeout;
 
 use crate::auth::access::AccessTarget;
@@ -74,7 +74,7 @@ impl Api {
             terms: first.terms.clone(),
             first_sent_ms: first.first_sent_ms,
         };
-        let both = epoch_consensus::plant!(LateOpenAcquires, both => crate::planted::sent_now(both, &self.node));
+        let both = epochd_consensus::plant!(LateOpenAcquires, both => crate::planted::sent_now(both, &self.node));
         Ok(both.into())
     }
 

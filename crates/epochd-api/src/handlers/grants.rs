@@ -1,9 +1,9 @@
 //! Existing grants: releasing, transferring, revoking, certifying and reading them.
 
 use epoch_core::Reason;
-use epoch_machine::commands::{Release, Revoke, Transfer};
-use epoch_machine::{Outcome, ScopeState};
 use epoch_proto::v1;
+use epochd_machine::commands::{Release, Revoke, Transfer};
+use epochd_machine::{Outcome, ScopeState};
 use epochd_node::events::watch;
 
 use super::certify;

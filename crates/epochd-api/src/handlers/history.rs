@@ -5,11 +5,11 @@
 use std::ops::ControlFlow;
 
 use epoch_core::{Reason, Scope};
-use epoch_history::{Cause, EndedGrant, LoggedGrant, Query, Scopes, start_ms};
-use epoch_machine::Format;
 use epoch_proto::v1;
-use epoch_store::history::{SegmentError, View};
+use epochd_history::{Cause, EndedGrant, LoggedGrant, Query, Scopes, start_ms};
+use epochd_machine::Format;
 use epochd_node::events::watch::WatchFilter;
+use epochd_store::history::{SegmentError, View};
 
 use super::watches;
 use crate::auth::access::AccessTarget;

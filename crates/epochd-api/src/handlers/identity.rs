@@ -1,13 +1,13 @@
 //! Operators' calls for identity rules.
 
 use epoch_core::trimmed;
-use epoch_machine::commands::{PutIdentityRule, PutIssuerKeys, RemoveIdentityRule};
-use epoch_machine::{
+use epoch_proto::v1;
+use epochd_login::{fetch, keys, rule, shared_keys};
+use epochd_machine::commands::{PutIdentityRule, PutIssuerKeys, RemoveIdentityRule};
+use epochd_machine::{
     BoundedList, ClaimMatch, Format, ISSUER_CA_BYTES_MAX, IdentityRule, IdentityText, IdentityView,
     IssuerKeys, IssuerSource, TokenIssuer,
 };
-use epoch_proto::v1;
-use epochd_login::{fetch, keys, rule, shared_keys};
 
 use crate::auth::access::AccessTarget;
 use crate::context::Api;

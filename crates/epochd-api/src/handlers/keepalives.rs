@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use epoch_consensus::clock;
 use epoch_core::{GrantsDigest, Reason, SessionId};
-use epoch_machine::{CommandError, Leadership, SessionKey, State};
 use epoch_proto::{duration, v1};
+use epochd_consensus::clock;
+use epochd_machine::{CommandError, Leadership, SessionKey, State};
 use epochd_net::quotas::QuotaPermit;
 use epochd_node::events::notices::Notice;
 use epochd_node::{Leases, RenewError, Renewal};

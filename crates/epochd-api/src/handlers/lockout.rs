@@ -6,7 +6,7 @@
 //! count: if its issuer fails, somebody must be able to change it.
 
 use epoch_core::Principal;
-use epoch_machine::{Prefix, State, TokenLabel, Verb, Verbs};
+use epochd_machine::{Prefix, State, TokenLabel, Verb, Verbs};
 
 use crate::auth::credential::Credential;
 use crate::context::Api;

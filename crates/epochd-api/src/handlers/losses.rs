@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use epoch_core::{Reason, SessionId};
-use epoch_machine::CommandError;
 use epoch_proto::v1::KeepAliveResponse;
+use epochd_machine::CommandError;
 use epochd_net::quotas::QuotaPermit;
 use epochd_node::events::notices::{Notice, NoticeSubscription, STREAMS_OF_SESSION_MAX};
 use futures::stream::{self, Stream, StreamExt as _};

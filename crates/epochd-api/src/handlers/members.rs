@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use epoch_consensus::{Addresses, ChangeError, ClusterView, Member, clock};
 use epoch_core::{NodeId, Principal, Reason};
-use epoch_machine::commands::ChangeNode;
-use epoch_machine::{NodeChange, NodeNeeded, Outcome, State};
 use epoch_proto::v1;
+use epochd_consensus::{Addresses, ChangeError, ClusterView, Member, clock};
+use epochd_machine::commands::ChangeNode;
+use epochd_machine::{NodeChange, NodeNeeded, Outcome, State};
 use epochd_net::addresses::check_wildcards;
 use epochd_net::tls::PeerTls;
 use epochd_node::bootstrap::JoinToken;
@@ -379,7 +379,7 @@ impl Api {
         let consensus = &self.node.consensus;
         let since = clock::boot();
         let probe = self.node.commit_probe().await?;
-        let probe = epoch_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(1_000));
+        let probe = epochd_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(1_000));
         let follows = |id: &NodeId| {
             let matched = consensus
                 .progress()

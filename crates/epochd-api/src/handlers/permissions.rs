@@ -3,11 +3,11 @@
 use std::num::NonZeroU64;
 
 use epoch_core::Principal;
-use epoch_machine::commands::{
+use epoch_proto::v1;
+use epochd_machine::commands::{
     AddToken, GrantPermission, RemoveToken, RevokePermission, SetLimits,
 };
-use epoch_machine::{Format, Limits, Permission, State, TokenLabel, Verb};
-use epoch_proto::v1;
+use epochd_machine::{Format, Limits, Permission, State, TokenLabel, Verb};
 
 use super::lockout::AccessChange;
 use crate::auth::access::AccessTarget;

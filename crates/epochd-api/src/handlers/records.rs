@@ -1,9 +1,9 @@
 //! Records: one small value for each scope, which only the scope's current grant may write.
 
 use epoch_core::{IntentId, Reason, RequestId, Scope};
-use epoch_machine::commands::{Sweep, WriteRecord};
-use epoch_machine::{Format, IntentDigest, Outcome, ScopeRecord, State, Value};
 use epoch_proto::{CALL_ID_PREFIX, v1};
+use epochd_machine::commands::{Sweep, WriteRecord};
+use epochd_machine::{Format, IntentDigest, Outcome, ScopeRecord, State, Value};
 
 use crate::auth::access::AccessTarget;
 use crate::auth::needs::Rpc;
@@ -130,7 +130,7 @@ impl Api {
         }
         // Earlier formats keep a call's id as any other intent.
         write.is_call_id &= self.node.state.read().format() >= Format::FOURTH;
-        epoch_consensus::plant!(RecordWritesUnordered => write.request_id = None);
+        epochd_consensus::plant!(RecordWritesUnordered => write.request_id = None);
         match self.propose(write.clone()).await {
             // Before format 4, a full cluster refuses a delete whose intent is larger than the value.
             // The refusal shows that it is no replay, and without the intent it needs no room.

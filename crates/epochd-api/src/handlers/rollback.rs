@@ -3,7 +3,7 @@
 //! the next epoch is higher anyway, because epochs contain the time.
 
 use epoch_core::{Epoch, KeySet, Reason, Scope, Verifier};
-use epoch_history::start_ms;
+use epochd_history::start_ms;
 
 use crate::context::Api;
 use crate::error::Result;

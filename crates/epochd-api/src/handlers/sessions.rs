@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use epoch_consensus::clock;
 use epoch_core::{AttemptNumber, Holder, OpenId, Reason, SessionId, Thumbprint};
-use epoch_machine::commands::{Close, Open};
-use epoch_machine::{
+use epoch_proto::{duration, v1};
+use epochd_consensus::clock;
+use epochd_machine::commands::{Close, Open};
+use epochd_machine::{
     CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, TaskKey, Ttl,
 };
-use epoch_proto::{duration, v1};
 use epochd_node::ProposeError;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -125,7 +125,7 @@ impl Api {
         }
         renewed.ok_or(CommandError::SessionExpired)??;
         if !is_new {
-            epoch_consensus::plant!(RepeatedOpenUnreplicated => return Ok(()));
+            epochd_consensus::plant!(RepeatedOpenUnreplicated => return Ok(()));
             let renewed = vec![(SessionKey::from(session), arrived)];
             self.node.keepalives.confirm(renewed).await?;
         }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use epoch_core::{AttemptNumber, Holder, Principal, Reason, Task};
-use epoch_machine::commands::ClearTask;
-use epoch_machine::{AttemptTerms, CommandError, Format, State, TaskKey, Verb};
 use epoch_proto::v1;
+use epochd_machine::commands::ClearTask;
+use epochd_machine::{AttemptTerms, CommandError, Format, State, TaskKey, Verb};
 use tokio::time::Instant;
 
 use crate::auth::access::AccessTarget;

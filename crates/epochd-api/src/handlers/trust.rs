@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use epoch_core::{KeyId, KeySet, NodeId, Pin, Reason, SignedBundle, Statement, error_chain};
-use epoch_machine::commands::{PutBundle, PutStatement, RetireKey, RotateKeys};
-use epoch_machine::{KeyStatus, Outcome, State};
 use epoch_proto::{duration, v1};
+use epochd_machine::commands::{PutBundle, PutStatement, RetireKey, RotateKeys};
+use epochd_machine::{KeyStatus, Outcome, State};
 
 use crate::auth::access::AccessTarget;
 use crate::context::Api;

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{HeaderName, HeaderValue};
-use epoch_consensus::{PEER_MESSAGE_BYTES_MAX, PeerServer, Sender};
 use epoch_core::Reason;
 use epoch_proto::ClusterName;
 use epoch_proto::raft::lease_service_server::LeaseServiceServer;
 use epoch_proto::raft::peer_history_service_server::PeerHistoryServiceServer;
 use epoch_proto::raft::peer_service_server::{self, PeerServiceServer};
 use epoch_proto::raft::vouch_service_server::VouchServiceServer;
+use epochd_consensus::{PEER_MESSAGE_BYTES_MAX, PeerServer, Sender};
 use epochd_net::connections::{LargeReply, ReplyBody};
 use epochd_net::tls::{ClientIdentity, PeerName};
 use epochd_node::monitoring::traces;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use epoch_consensus::Traffic;
-use epoch_consensus::timing::OUTCOME_WITHIN;
 use epoch_core::{NodeId, Reason};
 use epoch_proto::v1;
 use epoch_proto::v1::session_service_client::SessionServiceClient;
+use epochd_consensus::Traffic;
+use epochd_consensus::timing::OUTCOME_WITHIN;
 use epochd_node::Source;
 use tokio::time::sleep;
 use tonic::transport::Channel;

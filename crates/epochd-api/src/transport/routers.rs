@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use epoch_core::Reason;
-use epoch_machine::Verb;
+use epochd_machine::Verb;
 use epochd_node::Node;
 use tonic::Status;
 use tonic::service::Routes;

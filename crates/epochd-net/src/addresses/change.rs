@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
-use epoch_consensus::Addresses;
 use epoch_core::NodeId;
+use epochd_consensus::Addresses;
 
 use super::{AddressError, all, dialable, parse};
 

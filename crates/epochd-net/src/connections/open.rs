@@ -81,7 +81,7 @@ impl Connections {
 
     /// Closes idle unproven connections. Never returns.
     pub(crate) async fn sweep(&self) {
-        let mut ticks = epoch_consensus::clock::ticks(SWEEP_INTERVAL);
+        let mut ticks = epochd_consensus::clock::ticks(SWEEP_INTERVAL);
         loop {
             ticks.tick().await;
             let closed = self.update(|table| table.close_idle(Instant::now()));

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::http::{Request, Response};
-use epoch_consensus::PEER_WINDOW_BYTES;
+use epochd_consensus::PEER_WINDOW_BYTES;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};

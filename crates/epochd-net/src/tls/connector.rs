@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
-use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
-use epoch_consensus::{Attempts, Dialer, Member};
 use epoch_core::NodeId;
 use epoch_resolver::Resolver;
+use epochd_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
+use epochd_consensus::{Attempts, Dialer, Member};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;

@@ -52,7 +52,7 @@ impl PeerName {
 
 impl fmt::Display for PeerName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&epoch_enrolment::peer_uri(self.cluster_id, self.node))
+        f.write_str(&epochd_enrolment::peer_uri(self.cluster_id, self.node))
     }
 }
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_enrolment::{Certificate, TlsKey};
+use epochd_enrolment::{Certificate, TlsKey};
 
 use super::provision::install;
 use super::{FOLDER, PeerName, client, files, peer, write_private};

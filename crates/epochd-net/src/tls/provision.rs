@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_consensus::Addresses;
 use epoch_core::{ClusterId, NodeId};
-use epoch_enrolment::{Authority, HostName, TlsKey};
-use epoch_store::{RealFs, write_durably};
+use epochd_consensus::Addresses;
+use epochd_enrolment::{Authority, HostName, TlsKey};
+use epochd_store::{RealFs, write_durably};
 
 use super::{FOLDER, PeerName, PeerTrust, client, files, peer};
 

@@ -142,7 +142,7 @@ pub async fn reload_on_change(
     loop {
         report(all.iter().filter_map(|config| config.validity()).collect());
         let force = tokio::select! {
-            () = epoch_consensus::clock::next_tick(POLL_INTERVAL) => false,
+            () = epochd_consensus::clock::next_tick(POLL_INTERVAL) => false,
             Some(()) = async { hangup.as_mut()?.recv().await } => true,
         };
         let all = all.clone();

@@ -26,7 +26,7 @@ pub(super) fn of_chain(listener: &str, chain: &[CertificateDer<'_>]) -> Option<T
 
 /// Whether this host's time is within the dates, if they are known.
 pub(super) fn holds_now(dates: Option<&TlsValidity>) -> bool {
-    let now_s = epoch_consensus::clock::wall_ms() / 1_000;
+    let now_s = epochd_consensus::clock::wall_ms() / 1_000;
     dates.is_none_or(|dates| (dates.not_before_s..=dates.not_after_s).contains(&now_s))
 }
 

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock::ticks;
-use epoch_machine::commands::PutIssuerKeys;
-use epoch_machine::{IssuerKeys, TokenIssuer};
+use epochd_consensus::clock::ticks;
 use epochd_login::{LoginRefusal, fetch};
+use epochd_machine::commands::PutIssuerKeys;
+use epochd_machine::{IssuerKeys, TokenIssuer};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use epoch_machine::{IdentityText, IssuerKey, IssuerKeys};
 use epochd_login::fetch::IssuerCredentials;
+use epochd_machine::{IdentityText, IssuerKey, IssuerKeys};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

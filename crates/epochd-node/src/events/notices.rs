@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{Epoch, SessionId};
-use epoch_machine::{GrantEvent, GrantEventKind, SessionKey, StateEvent};
+use epochd_machine::{GrantEvent, GrantEventKind, SessionKey, StateEvent};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 

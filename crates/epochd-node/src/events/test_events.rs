@@ -1,7 +1,7 @@
 //! Events for the unit tests of this crate and of those above it.
 
 use epoch_core::{Cursor, Epoch, Scope};
-use epoch_machine::{GrantEvent, GrantEventKind};
+use epochd_machine::{GrantEvent, GrantEventKind};
 
 /// A grant of `scope`, whose epoch is its log index.
 #[allow(clippy::unwrap_used, reason = "only tests call it")]

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock;
 use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, Scope, SessionId};
-use epoch_history::Cause;
-use epoch_machine::{GrantEvent, GrantEventKind};
+use epochd_consensus::clock;
+use epochd_history::Cause;
+use epochd_machine::{GrantEvent, GrantEventKind};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 

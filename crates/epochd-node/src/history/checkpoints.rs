@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_consensus::{Member, Traffic};
 use epoch_core::NodeId;
-use epoch_history::{Checkpoint, Edge};
 use epoch_proto::raft::peer_history_service_client::PeerHistoryServiceClient;
 use epoch_proto::raft::{SignCheckpointRequest, Vouched};
 use epoch_proto::v1;
+use epochd_consensus::{Member, Traffic};
+use epochd_history::{Checkpoint, Edge};
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -4,9 +4,9 @@
 use std::io;
 use std::sync::Arc;
 
-use epoch_consensus::blocking;
 use epoch_proto::raft::LostPeriod;
-use epoch_store::write_sealed;
+use epochd_consensus::blocking;
+use epochd_store::write_sealed;
 
 use super::rollbacks::{FILE, encode, joined};
 use crate::node::Node;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use epoch_consensus::{Member, Traffic};
 use epoch_core::NodeId;
 use epoch_proto::raft::peer_history_service_client::PeerHistoryServiceClient;
 use epoch_proto::raft::peer_history_service_server::PeerHistoryService;
 use epoch_proto::raft::{
     FetchHistoryRequest, FetchHistoryResponse, SignCheckpointRequest, Vouched,
 };
+use epochd_consensus::{Member, Traffic};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 
@@ -80,7 +80,7 @@ pub(super) async fn fetch(node: &Node) {
             }
             asked = Instant::now();
         }
-        epoch_consensus::clock::next_tick(INTERVAL).await;
+        epochd_consensus::clock::next_tick(INTERVAL).await;
     }
 }
 

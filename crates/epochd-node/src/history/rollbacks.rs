@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use epoch_consensus::clock;
 use epoch_proto::raft::LostPeriod;
-use epoch_store::recovery::StorePaths;
-use epoch_store::{FileSystem, RealFs, read_sealed};
+use epochd_consensus::clock;
+use epochd_store::recovery::StorePaths;
+use epochd_store::{FileSystem, RealFs, read_sealed};
 use parking_lot::Mutex;
 
 /// Exists only after a rollback. It is not in `history/`, whose files an operator may delete.

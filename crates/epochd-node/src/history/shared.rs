@@ -8,11 +8,11 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use epoch_consensus::{Worker, blocking};
-use epoch_history::Block;
 use epoch_proto::raft::HistoryFinding;
-use epoch_store::history::History;
-use epoch_store::recovery::StorePaths;
+use epochd_consensus::{Worker, blocking};
+use epochd_history::Block;
+use epochd_store::history::History;
+use epochd_store::recovery::StorePaths;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -86,7 +86,7 @@ impl NodeHistory {
             searches: Semaphore::new(SEARCHES_MAX),
             flushing: Arc::new(Semaphore::new(1)),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
-            origin: epoch_history::origin(bootstrap.cluster_id, bootstrap.incarnation),
+            origin: epochd_history::origin(bootstrap.cluster_id, bootstrap.incarnation),
             data_dir: paths.folder.clone(),
             settings: settings.clone(),
             checkpoints: Checkpoints::default(),

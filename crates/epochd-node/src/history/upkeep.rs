@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use epoch_consensus::clock;
-use epoch_store::history::History;
+use epochd_consensus::clock;
+use epochd_store::history::History;
 use tokio::time::{sleep, timeout};
 
 use super::shared::HANGS_AFTER;

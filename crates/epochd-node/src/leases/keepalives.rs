@@ -12,8 +12,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock;
-use epoch_machine::Leadership;
+use epochd_consensus::clock;
+use epochd_machine::Leadership;
 use tokio::sync::{mpsc, watch};
 
 use super::renewals::{RenewalTimes, SILENCE_MAX, SentUpdates, replicate_renewals};
@@ -67,7 +67,7 @@ pub(crate) async fn run(
         let (renewed, callers): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
         let renewed = renewed.concat();
         let is_small = renewed.len() < FULL_BATCH;
-        let renewed = epoch_consensus::plant!(RenewalsUnreplicated, renewed => Vec::new());
+        let renewed = epochd_consensus::plant!(RenewalsUnreplicated, renewed => Vec::new());
         let result = confirm_batch(&node, &serving, &mut sent, renewed, !callers.is_empty()).await;
         for caller in callers {
             // A caller that has gone away needs no answer.

@@ -15,7 +15,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use epoch_core::{Epoch, Scope};
-use epoch_machine::{LockDelay, StateEvent};
+use epochd_machine::{LockDelay, StateEvent};
 
 use super::deadlines::Deadlines;
 use super::pieces::piece_rows;

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use epoch_consensus::clock;
+use epochd_consensus::clock;
 
 use crate::bounds;
 
@@ -25,7 +25,7 @@ const REST_MAX: Duration = Duration::from_millis(50);
 /// Frees a collection of about `rows` rows: a large one on another thread.
 pub(crate) fn discard(collection: impl Send + 'static, rows: usize) {
     if rows > FREED_IN_PLACE_MAX {
-        epoch_consensus::blocking(move || drop(collection));
+        epochd_consensus::blocking(move || drop(collection));
     }
 }
 

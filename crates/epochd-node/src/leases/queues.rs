@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::RequestId;
-use epoch_machine::{SessionKey, StateEvent, Wait, WaitEnd};
+use epochd_machine::{SessionKey, StateEvent, Wait, WaitEnd};
 use tokio::sync::Notify;
 
 use super::deadlines::Deadlines;

@@ -16,8 +16,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use epoch_consensus::plant;
-use epoch_machine::{Leadership, SessionKey, StateEvent, Ttl};
+use epochd_consensus::plant;
+use epochd_machine::{Leadership, SessionKey, StateEvent, Ttl};
 
 use super::deadlines::Deadlines;
 use super::pieces::discard;

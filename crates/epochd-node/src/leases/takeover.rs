@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use epoch_consensus::clock;
-use epoch_machine::{Leadership, SessionKey, State};
+use epochd_consensus::clock;
+use epochd_machine::{Leadership, SessionKey, State};
 
 use super::pieces::{piece_rows, rest};
 use super::queues::WaitId;

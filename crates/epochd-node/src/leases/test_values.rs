@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use epoch_machine::{SessionKey, Ttl};
+use epochd_machine::{SessionKey, Ttl};
 
 pub(crate) const SESSION: SessionKey = SessionKey {
     index: 7,

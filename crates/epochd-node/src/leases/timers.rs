@@ -12,10 +12,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock::{self, next_tick};
-use epoch_consensus::plant;
-use epoch_machine::commands::{EndDelay, EndWait, Expire, Release, Sweep};
-use epoch_machine::{Command, Leadership, SessionKey, StateEvent};
+use epochd_consensus::clock::{self, next_tick};
+use epochd_consensus::plant;
+use epochd_machine::commands::{EndDelay, EndWait, Expire, Release, Sweep};
+use epochd_machine::{Command, Leadership, SessionKey, StateEvent};
 use tokio::sync::mpsc;
 
 use super::lock_delays::DelayId;

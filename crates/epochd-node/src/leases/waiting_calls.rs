@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use epoch_consensus::clock;
-use epoch_machine::Wait;
+use epochd_consensus::clock;
+use epochd_machine::Wait;
 use tokio::sync::Notify;
 
 use super::queues::WaitId;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::timing::QUIET;
-use epoch_consensus::{ClockAgreement, TimeEstimate, clock};
 use epoch_proto::v1;
+use epochd_consensus::timing::QUIET;
+use epochd_consensus::{ClockAgreement, TimeEstimate, clock};
 
 use crate::node::Node;
 

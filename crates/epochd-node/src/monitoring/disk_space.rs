@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock;
 use epoch_proto::raft::DiskSpace;
+use epochd_consensus::clock;
 
 use crate::detached;
 use crate::node::Node;

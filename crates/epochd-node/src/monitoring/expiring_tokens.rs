@@ -1,8 +1,8 @@
 //! Which bearer tokens expire soon, for the status and the metrics.
 
 use epoch_core::Principal;
-use epoch_machine::{State, Token};
 use epoch_proto::{health, v1};
+use epochd_machine::{State, Token};
 
 /// Every caller gets the same numbers, and so the same verdict, but not other tenants' names.
 pub(super) fn summary(
@@ -46,7 +46,7 @@ fn succeeds(new: &Token, old: &Token) -> bool {
 mod tests {
     use std::num::NonZeroU64;
 
-    use epoch_machine::{TokenHash, TokenLabel};
+    use epochd_machine::{TokenHash, TokenLabel};
 
     use super::*;
 

@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use epoch_consensus::{Consensus, clock};
 use epoch_core::{NodeId, Reason};
 use epoch_proto::{health, v1};
+use epochd_consensus::{Consensus, clock};
 use epochd_net::connections::ConnectionMetrics;
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,

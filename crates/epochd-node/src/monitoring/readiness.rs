@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use epoch_consensus::{CannotLead, clock};
 use epoch_core::{NodeId, Reason};
+use epochd_consensus::{CannotLead, clock};
 
 use super::clock_status::real_ms;
 use crate::node::Node;

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use epoch_core::Principal;
-use epoch_machine::{Format, RecordUsage, State, record_bytes_max};
 use epoch_proto::v1;
+use epochd_machine::{Format, RecordUsage, State, record_bytes_max};
 
 /// From here on, the status has a finding. The alert in alerts.yml has the same threshold.
 const NEAR_LIMIT_PERCENT: usize = 80;

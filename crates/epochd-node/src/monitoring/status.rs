@@ -1,10 +1,10 @@
 //! This node's view of the cluster, for the Status call, the page and the metrics.
 
-use epoch_consensus::{ClusterView, clock};
 use epoch_core::{NodeId, Principal};
-use epoch_machine::{BUNDLES_MAX, KeyStatus, SigningKeyInfo};
 use epoch_proto::raft::{DiskSpace, HistoryFinding, TlsValidity};
 use epoch_proto::{health, v1};
+use epochd_consensus::{ClusterView, clock};
+use epochd_machine::{BUNDLES_MAX, KeyStatus, SigningKeyInfo};
 
 use super::readiness::Unready;
 use super::{expiring_tokens, record_room};
@@ -30,7 +30,7 @@ impl Node {
         // Release the state's lock before taking it again: with an apply queued between
         // two read locks, the node would deadlock.
         let format = self.state.read().format();
-        let tasks_percent = self.state.read().remembered_tasks() * 100 / epoch_machine::TASKS_MAX;
+        let tasks_percent = self.state.read().remembered_tasks() * 100 / epochd_machine::TASKS_MAX;
         let records_near_limit = record_room::near_limit(&self.state.read(), caller);
         let expiring_tokens = expiring_tokens::summary(&self.state.read(), now_ms, caller);
         // The evidence names a scope, which may be another tenant's.

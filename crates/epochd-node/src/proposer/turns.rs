@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use epoch_core::NodeId;
-use epoch_machine::{BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, EncodedCommand};
+use epochd_machine::{BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, EncodedCommand};
 use tokio::time::Instant;
 
 /// Beyond this many commands, a busy connection's are refused at once, rather than after their callers

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use epoch_consensus::Traffic;
 use epoch_core::{NodeId, Reason};
 use epoch_proto::v1::StatusRequest;
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
+use epochd_consensus::Traffic;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
 

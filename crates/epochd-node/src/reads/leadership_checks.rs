@@ -3,8 +3,8 @@
 //! A caller never joins a check that is under way. The quorum may have answered before the caller
 //! arrived, and elected another leader since. A read would then miss that leader's writes.
 
-use epoch_consensus::Consensus;
-use epoch_machine::Leadership;
+use epochd_consensus::Consensus;
+use epochd_machine::Leadership;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Waiting callers at most.

@@ -11,12 +11,12 @@ use epoch_core::{
     Bundle, Claims, GrantHash, KeyId, KeyOffer, NodeId, Signature, SigningKey, TextKind,
     Thumbprint, error_chain,
 };
-use epoch_machine::commands::OfferKey;
-use epoch_machine::{CERTIFICATE_LIFE_S, Command, Outcome, State};
 use epoch_proto::raft::vouch_service_server::VouchService;
 use epoch_proto::raft::{
     CertifyByPeerRequest, Envelope, OfferKeyRequest, OfferKeyResponse, SignBundleRequest, Vouched,
 };
+use epochd_machine::commands::OfferKey;
+use epochd_machine::{CERTIFICATE_LIFE_S, Command, Outcome, State};
 use tonic::{Request, Response, Status};
 
 use crate::node::Node;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::rand;
 use epoch_core::{BundleKey, KeyId, NodeId, SigningKey, SigningKeyError};
-use epoch_machine::State;
-use epoch_store::{FileSystem as _, RealFs, read_bounded, write_durably};
+use epochd_machine::State;
+use epochd_store::{FileSystem as _, RealFs, read_bounded, write_durably};
 use parking_lot::{Mutex, MutexGuard};
 
 const FOLDER: &str = "keys";

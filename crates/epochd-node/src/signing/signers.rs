@@ -4,7 +4,7 @@
 //! the old key seems to sign until the new one is old enough. Only that node's report shows otherwise.
 //! Without it, an operator could retire or remove the last real signer.
 
-use epoch_machine::{KeyStatus, SigningKeyInfo};
+use epochd_machine::{KeyStatus, SigningKeyInfo};
 
 use crate::node::Node;
 

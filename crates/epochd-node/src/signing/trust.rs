@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use epoch_consensus::KeyReport;
-use epoch_consensus::clock::ticks;
 use epoch_core::{Bundle, KeyId, KeyOffer, NodeId, Signature, SignedBundle, TextKind};
-use epoch_machine::commands::PutBundle;
-use epoch_machine::{BUNDLES_MAX, Command, Leadership, Outcome};
 use epoch_proto::raft::{OfferKeyRequest, SignBundleRequest};
+use epochd_consensus::KeyReport;
+use epochd_consensus::clock::ticks;
+use epochd_machine::commands::PutBundle;
+use epochd_machine::{BUNDLES_MAX, Command, Leadership, Outcome};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use comfy_table::{Table, presets};
-use epoch_consensus::offline::{describe_log_id, describe_vote};
-use epoch_machine::{State, Unreadable};
-use epoch_store::LogReport;
-use epoch_store::snapshot::SnapshotMeta;
+use epochd_consensus::offline::{describe_log_id, describe_vote};
+use epochd_machine::{State, Unreadable};
+use epochd_store::LogReport;
+use epochd_store::snapshot::SnapshotMeta;
 use serde::Serialize;
 
 /// What a data folder contains.

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use epoch_core::Principal;
-use epoch_machine::{IdentityRule, Permission, State, Token};
+use epochd_machine::{IdentityRule, Permission, State, Token};
 
 /// Most items of one list. What concerns operators comes first.
 const LISTED_MAX: usize = 20;

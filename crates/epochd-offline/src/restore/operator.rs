@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{anyhow, ensure};
 use clap::{Args, ValueEnum};
 use epoch_core::Principal;
-use epoch_enrolment::secrets::new_token;
-use epoch_machine::{DroppedTokens, NewOperator, NewOperatorError, State};
+use epochd_enrolment::secrets::new_token;
 use epochd_login::token_hash::hash_of_token;
+use epochd_machine::{DroppedTokens, NewOperator, NewOperatorError, State};
 use epochd_net::tls::write_private;
 
 use super::access::{list, quoted, token_name};

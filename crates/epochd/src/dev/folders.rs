@@ -27,7 +27,7 @@ pub(super) async fn open(
         let mut nodes = BTreeMap::new();
         for n in 0..count.unwrap_or(NODES) {
             let [client, peer, admin] = ports.of_node(n)?;
-            let addresses = epoch_consensus::Addresses {
+            let addresses = epochd_consensus::Addresses {
                 client: bind(client, "--client-port", bound).await?,
                 peer: bind(peer, "--peer-port", bound).await?,
                 admin: bind(admin, "--admin-port", bound).await?,

@@ -7,8 +7,8 @@ use std::io::{self, Write as _};
 
 use anyhow::{Context as _, Result, bail};
 use epoch_core::{Epoch, Holder, OpenId, RequestId, Scope};
-use epoch_machine::commands::{Acquire, ClearTask, Close, EndDelay, Expire, Open, WriteRecord};
-use epoch_machine::{
+use epochd_machine::commands::{Acquire, ClearTask, Close, EndDelay, Expire, Open, WriteRecord};
+use epochd_machine::{
     Command, GrantTerms, INTENTS_KEPT, IntentDigest, Outcome, TTL_MS_MAX, Ttl, Wait,
 };
 use epochd_node::Node;

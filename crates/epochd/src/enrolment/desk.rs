@@ -9,14 +9,14 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::post;
 use epoch_core::Reason;
-use epoch_enrolment::messages::{
+use epochd_api::ApiError;
+use epochd_enrolment::messages::{
     self, Answer, Candidate, Delivery, Description, Identity, ListedNode, NodeAddresses, Request,
     Standing,
 };
-use epoch_enrolment::secrets::random_text;
-use epoch_enrolment::{MessageError, Ticket, host_of};
-use epoch_machine::Format;
-use epochd_api::ApiError;
+use epochd_enrolment::secrets::random_text;
+use epochd_enrolment::{MessageError, Ticket, host_of};
+use epochd_machine::Format;
 use epochd_net::tls::ClientTls;
 use epochd_net::tls::own_keys::ServerFiles;
 use epochd_node::bootstrap::BootstrapFile;

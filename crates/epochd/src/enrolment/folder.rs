@@ -9,15 +9,15 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_consensus::offline::has_been_served;
 use epoch_core::{NodeId, SignedBundle, SigningKey};
-use epoch_enrolment::TlsKey;
-use epoch_enrolment::messages::{Founding, Place, PublicKeys};
-use epoch_machine::Format;
-use epoch_store::{FileSystem as _, RealFs};
+use epochd_consensus::offline::has_been_served;
+use epochd_enrolment::TlsKey;
+use epochd_enrolment::messages::{Founding, Place, PublicKeys};
 use epochd_login::token_hash::decode_hash;
+use epochd_machine::Format;
 use epochd_net::tls::own_keys;
 use epochd_node::bootstrap::{BootstrapFile, FirstOperator, FirstTrust, JoinToken, WAITING};
+use epochd_store::{FileSystem as _, RealFs};
 
 const PEER_KEY: &str = "peer-key.pem";
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use epoch_consensus::Member;
 use epoch_core::NodeId;
+use epochd_consensus::Member;
 use futures::future::join_all;
 use tokio::net::lookup_host;
 

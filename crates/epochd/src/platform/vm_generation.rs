@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::io::{Error, Result};
 
-use epoch_consensus::Consensus;
+use epochd_consensus::Consensus;
 use rustix::fd::OwnedFd;
 use rustix::net::netlink::{KOBJECT_UEVENT, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, bind, recvfrom, socket_with};

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::{Addresses, ChangeError, Dialer as _, Traffic};
 use epoch_core::NodeId;
 use epoch_proto::raft::PingRequest;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epochd_api::PeerService;
+use epochd_consensus::{Addresses, ChangeError, Dialer as _, Traffic};
 use epochd_net::connections::{Connections, Http2Limits, serve};
 use epochd_net::tls::{PeerTls, incoming};
 use epochd_node::{Foundation, Node, try_to_serve, use_tiny_bounds};

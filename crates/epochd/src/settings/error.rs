@@ -37,7 +37,7 @@ pub enum SettingsError {
     #[error("the ticket is given twice: give either --ticket or --ticket-file")]
     TwoTickets,
     #[error(transparent)]
-    Ticket(#[from] epoch_enrolment::TicketError),
+    Ticket(#[from] epochd_enrolment::TicketError),
     #[error("otlp_endpoint: {0}")]
     Collector(CollectorError),
     #[error("log_segment_bytes is {given}; it must be from {min} to {max}")]

@@ -1,7 +1,7 @@
 //! The settings of tasks and their attempts.
 
 use clap::Args;
-use epoch_machine::TaskRetention;
+use epochd_machine::TaskRetention;
 use serde::Deserialize;
 
 use super::error::SettingsError;

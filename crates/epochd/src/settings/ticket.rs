@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use epoch_enrolment::Ticket;
-use epoch_store::{RealFs, read_bounded};
+use epochd_enrolment::Ticket;
+use epochd_store::{RealFs, read_bounded};
 
 use super::SettingsError;
 

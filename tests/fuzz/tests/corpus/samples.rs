@@ -13,11 +13,11 @@ use epoch_fuzz::world::{
     self, HOLDER, METHOD, NOW_S, ROOT, URL, cluster, forged, holder, incarnation, key, key_set,
     pin, signed_by, trust,
 };
-use epoch_machine::commands::{
+use epochd_machine::commands::{
     Acquire, AcquireMany, AddToken, Close, GrantPermission, Open, PutBundle, Release, RetireKey,
     RotateKeys, Transfer, TransferLeader, WriteRecord,
 };
-use epoch_machine::{
+use epochd_machine::{
     Batch, Command, GrantTerms, IntentDigest, Leadership, LockDelay, Metadata, Permission, Prefix,
     Scopes, TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
 };
@@ -293,7 +293,7 @@ fn batches() -> Vec<Sample> {
             wall_ms: Some(NOW_S * 1_000),
             commands,
         };
-        batch.encoded().encode(epoch_machine::Format::FIRST)
+        batch.encoded().encode(epochd_machine::Format::FIRST)
     };
     let calls = encoded(commands_of_sessions());
     vec![

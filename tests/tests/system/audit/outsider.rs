@@ -3,8 +3,8 @@
 use std::fs;
 
 use anyhow::{Context as _, Result};
-use epoch_history::{Edge, Hash, Head, NoteKey, append_line, consistency_proof};
 use epoch_tests::command_line::run;
+use epochd_history::{Edge, Hash, Head, NoteKey, append_line, consistency_proof};
 use tokio::process::Command;
 
 use super::{SAMPLE, SAMPLE_PIN};

@@ -3,9 +3,9 @@
 use std::fs;
 
 use anyhow::{Result, bail, ensure};
-use epoch_enrolment::FormingSecret;
-use epoch_enrolment::messages::{Answer, Delivery, PATH, Place, Request};
 use epoch_tests::folder;
+use epochd_enrolment::FormingSecret;
+use epochd_enrolment::messages::{Answer, Delivery, PATH, Place, Request};
 use reqwest::StatusCode;
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use epoch_drill::{DRILLS, Drill};
+use epochctl_drill::{DRILLS, Drill};
 
 use super::page::{ManualPage, path};
 

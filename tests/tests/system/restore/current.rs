@@ -3,12 +3,12 @@
 use std::io::Cursor;
 
 use anyhow::{Result, ensure};
-use epoch_store::snapshot::Backup;
 use epoch_tests::cluster::{Cluster, number};
 use epoch_tests::command_line::run_epochctl;
 use epoch_tests::grants::take;
 use epoch_tests::proxy::{Pass, Proxies};
 use epoch_tests::scale;
+use epochd_store::snapshot::Backup;
 
 /// The grants in a backup that is fetched as older versions of `epochctl` do it: with one call.
 async fn grants_in_backup(endpoints: &str) -> Result<usize> {

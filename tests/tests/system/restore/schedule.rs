@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_store::snapshot::Backup;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::grants::take;
 use epoch_tests::{eventually, folder};
+use epochd_store::snapshot::Backup;
 
 const AGE: &str = "epochd_backup_age_seconds";
 const FAILED: &str = "epochd_backups_failed_total";

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use epoch_client::Client;
 use epoch_core::Pin;
-use epoch_history::{
+use epoch_proto::v1;
+use epochd_history::{
     ARCHIVE_FORMAT, ArchiveError, Checkpoint, Head, Note, SignedHead, append_line,
 };
-use epoch_proto::v1;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::json;

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use epoch_history::ArchiveError;
+use epochd_history::ArchiveError;
 use flate2::bufread::MultiGzDecoder;
 
 use crate::exit::{CliError, CliResult};

@@ -9,7 +9,7 @@ use std::io::{self, BufRead, Seek as _};
 use std::path::{Path, PathBuf};
 
 use epoch_core::{Pin, trimmed};
-use epoch_history::{AuditedLog, BackupEnd, NoteKey, audit};
+use epochd_history::{AuditedLog, BackupEnd, NoteKey, audit};
 use serde::Serialize;
 use serde_json::json;
 

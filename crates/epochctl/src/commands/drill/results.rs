@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use epoch_drill::report::{self, Section, duration};
 use epoch_lab::Verdict;
+use epochctl_drill::report::{self, Section, duration};
 use serde_json::json;
 
 use crate::args::Globals;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use clap::value_parser;
 use epoch_core::{Holder, Pin, Reason, Scope};
-use epoch_drill::report::Section;
-use epoch_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
 use epoch_lab::Recording;
-use epoch_supervisor::signals::CaughtSignals;
+use epochctl_drill::report::Section;
+use epochctl_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
+use epochctl_supervisor::signals::CaughtSignals;
 use indicatif::ProgressBar;
 use tokio_util::sync::CancellationToken;
 

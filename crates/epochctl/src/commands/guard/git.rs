@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use epoch_core::Pin;
-use epoch_git::HookSettings;
-use epoch_git::install::{self, BranchRule, Changes, Installation};
+use epochctl_git::HookSettings;
+use epochctl_git::install::{self, BranchRule, Changes, Installation};
 use serde_json::json;
 
 use super::git_hook;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use epoch_client::Client;
-use epoch_enrolment::secrets::{hash_of, new_token};
 use epoch_proto::{duration, v1};
+use epochd_enrolment::secrets::{hash_of, new_token};
 use serde_json::json;
 
 use super::principal::PrincipalArg;

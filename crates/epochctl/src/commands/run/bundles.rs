@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use epoch_client::{Client, Grant};
-use epoch_supervisor::RunFolder;
+use epochctl_supervisor::RunFolder;
 use tokio::time::sleep;
 
 use crate::chain::SuppliedChain;

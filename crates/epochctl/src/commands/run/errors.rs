@@ -2,7 +2,7 @@
 
 use epoch_client::{Error, ErrorKind, Grant, GrantLoss};
 use epoch_core::Reason;
-use epoch_supervisor::StartError;
+use epochctl_supervisor::StartError;
 
 use crate::exit::{CliError, RUN_CANNOT_EXECUTE, RUN_FAILED, RUN_LOST, RUN_NOT_FOUND};
 

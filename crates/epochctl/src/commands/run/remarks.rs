@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use epoch_supervisor::{GracePeriod, Intervention};
+use epochctl_supervisor::{GracePeriod, Intervention};
 
 use crate::args::TTL_MAX;
 use crate::output::remark;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use epoch_client::Session;
 use epoch_core::Reason;
-use epoch_supervisor::signals::CaughtSignals;
+use epochctl_supervisor::signals::CaughtSignals;
 
 use super::errors::run_failed;
 use crate::exit::{CliError, CliResult, RUN_LOST};

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use epoch_core::NodeId;
-use epoch_machine::SessionKey;
+use epochd_machine::SessionKey;
 
 use super::sequence::CompleteSpan;
 use super::source::{RenewalSource, RenewalTimes, SILENCE_MAX};

@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
-use epoch_consensus::{ClusterView, PEER_MESSAGE_BYTES_MAX, Traffic, clock};
 use epoch_core::{Epoch, NodeId, Scope};
-use epoch_machine::{Leadership, SessionKey};
 use epoch_proto::raft::lease_service_client::LeaseServiceClient;
 use epoch_proto::raft::{self, DelayLeft, LeaseSource, Renewals, SessionAt};
+use epochd_consensus::{ClusterView, PEER_MESSAGE_BYTES_MAX, Traffic, clock};
+use epochd_machine::{Leadership, SessionKey};
 use tonic::Status;
 use tonic::transport::Channel;
 

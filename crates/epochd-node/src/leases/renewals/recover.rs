@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::{ClusterView, clock};
 use epoch_core::NodeId;
-use epoch_machine::{Leadership, SessionKey};
 use epoch_proto::raft::{RecallMoreRequest, RecallRequest};
+use epochd_consensus::{ClusterView, clock};
+use epochd_machine::{Leadership, SessionKey};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -11,10 +11,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock;
 use epoch_core::NodeId;
-use epoch_machine::{Leadership, SessionKey};
 use epoch_proto::raft::{DelayLeft, FillRequest, NoteRequest, NoteResponse};
+use epochd_consensus::clock;
+use epochd_machine::{Leadership, SessionKey};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::timeout;
 use tonic::{Code, Status};

@@ -11,13 +11,13 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock;
-use epoch_machine::{Leadership, SessionKey};
 use epoch_proto::raft::lease_service_server::LeaseService;
 use epoch_proto::raft::{
     Envelope, FillRequest, LeaseSource, NoteRequest, NoteResponse, RecallMoreRequest,
     RecallRequest, RecallResponse,
 };
+use epochd_consensus::clock;
+use epochd_machine::{Leadership, SessionKey};
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use epoch_machine::{Leadership, SessionKey};
+use epochd_machine::{Leadership, SessionKey};
 
 /// A serving leader sends an update at least this often. Longer silence counts as time without a
 /// leader.

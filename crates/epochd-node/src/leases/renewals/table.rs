@@ -18,7 +18,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use epoch_core::NodeId;
-use epoch_machine::{Leadership, SessionKey, StateEvent};
+use epochd_machine::{Leadership, SessionKey, StateEvent};
 
 use super::answers::RecoveryAnswer;
 use super::sequence::{CompleteSpan, ReceivedUpdates, UpdateSequence};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use epoch_core::NodeId;
-use epoch_machine::{Leadership, SessionKey, StateEvent};
+use epochd_machine::{Leadership, SessionKey, StateEvent};
 
 use super::answers::{RecoveryAnswer, last_renewed};
 use super::sequence::UpdateSequence;

@@ -1,7 +1,7 @@
 //! Each command's caller is a name: its connection, and its number there.
 
 use epoch_core::Scope;
-use epoch_machine::commands::Revoke;
+use epochd_machine::commands::Revoke;
 
 use super::*;
 

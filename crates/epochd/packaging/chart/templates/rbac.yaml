@@ -14,7 +14,7 @@ metadata:
   {{- include "epochd.metadata" . | nindent 2 }}
 ---
 # The Jobs create the Secrets, so that no upgrade, rollback or uninstall touches them.
-# epoch-forming's store/kubernetes.rs chooses their names.
+# epochctl-forming's store/kubernetes.rs chooses their names.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

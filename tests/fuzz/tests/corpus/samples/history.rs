@@ -2,7 +2,7 @@
 
 use epoch_fuzz::history::{head, signed_archive, stored};
 use epoch_fuzz::world::key;
-use epoch_history::{Appender, NoteKey};
+use epochd_history::{Appender, NoteKey};
 use serde_json::json;
 
 use super::{Sample, sample};

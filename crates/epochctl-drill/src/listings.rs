@@ -1,0 +1,138 @@
+//! Records each node's history of the drill's scopes. The clients must have stopped.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_client::{Client, DEADLINE_DEFAULT, Endpoint, Options, v1};
+use epoch_core::{Epoch, NodeId};
+use epoch_lab::{Event, ListedGrant};
+use epoch_launcher::wait;
+
+use crate::caller::position;
+use crate::load::held;
+use crate::run::Run;
+
+/// The first format that has a history.
+const FORMAT: u32 = 3;
+
+/// On a cluster that `is_own`, no node may be out of reach, or have pruned anything.
+pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
+    let status = run.client().status().await?;
+    let unread = |node, why: String| run.log.record(Event::HistoryUnread { node, why });
+    if status.format < FORMAT {
+        let why = format!(
+            "it needs format {FORMAT}, and the cluster is at format {}",
+            status.format
+        );
+        unread(None, why);
+        return Ok(());
+    }
+    // Only the given endpoints: from here, an advertised address may lead to another cluster.
+    let mut endpoints = BTreeMap::new();
+    for endpoint in &run.access.endpoints {
+        let status = directly(run, endpoint)?.status().await;
+        endpoints.extend(status.map(|status| (status.node, endpoint)));
+    }
+    for id in status.nodes.iter().map(|node| node.id) {
+        if !endpoints.contains_key(&id) {
+            ensure!(!is_own, "node {id} does not answer");
+            let why = "no endpoint led to it; give each node's own address in --endpoints";
+            unread(Some(id), why.to_owned());
+        }
+    }
+    let first = run.log.first_epoch().filter(|_| !is_own);
+    let since_ms = first.map(|epoch| epochd_history::start_ms(epoch.get(), u64::MAX));
+    // A session may expire between two pages. Nothing new is granted, so this ends.
+    let lists = loop {
+        let before = held(&run.caller, &run.prefix).await?;
+        let mut lists = Vec::new();
+        for (&node, endpoint) in &endpoints {
+            lists.push((node, list(run, node, endpoint, since_ms).await?));
+        }
+        if held(&run.caller, &run.prefix).await? == before {
+            break lists;
+        }
+    };
+    let mut nodes = Vec::new();
+    let mut merged = BTreeMap::<_, Vec<_>>::new();
+    for (node, list) in lists {
+        match list {
+            Some(_) => nodes.push(node),
+            None => unread(
+                Some(node),
+                "it does not reach back to the drill's start".to_owned(),
+            ),
+        }
+        for grant in list.into_iter().flatten() {
+            merged.entry(listed(grant)?).or_default().push(node);
+        }
+    }
+    for (grant, nodes) in merged {
+        run.log.record(Event::Listed { nodes, grant });
+    }
+    if !nodes.is_empty() {
+        run.log.record(Event::HistoryRead {
+            incarnation: status.incarnation.parse()?,
+            nodes,
+            holder: run.access.holder.clone(),
+        });
+    }
+    Ok(())
+}
+
+/// A client for one call. After its first answer, it would follow the leader.
+fn directly(run: &Run, endpoint: &Endpoint) -> Result<Client> {
+    let options = Options {
+        deadline: DEADLINE_DEFAULT,
+        attempt_timeout: DEADLINE_DEFAULT,
+        ..run.access.options.clone()
+    };
+    Ok(Client::connect([endpoint.clone()], options)?)
+}
+
+/// `None` if the node's history begins after `since_ms`.
+async fn list(
+    run: &Run,
+    node: NodeId,
+    endpoint: &Endpoint,
+    since_ms: Option<u64>,
+) -> Result<Option<Vec<v1::HistoryGrant>>> {
+    let mut request = v1::ListHistoryRequest {
+        prefix: run.prefix.clone(),
+        since_ms,
+        limit: 1_000,
+        ..v1::ListHistoryRequest::default()
+    };
+    let what = format!("node {node} lists its history");
+    let mut grants = Vec::new();
+    loop {
+        // Another node answers while this one still fetches entries, or if a balancer picks it.
+        let ask = async || {
+            let page = directly(run, endpoint)?.history(request.clone()).await?;
+            ensure!(page.node == node, "node {} answers instead", page.node);
+            Ok(page)
+        };
+        let page = wait::until(&what, ask).await?;
+        if since_ms.is_some_and(|since_ms| since_ms < page.since_ms) {
+            return Ok(None);
+        }
+        grants.extend(page.grants);
+        request.page = page.next_page;
+        if request.page.is_none() {
+            return Ok(Some(grants));
+        }
+    }
+}
+
+fn listed(grant: v1::HistoryGrant) -> Result<ListedGrant> {
+    Ok(ListedGrant {
+        scope: grant.scope.parse().context("a listed scope")?,
+        epoch: Epoch::new(grant.epoch)?,
+        holder: grant.holder.unwrap_or_default(),
+        principal: grant.principal,
+        metadata: grant.metadata.unwrap_or_default(),
+        position: position(grant.position)?,
+        end_ms: grant.end_ms,
+        cause: grant.cause,
+    })
+}

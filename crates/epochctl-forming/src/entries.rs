@@ -1,0 +1,102 @@
+//! The keys and tokens in a key store. They have the names that `epochd init` gives them.
+
+use std::fmt::Display;
+
+use epoch_core::RootKey;
+use epochd_enrolment::secrets::new_token;
+use epochd_enrolment::{Authority, FormingSecret, Ticket, TlsKey};
+
+use crate::error::{Refusal, Result};
+use crate::{FormError, KeyStore};
+
+const SECRET: &str = "forming-secret";
+const TICKET: &str = "ticket";
+/// The root key. It signs the first bundle, and one for which too few nodes are left.
+pub const ROOT_KEY: &str = "root-key.json";
+/// The operator's token.
+pub const OPERATOR_TOKEN: &str = "operator.token";
+/// Signs the certificates by which nodes authenticate each other.
+pub const PEER_CA: CaEntries = CaEntries {
+    certificate: "peer-ca.pem",
+    key: "peer-ca-key.pem",
+};
+/// Signs the certificates that clients verify.
+pub const CLIENT_CA: CaEntries = CaEntries {
+    certificate: "client-ca.pem",
+    key: "client-ca-key.pem",
+};
+
+/// The two entries of a CA.
+#[derive(Debug, Clone, Copy)]
+pub struct CaEntries {
+    /// It is created last.
+    pub certificate: &'static str,
+    /// The private key.
+    pub key: &'static str,
+}
+
+impl KeyStore {
+    /// The hosts' ticket, and whether its secret had to be made.
+    pub async fn make_ticket(&self) -> Result<(Ticket, bool)> {
+        if self.has(TICKET).await? {
+            // Hosts may have that ticket, and would not obey a new secret.
+            self.required(SECRET).await?;
+        }
+        let new = FormingSecret::generate()?;
+        let is_new = self.create(SECRET, &new).await? == new;
+        let ticket = self.secret().await?.ticket().clone();
+        let stored = self.create(TICKET, &(ticket.to_text() + "\n")).await?;
+        if stored.parse().as_ref() != Ok(&ticket) {
+            return Err(self.damaged(TICKET, "it does not belong to the forming secret"));
+        }
+        Ok((ticket, is_new))
+    }
+
+    pub(crate) async fn secret(&self) -> Result<FormingSecret> {
+        let text = self.read(SECRET).await?;
+        let text = text.ok_or_else(|| Refusal::NoSecret(self.to_string()))?;
+        text.parse().map_err(|why| self.damaged(SECRET, why))
+    }
+
+    pub(crate) fn parse_root_key(&self, text: &str) -> Result<RootKey> {
+        RootKey::from_json(text.as_bytes()).map_err(|why| self.damaged(ROOT_KEY, why))
+    }
+
+    /// The token in `entry`, which is made if there is none.
+    pub(crate) async fn make_token(&self, entry: &str) -> Result<String> {
+        let text = self.create(entry, &(new_token()? + "\n")).await?;
+        Ok(epoch_core::trimmed(&text).to_owned())
+    }
+
+    /// Makes a CA, unless the store has its certificate.
+    pub(crate) async fn make_authority(&self, ca: CaEntries, name: &str) -> Result {
+        if !self.has(ca.certificate).await? {
+            let key = self.create(ca.key, &TlsKey::generate()?.private()).await?;
+            let key = TlsKey::parse(&key).map_err(|why| self.damaged(ca.key, why))?;
+            self.create(ca.certificate, &key.as_authority(name)?)
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn authority(&self, ca: CaEntries) -> Result<Authority> {
+        let certificate = self.required(ca.certificate).await?;
+        let key = self.required(ca.key).await?;
+        let key = TlsKey::parse(&key).map_err(|why| self.damaged(ca.key, why))?;
+        Authority::new(certificate, key).map_err(|why| self.damaged(ca.certificate, why))
+    }
+
+    async fn required(&self, entry: &str) -> Result<String> {
+        let text = self.read(entry).await?;
+        text.ok_or_else(|| self.damaged(entry, "it is missing"))
+    }
+
+    pub(crate) fn damaged(&self, entry: &str, why: impl Display) -> FormError {
+        let refusal = Refusal::Entry {
+            store: self.to_string(),
+            entry: entry.to_owned(),
+            why: why.to_string(),
+        };
+        refusal.into()
+    }
+}

@@ -1,0 +1,173 @@
+//! Changing the members.
+
+use std::collections::BTreeMap;
+
+use epoch_proto::v1;
+use epochd_enrolment::Certificate;
+use epochd_enrolment::messages::{Delivery, Identity, Place};
+
+use crate::cluster::LiveCluster;
+use crate::decide::{MemberStep, Situation, is_learner};
+use crate::entries::PEER_CA;
+use crate::error::{Refusal, Result};
+use crate::records::{Binding, Fact};
+use crate::run::Run;
+use crate::survey::{Survey, WaitingNode, check_dialable};
+
+impl Run<'_> {
+    /// Makes the next change of members. Returns whether one was due.
+    pub(crate) async fn change_members(
+        &self,
+        survey: &Survey,
+        cluster: &LiveCluster,
+    ) -> Result<bool> {
+        let mut bindings = BTreeMap::new();
+        for member in &cluster.members {
+            let binding = self.store.binding(cluster.identity_of(member.id)).await?;
+            bindings.extend(binding.map(|binding| (member.id, binding)));
+        }
+        let situation = Situation {
+            survey,
+            members: &cluster.members,
+            bindings,
+            may_replace: self.goal.may_replace,
+        };
+        match situation.next_step()? {
+            None => return Ok(false),
+            Some(MemberStep::Promote(node)) => {
+                let request = v1::PromoteMemberRequest {
+                    node,
+                    replaces: None,
+                };
+                cluster.client.promote_member(request).await?;
+                self.changed(format!("made node {node} a voter"));
+            }
+            Some(MemberStep::Add(new)) => {
+                self.prepare_joiner(survey, cluster, new).await?;
+                self.add(cluster, new).await?;
+            }
+            Some(MemberStep::Remove(old, new)) => {
+                // This looks at the node again, after the members were read. So `old` is not that
+                // very node, which another run has enrolled since the survey.
+                self.prepare_joiner(survey, cluster, new).await?;
+                let identity = cluster.identity_of(old.id);
+                if is_learner(old)
+                    && !situation.bindings.contains_key(&old.id)
+                    && self.store.settle_binding(identity, Binding::Void).await? != Binding::Void
+                {
+                    // Another run has just added the learner, and is enrolling it.
+                    return Err(new.seen.changed());
+                }
+                self.remove(cluster, identity).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Checks that the node could become a member, before any member is changed for it.
+    async fn prepare_joiner(
+        &self,
+        survey: &Survey,
+        cluster: &LiveCluster,
+        new: &WaitingNode,
+    ) -> Result {
+        let [_client, peer, _admin] = &new.candidate.addresses;
+        check_dialable(
+            cluster
+                .members
+                .iter()
+                .map(|member| &member.peer)
+                .chain([peer]),
+        )?;
+        // No node has the id 0, and this certificate is not handed out.
+        self.certify_peer(new, cluster.identity_of(0), &cluster.peer_cas)
+            .await?;
+        self.prepare_server(survey, new).await
+    }
+
+    async fn remove(&self, cluster: &LiveCluster, old: Identity) -> Result {
+        let node = old.node;
+        self.store
+            .remember(Fact::Replaced(old.incarnation, node))
+            .await?;
+        cluster
+            .client
+            .remove_member(v1::RemoveMemberRequest { node })
+            .await?;
+        self.changed(format!("removed node {node}"));
+        Ok(())
+    }
+
+    async fn add(&self, cluster: &LiveCluster, new: &WaitingNode) -> Result {
+        let [client, peer, admin] = new.candidate.addresses.clone();
+        // A repeat returns the same learner.
+        let added = cluster
+            .client
+            .add_member(v1::AddMemberRequest {
+                client,
+                peer,
+                admin,
+            })
+            .await?;
+        let identity = cluster.identity_of(added.node);
+        self.enrol(
+            new,
+            identity,
+            Place::Joiner(added.join_token),
+            &cluster.peer_cas,
+        )
+        .await
+    }
+
+    /// Binds an id to a waiting node's keys, and delivers its membership.
+    pub(crate) async fn enrol(
+        &self,
+        new: &WaitingNode,
+        identity: Identity,
+        place: Place,
+        peer_cas: &[String],
+    ) -> Result {
+        let node = identity.node;
+        let keys = &new.candidate.keys;
+        // The disk was there before the id was assigned, and still is. So not even a run on a copy of
+        // the store has found another disk for that id.
+        let seen = self.still_waiting(new).await?;
+        let own = Binding::Disk(keys.clone());
+        if self.store.settle_binding(identity, own.clone()).await? != own {
+            return Err(seen.changed());
+        }
+        let (certificate, peer_cas) = self.certify_peer(new, identity, peer_cas).await?;
+        let delivery = Delivery::Membership {
+            certificate,
+            peer_cas,
+            place,
+        };
+        self.courier.deliver(&seen, delivery).await?;
+        self.changed(format!("enrolled {} as node {node}", seen.address()));
+        self.store.remember(Fact::Enrolled(&keys.signing)).await
+    }
+
+    /// A node's certificate with its chain, and the CAs that it is to trust: `peer_cas`, or the
+    /// store's if there are none.
+    async fn certify_peer(
+        &self,
+        new: &WaitingNode,
+        identity: Identity,
+        peer_cas: &[String],
+    ) -> Result<(String, String)> {
+        let ca = self.store.authority(PEER_CA).await?;
+        let trusted = match peer_cas {
+            // Only the certificates: an operator's file may hold the key too.
+            [] => Certificate::parse_all(&ca.certificate)
+                .map(|ca| ca.to_pem())
+                .collect(),
+            known => known.join("\n"),
+        };
+        let issued = ca.peer(identity.cluster_id, identity.node, &new.candidate.keys.peer)?;
+        let chain = Certificate::parse(&issued)?.chain_to(&trusted, &ca.certificate);
+        Ok((
+            chain.ok_or_else(|| Refusal::OtherPeerCa(self.store.to_string()))?,
+            trusted,
+        ))
+    }
+}

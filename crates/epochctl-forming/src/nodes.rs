@@ -1,0 +1,194 @@
+//! The calls to one listed node, outside the public API.
+
+use std::time::Duration;
+
+use epoch_client::Tls;
+use epoch_core::{Reason, error_chain};
+use epochd_enrolment::messages::{self, Answer, Delivery, Description, ListedNode, Request};
+use epochd_enrolment::{FormingSecret, MessageError};
+use reqwest::{ClientBuilder, RequestBuilder, StatusCode};
+
+use crate::error::{FormError, Refusal, Result};
+
+/// Long enough for a silent name server, or for a delivery's flushes on a slow disk.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+
+/// A listed node that has answered.
+#[derive(Debug, Clone)]
+pub(crate) struct Sighting {
+    pub(crate) listed: ListedNode,
+    pub(crate) is_tls: bool,
+    /// `None` for a node without a ticket. Such a node runs only as some cluster's.
+    pub(crate) description: Option<Description>,
+}
+
+impl Sighting {
+    pub(crate) fn address(&self) -> String {
+        self.listed.client.clone()
+    }
+
+    pub(crate) fn url(&self) -> String {
+        let scheme = if self.is_tls { "https" } else { "http" };
+        format!("{scheme}://{}", self.listed.client)
+    }
+
+    /// Why the node is not ready, if it is not. Verifies its certificate as clients will.
+    pub(crate) async fn readiness(&self, tls: Option<&Tls>) -> Result<Option<String>> {
+        let mut config = match tls {
+            Some(tls) => tls.http_config(),
+            None => return self.ask_ready(unverified()).await,
+        };
+        config.alpn_protocols.clear();
+        self.ask_ready(ClientBuilder::new().tls_backend_preconfigured(config))
+            .await
+    }
+
+    async fn ask_ready(&self, builder: ClientBuilder) -> Result<Option<String>> {
+        match fetch(http_client(builder)?.get(self.url() + "/readyz")).await {
+            Ok((StatusCode::OK, _)) => Ok(None),
+            Ok((status, body)) => Ok(Some(problem(&body, "detail").unwrap_or(status.to_string()))),
+            // It has just answered without verification.
+            Err(error) if self.is_tls && error.is_connect() && !error.is_timeout() => {
+                let why = error_chain(&error.without_url());
+                Err(Refusal::Untrusted {
+                    address: self.address(),
+                    why,
+                }
+                .into())
+            }
+            Err(error) => Err(self.silent(error)),
+        }
+    }
+
+    fn silent(&self, error: reqwest::Error) -> FormError {
+        let why = error_chain(&error.without_url());
+        FormError::Unfinished(format!("{} does not answer: {why}", self.listed.client))
+    }
+
+    /// The next look at the node will show what it is now.
+    pub(crate) fn changed(&self) -> FormError {
+        FormError::Unfinished(format!("{} has changed meanwhile", self.listed.client))
+    }
+}
+
+/// Sends requests under the forming secret.
+#[derive(Debug)]
+pub(crate) struct Courier {
+    secret: FormingSecret,
+    http: reqwest::Client,
+}
+
+impl Courier {
+    pub(crate) fn new(secret: FormingSecret) -> Result<Self> {
+        Ok(Self {
+            secret,
+            http: http_client(unverified())?,
+        })
+    }
+
+    /// Asks a node what it is: over TLS, or else in plaintext.
+    pub(crate) async fn describe(&self, listed: &ListedNode) -> Result<Sighting> {
+        let request = self
+            .secret
+            .seal_request(Request::Describe(listed.clone()))?;
+        let mut node = Sighting {
+            listed: listed.clone(),
+            is_tls: true,
+            description: None,
+        };
+        let mut reply = self.post(&node, &request).await;
+        if reply.as_ref().is_err_and(|error| !error.is_timeout()) {
+            node.is_tls = false;
+            reply = self.post(&node, &request).await.or(reply);
+        }
+        match self.open(&node, &request, reply)? {
+            Some(Answer::Described(description)) => node.description = Some(*description),
+            Some(_other) => return Err(node.changed()),
+            None => {}
+        }
+        Ok(node)
+    }
+
+    /// Has the node store something, unless it has changed since it was sighted.
+    pub(crate) async fn deliver(&self, node: &Sighting, delivery: Delivery) -> Result {
+        let description = node.description.as_ref().ok_or_else(|| node.changed())?;
+        let challenge = description.challenge.clone();
+        let request = self.secret.seal_request(Request::Deliver {
+            challenge,
+            delivery,
+        })?;
+        match self.open(node, &request, self.post(node, &request).await)? {
+            Some(Answer::Done) => Ok(()),
+            _ => Err(node.changed()),
+        }
+    }
+
+    async fn post(&self, node: &Sighting, request: &str) -> Reply {
+        fetch(
+            self.http
+                .post(node.url() + messages::PATH)
+                .body(request.to_owned()),
+        )
+        .await
+    }
+
+    /// `None` if the node has no ticket.
+    fn open(&self, node: &Sighting, request: &str, reply: Reply) -> Result<Option<Answer>> {
+        let (status, body) = reply.map_err(|error| node.silent(error))?;
+        let address = node.address();
+        let reason = problem(&body, "reason");
+        if reason.as_deref() == Some(Reason::NotFound.as_str()) {
+            return Ok(None);
+        }
+        if reason.as_deref() == Some(Reason::PermissionDenied.as_str()) {
+            return Err(Refusal::OtherTicket(address).into());
+        }
+        if status != StatusCode::OK {
+            let why = format!("{address} answers {status}: is that a node's client port?");
+            return Err(FormError::Unfinished(why));
+        }
+        let why = match self.secret.open_answer(request.as_bytes(), &body) {
+            Err(MessageError::Unproven) => return Err(Refusal::OtherTicket(address).into()),
+            Err(error) => error.to_string(),
+            Ok(Answer::Refused(why)) => why,
+            Ok(answer) => return Ok(Some(answer)),
+        };
+        Err(Refusal::ByNode { address, why }.into())
+    }
+}
+
+type Reply = reqwest::Result<(StatusCode, Vec<u8>)>;
+
+/// A waiting node has no certificate to verify. Sealed messages prove themselves, and hold no secret.
+fn unverified() -> ClientBuilder {
+    ClientBuilder::new().tls_danger_accept_invalid_certs(true)
+}
+
+/// It dials as the nodes and their clients do: directly, and only the given address.
+fn http_client(builder: ClientBuilder) -> Result<reqwest::Client> {
+    builder
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .pool_max_idle_per_host(0)
+        .timeout(ANSWER_WITHIN)
+        .build()
+        .map_err(|error| FormError::Local(error.into()))
+}
+
+/// A body that is too long is cut off, and then proves nothing.
+async fn fetch(request: RequestBuilder) -> Reply {
+    let mut response = request.send().await?;
+    let mut body = Vec::new();
+    while body.len() <= messages::BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend_from_slice(&chunk);
+    }
+    Ok((response.status(), body))
+}
+
+/// A member of the API's JSON error.
+fn problem(body: &[u8], member: &str) -> Option<String> {
+    let problem: serde_json::Value = serde_json::from_slice(body).ok()?;
+    problem[member].as_str().map(str::to_owned)
+}

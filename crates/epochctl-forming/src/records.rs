@@ -1,0 +1,130 @@
+//! What a key store remembers of the runs so far. The records hold nothing secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::{ClusterId, Incarnation, NodeId};
+use epochd_enrolment::HostName;
+use epochd_enrolment::messages::{Candidate, Founding, Identity, PublicKeys};
+use epochd_enrolment::secrets::hash_of;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::KeyStore;
+use crate::error::Result;
+
+const FORMATION: &str = "formation.json";
+const FOUNDING: &str = "formation-bundle.json";
+
+/// The cluster that a store has formed, and on which disks. It is stored before the cluster's keys
+/// are made. So keys without it are another cluster's, and never begin a log.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Formation {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) nodes: BTreeMap<NodeId, Candidate>,
+}
+
+/// The one disk that may ever have a node id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Binding {
+    Disk(PublicKeys),
+    /// None: another command has added the learner, and may have certified a key for it.
+    Void,
+}
+
+/// Something that has happened. Its JSON gives the record's name, so that must never change.
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Fact<'a> {
+    /// The disk with this signing key has become a member's. If it waits again, it was rolled back
+    /// or copied.
+    Enrolled(&'a str),
+    /// The node is being replaced. Its signing keys are to be retired once it is removed.
+    Replaced(Incarnation, NodeId),
+    /// The worker's token was added. If the cluster lacks it, an operator has removed it.
+    TokenAdded(&'a str),
+    /// The same for a worker's permission on a prefix.
+    Permitted(&'a str, &'a str),
+}
+
+impl Fact<'_> {
+    fn entry(self) -> Result<String> {
+        let hash = hash_of(&serde_json::to_string(&self)?);
+        Ok(format!("formation-fact-{hash:.22}.json"))
+    }
+}
+
+fn binding_entry(id: Identity) -> String {
+    format!("formation-node-{}-{}.json", id.incarnation, id.node)
+}
+
+/// Each `settle_` method returns what is stored: its argument, unless another run was first.
+impl KeyStore {
+    pub(crate) async fn formation(&self) -> Result<Option<Formation>> {
+        self.record(FORMATION).await
+    }
+
+    pub(crate) async fn settle_formation(&self, new: Formation) -> Result<Formation> {
+        self.settle(FORMATION, new).await
+    }
+
+    pub(crate) async fn founding(&self) -> Result<Option<Founding>> {
+        self.record(FOUNDING).await
+    }
+
+    pub(crate) async fn settle_founding(&self, new: Founding) -> Result<Founding> {
+        self.settle(FOUNDING, new).await
+    }
+
+    pub(crate) async fn binding(&self, id: Identity) -> Result<Option<Binding>> {
+        self.record(&binding_entry(id)).await
+    }
+
+    pub(crate) async fn settle_binding(&self, id: Identity, new: Binding) -> Result<Binding> {
+        self.settle(&binding_entry(id), new).await
+    }
+
+    /// Adds names for all server certificates, and returns them with the earlier ones. A store cannot
+    /// list its entries, so they are numbered.
+    pub(crate) async fn add_server_names(&self, new: &[HostName]) -> Result<BTreeSet<HostName>> {
+        let mut names = BTreeSet::new();
+        for number in 1_u32.. {
+            let entry = format!("formation-names-{number}.json");
+            let missing = new.iter().filter(|name| !names.contains(*name));
+            let missing = Vec::from_iter(missing.map(HostName::to_string));
+            let stored = match missing.is_empty() {
+                true => self.record(&entry).await?,
+                false => Some(self.settle(&entry, missing).await?),
+            };
+            let Some(stored) = stored else { break };
+            for name in stored {
+                names.insert(name.parse().map_err(|why| self.damaged(&entry, why))?);
+            }
+        }
+        Ok(names)
+    }
+
+    pub(crate) async fn knows(&self, fact: Fact<'_>) -> Result<bool> {
+        Ok(self.has(&fact.entry()?).await?)
+    }
+
+    pub(crate) async fn remember(&self, fact: Fact<'_>) -> Result {
+        self.create(&fact.entry()?, &serde_json::to_string(&fact)?)
+            .await?;
+        Ok(())
+    }
+
+    async fn record<T: DeserializeOwned>(&self, entry: &str) -> Result<Option<T>> {
+        let text = self.read(entry).await?;
+        let parsed = text.as_deref().map(serde_json::from_str).transpose();
+        parsed.map_err(|why| self.damaged(entry, why))
+    }
+
+    async fn settle<T: Serialize + DeserializeOwned>(&self, entry: &str, new: T) -> Result<T> {
+        let text = self
+            .create(entry, &serde_json::to_string_pretty(&new)?)
+            .await?;
+        serde_json::from_str(&text).map_err(|why| self.damaged(entry, why))
+    }
+}

@@ -1,0 +1,192 @@
+//! The loop of a run: look, take a step, and look again.
+
+use std::time::Duration;
+
+use epoch_client::Options;
+use epoch_core::{Pin, Principal};
+use epochd_enrolment::messages::ListedNode;
+use epochd_enrolment::{BundleTimes, HostName};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::LiveCluster;
+use crate::error::{FormError, Result};
+use crate::nodes::{Courier, Sighting};
+use crate::survey::Survey;
+use crate::{KeyStore, SoleSigner, Worker};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A look takes several calls, between which another run may act, or a node restart. So a refusal
+/// counts only when this many looks in a row end in one.
+const REFUSALS_MIN: usize = 4;
+
+/// What a run is to bring about.
+#[derive(Debug, Clone)]
+pub struct Goal {
+    /// All nodes of the cluster.
+    pub nodes: Vec<ListedNode>,
+    /// Whether a voter may be removed to make room for an empty node, and any removed node's keys retired.
+    pub may_replace: bool,
+    /// Who gets a token and a permission.
+    pub workers: Vec<Worker>,
+    /// Further names for the server certificates.
+    pub names: Vec<HostName>,
+    /// A new cluster's first operator.
+    pub operator: Principal,
+    /// The times in a new cluster's trust bundles.
+    pub times: BundleTimes,
+    /// How to call the cluster. The key store supplies the CA and the token if they are missing.
+    pub client: Options,
+    /// How long the run may take.
+    pub wait: Duration,
+}
+
+/// What a run reports as it goes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// What it has done to a node or to the cluster.
+    Changed(String),
+    /// What it waits for.
+    Waiting(String),
+    /// What it has noticed, and leaves alone.
+    Warning(String),
+}
+
+/// A cluster in which all listed nodes are ready voters.
+#[derive(Debug)]
+pub struct Formed {
+    /// What resources trust.
+    pub pin: Pin,
+    /// The nodes' client addresses, with their scheme.
+    pub endpoints: Vec<String>,
+    /// The node that must not be stopped yet, if there is one.
+    pub sole_signer: Option<SoleSigner>,
+}
+
+/// What all steps of a run share.
+pub(crate) struct Run<'a> {
+    pub(crate) goal: &'a Goal,
+    pub(crate) store: &'a KeyStore,
+    pub(crate) courier: Courier,
+    pub(crate) report: &'a (dyn Fn(Event) + Sync),
+}
+
+/// Does whatever is missing for the listed nodes to be the ready voters of the store's cluster. The
+/// future may be dropped at any point.
+pub async fn form(
+    store: &KeyStore,
+    goal: &Goal,
+    report: &(dyn Fn(Event) + Sync),
+) -> Result<Formed> {
+    let courier = Courier::new(store.secret().await?)?;
+    let run = Run {
+        goal,
+        store,
+        courier,
+        report,
+    };
+    let mut obstacle = None;
+    let ended = timeout(goal.wait, Box::pin(run.repeat(&mut obstacle))).await;
+    let busy = || FormError::Unfinished("a call to a node was still unanswered".to_owned());
+    ended.unwrap_or_else(|_elapsed| Err(obstacle.unwrap_or_else(busy)))
+}
+
+impl Run<'_> {
+    /// Takes steps until none is left. `obstacle` is what the last look has ended in.
+    async fn repeat(&self, obstacle: &mut Option<FormError>) -> Result<Formed> {
+        let mut refusals = 0;
+        let mut reported = String::new();
+        loop {
+            let error = match Box::pin(self.step()).await {
+                Ok(Some(formed)) => return Ok(formed),
+                Ok(None) => {
+                    *obstacle = None;
+                    refusals = 0;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if let FormError::Unfinished(why) = &error {
+                refusals = 0;
+                // Most waits are over by the next look, and not worth a line.
+                if obstacle.is_some() && *why != reported {
+                    reported.clone_from(why);
+                    (self.report)(Event::Waiting(why.clone()));
+                }
+            } else {
+                refusals += 1;
+                if refusals >= REFUSALS_MIN {
+                    return Err(error);
+                }
+            }
+            *obstacle = Some(error);
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// `None` if it has made a change that calls for a new look.
+    async fn step(&self) -> Result<Option<Formed>> {
+        let mut survey = self.survey().await?;
+        if self.found(&survey).await? {
+            return Ok(None);
+        }
+        // This needs no quorum, and comes first: the cluster is reached only over verified TLS.
+        for node in &survey.running {
+            self.certify_server(&survey, &node.seen).await?;
+        }
+        let cluster = self.reach(&mut survey).await?;
+        if cluster.is_open && !self.goal.workers.is_empty() {
+            self.turn_permissions_on(&cluster.client).await?;
+            return Ok(None);
+        }
+        // These two start early, but must not hold up the repair of the cluster.
+        let admitted = self.admit_workers(&cluster.client).await;
+        let retired = self.retire_lost_keys(&cluster).await;
+        if self.change_members(&survey, &cluster).await? {
+            return Ok(None);
+        }
+        // After the changes, so that one bundle also has the new nodes' keys.
+        if retired.is_err() && self.drop_lost_keys_by_root(&cluster).await? {
+            return Ok(None);
+        }
+        admitted?;
+        // Without a signer no key can be retired, so that is the cause to report.
+        let sole_signer = cluster.sole_signer().await?;
+        retired?;
+        self.finish(&survey, &cluster, sole_signer).await.map(Some)
+    }
+
+    async fn finish(
+        &self,
+        survey: &Survey,
+        cluster: &LiveCluster,
+        sole_signer: Option<SoleSigner>,
+    ) -> Result<Formed> {
+        survey.await_all()?;
+        for node in survey.seen() {
+            if let Some(why) = self.readiness(node).await? {
+                return Err(FormError::Unfinished(format!(
+                    "{} is not ready: {why}",
+                    node.address()
+                )));
+            }
+        }
+        let pin = cluster.pin().await?;
+        for worker in &self.goal.workers {
+            self.check_worker(survey, &cluster.client, worker).await?;
+        }
+        if cluster.is_open {
+            let open = "the cluster has no permissions, so anyone who reaches it may do everything: \
+                        --worker turns them on";
+            (self.report)(Event::Warning(open.to_owned()));
+        }
+        Ok(Formed {
+            pin,
+            sole_signer,
+            endpoints: survey.seen().map(Sighting::url).collect(),
+        })
+    }
+
+    pub(crate) fn changed(&self, what: String) {
+        (self.report)(Event::Changed(what));
+    }
+}

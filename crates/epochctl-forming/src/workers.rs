@@ -1,0 +1,254 @@
+//! Tokens and permissions for workers. Each is given once: what an operator has taken away since is
+//! not brought back by a set-up that runs again.
+
+use std::str::FromStr;
+
+use epoch_client::Client;
+use epoch_core::{Principal, Reason};
+use epoch_proto::v1;
+use epochd_enrolment::secrets::hash_of;
+
+use crate::entries::OPERATOR_TOKEN;
+use crate::error::{Refusal, Result};
+use crate::records::Fact;
+use crate::run::{Event, Run};
+use crate::survey::Survey;
+
+const TOKEN_LABEL: &str = "form";
+const OPERATOR_VERBS: [&str; 3] = ["operate", "read", "revoke"];
+const VERBS: [&str; 2] = ["acquire", "read"];
+/// The longest key of a Kubernetes Secret. File names may have 255 bytes.
+const ENTRY_BYTES_MAX: usize = 253;
+
+/// A principal that may acquire and read the scopes under a prefix.
+#[derive(Debug, Clone)]
+pub struct Worker {
+    principal: Principal,
+    prefix: String,
+}
+
+/// Why a text names no worker.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each message says what its variant means")]
+pub enum WorkerError {
+    #[error("write PRINCIPAL=PREFIX, as in agent=reports/. For all scopes, write 'agent=*'")]
+    Form,
+    #[error("this looks like several workers: give each its own --worker")]
+    Several,
+    #[error(transparent)]
+    Principal(<Principal as FromStr>::Err),
+    #[error("the principal is too long for the name of its token's file")]
+    TooLong,
+    #[error("a prefix has no wildcards: leave out the *")]
+    Wildcard,
+}
+
+impl FromStr for Worker {
+    type Err = WorkerError;
+
+    fn from_str(text: &str) -> std::result::Result<Self, WorkerError> {
+        let (principal, prefix) = text.split_once('=').ok_or(WorkerError::Form)?;
+        let prefix = match prefix.trim() {
+            // An unset variable must not open all scopes.
+            "" => return Err(WorkerError::Form),
+            "*" => "",
+            prefix => prefix,
+        };
+        if prefix
+            .split([',', ' '])
+            .skip(1)
+            .any(|part| part.contains('='))
+        {
+            return Err(WorkerError::Several);
+        }
+        let worker = Self {
+            principal: principal.trim().parse().map_err(WorkerError::Principal)?,
+            prefix: prefix.to_owned(),
+        };
+        if worker.prefix.ends_with('*') {
+            return Err(WorkerError::Wildcard);
+        }
+        if worker.token_entry().len() > ENTRY_BYTES_MAX {
+            return Err(WorkerError::TooLong);
+        }
+        Ok(worker)
+    }
+}
+
+impl Worker {
+    /// The key store's entry with the worker's token.
+    pub fn token_entry(&self) -> String {
+        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b".-".contains(&byte) {
+            true => char::from(byte).to_string(),
+            false => format!("_{byte:02X}"),
+        };
+        let name: String = self.principal.as_str().bytes().map(escape).collect();
+        format!("worker-{name}.token")
+    }
+}
+
+impl Run<'_> {
+    /// For a cluster that `epochd init` has made without an operator.
+    pub(crate) async fn turn_permissions_on(&self, client: &Client) -> Result {
+        let name = self.goal.operator.as_str();
+        self.add_token(client, name, OPERATOR_TOKEN).await?;
+        let request = v1::GrantPermissionRequest {
+            principal: name.to_owned(),
+            prefix: Some(String::new()),
+            verbs: OPERATOR_VERBS.map(str::to_owned).into(),
+        };
+        client.grant_permission(request).await?;
+        self.changed(format!(
+            "turned permissions on: {name} operates with {OPERATOR_TOKEN}"
+        ));
+        Ok(())
+    }
+
+    pub(crate) async fn admit_workers(&self, client: &Client) -> Result {
+        for worker in &self.goal.workers {
+            self.admit_worker(client, worker).await?;
+        }
+        Ok(())
+    }
+
+    async fn admit_worker(&self, client: &Client, worker: &Worker) -> Result {
+        let name = worker.principal.as_str();
+        let prefix = &worker.prefix;
+        let permitted = Fact::Permitted(name, prefix);
+        if !self.store.knows(permitted).await? {
+            let known = principal(client, name).await?;
+            let mut held = known
+                .permissions
+                .iter()
+                .flat_map(|permission| &permission.verbs);
+            if held.any(|verb| verb == "operate") {
+                return Err(Refusal::WorkerOperates(name.to_owned()).into());
+            }
+            // A permission replaces the one with the same prefix.
+            let same = known
+                .permissions
+                .into_iter()
+                .filter(|permission| permission.prefix == *prefix);
+            let mut verbs: Vec<_> = same.flat_map(|permission| permission.verbs).collect();
+            verbs.retain(|verb| !VERBS.contains(&verb.as_str()));
+            verbs.extend(VERBS.map(str::to_owned));
+            let request = v1::GrantPermissionRequest {
+                principal: name.to_owned(),
+                prefix: Some(prefix.clone()),
+                verbs,
+            };
+            client.grant_permission(request).await?;
+            self.store.remember(permitted).await?;
+            self.changed(format!(
+                "let {name} acquire the scopes that begin with {prefix:?}"
+            ));
+        }
+        if !self.store.knows(Fact::TokenAdded(name)).await? {
+            let entry = worker.token_entry();
+            self.add_token(client, name, &entry).await?;
+            self.store.remember(Fact::TokenAdded(name)).await?;
+            self.changed(format!("gave {name} the token in {entry}"));
+        }
+        Ok(())
+    }
+
+    /// The token is stored before it becomes valid. A repeat changes nothing.
+    async fn add_token(&self, client: &Client, name: &str, entry: &str) -> Result {
+        let request = v1::AddTokenRequest {
+            principal: name.to_owned(),
+            label: TOKEN_LABEL.to_owned(),
+            hash: hash_of(&self.store.make_token(entry).await?),
+            ttl: None,
+        };
+        client.add_token(request).await?;
+        Ok(())
+    }
+
+    /// Says what a worker has lost since it was admitted: to an operator, or in a restore.
+    pub(crate) async fn check_worker(
+        &self,
+        survey: &Survey,
+        client: &Client,
+        worker: &Worker,
+    ) -> Result {
+        let name = worker.principal.as_str();
+        let known = principal(client, name).await?;
+        if known.tokens.is_empty() || self.is_token_refused(survey, worker).await? {
+            (self.report)(Event::Warning(format!(
+                "the token in {} is no longer valid, and is not added again: if {name} needs one, \
+                 see `epochctl permission token add`",
+                worker.token_entry()
+            )));
+        }
+        let covers = |permission: &v1::Permission| {
+            worker.prefix.starts_with(&permission.prefix)
+                && permission.verbs.iter().any(|verb| verb == "acquire")
+        };
+        if !known.permissions.iter().any(covers) {
+            (self.report)(Event::Warning(format!(
+                "{name} may no longer acquire under {:?}, and is not permitted again: see `epochctl \
+                 permission grant`",
+                worker.prefix
+            )));
+        }
+        Ok(())
+    }
+
+    /// Tries the stored token, which the operator may have replaced, or moved to the worker.
+    async fn is_token_refused(&self, survey: &Survey, worker: &Worker) -> Result<bool> {
+        let Some(token) = self.store.read(&worker.token_entry()).await? else {
+            return Ok(false);
+        };
+        let token = epoch_core::trimmed(&token);
+        let Ok(client) = self.client_with(survey.seen(), token).await else {
+            // The operator's client has the same options, so the text is no token.
+            return Ok(true);
+        };
+        match client.who_am_i(v1::WhoAmIRequest::default()).await {
+            Ok(caller) => Ok(caller.principal() != worker.principal.as_str()),
+            Err(error) if error.reason() == Some(Reason::Unauthenticated) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// A principal's tokens and permissions; none if the cluster does not know it.
+async fn principal(client: &Client, name: &str) -> Result<v1::Principal> {
+    let mut page = None;
+    loop {
+        let answer = client
+            .list_permissions(v1::ListPermissionsRequest { limit: 0, page })
+            .await?;
+        let found = answer
+            .principals
+            .into_iter()
+            .find(|known| known.principal == name);
+        if found.is_some() || answer.next_page.is_none() {
+            return Ok(found.unwrap_or_default());
+        }
+        page = answer.next_page;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_principal_never_leads_out_of_the_store_or_to_the_token_of_another() {
+        let entry = |text: &str| text.parse::<Worker>().unwrap().token_entry();
+        assert_eq!(entry(" agent = reports/"), "worker-agent.token");
+        assert_eq!(entry("../a=*"), "worker-.._2Fa.token");
+        assert_eq!(entry(".._2Fa=*"), "worker-.._5F2Fa.token");
+    }
+
+    #[test]
+    fn only_a_lone_star_covers_all_scopes_and_a_list_is_no_prefix() {
+        let prefix = |text: &str| text.parse::<Worker>().unwrap().prefix;
+        assert_eq!(prefix("a=*"), "");
+        assert_eq!(prefix("a=tenant=7/"), "tenant=7/");
+        for text in ["a", "a= ", "=a/", "a=a/*", "a=a/,b=b/", "a=a/ b=b/"] {
+            assert!(text.parse::<Worker>().is_err(), "{text}");
+        }
+    }
+}

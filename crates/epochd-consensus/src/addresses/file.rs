@@ -1,0 +1,209 @@
+//! `addresses.json`: the address book on disk. It exists once the book differs from the bootstrap
+//! file, which never changes, because the log's first entry is made from it.
+//!
+//! No acknowledgement waits for this file. A node gets the records back from its log and its peers,
+//! so only an unrecorded move depends on it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use epoch_core::{Incarnation, NodeId};
+use epochd_store::snapshot::SnapshotMeta;
+use epochd_store::{FileSystem, HOW_TO_REPLACE, RealFs, write_sealed};
+use serde::{Deserialize, Serialize};
+
+use super::book::{AddressBook, Roster};
+use super::directory::SharedDirectory;
+use crate::storage::json_file::{self, JsonFileError};
+use crate::storage::snapshots::applied_of;
+use crate::timing::SEARCH_INTERVAL;
+use crate::{Addresses, Bootstrap, Consensus, WireError, clock};
+
+const FILE_NAME: &str = "addresses.json";
+const FORMAT: u32 = 1;
+/// A member takes at most 2 KB.
+const BYTES_MAX: usize = 1 << 20;
+const IF_DAMAGED: &str = ", or remove it. To change addresses, use `epochd move`";
+
+/// Why `addresses.json` cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum AddressFileError {
+    #[error(transparent)]
+    File(#[from] JsonFileError),
+    #[error("{} has format {found}, this version reads {FORMAT}: use the version that wrote it", .path.display())]
+    Format { path: PathBuf, found: u32 },
+    #[error("{} is of another cluster, or from before a restore: remove it", .0.display())]
+    Foreign(PathBuf),
+    #[error("the membership in the log does not decode: replace the node. {HOW_TO_REPLACE}")]
+    Membership(#[from] WireError),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Contents {
+    format: u32,
+    incarnation: Incarnation,
+    book: AddressBook,
+}
+
+/// For fuzzing: whether the bytes are the JSON in `addresses.json`.
+///
+/// # Panics
+/// If the book is not stored again as it was read.
+#[doc(hidden)]
+#[must_use]
+pub fn fuzz_address_file(input: &[u8]) -> bool {
+    let Ok(contents) = serde_json::from_slice::<Contents>(input) else {
+        return false;
+    };
+    let again = serde_json::to_vec(&contents).and_then(|json| serde_json::from_slice(&json));
+    assert!(again.is_ok_and(|again: Contents| again.book == contents.book));
+    // What a starting node does with it.
+    let directory = SharedDirectory::new(1, contents.book);
+    let mut directory = directory.lock();
+    directory.on_recovered(Roster::default());
+    let own = directory.take_own();
+    let moves = directory.proven_moves(true);
+    assert!(moves.into_iter().all(|(node, to)| node == 1 && to == own));
+    contents.format == FORMAT
+}
+
+/// The file, with what it held when it was last read or written.
+#[derive(Debug, Clone)]
+pub(crate) struct AddressFile {
+    fs: Arc<dyn FileSystem>,
+    path: PathBuf,
+    contents: Contents,
+}
+
+impl AddressFile {
+    pub(crate) fn read(
+        fs: Arc<dyn FileSystem>,
+        folder: &Path,
+        bootstrap: &Bootstrap,
+    ) -> Result<Self, AddressFileError> {
+        let path = folder.join(FILE_NAME);
+        let stored = json_file::read(&*fs, &path, BYTES_MAX, IF_DAMAGED)?;
+        let mut contents = stored.unwrap_or_else(|| Contents {
+            format: FORMAT,
+            incarnation: bootstrap.incarnation,
+            book: AddressBook::default(),
+        });
+        if contents.format != FORMAT {
+            let found = contents.format;
+            return Err(AddressFileError::Format { path, found });
+        }
+        if contents.incarnation != bootstrap.incarnation {
+            return Err(AddressFileError::Foreign(path));
+        }
+        if contents.book.recorded(bootstrap.node).is_none() {
+            contents.book.introduce(&bootstrap.nodes);
+        }
+        Ok(Self { fs, path, contents })
+    }
+
+    pub(crate) fn directory(&self, me: NodeId) -> SharedDirectory {
+        SharedDirectory::new(me, self.contents.book.clone())
+    }
+
+    /// Blocks.
+    fn write(&self) -> io::Result<()> {
+        let json = serde_json::to_string_pretty(&self.contents)?;
+        write_sealed(&*self.fs, &self.path, &json)
+    }
+}
+
+impl Consensus {
+    /// Writes the address book, if it has changed.
+    pub(crate) async fn store_addresses(&self) {
+        let mut file = Arc::clone(&self.address_file).lock_owned().await;
+        {
+            let directory = self.peers.directory.lock();
+            if directory.book == file.contents.book {
+                return;
+            }
+            file.contents.book = directory.book.clone();
+        }
+        let path = file.path.clone();
+        // The write keeps the lock even if this task is cancelled.
+        let written = crate::os::flushing(move || file.write()).await;
+        if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            // The log is on the same disk.
+            let path = path.display();
+            self.host
+                .stop(&format!("{path} cannot be written: {error}"));
+        }
+    }
+
+    /// Never returns.
+    pub(crate) async fn keep_addresses_stored(&self) {
+        loop {
+            clock::next_tick(SEARCH_INTERVAL).await;
+            self.store_addresses().await;
+        }
+    }
+}
+
+/// The members' addresses, as a stopped node knows them.
+#[derive(Debug)]
+pub struct StoredAddresses {
+    file: AddressFile,
+    logged: Roster,
+}
+
+impl StoredAddresses {
+    /// Reads them from a data folder. `newest` describes the state at the end of its log.
+    pub fn read(
+        folder: &Path,
+        bootstrap: &Bootstrap,
+        newest: Option<&SnapshotMeta>,
+    ) -> Result<Self, AddressFileError> {
+        Self::read_on(RealFs::shared(), folder, bootstrap, newest)
+    }
+
+    /// As [`read`](Self::read), on any file system.
+    pub fn read_on(
+        fs: Arc<dyn FileSystem>,
+        folder: &Path,
+        bootstrap: &Bootstrap,
+        newest: Option<&SnapshotMeta>,
+    ) -> Result<Self, AddressFileError> {
+        let mut file = AddressFile::read(fs, folder, bootstrap)?;
+        let applied = newest.map(applied_of).transpose()?.unwrap_or_default();
+        let logged = Roster::from(&applied.membership);
+        file.contents.book.introduce(&logged.nodes);
+        Ok(Self { file, logged })
+    }
+
+    /// Where each member is expected, moves included.
+    pub fn members(&self) -> BTreeMap<NodeId, Addresses> {
+        let book = &self.file.contents.book;
+        let expected = book.records.keys().filter_map(|node| {
+            let addresses = book.moved(*node).or(book.newest(*node, &self.logged))?;
+            Some((*node, addresses.clone()))
+        });
+        expected.collect()
+    }
+
+    /// Whether the log's last membership lacks `node`: it was removed, or added later.
+    pub fn is_unlisted(&self, node: NodeId) -> bool {
+        !self.logged.nodes.is_empty() && !self.logged.nodes.contains_key(&node)
+    }
+
+    /// Durably notes moves, and returns the file's path. The caller holds the folder's lock.
+    pub fn store_moves(
+        mut self,
+        moves: BTreeMap<NodeId, Addresses>,
+    ) -> Result<PathBuf, AddressFileError> {
+        for (node, addresses) in moves {
+            let book = &mut self.file.contents.book;
+            book.plan_move(node, addresses, &self.logged);
+        }
+        match self.file.write() {
+            Ok(()) => Ok(self.file.path),
+            Err(error) => Err(JsonFileError::Io(self.file.path, error).into()),
+        }
+    }
+}

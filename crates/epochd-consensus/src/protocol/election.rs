@@ -1,0 +1,207 @@
+//! When this node campaigns.
+//!
+//! Invariant: a node campaigns only if the latest pings show a quorum that would vote for it. This
+//! replaces Raft's pre-vote. Any other campaign would fail, and its higher term would depose a
+//! healthy leader, or spoil the campaign of a node that could win.
+//!
+//! Voters take turns instead of waiting a random time: the longest log first, and then the lowest
+//! id. The first turn begins when the [`ElectionTimer`] expires. If a round of turns elects nobody,
+//! the next one follows after a time-out that doubles.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epochd_machine::Leadership;
+
+use super::Protocol;
+use super::clocks::ClockAgreement;
+use crate::timing::{
+    DEFER_FOR, DOUBLINGS_MAX, FLUSH_HANGS_AFTER, LEASES_APART, PAUSE_MIN, PING_INTERVAL,
+    STATUS_POLL_INTERVAL, TURN,
+};
+
+/// For so many of its own turns, a node leaves the log's first entry to the voters before it.
+pub(super) const FIRST_ENTRY_DEFERRED_TURNS: u32 = 3;
+
+/// From when this node's election timer counts, and why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ElectionTimer {
+    /// This process has had no leader yet. Counts from the end of its quiet second.
+    Initial,
+    /// Counts from the leader's last message.
+    SinceLeaderMessage(Duration),
+    /// This node has campaigned or voted, or a leader has stepped down.
+    SinceElection(Duration),
+}
+
+/// The time-out of the latest election.
+///
+/// It shrinks when slow flushes are forgotten, on all voters at about the same moment. If their
+/// turns shrank with it, they would campaign together and spoil each other's elections, round after
+/// round.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Round {
+    begun: Duration,
+    /// The last check at which the time-out had not expired. The turns begin no earlier.
+    last_running: Duration,
+    /// The longest commit time while it ran.
+    commit_time: Duration,
+}
+
+/// What this node does about the leadership now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Campaign {
+    /// Nothing: its turn has not come, or it could not win.
+    Wait,
+    /// It is this node's turn, but the last pings may be too old to show that the others are ready.
+    PollPeers,
+    /// It campaigns.
+    Begin,
+}
+
+impl Protocol {
+    /// Decides whether to campaign now. Also returns the pause until the next call.
+    pub(crate) fn campaign(&mut self) -> (Campaign, Duration) {
+        self.deduct_pause();
+        self.update_round();
+        if self.leads() {
+            return (Campaign::Wait, PING_INTERVAL);
+        }
+        let now = self.now.boot;
+        let turn = self.own_turn_begins();
+        if now < turn {
+            (Campaign::Wait, PING_INTERVAL.min(turn - now))
+        } else if self.disk.flushes.is_running() {
+            // The running write may be a vote for another candidate. A campaign would also queue
+            // behind it, and might depose a leader that is elected meanwhile.
+            (Campaign::Wait, STATUS_POLL_INTERVAL)
+        } else if self.may_campaign() {
+            self.on_campaign();
+            (Campaign::Begin, PING_INTERVAL)
+        } else if self.since(turn) < self.timing.lease() {
+            (Campaign::PollPeers, STATUS_POLL_INTERVAL)
+        } else {
+            (Campaign::Wait, PING_INTERVAL)
+        }
+    }
+
+    pub(crate) fn on_campaign(&mut self) {
+        self.election_timer = ElectionTimer::SinceElection(self.now.boot);
+        self.campaigns = self.campaigns.saturating_add(1);
+    }
+
+    /// This node has voted for another. Its own campaign would depose that candidate before the
+    /// first heartbeat arrives, so it skips its turn.
+    pub(crate) fn on_vote_granted(&mut self, candidate: Leadership) {
+        if self.voted.max(self.followed) < Some(candidate) {
+            self.voted = Some(candidate);
+            self.election_timer = ElectionTimer::SinceElection(self.now.boot);
+        }
+    }
+
+    fn update_round(&mut self) {
+        let ElectionTimer::SinceElection(begun) = self.election_timer else {
+            self.round = Round::default();
+            return;
+        };
+        if self.round.begun != begun {
+            self.round = Round {
+                begun,
+                ..Round::default()
+            };
+        }
+        if self.now.boot < self.election_ends(begun) {
+            self.round.last_running = self.now.boot;
+            self.round.commit_time = self.round.commit_time.max(self.commit_time());
+        }
+    }
+
+    fn election_ends(&self, begun: Duration) -> Duration {
+        let doublings = self.campaigns.saturating_sub(1).min(DOUBLINGS_MAX);
+        let time_out = self.timing.election().saturating_mul(1 << doublings);
+        begun.saturating_add(self.stretch(time_out))
+    }
+
+    /// Deducts a pause of this process from the leader's silence: no message could arrive during
+    /// it.
+    fn deduct_pause(&mut self) {
+        let last = self.timer_checked.replace(self.now.boot);
+        if let Some(last) = last
+            && let ElectionTimer::SinceLeaderMessage(since) = self.election_timer
+            && self.since(last) > PAUSE_MIN
+        {
+            self.election_timer =
+                ElectionTimer::SinceLeaderMessage(self.now.boot - last.saturating_sub(since));
+        }
+    }
+
+    /// Whether this node is fit to lead, and a quorum would vote for it.
+    ///
+    /// A node that does not know the time could issue no epoch, so it first defers to voters that
+    /// do.
+    pub(crate) fn may_campaign(&mut self) -> bool {
+        let time = self.time();
+        let defers = time.known.is_none()
+            && self.now.boot < self.defers_since + DEFER_FOR
+            && self.another_knows_time();
+        !self.is_quiet()
+            && !self.has_slow_disk()
+            && !self.is_stuck()
+            && time.agreement != ClockAgreement::Off
+            && !defers
+            && self.rollback.own_loss().is_none()
+            && self.is_quorum(|voter| self.would_vote(voter))
+    }
+
+    /// Whether `voter` would grant this node its vote, judged by its latest status.
+    fn would_vote(&self, voter: NodeId) -> bool {
+        let Some((_, status)) = self.reachable_voters().find(|(node, _)| *node == voter) else {
+            return false;
+        };
+        let is_free = !status.has_leader && !status.quiet;
+        let can_store_a_vote = status.flush < Some(FLUSH_HANGS_AFTER);
+        is_free && can_store_a_vote && status.last_log_id <= self.disk.last_log_id
+    }
+
+    /// Whether this node should write the log's first entry. No peer may have a later entry. Each
+    /// reachable voter must have an empty log and a higher id. That second rule lapses after a few
+    /// turns, because a voter with a lower id may be unable to campaign. If two nodes write the
+    /// entry at once, that is safe but costs an election.
+    pub(crate) fn may_initialize(&self) -> bool {
+        let mut voters = self.reachable_voters();
+        let is_first =
+            !voters.any(|(voter, status)| status.last_log_id.is_some() || voter < self.me);
+        self.disk.last_log_id.is_none()
+            && !self.peers.values().any(|status| status.has_later_entries)
+            && (is_first || self.campaigns > FIRST_ENTRY_DEFERRED_TURNS)
+    }
+
+    /// When this node's turn begins.
+    fn own_turn_begins(&self) -> Duration {
+        let first_turn = match self.election_timer {
+            ElectionTimer::Initial => self.quiet_until,
+            ElectionTimer::SinceLeaderMessage(since) if self.is_leader_down() => {
+                since + self.lease()
+            }
+            ElectionTimer::SinceLeaderMessage(since) => {
+                since + self.lease() + LEASES_APART.min(self.timing.heartbeat())
+            }
+            ElectionTimer::SinceElection(begun) => {
+                self.election_ends(begun).max(self.round.last_running)
+            }
+        };
+        let own_rank = (self.disk.last_log_id, Reverse(self.me));
+        // A voter that is down does not count, although its last answer is still recent.
+        let voters_before = self.reachable_voters().filter(|(voter, status)| {
+            (status.last_log_id, Reverse(*voter)) > own_rank
+                && !self.is_down(*voter)
+                && !status.slow_disk
+                && !status.stuck
+        });
+        let voters_before = u32::try_from(voters_before.count()).unwrap_or(u32::MAX);
+        let commit_time = self.commit_time().max(self.round.commit_time);
+        let turn_length = TURN.saturating_add(commit_time.saturating_mul(2));
+        first_turn.saturating_add(turn_length.saturating_mul(voters_before))
+    }
+}

@@ -1,0 +1,203 @@
+//! The node's folder of snapshots: writing, receiving and finding them.
+//!
+//! Invariant: an incoming file becomes a snapshot only if it is intact, and has the log id and
+//! membership that its sender announced. Rollback detection has recorded the announced log id, and
+//! the sender counts it as acknowledged.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use epochd_machine::State;
+use epochd_store::FileSystem;
+use epochd_store::snapshot::{self, ReadSnapshotError, SnapshotFile, WriteSnapshotError};
+use epochd_store::state_cache::Base;
+use openraft::storage::Snapshot;
+use parking_lot::Mutex;
+
+use crate::clock;
+use crate::storage::stored_snapshot::{StoredSnapshot, openraft_meta};
+use crate::timing::FLUSH_HANGS_AFTER;
+use crate::type_config::TypeConfig;
+use crate::types::{AppliedMeta, LogId, RaftSnapshotMeta};
+use crate::wire::{self, WireError};
+
+/// Why a snapshot was not read, written or received.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    #[error(transparent)]
+    Read(#[from] ReadSnapshotError),
+    #[error(transparent)]
+    Write(#[from] WriteSnapshotError),
+    #[error("the snapshot's log id and membership do not decode")]
+    Meta(#[from] WireError),
+}
+
+/// Decodes the metadata of `file`.
+fn stored_snapshot(
+    fs: &Arc<dyn FileSystem>,
+    file: SnapshotFile,
+    state: Option<State>,
+) -> Result<StoredSnapshot, WireError> {
+    let applied = applied_of(&file.meta)?;
+    Ok(StoredSnapshot {
+        fs: Arc::clone(fs),
+        file,
+        applied,
+        state,
+    })
+}
+
+impl From<StoredSnapshot> for Snapshot<TypeConfig> {
+    fn from(stored: StoredSnapshot) -> Self {
+        Self {
+            meta: stored.meta(),
+            snapshot: Box::new(stored),
+        }
+    }
+}
+
+/// Decodes openraft's part of the metadata of a snapshot or the state cache.
+pub(crate) fn applied_of(meta: &snapshot::SnapshotMeta) -> Result<AppliedMeta, WireError> {
+    wire::decode(&meta.opaque)
+}
+
+/// The inverse of [`applied_of`].
+pub(crate) fn meta_of(applied: &AppliedMeta) -> Result<snapshot::SnapshotMeta, WireError> {
+    let last = applied.last_log_id;
+    Ok(snapshot::SnapshotMeta {
+        index: last.map_or(0, |id| id.index),
+        term: last.map_or(0, |id| id.leader_id.term),
+        opaque: wire::encode(applied)?,
+    })
+}
+
+/// The node's snapshots.
+#[derive(Debug, Clone)]
+pub(crate) struct SnapshotStore {
+    stored: snapshot::Snapshots,
+    /// Whether a peer needs a snapshot that does not exist yet.
+    is_requested: Arc<AtomicBool>,
+    /// The boot time at which the running write of an incoming snapshot began.
+    writing_since: Arc<Mutex<Weak<Duration>>>,
+}
+
+impl SnapshotStore {
+    pub(crate) fn new(snapshots: snapshot::Snapshots) -> Self {
+        Self {
+            stored: snapshots,
+            is_requested: Arc::default(),
+            writing_since: Arc::default(),
+        }
+    }
+
+    /// The newest snapshot, without its state.
+    pub(crate) fn newest(&self) -> Option<StoredSnapshot> {
+        // The file's hash matched, so the metadata should decode. If it does not, there is no
+        // snapshot, and the log's purge point prevents the start.
+        stored_snapshot(self.stored.fs(), self.stored.newest()?, None).ok()
+    }
+
+    /// The last entry in the newest snapshot.
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.newest()?.applied.last_log_id
+    }
+
+    /// The snapshot that a new chain of the state cache begins at.
+    pub(crate) fn base(&self) -> Option<Base> {
+        self.stored.newest().map(|file| Base::from(&file.meta))
+    }
+
+    /// Writes a snapshot. Blocks, and calls `pace` between stretches of work.
+    pub(crate) fn write(
+        &self,
+        state: &State,
+        applied: &AppliedMeta,
+        pace: &mut dyn FnMut(),
+    ) -> Result<StoredSnapshot, SnapshotError> {
+        let begun = clock::boot();
+        let written = self.stored.write(state, &meta_of(applied)?, pace)?;
+        tracing::info!(
+            index = written.file.meta.index,
+            bytes = written.plain_bytes,
+            elapsed_ms = clock::ms(clock::boot().saturating_sub(begun)),
+            "snapshot written"
+        );
+        Ok(stored_snapshot(self.stored.fs(), written.file, None)?)
+    }
+
+    /// Requests a new snapshot: a peer needs a newer one, or the newest is damaged.
+    pub(crate) fn request_new(&self) {
+        self.is_requested.store(true, Ordering::Release);
+    }
+
+    /// Whether another snapshot was requested since the last call.
+    pub(crate) fn take_request(&self) -> bool {
+        self.is_requested.swap(false, Ordering::AcqRel)
+    }
+
+    /// Rereads and verifies the newest file. Blocks.
+    pub(crate) fn verify_newest(&self) -> Result<(), ReadSnapshotError> {
+        self.stored.verify_newest()
+    }
+
+    /// Times `write`, a step in storing an incoming snapshot, from now until it has run or is
+    /// dropped.
+    pub(crate) fn timed<T, W: FnOnce() -> T>(&self, write: W) -> impl FnOnce() -> T + use<T, W> {
+        let mut running = self.writing_since.lock();
+        // A write that hangs outlives its call, and must not be hidden by the next one.
+        let since = running.upgrade().unwrap_or_else(|| Arc::new(clock::boot()));
+        *running = Arc::downgrade(&since);
+        move || {
+            let written = write();
+            drop(since);
+            written
+        }
+    }
+
+    /// How long such a write has run, if it hangs. The log is idle meanwhile, so its flushes show
+    /// nothing. A shorter time says little about the disk, because a write also builds the state.
+    pub(crate) fn hangs_for(&self, now: Duration) -> Option<Duration> {
+        let since = self.writing_since.lock().upgrade()?;
+        Some(now.saturating_sub(*since)).filter(|time| *time >= FLUSH_HANGS_AFTER)
+    }
+
+    /// Creates the file for an incoming snapshot. Blocks.
+    pub(crate) fn receive(&self) -> Result<IncomingSnapshot, SnapshotError> {
+        Ok(IncomingSnapshot {
+            file: self.stored.receive()?,
+            fs: Arc::clone(self.stored.fs()),
+        })
+    }
+
+    /// The index up to which the log may be purged.
+    pub(crate) fn purgeable(&self) -> Option<u64> {
+        self.stored.purgeable()
+    }
+}
+
+/// A snapshot that is being received. If it is dropped unfinished, its file is removed.
+#[derive(Debug)]
+pub(crate) struct IncomingSnapshot {
+    file: snapshot::Incoming,
+    fs: Arc<dyn FileSystem>,
+}
+
+impl IncomingSnapshot {
+    /// Adds bytes. Blocks.
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+        Ok(self.file.append(bytes)?)
+    }
+
+    /// Verifies every byte and that this is the announced snapshot, and makes it durable. Blocks.
+    pub(crate) fn finish(
+        self,
+        announced: &RaftSnapshotMeta,
+    ) -> Result<StoredSnapshot, SnapshotError> {
+        let is_announced = |meta: &snapshot::SnapshotMeta, _: &State| {
+            applied_of(meta).is_ok_and(|applied| openraft_meta(&applied, meta) == *announced)
+        };
+        let (file, state) = self.file.finish(is_announced)?;
+        Ok(stored_snapshot(&self.fs, file, Some(state))?)
+    }
+}

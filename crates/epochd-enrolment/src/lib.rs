@@ -1,0 +1,30 @@
+//! What a waiting node and `epochctl cluster form` share: their messages, the secret that
+//! authenticates those, and what a new cluster is issued. `epochd init` issues the same things.
+//!
+//! Architecture invariant: no message holds a secret. A node makes its private keys itself, and gets
+//! only certificates for them. So a delivery is useless on any other disk.
+//!
+//! | File | Holds |
+//! | --- | --- |
+//! | `ticket.rs` | The command's secret, the nodes' ticket, and how each side proves its messages. |
+//! | `messages.rs` | The requests and answers. |
+//! | `authority.rs`, `certificate.rs` | Issuing TLS certificates; reading one. |
+//! | `bundle_times.rs` | The flags for the times in a first trust bundle. |
+//! | `secrets.rs` | Random bytes, and bearer tokens. |
+//!
+//! The command's side is the crate `epochctl-forming`, and the node's is `epochd::enrolment`.
+
+mod authority;
+mod bundle_times;
+mod certificate;
+pub mod messages;
+pub mod secrets;
+mod ticket;
+
+pub use self::authority::{Authority, IssueError, TlsKey, peer_uri};
+pub use self::bundle_times::{BundleTimes, BundleTimesError};
+pub use self::certificate::{Certificate, HostName, host_of};
+pub use self::ticket::{FormingSecret, MessageError, Ticket, TicketError};
+
+/// The most voters that a cluster can start with.
+pub const FIRST_NODES_MAX: usize = 9;

@@ -1,0 +1,234 @@
+//! The steps that several commands share: making and ending grants and waits.
+
+use std::sync::Arc;
+
+use epoch_core::{Cursor, Epoch, Holder, Principal, RequestId, Scope, SessionId};
+use epochd_history::Cause;
+
+use crate::{
+    Applying, CommandError, CurrentGrant, GrantEvent, GrantEventKind, GrantOrigin, GrantTerms,
+    IssuedGrant, LockDelay, ScopeRow, ScopeStatus, SessionKey, SpentAs, StateEvent, WaitEnd,
+    WaitRow,
+};
+
+impl Applying<'_> {
+    /// Grants a scope at `epoch`, which must come from [`next_epoch`](Self::next_epoch). `replaced`
+    /// is the grant that ends by it: the session's own for a reissue, another's for a transfer. Its
+    /// request id must be spent already.
+    pub(crate) fn grant(
+        &mut self,
+        scope: &Scope,
+        epoch: Epoch,
+        session: SessionKey,
+        request_id: Option<RequestId>,
+        terms: GrantTerms,
+        replaced: Option<(SessionKey, Epoch)>,
+    ) -> Result<IssuedGrant, CommandError> {
+        let plain = &self.state.origin;
+        let before = replaced.filter(|(from, _)| *from != session);
+        let origin = GrantOrigin {
+            leadership: plain.leadership,
+            terms,
+            before,
+            forgotten_write: None,
+        };
+        let status = ScopeStatus::Held(CurrentGrant {
+            session_index: session.index,
+            session_offset: session.offset,
+            request_id,
+            index: self.index,
+            offset: self.offset,
+            origin: match origin.is_plain() {
+                true => Arc::clone(plain),
+                false => Arc::new(origin),
+            },
+        });
+        let row = ScopeRow { epoch, status };
+        let grant = self
+            .state
+            .grant_of(scope, &row)
+            .ok_or(CommandError::SessionExpired)?;
+        let cause = before.map_or(Cause::Reissued, |_| Cause::Transferred);
+        let cause = replaced.and_then(|_| self.log_end(scope, cause, None));
+        self.log_grant(scope, &row);
+        self.put_scope(scope, row);
+        let kind = before.map_or(GrantEventKind::Granted, |_| GrantEventKind::Transferred);
+        let event = GrantEvent {
+            ended: replaced.map(|(_, epoch)| epoch),
+            cause,
+            request_id,
+            who: Some((grant.holder.clone(), grant.session)),
+            from: before.map(|(from, _)| from),
+            ..self.grant_event(kind, scope, epoch)
+        };
+        self.events.push(StateEvent::Grant(event));
+        Ok(grant)
+    }
+
+    /// Marks the request id of a scope's current grant as spent. The caller replaces the row.
+    pub(crate) fn spend_grant(&mut self, scope: &Scope) {
+        if let Some(held) = self.state.rows.scopes.get(scope).and_then(ScopeRow::held)
+            && let Some(request_id) = held.request_id
+        {
+            self.state
+                .spend(held.session(), request_id, scope.clone(), SpentAs::Grant);
+        }
+    }
+
+    /// Reports that a scope is free at `epoch`, and which grant ended by that, if any. The caller
+    /// replaces the row afterwards.
+    pub(crate) fn grant_ended(
+        &mut self,
+        kind: GrantEventKind,
+        scope: &Scope,
+        epoch: Epoch,
+        grant: Option<(Epoch, (Holder, SessionId))>,
+        cause: Cause,
+        by: Option<&Principal>,
+    ) {
+        let mut event = self.grant_event(kind, scope, epoch);
+        if cause == Cause::Replaced
+            && let Some((_, (_, session))) = &grant
+        {
+            event.replaced_by = self.state.replaced_by(session.into());
+        }
+        let attempt = event.replaced_by.map(|number| number.to_string());
+        event.cause = self.log_end(
+            scope,
+            cause,
+            attempt.as_deref().or(by.map(Principal::as_str)),
+        );
+        (event.ended, event.who) = grant.unzip();
+        self.events.push(StateEvent::Grant(event));
+    }
+
+    fn grant_event(&mut self, kind: GrantEventKind, scope: &Scope, epoch: Epoch) -> GrantEvent {
+        // No state is large enough for 2^32 events in one entry.
+        self.grant_events = self.grant_events.saturating_add(1);
+        let index = self.index;
+        let offset = self.grant_events;
+        GrantEvent {
+            cursor: Cursor { index, offset },
+            time_ms: self.state.now_ms,
+            kind,
+            scope: scope.clone(),
+            epoch,
+            ended: None,
+            cause: None,
+            replaced_by: None,
+            request_id: None,
+            who: None,
+            from: None,
+        }
+    }
+
+    /// Frees a scope at `epoch`, and grants it to the first waiter if there is one.
+    pub(crate) fn hand_over(&mut self, scope: &Scope, epoch: Epoch) {
+        // While no grant can be made yet, keep the scope for its waiters. Otherwise a newcomer would
+        // overtake them afterwards.
+        let reserve = |cx: &mut Self| cx.begin_delay(scope, epoch, LockDelay::FOR_WAITERS, None);
+        let first = loop {
+            let first = self.state.queue(scope).next().map(|(_, wait)| wait.clone());
+            let void = first
+                .as_ref()
+                .and_then(|wait| Some((wait, self.why_void(scope, wait)?)));
+            match void {
+                None => break first,
+                Some(_) if self.allowance.take_ends(1) == 0 => return reserve(self),
+                Some((wait, end)) => drop(self.end_wait(wait.session, wait.request_id, end)),
+            }
+        };
+        let next = first.map(|wait| self.next_epoch(Some(epoch)).map(|next| (next, wait)));
+        if let Some(Err(CommandError::ClockUntrusted | CommandError::ClockPoisoned)) = next {
+            return reserve(self);
+        }
+        self.put_scope(scope, ScopeRow::free(epoch, LockDelay::default()));
+        // If the epochs are exhausted, the waits just time out.
+        if let Some(Ok((epoch, wait))) = next {
+            self.end_wait(wait.session, wait.request_id, WaitEnd::Granted);
+            // It cannot fail: the waiting session is live.
+            drop(self.grant(
+                scope,
+                epoch,
+                wait.session,
+                Some(wait.request_id),
+                wait.terms,
+                None,
+            ));
+        }
+    }
+
+    /// How a wait ends that may not be granted any more, but has been left in its queue.
+    fn why_void(&self, scope: &Scope, wait: &WaitRow) -> Option<WaitEnd> {
+        if !self.state.has(wait.session) {
+            return Some(WaitEnd::SessionEnded);
+        }
+        (!self.state.session_may_acquire(wait.session, scope)).then_some(WaitEnd::Cancelled)
+    }
+
+    pub(super) fn begin_delay(
+        &mut self,
+        scope: &Scope,
+        epoch: Epoch,
+        delay: LockDelay,
+        owner: Option<Principal>,
+    ) {
+        let status = ScopeStatus::Free(delay, owner);
+        self.put_scope(scope, ScopeRow { epoch, status });
+        let scope = scope.clone();
+        self.events.push(StateEvent::DelayBegun {
+            scope,
+            epoch,
+            delay,
+        });
+    }
+
+    fn put_scope(&mut self, scope: &Scope, row: ScopeRow) {
+        let is_delayed = row.delay().is_some();
+        let old = self.state.put_scope(scope, row);
+        if old.is_some_and(|old| old.delay().is_some()) && !is_delayed {
+            let scope = scope.clone();
+            self.events.push(StateEvent::DelayEnded { scope });
+        }
+    }
+
+    /// Takes a wait out of its queue. The request id of an expired or cancelled one is spent.
+    pub(crate) fn end_wait(
+        &mut self,
+        session: SessionKey,
+        request_id: RequestId,
+        end: WaitEnd,
+    ) -> Option<WaitRow> {
+        let (scope, wait) = self.state.remove_wait(session, request_id)?;
+        let mut spend = |how| self.state.spend(session, request_id, scope.clone(), how);
+        match end {
+            WaitEnd::Expired => spend(SpentAs::WaitExpired),
+            WaitEnd::Cancelled => spend(SpentAs::WaitCancelled),
+            WaitEnd::Granted | WaitEnd::SessionEnded => {}
+        }
+        self.events.push(StateEvent::WaitEnded {
+            scope,
+            session,
+            request_id,
+            end,
+        });
+        Some(wait)
+    }
+
+    /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It looks at
+    /// as many as the allowance covers. The others are never granted, and end with their calls.
+    pub(crate) fn end_forbidden_waits(&mut self, of: Option<&Principal>) {
+        let state = &*self.state;
+        if of.is_some_and(|principal| state.usage(principal).waits == 0) {
+            return;
+        }
+        let allowed = self.allowance.take_ends(state.rows.waits.len());
+        let forbidden = state.rows.waits.iter().take(allowed).filter(|(key, wait)| {
+            (of.is_none() || state.principal_of(wait.session) == of)
+                && !state.session_may_acquire(wait.session, &key.scope)
+        });
+        for wait in Vec::from_iter(forbidden.map(|(_, wait)| wait.clone())) {
+            self.end_wait(wait.session, wait.request_id, WaitEnd::Cancelled);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! A Bloom filter over the grants that end in one block, so that a search reads few blocks.
+
+use bytes::Bytes;
+use epochd_history::{LoggedGrant, Query, Scopes};
+use serde::{Deserialize, Serialize};
+
+/// With these, about one block in a thousand is read in vain.
+const BYTES_PER_KEY: usize = 2;
+const PROBES: u64 = 6;
+/// A scope's prefixes are keys too, up to each of this many slashes.
+const PREFIX_DEPTH: usize = 2;
+
+/// The hash of a scope, a prefix or a holder.
+pub(super) type Key = u32;
+
+fn key(text: &str) -> Key {
+    crc32c::crc32c(text.as_bytes())
+}
+
+fn prefixes(scope: &str) -> impl Iterator<Item = &str> {
+    let slashes = scope.match_indices('/').take(PREFIX_DEPTH);
+    slashes.map(|(at, _)| &scope[..=at])
+}
+
+pub(super) fn keys_of(grant: &LoggedGrant<'_>) -> impl Iterator<Item = Key> {
+    prefixes(&grant.scope)
+        .chain([&*grant.scope, &*grant.holder])
+        .map(key)
+}
+
+/// Keys that every grant of the query has.
+pub(super) fn keys_for(query: &Query) -> Vec<Key> {
+    let scope = match &query.scopes {
+        Scopes::One(scope) => Some(scope.as_str()),
+        Scopes::Prefix(prefix) => prefixes(prefix).last(),
+    };
+    scope
+        .into_iter()
+        .chain(query.holder.as_deref())
+        .map(key)
+        .collect()
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Filter(Bytes);
+
+impl Filter {
+    pub(super) fn new(mut keys: Vec<Key>) -> Self {
+        keys.sort_unstable();
+        keys.dedup();
+        let length = keys.len() * BYTES_PER_KEY;
+        let mut bytes = vec![0; length];
+        for (byte, bit) in keys.into_iter().flat_map(|key| probes(key, length)) {
+            bytes[byte] |= bit;
+        }
+        Self(bytes.into())
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn may_have(&self, key: Key) -> bool {
+        probes(key, self.0.len())
+            .all(|(byte, bit)| self.0.get(byte).is_some_and(|bits| bits & bit != 0))
+    }
+}
+
+/// A key's bits in a filter of `length` bytes. They are stored, so this never changes.
+fn probes(key: Key, length: usize) -> impl Iterator<Item = (usize, u8)> {
+    (0..PROBES).scan(u64::from(key), move |mixed, _| {
+        *mixed = (*mixed ^ (*mixed >> 29)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let byte = ((*mixed >> 40) as usize * length) >> 24;
+        Some((byte, 1 << ((*mixed >> 37) & 7)))
+    })
+}
