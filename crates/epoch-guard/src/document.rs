@@ -1,19 +1,21 @@
 //! A scope's fence, revision and intents as one JSON document, for resources whose only atomic step
 //! is to replace a value if it is unchanged: an object store's key, or a git ref.
 //!
-//! A writer reads the document, decides here, and stores the next one on that condition. If the
-//! condition fails, it reads and decides again.
+//! A writer reads the document, decides here, and stores the next version if the document is still
+//! unchanged. Otherwise it reads and decides again.
 //!
 //! Invariant: a document is replaced only if it is unchanged, and no two of its versions are equal.
 //! Stores compare contents, so a version that came back would let a stalled writer's condition hold.
 //!
-//! A replaced worker that keeps writing could win that race forever. So a successor that keeps losing
-//! raises a second document, the *notice*, which writers only read. They stop when it is above them.
+//! A replaced worker that keeps writing could win that race forever. So a successor that keeps
+//! losing raises a second document, the *notice*, which writers only read. A writer stops when the
+//! notice is above its own epoch.
 //!
-//! A [`Prune`] removes documents, and leaves a floor in the [`Retention`]. The floor binds a scope
-//! until its first write, not only until it has a document: "create if absent" succeeds again after a
-//! prune, so a paused barrier can create a fence that is too low. For the same reason, a first write
-//! must replace something unique that was stored before its writer read the floor.
+//! A [`Prune`] removes documents, and leaves a floor in the [`Retention`]. The floor applies to a
+//! scope until its first write, even if it already has a document: "create if absent" succeeds
+//! again after a prune, so a paused barrier can create a fence that is too low. For the same
+//! reason, a first write must replace a unique value that was stored before its writer read the
+//! floor.
 
 mod intents;
 mod prune;
@@ -35,20 +37,22 @@ pub use self::retention::{
     FenceHeight, IntentLifetime, IntentLifetimeError, PrunedFloor, Retention,
 };
 
-/// The first format that has these documents. One without older intents keeps it, byte for byte.
+/// The first format that has fence documents. A document without older intents is still stored in
+/// this format, byte for byte.
 const FORMAT: u32 = 3;
-/// Programs that would forget the older intents cannot read this format.
+/// The format of a document with older intents. Programs of format 3 would drop those intents, so
+/// they must not be able to read it.
 const FORMAT_WITH_OLDER_INTENTS: u32 = 4;
 /// How many intents a document of format 3 has room for.
 pub const INTENTS_MAX: usize = 256;
 /// How many intents a document holds in all: one for each object of a full scope. Every write
 /// stores them all again.
 const ALL_INTENTS_MAX: usize = 100_000;
-/// From this attempt on, a caller that would raise the fence raises the notice first.
+/// From this try on, a caller that would raise the fence raises the notice first.
 pub const NOTICE_ATTEMPT: u64 = 3;
 /// Reading the notice costs a request, so only one in this many writes does.
 const NOTICE_EVERY: u64 = 8;
-/// How much of a scope its stored name shows.
+/// The most characters of a scope that its stored name shows.
 const LABEL_CHARS_MAX: usize = 48;
 
 /// A scope's name as one part of a ref, key or path: a label for people, and 128 bits of the scope's
@@ -60,7 +64,8 @@ pub fn stored_name(scope: &Scope) -> String {
     format!("{label}-{hash}").trim_start_matches('-').to_owned()
 }
 
-/// The label of a scope begins with the label of each of its prefixes.
+/// Turns a scope or a prefix into a label. A scope's label begins with the label of each of its
+/// prefixes.
 fn label(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
     let words = words.filter(|word| !word.is_empty());
@@ -69,12 +74,12 @@ fn label(text: &str) -> String {
     label
 }
 
-/// Tells a [`stored_name`] from the names beside it, such as `lost+found`.
+/// Distinguishes a [`stored_name`] from other names in the same folder, such as `lost+found`.
 pub(crate) fn is_stored_name(name: &str) -> bool {
     name.rsplit('-').next().is_some_and(|hash| hash.len() == 32)
 }
 
-/// A random pause after a failed attempt. Its bound doubles from 16 ms to a second.
+/// A random pause after a failed try. Its bound doubles from 16 ms to a second.
 #[must_use]
 pub fn backoff(attempt: u64) -> Duration {
     Duration::from_millis(fastrand::u64(..8 << attempt.min(7)))
@@ -93,7 +98,7 @@ pub struct FenceDocument {
     fence: StoredFence,
     /// How many writes were admitted.
     pub revision: u64,
-    /// The latest ones, the oldest of them first.
+    /// The latest intents, oldest first.
     intents: Vec<StoredIntent>,
     #[serde(default, skip_serializing_if = "OlderIntents::is_empty")]
     older_intents: OlderIntents,
@@ -138,12 +143,12 @@ fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
 /// Parses JSON that contains a document, also after an editor has added a byte-order mark.
 ///
 /// # Errors
-/// It is damaged, or of a later format.
+/// Fails if the JSON is damaged, or has a later format.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(epoch_core::without_bom(bytes))
 }
 
-/// What a caller asks of a scope.
+/// An operation that a caller requests on a scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Change the content.
@@ -177,7 +182,8 @@ pub enum Denied {
     /// The fencing decision.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Epochs of two clusters have no order. A test cluster could otherwise shut out the real one.
+    /// The fence belongs to another cluster. Epochs of two clusters are not comparable, and without
+    /// this refusal a test cluster could shut out the real one.
     #[error(
         "the fence belongs to cluster {fence}, the certificate to {presented}; check the endpoints \
          and the URL; if the cluster was replaced on purpose, run `advance --replace-cluster` once"
@@ -247,14 +253,15 @@ impl Transition {
 }
 
 impl Action {
-    /// Raises a notice. Only the fence says which cluster counts.
+    /// The action that raises a notice. It accepts any cluster, because only the fence determines
+    /// which cluster owns the scope.
     pub const NOTICE: Self = Self::Barrier {
         replace_cluster: true,
     };
 
     /// Decides against the scope's current document, which is `None` before its first certificate.
     ///
-    /// It assumes the default [`Retention`], and its only clock is the certificate.
+    /// Assumes the default [`Retention`], and takes the current time from the certificate.
     #[must_use]
     pub fn decide(
         &self,
@@ -265,7 +272,8 @@ impl Action {
         self.decide_at(scope, current, certificate, &Retention::default(), None)
     }
 
-    /// Whether the decision depends on the [`Retention`]. If so, read that after `current`.
+    /// Whether the decision depends on the [`Retention`]. If so, read the retention after
+    /// `current`.
     #[must_use]
     pub fn needs_retention(&self, current: Option<&FenceDocument>) -> bool {
         match (self, current.filter(|current| current.revision > 0)) {
@@ -399,7 +407,8 @@ impl FenceDocument {
         }
     }
 
-    /// Stands for no fence. To a program of format 3, it is one below every certificate.
+    /// A document that represents "no fence". A program of format 3 reads it as a fence below every
+    /// certificate.
     pub(crate) fn placeholder(scope: &Scope, cluster: ClusterId) -> Self {
         Self {
             format: FORMAT,

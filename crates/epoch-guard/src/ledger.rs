@@ -17,7 +17,8 @@
 //! | not done | no | the owner's report, or a [`Resolution`] | is a new call |
 //!
 //! Time only moves a call between the two open states, so the order of writes depends on no clock.
-//! An open call is never pruned. Only a done call uses its intent up, until someone [reopens](Reopen) it.
+//! An open call is never pruned. An intent counts as used only once a call of it is done, and stays
+//! used until someone [reopens](Reopen) it.
 //!
 //! These are the types that [`SqliteLedger`](crate::sqlite::SqliteLedger) and the PostgreSQL guard
 //! share.
@@ -41,61 +42,66 @@ pub const CALL_LEASE_MS: u64 = 5_000;
 pub struct Entry {
     /// The resource's scope.
     pub scope: Scope,
-    /// The caller's certificate, as it came.
+    /// The caller's certificate, as it was received.
     pub token: Arc<str>,
-    /// The same, verified.
+    /// The verified form of `token`.
     pub certificate: Arc<Certificate>,
     /// The challenge of [`Begun::Unconfirmed`], once the grant is known to be held.
     pub confirmed: Option<String>,
-    /// `None` for a barrier.
+    /// The write's call, or `None` for a barrier.
     pub call: Option<Call>,
 }
 
-/// One attempt at an effect.
+/// One try at performing an effect.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// The owner chooses it, so that it can finish a call whose `begin` gave no answer.
+    /// The call's id. The owner chooses it, so that the owner can finish a call whose `begin` gave
+    /// no answer.
     pub id: Uuid,
-    /// Without one, the outcome is not stored.
+    /// The intent id. Without one, the outcome is not stored.
     pub intent: Option<IntentId>,
     /// The digest of the request.
     pub payload: PayloadDigest,
-    /// How many calls must be done in the scope.
+    /// The revision that the scope must have, which is its number of done calls.
     pub expected_revision: Option<u64>,
     /// A proof of possession, which no other call may use.
     pub proof: Option<UsedProof>,
     /// What an operator needs to look the call up, such as `POST /mail`.
     pub summary: String,
-    /// How to find out whether it took effect. The ledger does not read it.
+    /// How to find out whether the call took effect. The ledger does not interpret this text.
     pub check: Option<String>,
 }
 
-/// Which earlier call a call can be a retry of. By default, any with its intent id and payload.
+/// The rule for when a call counts as a retry of an earlier call. By default, it does if both have
+/// the same intent id and payload.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Matching {
     /// The digest of where the call goes, and on whose behalf. An intent that was stored with
-    /// another one is not replayed. One that was stored without any is.
+    /// another addressee is not replayed. An intent that was stored without an addressee is
+    /// replayed.
     pub addressee: Option<PayloadDigest>,
     /// Whether the intent id was derived from the payload alone. An equal call is then a retry only
     /// until another write, and a new *occurrence* of the intent after that.
     pub is_guessed: bool,
-    /// The caller's own id for a guessed intent. A grant that repeats it makes a retry.
+    /// The caller's own id for a guessed intent. If a grant sends the same key again, the call is a
+    /// retry.
     pub caller_key: Option<IntentId>,
     /// The digest of the request's headers, if the intent id was chosen without regard to them. The
-    /// first headers that come with an id keep it. A call with others gets an id of its own.
+    /// id belongs to the first headers that it is used with. A call with other headers gets an id
+    /// of its own.
     pub headers: Option<PayloadDigest>,
-    /// Whether the call gets the stored answer of an equal one that has failed, and may have acted.
-    /// Otherwise it is admitted. [`Matched::is_failure`] marks such a replay.
+    /// If an equal call has failed but may have acted: whether this call gets that call's stored
+    /// answer instead of being admitted. [`Matched::is_failure`] marks such a replay.
     pub replays_failures: bool,
 }
 
-/// So many bytes of a stored digest stand for the request, whoever it went to.
+/// How many leading bytes of a stored digest identify the request, regardless of its addressee.
 pub(crate) const REQUEST_BYTES: usize = 16;
 
 impl Matching {
-    /// The digest that the ledger stores. It begins as the request's own, so that a call in doubt
-    /// also blocks its repetition under a renewed token.
+    /// The digest that the ledger stores. Its first bytes are those of the request's own digest, so
+    /// that a call in doubt also blocks its repetition under a renewed token.
     #[must_use]
     pub fn stored_digest(&self, request: PayloadDigest) -> PayloadDigest {
         let Some(addressee) = self.addressee else {
@@ -106,14 +112,16 @@ impl Matching {
         digest
     }
 
-    /// The first occurrence of a guessed intent has its id. Later ones have `STEM#NUMBER`, because
-    /// the id may leave no room for a number.
+    /// The stem that the occurrences of a guessed intent share. The first occurrence is stored
+    /// under the intent id itself. Later ones use `STEM#NUMBER`, because the id may leave no room
+    /// for a number.
     pub(crate) fn stem(&self, call: &Call) -> Option<String> {
         let intent = call.intent.as_ref().filter(|_| self.is_guessed)?;
         Some(stem_of(intent.as_str()))
     }
 
-    /// The call as it is recorded if other [`headers`](Self::headers) have its intent id.
+    /// The call with the variant id that it gets if its intent id belongs to other
+    /// [`headers`](Self::headers).
     pub(crate) fn variant(&self, call: &Call) -> Option<Call> {
         let stem = stem_of(call.intent.as_ref()?.as_str());
         let id = format!("{stem}~{}", short_hex(self.headers?));
@@ -138,7 +146,7 @@ fn short_hex(digest: PayloadDigest) -> String {
 pub struct Matched {
     /// The decision.
     pub begun: Begun,
-    /// The call's own, or that of its occurrence if it is guessed.
+    /// The call's own intent id, or the id of its occurrence if the intent is guessed.
     pub intent: Option<IntentId>,
     /// How often the intent has failed or was reopened. It does not change while a call of the
     /// intent is open. An upstream that stores its answers by key needs a new key in each round.
@@ -166,16 +174,17 @@ impl From<Begun> for Matched {
 pub struct Resend {
     /// The open call.
     pub call: Uuid,
-    /// Its owner repeats `call`. Anyone else gives a new id, and takes the call over if it is in
-    /// doubt. That voids the old owner's reports: its "not sent" would be false by then.
+    /// The call's owner passes `call` again. Anyone else passes a new id, and takes the call over
+    /// if it is in doubt. A takeover voids the old owner's reports, because its "not sent" would be
+    /// false by then.
     pub new_id: Uuid,
-    /// To take the call over, it must have this intent id.
+    /// For a takeover, the open call must have this intent id.
     pub intent: Option<IntentId>,
-    /// It must have this [stored digest](Matching::stored_digest).
+    /// The open call must have this [stored digest](Matching::stored_digest).
     pub payload: PayloadDigest,
-    /// It must have this [`Call::check`], by which its owner has marked how it was sent.
+    /// The open call must have this [`Call::check`], by which its owner has marked how it was sent.
     pub check: String,
-    /// It must have begun within so many milliseconds.
+    /// The open call must have begun at most this many milliseconds ago.
     pub within_ms: u64,
 }
 
@@ -187,13 +196,13 @@ pub enum Begun {
     InFlight,
     /// The intent took effect before.
     Replay {
-        /// Empty if none was stored.
+        /// The stored outcome, which is empty if none was stored.
         #[serde(skip)]
         outcome: Vec<u8>,
-        /// The scope's revision after it.
+        /// The scope's revision after the original call.
         revision: u64,
     },
-    /// The barrier stands, and no call of a lower epoch is open.
+    /// The barrier is in place, and no call of a lower epoch is open.
     Barrier {
         /// False if the fence was there already.
         raised: bool,
@@ -204,9 +213,9 @@ pub enum Begun {
     Blocked {
         /// The open call.
         call: Uuid,
-        /// Otherwise it is in flight.
+        /// True if the open call is in doubt, false if it is in flight.
         in_doubt: bool,
-        /// Whether it is this grant's own, earlier attempt at the same action.
+        /// Whether the open call is this grant's own earlier try of the same action.
         is_repeat: bool,
         /// Whether the entry has raised the fence.
         raised: bool,
@@ -214,12 +223,13 @@ pub enum Begun {
     /// The ledger may have lost the fence of this grant's successor. Ask the cluster whether the
     /// grant is still held, and begin again with [`Entry::confirmed`].
     Unconfirmed {
-        /// Changes whenever the ledger may have lost fences.
+        /// The value to pass as `confirmed`. It changes whenever the ledger may have lost fences.
         challenge: String,
-        /// Whether the certificate is from after that event, if the clocks agree.
+        /// Whether the certificate was issued after the possible loss of fences, assuming that the
+        /// clocks agree.
         is_recent: bool,
     },
-    /// Refused. The caller records that.
+    /// The request is refused. The caller must record the refusal.
     Refused {
         /// The stable reason.
         #[serde(deserialize_with = "crate::postgres::deserialize_reason")]
@@ -235,11 +245,11 @@ pub enum Begun {
 /// What became of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect. Replays get these bytes, or none if they exceed [`OUTCOME_BYTES_MAX`].
+    /// The call took effect. Replays get these bytes, or none if they exceed [`OUTCOME_BYTES_MAX`].
     Done(Vec<u8>),
-    /// It did not take effect, and never will.
+    /// The call did not take effect, and never will.
     NotDone,
-    /// Unknown, for this cause.
+    /// It is unknown whether the call took effect. The text gives the cause.
     InDoubt(String),
 }
 
@@ -248,9 +258,9 @@ pub enum Outcome {
 pub struct Finish {
     /// The call.
     pub call: Uuid,
-    /// What became of it.
+    /// The call's outcome.
     pub outcome: Outcome,
-    /// `None` for the owner's report.
+    /// Who resolved the doubt, and why. `None` for the owner's report.
     pub resolution: Option<Resolution>,
 }
 
@@ -286,7 +296,7 @@ pub struct Reopen {
     pub intent: IntentId,
     /// The id under which the ledger lists this among the resolved calls.
     pub id: Uuid,
-    /// Who asks for it, and why.
+    /// Who reopens the intent, and why.
     pub resolution: Resolution,
 }
 
@@ -306,12 +316,13 @@ pub enum Reopened {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct IntentPast {
-    /// As [`Matched::round`].
+    /// The intent's current [round](Matched::round).
     pub round: u64,
-    /// Whether one may have had an effect: it has failed, or was reopened. A failed call of another
-    /// intent counts if its [check](Call::check) begins with the text that was asked for.
+    /// Whether an earlier call may have had an effect, because it has failed or was reopened. A
+    /// failed call of another intent counts too if its [check](Call::check) begins with the text
+    /// given in the query.
     pub may_have_acted: bool,
-    /// Whether one is done or open.
+    /// Whether a call of the intent is done or open.
     pub is_used: bool,
 }
 
@@ -349,7 +360,7 @@ pub struct Finished {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CallRecord {
-    /// As [`Call::id`].
+    /// The call's [id](Call::id).
     pub id: Uuid,
     /// The resource's scope.
     pub scope: String,
@@ -361,22 +372,22 @@ pub struct CallRecord {
     pub holder: String,
     /// The intent id.
     pub intent: Option<String>,
-    /// As [`Call::summary`].
+    /// The call's [summary](Call::summary).
     pub summary: String,
-    /// As [`Call::check`].
+    /// The call's [check](Call::check).
     #[serde(skip_serializing)]
     pub check_request: Option<String>,
-    /// In milliseconds since 1970.
+    /// When the call began, in milliseconds since 1970.
     pub begun_at_ms: u64,
-    /// How long it has been in doubt, by the ledger's clock.
+    /// How long the call has been in doubt, by the ledger's clock.
     #[serde(skip_serializing)]
     pub doubted_ms: u64,
-    /// Why its owner is in doubt. `None` if the owner has only fallen silent.
+    /// Why the call's owner reported a doubt. `None` if the owner only stopped renewing the call.
     pub cause: Option<String>,
-    /// As [`Resolution::by`].
+    /// Who resolved the doubt: see [`Resolution::by`].
     pub resolved_by: Option<String>,
-    /// In milliseconds since 1970.
+    /// When the doubt was resolved, in milliseconds since 1970.
     pub resolved_at_ms: Option<u64>,
-    /// As [`Resolution::note`].
+    /// The evidence for the resolution: see [`Resolution::note`].
     pub note: Option<String>,
 }

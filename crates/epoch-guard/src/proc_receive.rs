@@ -3,7 +3,7 @@
 
 use std::io::{self, Read, Write};
 
-/// Room for a push of half a million refs.
+/// The most input that the hook reads, which is enough for a push of half a million refs.
 const INPUT_BYTES_MAX: u64 = 64 << 20;
 
 /// One ref of a push.
@@ -11,7 +11,7 @@ const INPUT_BYTES_MAX: u64 = 64 << 20;
 pub struct RefUpdate {
     /// The ref's name.
     pub name: String,
-    /// The same as git sent it, which need not be UTF-8.
+    /// The name's bytes as git sent them, which need not be UTF-8.
     exact: Vec<u8>,
     /// The object id that the pusher expects. `None` creates the ref.
     pub old: Option<String>,
@@ -84,7 +84,8 @@ fn update(line: &[u8]) -> Option<RefUpdate> {
     let old = id()?;
     let new = id()?;
     let exact = words.next()?.to_vec();
-    // Git checks names only later. With a space, this ref's answer would count for another one.
+    // Git checks ref names only later. If this name had a space, git would apply its answer to
+    // another ref.
     let name = String::from_utf8_lossy(&exact).into_owned();
     exact.iter().all(|byte| *byte > b' ').then_some(RefUpdate {
         name,

@@ -1,7 +1,7 @@
 //! The SQLite guard's stored format: its tables, its statements and its default bounds.
 //!
-//! It links no SQLite. The Python package runs the same statements on its caller's connection, so
-//! that Rust and Python writers can share one file.
+//! This module links no SQLite. The Python package runs the same statements on its caller's
+//! connection, so that Rust and Python writers can share one file.
 
 pub(crate) mod values;
 
@@ -69,7 +69,7 @@ statements! {
         ON CONFLICT (scope, intent) DO UPDATE SET payload = :payload, outcome = :outcome,
             revision = :revision, epoch = :epoch, recorded_at_ms = :now";
 
-    // As many as the next sweep deletes.
+    // Expires at most as many intents as the next sweep deletes.
     EXPIRE_EXCESS = "UPDATE main.epoch_intent
         SET recorded_at_ms = -(SELECT intent_age_ms FROM main.epoch_retention) WHERE rowid IN (
             SELECT rowid FROM main.epoch_intent WHERE scope = :scope ORDER BY revision LIMIT (
@@ -77,7 +77,8 @@ statements! {
             )
         )";
 
-    // The intent that is about to be looked up, and as many others as the next sweep deletes.
+    // Expires the intent that is about to be looked up, and at most as many others as the next
+    // sweep deletes.
     EXPIRE_EARLY = "UPDATE main.epoch_intent
         SET recorded_at_ms = -(SELECT intent_age_ms FROM main.epoch_retention) WHERE rowid IN (
             SELECT rowid FROM main.epoch_intent WHERE scope = :scope AND intent = :intent
@@ -87,7 +88,7 @@ statements! {
         ) AND +recorded_at_ms <= :cutoff
         AND (SELECT chosen_intent_age_ms FROM main.epoch_retention) IS NULL";
 
-    // Its triggers do the work.
+    // This update fires the triggers that do the sweeping.
     SWEEP = "UPDATE main.epoch_retention SET swept_at_ms = :now";
 
     // The trigger `epoch_fence_is_above_floor` enforces this. Asking first gives a proper refusal.
@@ -115,7 +116,7 @@ statements! {
         FROM main.epoch_prefix, main.epoch_retention
         WHERE after_ms < intent_age_ms AND prefix = coalesce(:prefix, prefix)";
 
-    // Python's drivers fetch one row at a time.
+    // Returns one prefix per call, because Python's drivers fetch one row at a time.
     NEXT_PREFIX = "SELECT prefix, after_ms, floor_incarnation, floor_epoch FROM main.epoch_prefix
         WHERE prefix > :prefix ORDER BY prefix LIMIT 1";
 
@@ -127,8 +128,9 @@ statements! {
     PRUNE_REFUSALS = "DELETE FROM main.epoch_refusal
         WHERE number <= (SELECT max(number) FROM main.epoch_refusal) - :kept";
 
-    // The name as it was created: the caller's may differ in case. Then the suffix of its triggers'
-    // names. A renamed table keeps its triggers, and PROTECT would skip a name that they have taken.
+    // Returns the table's name as it was created (the caller's may differ in case), and a free
+    // suffix for its triggers' names. A renamed table keeps its triggers, and PROTECT would skip a
+    // name that they have taken.
     FIND_TABLE = r"SELECT name, (
             WITH RECURSIVE tried (suffix) AS (
                 SELECT found.name UNION ALL SELECT suffix || '_' FROM tried WHERE EXISTS (

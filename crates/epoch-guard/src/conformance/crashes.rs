@@ -1,4 +1,5 @@
-//! A sender that dies between any two steps leaves all of its request or none of it.
+//! A sender that dies between any two steps leaves its request applied either completely or not at
+//! all.
 
 use epoch_core::Reason;
 

@@ -86,7 +86,7 @@ pub(super) fn another_scope(suite: &mut SuiteRun<'_>) -> Result<String, Failure>
             suite.expect(&what, &request, &refused(Reason::CertificateInvalid))?;
         }
         same(&what, &suite.resource.read(&other)?, &State::default())?;
-        // Its own scope has its own fence, revision and intents.
+        // The other scope has its own fence, revision and intents.
         suite.append(&suite.writer(&other, 7)?, "first", 1)?;
     }
     suite.expect_entries(&scope, 41, &["first"])?;
@@ -105,7 +105,8 @@ pub(super) fn both_arrival_orders(suite: &mut SuiteRun<'_>) -> Result<String, Fa
     let (scope, old, new) = suite.old_and_new()?;
     suite.append(&new, "new", 1)?;
     suite.expect("the late write", &old.append("late"), &superseded(false))?;
-    // A guard may cache what it verified, and then compare epochs only for a new certificate.
+    // Catches a guard that caches verified certificates, and compares epochs only for those not
+    // cached.
     let issuer = &suite.issuer;
     let fence = suite.issuer.fence(42, Some("worker-42"))?;
     let renewed = issuer.sign(&issuer.claims(&scope, fence, issuer.now_s + 1)?)?;
@@ -114,7 +115,7 @@ pub(super) fn both_arrival_orders(suite: &mut SuiteRun<'_>) -> Result<String, Fa
     Ok(String::new())
 }
 
-/// A barrier shuts out the old holder without a write, with a holder or without one.
+/// A barrier shuts out the old holder without a write, whether or not its certificate has a holder.
 pub(super) fn barrier(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let (scope, old, new) = suite.old_and_new()?;
     suite.append(&old, "old", 1)?;

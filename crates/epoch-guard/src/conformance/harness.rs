@@ -38,7 +38,7 @@ impl SuiteRun<'_> {
         Ok(Scope::parse(&format!("conformance/{}", self.scopes))?)
     }
 
-    /// The holder `worker-<epoch>`.
+    /// Returns a writer for this epoch, whose holder is `worker-<epoch>`.
     pub(super) fn writer(&self, scope: &Scope, epoch: u64) -> Result<ScopeWriter, Failure> {
         let fence = self.issuer.fence(epoch, Some(&format!("worker-{epoch}")))?;
         Ok(ScopeWriter::new(
@@ -82,7 +82,7 @@ impl SuiteRun<'_> {
         same(what, &self.send(request).map_err(within(what))?, expected)
     }
 
-    /// Appends a payload, which must be admitted as this revision.
+    /// Appends a payload, and checks that the write is admitted with this revision.
     pub(super) fn append(
         &self,
         by: &ScopeWriter,
@@ -162,7 +162,7 @@ impl ScopeWriter {
     }
 }
 
-/// Not UTF-8, and with a NUL: outcomes are bytes.
+/// The outcome of writing `payload`. It has a NUL and invalid UTF-8, because outcomes are bytes.
 fn outcome(payload: &str) -> Vec<u8> {
     [b"\0\xff", payload.as_bytes()].concat()
 }

@@ -19,7 +19,8 @@ pub(super) struct SuiteIssuer {
     root: RootKey,
     key: SigningKey,
     bundle: SignedBundle,
-    /// Fixed, so that equal claims give equal tokens and a guard's cache is exercised.
+    /// The time of issue. It is fixed, so that equal claims give equal tokens and a guard's cache
+    /// is exercised.
     pub(super) now_s: u64,
 }
 

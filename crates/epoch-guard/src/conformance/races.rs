@@ -32,7 +32,7 @@ struct Race {
     /// Whether the scope has a fence before the race.
     fenced: bool,
     rival: Rival,
-    /// The request that takes the first turn.
+    /// The index of the request that runs first.
     first: usize,
 }
 
@@ -65,7 +65,8 @@ fn overtake(suite: &mut SuiteRun<'_>, fenced: bool) -> Result<String, Failure> {
     Ok(counted(&traces))
 }
 
-/// Races whose turns have lengths drawn from the round's number, so that every run repeats them.
+/// Runs many races with turns of random length. The round's number is the seed, so every run
+/// repeats the same races.
 pub(super) fn interleavings(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     const RIVALS: [Rival; 4] = [
         Rival::Write,
@@ -158,7 +159,8 @@ impl Race {
         })
     }
 
-    /// Answers and state must be those of one request after the other, in either order.
+    /// Checks that the answers and the state are what running the two requests serially, in either
+    /// order, would give.
     fn judge(
         self,
         suite: &SuiteRun<'_>,

@@ -11,7 +11,7 @@ pub struct Case {
     pub name: String,
     /// What the case counted (often nothing), or why it failed.
     pub result: Result<String, String>,
-    /// How long it ran.
+    /// How long the case ran.
     pub duration: Duration,
 }
 
@@ -19,7 +19,7 @@ pub struct Case {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// In the order in which they ran.
+    /// The cases, in the order in which they ran.
     pub cases: Vec<Case>,
 }
 

@@ -15,15 +15,15 @@ pub type Pause = std::sync::Arc<dyn Fn() + Send + Sync>;
 
 /// A guard together with the data that it protects: a list of text entries for each scope.
 ///
-/// Up to 50 threads call it at once, so each call needs a connection of its own. The suite cannot
-/// interrupt a call: give each one a time-out.
+/// Up to 50 threads call the resource at once, so each call needs a connection of its own. The
+/// suite cannot interrupt a call: give each one a time-out.
 pub trait Resource: Sync {
     /// Makes the guard adopt a newer bundle, which the pinned root has signed.
     fn adopt(&self, bundle: &SignedBundle) -> Result<(), Failure>;
 
     /// Sends one request through the guard, without retries.
     ///
-    /// Call `pause` between any two steps: at best before each statement, and at least before and
+    /// Call `pause` between any two steps: ideally before each statement, and at least before and
     /// after the data changes. The suite can force only the interleavings that these calls allow.
     fn send(&self, request: &Request, pause: Pause) -> Result<Answer, Failure>;
 
@@ -43,12 +43,13 @@ pub trait Resource: Sync {
     /// The refusals that the guard has recorded for a scope, the newest first.
     fn refusals(&self, scope: &Scope) -> Result<Vec<KeptRefusal>, Failure>;
 
-    /// Tries way number `way`, from 0, to change the scope's data or fence without the guard, with
-    /// an application's rights. `other` is a valid write to another scope, for the ways that need
-    /// one.
+    /// Tries to change the scope's data or fence without the guard, with an application's rights.
+    /// `way` selects the method, counting from 0. `other` is a valid write to another scope, for
+    /// the methods that need one.
     ///
-    /// Returns the way's name, or `None` when there are no more ways. The suite then checks that
-    /// nothing changed, so a refusal is no error. A statement that fails for another reason is one.
+    /// Returns the method's name, or `None` when there are no more methods. The suite then checks
+    /// that nothing changed, so do not return a refusal as an error. Do return the error of a
+    /// statement that fails for any other reason.
     fn bypass(&self, scope: &Scope, way: usize, other: &Request)
     -> Result<Option<String>, Failure>;
 }
@@ -59,9 +60,9 @@ pub trait Resource: Sync {
 pub struct Request {
     /// The scope of the data. The certificate may be for another one.
     pub scope: Scope,
-    /// What the caller presents, valid or not.
+    /// The certificate that the caller presents, which may be invalid.
     pub certificate: Option<String>,
-    /// `None` for a barrier.
+    /// The write, or `None` for a barrier.
     pub write: Option<Write>,
 }
 
@@ -98,7 +99,7 @@ impl Write {
 pub enum Change {
     /// Append the payload to the scope's entries.
     Append,
-    /// Append it, then return an error.
+    /// Append the payload, then return an error.
     AppendAndFail,
     /// Delete all of the scope's entries.
     Clear,
@@ -113,7 +114,7 @@ pub enum Answer {
         revision: u64,
         /// What the business write returned.
         outcome: Vec<u8>,
-        /// Whether it took effect before.
+        /// Whether the write had taken effect before.
         replayed: bool,
     },
     /// The barrier is in place.
@@ -138,7 +139,7 @@ pub enum Answer {
 /// The committed state of one scope.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
-    /// `None` before the first certificate.
+    /// The scope's fence, or `None` before its first certificate.
     pub fence: Option<(Incarnation, Epoch)>,
     /// How many writes were admitted.
     pub revision: u64,

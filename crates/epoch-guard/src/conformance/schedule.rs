@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use super::harness::{POLL_INTERVAL, WAIT_MAX, now, panicked};
 use super::resource::{Answer, Failure, Pause, Request, Resource};
 
-/// How often a request is sent again. Each conflict lets the other request take a step.
+/// The most times that a request is resent after a conflict. Each conflict lets the other request
+/// take a step.
 const CONFLICTS_MAX: usize = 1_000;
 
 enum StepEvent {
@@ -31,7 +32,8 @@ enum StepStatus {
     Ended(Answer),
 }
 
-/// Two requests, numbered 0 and 1, each on a thread of its own. Dropping it lets them run free.
+/// Two requests, numbered 0 and 1, each on a thread of its own. Once the schedule is dropped, they
+/// run without pauses.
 pub(super) struct StepSchedule<'a> {
     resource: &'a dyn Resource,
     events: Receiver<(usize, StepEvent)>,
@@ -96,7 +98,8 @@ impl<'a> StepSchedule<'a> {
         Ok(self.statuses[index] == StepStatus::Paused)
     }
 
-    /// Waits until no request runs, or the only one that does waits for the paused one's lock.
+    /// Waits until no request is running, or the only running request is blocked on the paused
+    /// request's lock.
     fn settle(&mut self) -> Result<(), Failure> {
         let start = now();
         while self.statuses.contains(&StepStatus::Running) {

@@ -20,7 +20,7 @@ struct DecisionVector {
     fence: Option<Fence>,
     presented: Fence,
     other_scope: bool,
-    /// The intent's and the revision's column; none for a barrier.
+    /// The intent and revision columns, or `None` for a barrier.
     write: Option<(&'static str, &'static str)>,
     answer: Answer,
     raises: bool,
@@ -153,7 +153,8 @@ pub(super) fn run(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let next = suite.issuer.next_incarnation();
     let is_next = |fence: &Fence| fence.incarnation == next;
     let mut after_restore = Vec::new();
-    // A scope that a vector left unchanged serves the next one: a new certificate can be slow.
+    // If a vector left its scope unchanged, the next vector reuses it, because verifying a new
+    // certificate can be slow.
     let mut unchanged: Option<(&Option<Fence>, Scope)> = None;
     for vector in &vectors {
         let fenced_later = vector.fence.as_ref().is_some_and(is_next);

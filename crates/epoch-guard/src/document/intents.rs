@@ -1,7 +1,8 @@
 //! The intents that a document keeps, and their lifetime.
 //!
-//! A lookup skips an expired intent. Among the latest ones, it keeps its place until it is displaced,
-//! repeated or pruned: a git hook of format 3 refuses a write that drops it earlier.
+//! A lookup skips an expired intent. But an expired intent stays in the list of latest intents
+//! until it is displaced, repeated or pruned, because a git hook of format 3 refuses a write that
+//! drops it earlier.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ use super::{
 
 /// When the latest intents took effect, in seconds since 1970, by their revisions.
 ///
-/// Format 3 has no room for them, so a guard stores them beside the document's JSON. An intent
-/// without a date is live, and gets that of the document's next version.
+/// Format 3 has no field for these dates, so a guard stores them beside the document's JSON. An
+/// intent without a date is live, and is dated when the document's next version is stored.
 pub type IntentDates = BTreeMap<u64, u64>;
 
 /// The times of one decision.
@@ -28,8 +29,9 @@ pub(super) struct IntentClock {
 }
 
 impl IntentClock {
-    /// For expiry, the writer's clock counts only within the certificate's signed validity, so that a
-    /// fast one cannot erase intents. A date can lie beyond it, as after a long upload.
+    /// To expire intents, the writer's clock is clamped to the certificate's signed validity, so
+    /// that a fast clock cannot erase intents. A new intent's date may lie beyond that validity,
+    /// for example after a long upload.
     pub(super) fn new(
         certificate: &Certificate,
         retention: &Retention,
@@ -59,9 +61,11 @@ pub(super) struct StoredIntent {
     revision: u64,
 }
 
-/// The hash of its id, its payload's digest, its revision, and its date in seconds since 1970.
+/// A displaced intent: the hash of its id, its payload's digest, its revision, and its date in
+/// seconds since 1970.
 ///
-/// Every write stores all of them again, so this is a JSON array of under 150 bytes for any id.
+/// Every write stores all older intents again, so each is a JSON array of under 150 bytes, whatever
+/// its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct OlderIntent(
     #[serde(with = "hex")] [u8; 16],
@@ -86,13 +90,13 @@ impl OlderIntents {
 }
 
 impl FenceDocument {
-    /// What a guard must store beside the JSON.
+    /// The dates of the intents, which a guard must store beside the JSON.
     #[must_use]
     pub fn intent_dates(&self) -> &IntentDates {
         &self.dates
     }
 
-    /// Takes the dates that were stored beside the JSON.
+    /// Sets the intents' dates to those that were stored beside the JSON.
     pub fn set_intent_dates(&mut self, dates: &IntentDates) {
         let revisions = self.intents.iter().map(|intent| intent.revision);
         self.dates = revisions
@@ -119,7 +123,7 @@ impl FenceDocument {
             })
     }
 
-    /// Returns the new revision. All intents must have dates.
+    /// Records a write and its intent, and returns the new revision. All intents must have dates.
     pub(super) fn count_write(
         &mut self,
         intent: Option<&Intent>,
@@ -129,7 +133,8 @@ impl FenceDocument {
         if intent.is_some() && self.intent_count() >= ALL_INTENTS_MAX {
             return Err(Denied::TooManyIntents);
         }
-        // Only an edited document gets that far. Its revision must still change.
+        // Only a document that was edited by hand can overflow. Wrap, because the revision must
+        // still change.
         self.revision = self.revision.wrapping_add(1);
         if let Some(Intent { id, payload }) = intent.cloned() {
             for expired in self.intents.extract_if(.., |stored| stored.id == id) {
@@ -160,7 +165,7 @@ impl FenceDocument {
         Ok(self.revision)
     }
 
-    /// All intents must have dates.
+    /// Drops the intents that are dated before `oldest_s`. All intents must have dates.
     pub(super) fn drop_intents_before(&mut self, oldest_s: u64) {
         self.older_intents.drop_before(oldest_s);
         self.dates.retain(|_, date_s| *date_s >= oldest_s);
@@ -176,7 +181,7 @@ impl FenceDocument {
         };
     }
 
-    /// How much of the stored document its older intents take.
+    /// How many bytes the older intents take in the stored document.
     pub(crate) fn older_intents_bytes(&self) -> usize {
         serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
     }

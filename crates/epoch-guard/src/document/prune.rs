@@ -1,7 +1,8 @@
 //! What a prune does with each scope. The store or repository carries it out.
 //!
-//! Invariant: the floor is stored before any fence goes, and a fence goes only if it is still the one
-//! that was judged. Clocks only choose the scopes, so a wrong one admits no late write.
+//! Invariant: the floor is stored before any fence is removed, and a fence is removed only if it
+//! has not changed since it was judged. Clocks only select the scopes, so a wrong clock admits no
+//! late write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,32 +15,34 @@ use super::{FenceDocument, FenceHeight, Retention, label};
 /// Which scopes to prune, and what their cluster says about them.
 #[derive(Debug, Clone)]
 pub struct Prune {
-    /// Only scopes that begin with this.
+    /// Only scopes with this prefix are pruned.
     pub prefix: String,
-    /// Fences go if they were unused for longer. With `None`, only expired intents go.
+    /// Fences that were unused for longer than this are removed. With `None`, only expired intents
+    /// are removed.
     pub older_than: Option<Duration>,
-    /// Whether only to report.
+    /// Whether to report what would be pruned, without changing anything.
     pub is_dry_run: bool,
-    /// Fences of other clusters stay.
+    /// The cluster whose fences are pruned. Fences of other clusters stay.
     pub cluster: ClusterId,
-    /// The cluster's present one. A floor above it would shut out every new grant.
+    /// The cluster's current incarnation. A floor above it would shut out every new grant.
     pub incarnation: Incarnation,
     /// The current grants under the prefix.
     pub held: BTreeMap<Scope, FenceHeight>,
-    /// Seconds since 1970.
+    /// The current time, in seconds since 1970.
     pub now_s: u64,
 }
 
 /// A scope, as a prune finds it.
 #[derive(Debug, Clone, Copy)]
 pub struct PruneCandidate<'a> {
-    /// Its document.
+    /// The scope's fence document.
     pub state: &'a FenceDocument,
-    /// What its floor must cover: the fence, and any upload that would go with it.
+    /// The height that the floor must cover: that of the fence, and of any upload that would be
+    /// removed with it.
     pub height: FenceHeight,
-    /// When it was last changed, in seconds since 1970.
+    /// When the scope was last changed, in seconds since 1970.
     pub changed_s: u64,
-    /// Whether data would go with the fence.
+    /// Whether the scope has data that would be removed with the fence.
     pub has_objects: bool,
 }
 
@@ -48,19 +51,19 @@ pub struct PruneCandidate<'a> {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum KeptFor {
-    /// It is of another cluster, or of an incarnation that this one does not know.
+    /// The fence belongs to another cluster, or to an incarnation that this cluster does not know.
     OtherCluster,
     /// The scope has a holder.
     Held,
-    /// Only intents were to go.
+    /// The prune removes only intents.
     IntentsOnly,
     /// The scope has objects.
     Objects,
-    /// It was used too recently.
+    /// The scope was used too recently.
     RecentUse,
     /// A retry could still be replayed.
     LiveIntents,
-    /// It has changed during the prune.
+    /// The scope changed during the prune.
     Moved,
 }
 
@@ -81,9 +84,10 @@ impl std::fmt::Display for KeptFor {
 /// What to do with one scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PruneVerdict {
-    /// Remove its fence, once the floor covers it.
+    /// Remove the scope's fence, once the floor covers it.
     Forget,
-    /// Keep its fence. If it has expired intents, store this document, which lacks them.
+    /// Keep the scope's fence. If the scope has expired intents, store this document, which omits
+    /// them.
     Keep(KeptFor, Option<Box<FenceDocument>>),
 }
 
@@ -91,13 +95,13 @@ pub enum PruneVerdict {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Pruned {
-    /// The scopes whose fences went.
+    /// The scopes whose fences were removed.
     pub forgotten: Vec<Scope>,
     /// How many of the other scopes lost expired intents.
     pub trimmed: u64,
     /// How many fences stayed, by cause.
     pub kept: BTreeMap<KeptFor, u64>,
-    /// The error for each fence that could not be read. It stays.
+    /// The error for each fence that could not be read. Such a fence is kept.
     pub damaged: Vec<String>,
 }
 
@@ -115,7 +119,7 @@ impl Prune {
         super::is_stored_name(stored_name) && stored_name.starts_with(&label(&self.prefix))
     }
 
-    /// `None` for a scope outside the prefix.
+    /// Decides what to do with a scope. Returns `None` for a scope outside the prefix.
     #[must_use]
     pub fn judge(&self, found: &PruneCandidate<'_>, retention: &Retention) -> Option<PruneVerdict> {
         let state = found.state;
@@ -128,7 +132,7 @@ impl Prune {
         if self.held.contains_key(&state.scope) {
             return Some(PruneVerdict::Keep(KeptFor::Held, None));
         }
-        // The epoch's age keeps the floor below every new grant.
+        // The epoch's own time counts as a use, which keeps the floor below every new grant.
         let used_s = found
             .changed_s
             .max(epoch_time::ms_of(found.height.epoch.get()) / 1_000);
@@ -142,7 +146,8 @@ impl Prune {
             Some(_) if trimmed.intent_count() > 0 => KeptFor::LiveIntents,
             Some(_) => return Some(PruneVerdict::Forget),
         };
-        // Storing a document looks like a use, and would put off the end of a fence that only waits.
+        // Storing a document counts as a use. So do not trim a scope that is only waiting to be
+        // pruned: that would postpone its removal.
         let stays = matches!(cause, KeptFor::IntentsOnly | KeptFor::Objects);
         let shrinks = stays && trimmed.intent_count() < state.intent_count();
         Some(PruneVerdict::Keep(

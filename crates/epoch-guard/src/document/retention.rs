@@ -1,7 +1,8 @@
 //! What all scopes of a store or repository share: the lifetime of intents, and the floors that stand
 //! in for pruned fences.
 //!
-//! Invariant: a scope's floor never falls, and is at least as high as each fence of it that was pruned.
+//! Invariant: a scope's floor never falls, and is at least as high as each of the scope's fences
+//! that was pruned.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +14,17 @@ use super::{Denied, FORMAT_WITH_OLDER_INTENTS, known_format};
 
 const DAY_S: u64 = 86_400;
 const INTENT_AGE_S_DEFAULT: u64 = 7 * DAY_S;
-/// Each scope's first write reads the list. Holders beyond it may have to acquire again.
+/// The most held scopes that a floor exempts, because each scope's first write reads that list. The
+/// holders of further scopes may have to acquire again.
 const SPARED_MAX: usize = 10_000;
 
-/// A fence's place among those of its cluster.
+/// The key by which the fences of one cluster are ordered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FenceHeight {
-    /// Compared first.
+    /// The fence's incarnation, which is compared first.
     pub incarnation: Incarnation,
-    /// Compared within one incarnation.
+    /// The fence's epoch, which is compared within one incarnation.
     pub epoch: Epoch,
 }
 
@@ -39,11 +41,11 @@ impl From<&Fence> for FenceHeight {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PrunedFloor {
-    /// It binds only this cluster's certificates.
+    /// The floor applies only to this cluster's certificates.
     pub cluster: ClusterId,
-    /// It binds the scopes that begin with this.
+    /// The floor applies to the scopes with this prefix.
     pub prefix: String,
-    /// A scope's first write must be above it.
+    /// A scope's first write must be above this height.
     pub height: FenceHeight,
     /// Scopes that the latest prune left alone because they were held, with the floor that they had.
     spared: BTreeMap<Scope, Option<FenceHeight>>,
@@ -60,7 +62,7 @@ impl PrunedFloor {
 #[serde(transparent)]
 pub struct IntentLifetime(std::num::NonZeroU64);
 
-/// The duration is no [`IntentLifetime`].
+/// The duration is not a valid [`IntentLifetime`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "an intent age of {0:?} is too short; give at least 1s, and more than your latest retry takes"
@@ -70,7 +72,7 @@ pub struct IntentLifetimeError(Duration);
 impl TryFrom<Duration> for IntentLifetime {
     type Error = IntentLifetimeError;
 
-    /// Rounds up.
+    /// Rounds up to whole seconds.
     fn try_from(age: Duration) -> Result<Self, Self::Error> {
         let seconds = std::num::NonZeroU64::new(age.as_secs()).ok_or(IntentLifetimeError(age))?;
         Ok(Self(
@@ -79,7 +81,8 @@ impl TryFrom<Duration> for IntentLifetime {
     }
 }
 
-/// The default is that of a store where nothing was set or pruned.
+/// The lifetime of intents and the floors of a store. The default describes a store where nothing
+/// was set or pruned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retention {
@@ -109,23 +112,24 @@ impl Retention {
         )
     }
 
-    /// It applies to the intents that are stored already, too.
+    /// Sets the lifetime of intents, including those that are already stored.
     pub fn set_intent_age(&mut self, age: IntentLifetime) {
         self.intent_age_s = Some(age);
     }
 
-    /// One for each prefix that was pruned.
+    /// The floors, one for each prefix that was pruned.
     #[must_use]
     pub fn floors(&self) -> &[PrunedFloor] {
         &self.floors
     }
 
-    /// Intents with an earlier date have expired.
+    /// The earliest date of a live intent. Intents with an earlier date have expired.
     pub(super) fn oldest_live_s(&self, now_s: u64) -> u64 {
         now_s.saturating_sub(self.intent_age().as_secs())
     }
 
-    /// Refuses the floor itself too: its holder and its intents are forgotten.
+    /// Refuses a certificate below the floor. One exactly at the floor is refused too, because that
+    /// fence's holder and intents are forgotten.
     pub(super) fn check_floor(&self, certificate: &Certificate) -> Result<(), Denied> {
         let scope = certificate.scope();
         let binding = self.floors.iter().filter(|floor| {

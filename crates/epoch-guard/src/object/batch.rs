@@ -15,7 +15,8 @@ use super::progress::Progress;
 use super::source::{Source, SourceFile, Sources, unreadable};
 use super::tree::{folder_prefix, is_draft};
 
-/// About as many as a pointer has room for. It also ends the walk of a folder such as `/` early.
+/// The most objects in one batch, which is about what a pointer has room for. The limit also stops
+/// the walk of a folder such as `/` early.
 pub(super) const BATCH_OBJECTS_MAX: usize = 100_000;
 
 /// Objects for [`put_many`](super::ObjectGuard::put_many), which stores all of them or none. Nothing is
@@ -26,14 +27,15 @@ pub struct Batch {
     progress: Progress,
 }
 
-/// What a symbolic link within a folder means.
+/// How a symbolic link within a folder is treated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Symlinks {
     /// The write is refused. A link can lead to files that were never meant to leave the host.
     #[default]
     Refuse,
-    /// Its target is stored under the link's name. A broken link or a loop refuses the write.
+    /// The link's target is stored under the link's name. A broken link or a loop refuses the
+    /// write.
     Follow,
 }
 
@@ -47,7 +49,7 @@ pub struct AcceptedBatch {
     pub replayed: bool,
     /// How many objects the batch has.
     pub objects: u64,
-    /// Their size.
+    /// The objects' total size, in bytes.
     pub bytes: u64,
 }
 
@@ -75,21 +77,22 @@ impl Batch {
         self.parts.push(Part::File(key, path.into()));
     }
 
-    /// Adds each file below a folder as `PREFIX/PATH`, or as `PATH` if the prefix is empty. Empty folders
-    /// and the [drafts](super::draft_name) of downloads leave no trace. A special file, a name that makes
-    /// no [`Key`], or no file at all refuses the write. So does a file where the scope has a folder, or
-    /// the reverse, because no download could save both.
+    /// Adds each file below a folder as `PREFIX/PATH`, or as `PATH` if the prefix is empty. Empty
+    /// folders and the [drafts](super::draft_name) of downloads are skipped. The write is refused
+    /// if the folder has a special file, a name that is not a valid [`Key`], or no file at all. It
+    /// is also refused if it has a file where the scope has a folder, or the reverse, because no
+    /// download could save both.
     pub fn add_folder(&mut self, prefix: &str, path: impl Into<PathBuf>, symlinks: Symlinks) {
         let folder = Part::Folder(folder_prefix(prefix), path.into(), symlinks);
         self.parts.push(folder);
     }
 
-    /// Has the write call `report` after each step, with the bytes that it has read in that step.
+    /// Makes the write call `report` after each step, with the number of bytes read in that step.
     pub fn on_progress(&mut self, report: impl Fn(u64) + Send + Sync + 'static) {
         self.progress = Progress::new(report);
     }
 
-    /// The prefixes of its folders.
+    /// The prefixes of the batch's folders.
     pub(super) fn folders(&self) -> Vec<String> {
         let prefix = |part: &Part| match part {
             Part::Folder(prefix, ..) => Some(prefix.clone()),
@@ -177,7 +180,7 @@ impl FoundSources {
             }
         }
         if self.sources.len() == count_before {
-            // Such as a volume that is not mounted.
+            // An empty folder may be a volume that is not mounted.
             return Err(refused(root, "has no files; check the path"));
         }
         Ok(())

@@ -20,15 +20,17 @@ use super::pointer::POINTER_BYTES_MAX;
 use super::store::{Children, ListedFile, Store, Versioned};
 use super::transport::DELETE_IF_MATCH;
 
-/// S3 needs 5 MiB at least. R2 needs all parts but the last to be equal.
+/// The smallest part of a multipart upload. S3 needs at least 5 MiB, and R2 needs all parts but the
+/// last to be equal.
 const PART_BYTES_MIN: usize = 8 << 20;
-/// S3's limit.
+/// S3's limit on the parts of one upload.
 const PARTS_MAX: u64 = 10_000;
-/// With the part that is being filled, an upload holds 40 MiB.
+/// How many parts are sent at once. Counting the part that is being filled, an upload holds 40 MiB.
 const PARTS_IN_FLIGHT: usize = 4;
-/// For a request without content, retries included.
+/// The time-out of a request without content, retries included.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Errors that no retry mends, by their text, because the library's types for them are private.
+/// Errors that a retry cannot fix, each with advice. They are matched by text, because the
+/// library's types for them are private.
 const FINAL_ERRORS: [(&str, &str); 12] = [
     (
         "invalid peer certificate",
@@ -61,7 +63,8 @@ pub(super) struct Bucket {
     /// Whether `store` sends through our [transport](super::transport). If not, the probe's racing
     /// writes can only start together.
     pub(super) can_stall: bool,
-    /// Ceph returns an ETag in quotes, and matches it only without them. The probe finds out.
+    /// Whether to strip the quotes from ETags, as found by the probe. Ceph returns an ETag in
+    /// quotes, but matches it only without them.
     pub(super) unquotes_etags: Arc<AtomicBool>,
 }
 
@@ -75,7 +78,7 @@ impl Bucket {
 
     fn failed(&self, error: Error) -> ObjectError {
         let mut message = format!("{}: {error}", self.name);
-        // Such as "connection refused", which the outer errors leave out.
+        // Add the root cause, such as "connection refused", which the outer errors leave out.
         let causes = std::iter::successors(error.source(), |&cause| cause.source());
         if let Some(cause) = causes
             .last()
@@ -216,7 +219,8 @@ impl Store for Bucket {
         let Err(error) = parts.finish().await else {
             return Ok(());
         };
-        // If the answer to the last request was lost, its repetition finds no such upload.
+        // If the answer to the upload's last request was lost, the retry finds no such upload. So
+        // check whether the object exists.
         match self.timed(self.store.head(&path)).await {
             Ok(Ok(found)) if found.size == content.measured().0 => Ok(()),
             _ => Err(failed(error)),

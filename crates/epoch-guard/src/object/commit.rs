@@ -28,20 +28,23 @@ use crate::document::{
     Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Retention, Transition, backoff, stored_name,
 };
 
-/// How many later writes a writer whose answer was lost can look back over.
+/// How many ids of recent writes a pointer keeps, so that a writer whose answer was lost can find
+/// its own.
 const WRITES_KEPT: usize = 256;
-/// Attempts that lose to another writer. Each of them is someone's progress.
+/// The most tries that a write may lose to other writers. Each lost try means that another writer
+/// made progress.
 const ATTEMPTS_MAX: u64 = 500;
-/// Attempts that fail although nobody else has written.
+/// The most tries that may fail although nobody else has written.
 const FAILURES_MAX: u32 = 5;
 /// How many objects are transferred, marked or removed at once.
 pub(super) const PARALLEL_REQUESTS: usize = 16;
-/// Within this time, a further attempt keeps the earlier ones' markers. A write that marked thousands
-/// of contents between each read and its swap would lose every race. Readers' grace ends that much earlier.
+/// For this long, a retry reuses the markers of earlier tries. Otherwise a write that marks
+/// thousands of contents between each read and its swap would lose every race. The readers' grace
+/// period ends up to this much earlier.
 const MARKERS_FRESH: Duration = Duration::from_secs(60);
 /// Room in a pointer for intents and the fence, so that a barrier or a delete always fits.
 const RESERVE_BYTES: u64 = 1 << 20;
-/// More than an object takes in a pointer, apart from its key.
+/// An upper bound for an object's entry in a pointer, not counting its key.
 const ENTRY_BYTES_MAX: usize = 320;
 
 /// A scope's pointer as it was read. It has no listing before the scope's first certificate.
@@ -74,7 +77,8 @@ impl ReadPointer {
         Ok(Self { stored, listing })
     }
 
-    /// A damaged notice counts as none: it only helps a successor along.
+    /// Reads the scope's notice. A damaged notice counts as absent, because a notice only speeds up
+    /// a takeover.
     async fn notice(store: &dyn Store, folder: &str) -> ObjectResult<Self> {
         let path = format!("{folder}/{NOTICE}");
         let stored = twice(|| store.read(&path)).await?;
@@ -84,7 +88,8 @@ impl ReadPointer {
         Ok(Self { stored, listing })
     }
 
-    /// Makes sure that there is a pointer, and one that no prune can bring back.
+    /// Makes sure that the scope has a pointer, with unique bytes that cannot reappear after a
+    /// prune.
     pub(super) async fn create_if_missing(
         mut self,
         store: &dyn Store,
@@ -161,13 +166,14 @@ impl ReadPointer {
             .clone()
             .map(|listing| (listing.write_ids(), listing.objects));
         let (mut writes, mut objects) = kept.unwrap_or_default();
-        // A first barrier gets an id too: after a prune, its pointer must not come back.
+        // A first barrier gets an id too: after a prune, an identical pointer must not reappear.
         writes.extend(id.or_else(|| self.listing.is_none().then(Uuid::new_v4)));
         writes.drain(..writes.len().saturating_sub(WRITES_KEPT));
         let revision = state.revision;
         let replaced: Vec<StoredObject> = match edit {
             Some(Edit::Put(uploaded, folders, _)) => {
-                // Again, because another write may have come between the first check and this pointer.
+                // Check the folders again, because another write may have landed since the first
+                // check.
                 tree::check_folders(folders, uploaded.keys(), &objects)?;
                 Vec::from_iter(uploaded.iter().filter_map(|(key, object)| {
                     objects.insert(
@@ -217,14 +223,15 @@ where
 /// What an admitted write does to the objects.
 #[derive(Debug)]
 pub(super) enum Edit<'a> {
-    /// With the prefixes of the folders that it stores.
+    /// Stores objects. The strings are the prefixes of the folders that the write stores.
     Put(&'a Objects, &'a [String], &'a Progress),
     Delete(Deletion<'a>),
-    /// For a barrier, and for a put that was not uploaded because it could not be admitted.
+    /// No change: the edit of a barrier, or of a put that was not uploaded because it could not be
+    /// admitted.
     Nothing,
 }
 
-/// The contents that a write has marked as replaced, and when it had first finished that.
+/// The contents that a write has marked as replaced, and when it first finished marking.
 #[derive(Debug, Default)]
 struct Marked {
     contents: BTreeSet<DataName>,
@@ -241,7 +248,7 @@ pub(super) struct Commit<'a> {
 }
 
 impl Commit<'_> {
-    /// Also returns how many objects this call has replaced or deleted.
+    /// Commits the action. Returns the answer, and how many objects this call replaced or deleted.
     pub(super) async fn run(&self, mut read: ReadPointer) -> ObjectResult<(Accepted, usize)> {
         let folder = stored_name(self.scope);
         let id = Uuid::new_v4();
@@ -252,7 +259,7 @@ impl Commit<'_> {
         let mut marked = Marked::default();
         let mut retention = self.retention(&read).await?;
         for attempt in 1..=ATTEMPTS_MAX {
-            // No notice counts while a request of this write may be on its way.
+            // Ignore the notice while an earlier request of this write may still be in flight.
             let decided = self.decide(&read, &retention, failures == 0).await?;
             let Some(next) = decided.next else {
                 self.discard_upload(&read).await;
@@ -268,7 +275,7 @@ impl Commit<'_> {
             }
             let write = decided.writes.then_some((id, &self.edit));
             let pointer = read.next_pointer(&next, write);
-            // Unless a request of this write may be on its way.
+            // Discard the upload, unless an earlier request of this write may still be in flight.
             if pointer.is_err() && failures == 0 {
                 self.discard_upload(&read).await;
             }
@@ -305,11 +312,13 @@ impl Commit<'_> {
                         Ok(_) => return Err(unknown(&"the store keeps refusing the pointer")),
                     }
                 } else {
-                    // Only now can the earlier request no longer land, whatever a new floor says.
+                    // Read the retention again only now that the earlier request cannot land. Until
+                    // then it could land regardless of a new floor.
                     let reading = self.retention(&read);
                     retention = reading.await.map_err(|error| unknown(&error))?;
                 }
-                // A request that is still on its way has the same condition as the next one.
+                // Retrying is safe: a request that is still in flight has the same condition as the
+                // next one.
                 let Some(now) = &read.listing else { continue };
                 if !(now.writes.contains(&id) || (!decided.writes && now.state == next)) {
                     let later = now.state.revision.saturating_sub(next.revision);
@@ -363,7 +372,8 @@ impl Commit<'_> {
         Ok(())
     }
 
-    /// Before the swap, so that no sweep takes them for uploads that were abandoned long ago.
+    /// Marks contents as replaced. This must precede the swap, so that no sweep mistakes them for
+    /// uploads that were abandoned long ago.
     async fn mark(&self, mut replaced: Vec<DataName>, marked: &mut Marked) {
         if marked
             .since
@@ -380,7 +390,8 @@ impl Commit<'_> {
             })
             .buffer_unordered(PARALLEL_REQUESTS);
         let mut failures = 0;
-        // A store that is down must not be waited for once for each content.
+        // Give up after some failures, so that a store that is down does not cost one time-out per
+        // content.
         while failures < PARALLEL_REQUESTS
             && let Some(result) = marking.next().await
         {

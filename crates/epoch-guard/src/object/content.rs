@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::error::{ObjectError, ObjectResult};
 use super::progress::Progress;
 
-/// Hashing this much holds up other tasks for about a millisecond.
+/// The size of a chunk. Hashing one holds up other tasks for about a millisecond.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// How many chunks a reader's thread reads ahead.
 const CHUNKS_AHEAD: usize = 4;
@@ -71,7 +71,7 @@ impl Content {
         Self::from_stream(chunks).with_size_hint(size_hint)
     }
 
-    /// Gives the expected length. Without it, an upload to S3 ends at 78 GiB.
+    /// Sets the expected length. Without this hint, an upload to S3 is limited to 78 GiB.
     #[must_use]
     pub fn with_size_hint(self, size_hint: u64) -> Self {
         Self { size_hint, ..self }
@@ -79,7 +79,7 @@ impl Content {
 
     /// The next chunk, which is never empty.
     pub(super) async fn next(&mut self) -> ObjectResult<Option<Bytes>> {
-        // The same thread may renew the lease.
+        // Yield, because the task that renews the lease may run on this thread.
         tokio::task::yield_now().await;
         if self.progress.as_deref().is_some_and(Progress::is_stopped) {
             return Err(ObjectError::Content(io::ErrorKind::Interrupted.into()));

@@ -10,16 +10,17 @@ use super::store::Store;
 /// An object that is being read.
 #[derive(Debug)]
 pub struct Download {
-    /// What the pointer says about it.
+    /// The object's entry in the pointer.
     pub object: StoredObject,
-    /// The scope's revision at that moment, for a write's `expected_revision`.
+    /// The scope's revision when the pointer was read, for a write's `expected_revision`.
     pub revision: u64,
     path: String,
     content: Content,
 }
 
 impl Download {
-    /// `None` if the store no longer has the content that `listing` names.
+    /// Starts the download. Returns `None` if the store no longer has the content that `listing`
+    /// names.
     pub(super) async fn begin(
         store: &dyn Store,
         listing: &Listing,

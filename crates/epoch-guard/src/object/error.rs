@@ -10,8 +10,8 @@ use crate::document::Denied;
 
 pub(super) type ObjectResult<T> = Result<T, ObjectError>;
 
-/// The next steps that end an [`ObjectError::Store`] if, and only if, the caller lacks a right.
-/// A variant of its own would escape the callers that match that one.
+/// The advice at the end of an [`ObjectError::Store`] message if, and only if, the caller lacks a
+/// permission. A separate variant would be missed by callers that match on `Store`.
 pub(super) const ALLOW_IN_BUCKET: &str =
     "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject";
 pub(super) const ALLOW_IN_FOLDER: &str = "check its permissions and how it is mounted";
@@ -42,7 +42,7 @@ pub enum ObjectError {
     Unconditional {
         /// The store's URL and endpoint.
         store: String,
-        /// What it did.
+        /// What the store did wrong.
         fault: &'static str,
     },
     /// The scope's list of objects is full.
@@ -53,7 +53,7 @@ pub enum ObjectError {
     /// A pointer does not parse, or an object is not what the pointer says.
     #[error("{path} cannot be used: {detail}; restore it, or upgrade if a newer version wrote it")]
     Damaged {
-        /// Where it is stored.
+        /// The path of the damaged pointer or object.
         path: String,
         /// The defect.
         detail: String,
@@ -61,7 +61,7 @@ pub enum ObjectError {
     /// The caller's content could not be read. Nothing was changed.
     #[error("cannot read the content: {0}; nothing was changed; check its source")]
     Content(std::io::Error),
-    /// The store failed in a way that a retry does not mend.
+    /// The store failed in a way that a retry cannot fix.
     #[error("{0}")]
     Store(String),
     /// The store did not answer, or is overloaded.
@@ -92,7 +92,7 @@ pub enum ObjectError {
         scope: Scope,
         /// The prefix.
         prefix: String,
-        /// The scope's revision at that moment.
+        /// The scope's revision when its objects were listed.
         revision: u64,
     },
     /// A local file or folder could not be written.

@@ -18,9 +18,10 @@ use super::pointer::POINTER_BYTES_MAX;
 use super::store::{Children, ListedFile, Store, Versioned};
 
 const LOCK: &str = "lock";
-/// Begins the name of a pointer that is about to be renamed into place.
+/// The prefix of the file name of a pointer that is about to be renamed into place.
 const DRAFT: &str = "draft-";
-/// The lock covers no flush, so a writer that holds it for all these polls (2 s) is paused.
+/// How often a writer polls the lock before it replaces it. No flush happens under the lock, so a
+/// writer that holds it for all these polls (2 s) must be paused.
 const LOCK_POLLS: u32 = 1_000;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// An upload flushes in the background after this many chunks, so the disk works while it hashes.
@@ -29,7 +30,8 @@ const FILE_MODES: u32 = 0o666;
 const FOLDER_MODES: u32 = 0o2777;
 const STICKY: u32 = 0o1000;
 
-/// The root, which is never created: an unmounted volume must not look like a scope without a fence.
+/// The store's root folder. The guard never creates it, because an unmounted volume must not look
+/// like a scope without a fence.
 #[derive(Debug)]
 pub(super) struct Folder(pub(super) PathBuf);
 
@@ -65,7 +67,8 @@ impl Store for Folder {
         let reading = self.spawn(path, |root, path| {
             fs::metadata(root)?;
             let bytes = read(path)?;
-            // Its writer may have died before its flush. A read-only file system refuses this.
+            // Flush the folder, because the file's writer may have died before doing so. Ignore
+            // errors, because a read-only file system refuses the flush.
             drop(sync_parent(path));
             Ok(bytes)
         });
@@ -158,8 +161,8 @@ impl Store for Folder {
         listing.await
     }
 
-    /// Its draft is a link to the folder, and it removes the file through that link. So a writer that
-    /// deletes the draft stops a paused removal, as it stops a paused rename.
+    /// The draft of a removal is a link to the folder, and the file is removed through that link.
+    /// So a writer that deletes the draft stops a paused removal, just as it stops a paused rename.
     async fn remove_if_unchanged(&self, path: &str, old: &Versioned) -> ObjectResult<bool> {
         let old = old.bytes.clone();
         let removing = self.spawn(path, move |root, path| {
@@ -188,7 +191,8 @@ impl Store for Folder {
     }
 }
 
-/// Locks do not count as files. Any writer may remove one, because the drafts keep a swap atomic.
+/// Removes a folder that has no files other than locks. Any writer may remove a lock, because the
+/// drafts keep a swap atomic.
 fn remove_if_empty(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -203,18 +207,19 @@ fn remove_if_empty(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Runs `step` under the lock beside `path`. It is false if a prune has removed the folder.
+/// Runs `step` under the lock beside `path`. Returns false if a prune has removed the folder.
 fn locked(root: &Path, path: &Path, step: impl FnOnce() -> io::Result<bool>) -> io::Result<bool> {
     let Some(lock) = existing(lock(root, &path.with_file_name(LOCK)))? else {
         return Ok(false);
     };
     let result = existing(step());
-    // Closing is not enough if this process has forked meanwhile.
+    // Unlock explicitly: closing the file is not enough if this process has forked meanwhile.
     drop(lock.unlock());
     Ok(result? == Some(true))
 }
 
-/// The atomic step, under the lock. `change` must need the draft.
+/// Runs `change` if the file is still `old`. The caller holds the lock, and `change` must fail if
+/// the draft is gone.
 ///
 /// A writer can be paused between its comparison and its rename, and then lose the lock. So each
 /// writer deletes all other drafts before it compares. The paused one has then either renamed
@@ -238,7 +243,8 @@ fn if_unchanged(
     Ok(read(path)?.as_ref() == old && existing(change())?.is_some())
 }
 
-/// Takes the kernel's lock, which ends with its process. It replaces the file of a paused holder.
+/// Takes the kernel's file lock, which is released when its process ends. If the lock's holder is
+/// paused, this replaces the lock file.
 fn lock(root: &Path, path: &Path) -> io::Result<File> {
     loop {
         for _ in 0..LOCK_POLLS {
@@ -270,7 +276,8 @@ fn read(path: &Path) -> io::Result<Option<Bytes>> {
 }
 
 fn create(root: &Path, path: &Path) -> io::Result<File> {
-    // A prune can remove each folder on the way once, while it is empty.
+    // Retry once per ancestor, because a prune can remove each folder on the path once, while it is
+    // empty.
     for _ in path.ancestors() {
         if let Some(file) = existing(create_with_folders(root, path))? {
             return Ok(file);
@@ -290,14 +297,14 @@ fn create_with_folders(root: &Path, path: &Path) -> io::Result<File> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
             created => created?,
         }
-        // Unless another user has put a link in its place.
+        // Set the folder's owners and mode, unless another user has replaced it with a link.
         let opened = File::open(folder)?;
         let created = fs::symlink_metadata(folder)?;
         if created.is_dir() && opened.metadata()?.ino() == created.ino() {
             inherit(root, opened, FOLDER_MODES)?;
         }
     }
-    // A marker is written again by each attempt.
+    // The file may exist, because each try writes its markers again.
     if path.exists() {
         existing(fs::remove_file(path))?;
     }
@@ -305,12 +312,14 @@ fn create_with_folders(root: &Path, path: &Path) -> io::Result<File> {
 }
 
 /// Gives a new file the root's owners and mode, as far as this user may, so that one writer's umask
-/// or `sudo` cannot shut out the next. The mode of a folder such as `/tmp` is no model.
+/// or `sudo` cannot shut out the next. Nothing is copied from a root with the sticky bit, such as
+/// `/tmp`.
 fn inherit(root: &Path, file: File, modes: u32) -> io::Result<File> {
     let model = fs::metadata(root)?;
     if model.mode() & STICKY == 0 {
         let has_group = fchown(&file, None, Some(model.gid())).is_ok();
-        // Another group gets only what everyone gets.
+        // If the file keeps a different group than the root's, that group gets only the rights of
+        // "others".
         let modes = if has_group {
             modes
         } else {

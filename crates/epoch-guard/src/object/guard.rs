@@ -28,7 +28,8 @@ use super::tree::{Deletion, folder_prefix};
 use super::upload::{Upload, data_paths};
 use crate::document::{Accepted, Action, IntentLifetime, Prune, Pruned, Retention, stored_name};
 
-/// How long a passed probe counts. The server behind an endpoint can change under a running process.
+/// How long a passed probe stays valid. The server behind an endpoint can change under a running
+/// process.
 const PROBE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Guards any number of scopes below one prefix or folder. It probes the store before a write,
@@ -41,7 +42,8 @@ const PROBE_LIFETIME: Duration = Duration::from_secs(600);
 pub struct ObjectGuard {
     location: Location,
     probed_at: Mutex<Option<Instant>>,
-    /// By the hash of the scope. Puts of one process queue here, which is cheaper than racing.
+    /// Locks, indexed by the scope's hash. The puts of one process queue here, which is cheaper
+    /// than racing in the store.
     turns: Vec<Mutex<()>>,
 }
 
@@ -82,8 +84,8 @@ impl Write<'_> {
 
 impl ObjectGuard {
     /// Opens `s3://BUCKET/PREFIX` or `file:///FOLDER`, which must exist. It sends no request.
-    /// `options` override the `AWS_*` variables, and have their names, in any case and with or
-    /// without that prefix.
+    /// `options` override the `AWS_*` variables, and use the same names, in upper or lower case and
+    /// with or without `AWS_`.
     pub fn open(
         url: &str,
         options: impl IntoIterator<Item = (String, String)>,
@@ -94,8 +96,9 @@ impl ObjectGuard {
 
     /// Guards a prefix in any store that has conditional writes.
     ///
-    /// For S3, prefer [`open`](Self::open). Here the retries are the store's own, and the probe cannot
-    /// stall a request: it starts its racing writes together, which can miss an early check.
+    /// For S3, prefer [`open`](Self::open). With this constructor, only `store` itself retries, and
+    /// the probe cannot stall a request: it starts its racing writes together, which can miss an
+    /// early check.
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         let name = format!("{store}/{prefix}");
@@ -135,10 +138,10 @@ impl ObjectGuard {
     /// Stores or replaces all objects of a batch in one write, or none. Other keys stay. A replay reads
     /// the contents, to compare them, and uploads nothing.
     ///
-    /// Before any upload, it refuses a key that occurs twice, or a file or folder that it cannot use
-    /// ([`ObjectError::Invalid`]), [too many objects](ObjectError::TooManyObjects), and a list that would be
-    /// [too long](ObjectError::Full). A file that changes or vanishes before it has been read fails the
-    /// write with [`ObjectError::Content`].
+    /// Before any upload, the guard refuses a key that occurs twice, or a file or folder that it
+    /// cannot use ([`ObjectError::Invalid`]), [too many objects](ObjectError::TooManyObjects), and
+    /// a list that would be [too long](ObjectError::Full). A file that changes or vanishes before
+    /// it has been read fails the write with [`ObjectError::Content`].
     pub async fn put_many(
         &self,
         write: &Write<'_>,
@@ -159,8 +162,9 @@ impl ObjectGuard {
 
     /// Deletes objects in one write. The fence stays.
     ///
-    /// A missing key is no error, unless it evidently means others ([`ObjectError::Invalid`]): it is a folder,
-    /// a pattern with `*`, or a stored key with an empty part, `.` or `..` added.
+    /// A missing key is no error, unless the caller evidently meant other keys
+    /// ([`ObjectError::Invalid`]): the key is a folder, a pattern with `*`, or a stored key with an
+    /// empty part, `.` or `..` added.
     pub async fn delete(&self, write: &Write<'_>, keys: &[Key]) -> Result<Accepted, ObjectError> {
         let names = Vec::from_iter(keys.iter().map(Key::as_str)).join("\n");
         let action = write.action(&format!("delete\n{names}"));
@@ -180,7 +184,7 @@ impl ObjectGuard {
         write: &Write<'_>,
         names: &[&str],
     ) -> Result<Deleted, ObjectError> {
-        // As JSON, because a name is any text.
+        // Encode the names as JSON, because a name may contain any character.
         let action = write.action(&format!("delete folders\n{}", serde_json::json!(names)));
         let edit = Edit::Delete(Deletion::Folders(names));
         let committing = self.commit(write.scope, write.certificate, action, edit);
@@ -236,7 +240,7 @@ impl ObjectGuard {
     /// [`get_listed`](Self::get_listed) or [`get_folder`](Self::get_folder).
     pub async fn get(&self, scope: &Scope, key: &Key) -> Result<Download, ObjectError> {
         let mut missing = None;
-        // Repeats only if the object was replaced and swept between the two reads.
+        // The loop repeats only if the object was replaced and swept between the two reads.
         loop {
             let listing = self
                 .list(scope)
@@ -332,7 +336,7 @@ impl ObjectGuard {
 
     /// Sets for how long intents are replayed, for all scopes and writers of this store.
     pub async fn set_intent_age(&self, age: IntentLifetime) -> Result<(), ObjectError> {
-        // First, because some stores create a misspelled bucket for a write.
+        // Read before the probe writes, because some stores create a misspelled bucket on a write.
         self.retention().await?;
         self.location.probe(RETENTION_FOLDER).await?;
         retention::update(self.location.store(), |retention| {
@@ -341,8 +345,9 @@ impl ObjectGuard {
         .await
     }
 
-    /// Removes idle scopes that have no objects, behind a floor, and drops the expired intents of
-    /// those that have some. It is safe beside writers, and can be repeated after a failure.
+    /// Removes idle scopes that have no objects, and leaves a floor in their place. In scopes that
+    /// have objects, it drops the expired intents. A prune is safe while writers run, and can be
+    /// repeated after a failure.
     ///
     /// Removing needs conditional deletes, which a guard from [`new`](Self::new) cannot send.
     pub async fn prune(&self, prune: &Prune) -> Result<Pruned, ObjectError> {
@@ -374,7 +379,7 @@ impl ObjectGuard {
             true => Edit::Put(&objects, folders, &progress),
             false => Edit::Nothing,
         };
-        // In the order of the keys, none of which has a line break.
+        // The intent's payload lists keys and digests in key order. No key contains a line break.
         let mut payload = "put".to_owned();
         for (key, object) in &objects {
             payload.extend(["\n", key.as_str(), "\n", &hex::encode(object.sha256)]);
@@ -411,7 +416,7 @@ impl ObjectGuard {
         let retention = retention::read_for(store, &trial, read.state()).await?;
         let decided = trial.decide_at(scope, read.state(), certificate, &retention, now_s());
         let recorded = write.intent.and_then(|id| read.state()?.recorded(id));
-        // A recorded intent that is admitted has expired.
+        // If the intent is recorded and the write is still admitted, the intent has expired.
         if !decided.writes && recorded.is_some() {
             return Ok(false);
         }
@@ -429,8 +434,8 @@ impl ObjectGuard {
         Ok(true)
     }
 
-    /// The upload may have taken hours. If the scope was pruned meanwhile, the contents must go, or the
-    /// scope would look damaged for good.
+    /// Reads the pointer again after an upload, which may have taken hours. If the scope was pruned
+    /// meanwhile, the uploaded contents must be removed, or the scope would look damaged forever.
     async fn read_after_upload(
         &self,
         write: &Write<'_>,
@@ -470,7 +475,7 @@ impl ObjectGuard {
     }
 
     async fn read_for_write(&self, scope: &Scope) -> Result<ReadPointer, ObjectError> {
-        // First, because some stores create a misspelled bucket for a write.
+        // Read before the probe writes, because some stores create a misspelled bucket on a write.
         let folder = stored_name(scope);
         let read = ReadPointer::of(self.location.store(), &folder).await?;
         let mut probed_at = self.probed_at.lock().await;

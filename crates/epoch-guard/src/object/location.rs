@@ -1,4 +1,4 @@
-//! From a URL and AWS's variables to a store.
+//! Opens a store from a URL and AWS's environment variables.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,15 +19,17 @@ use super::probe;
 use super::store::Store;
 use super::transport::S3Connector;
 
-/// It includes sending a part, so an upload needs about 1 Mbit/s. The library's own time-out covers
-/// a whole request, and would end every long download.
+/// How long the store may stay silent. The time includes sending a part, so an upload needs about 1
+/// Mbit/s. The library's own time-out covers a whole request, and would end every long download.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
-/// It includes the name's lookup, where each silent name server costs 5 s.
+/// The time-out for connecting. It includes the DNS lookup, where each silent name server costs 5
+/// s.
 const CONNECT_WITHIN: Duration = Duration::from_secs(12);
-/// The library's ten retries then take less than a request's time-out, so their error is reported.
+/// The longest pause between retries. With it, the library's ten retries end before a request's
+/// time-out, so their error is reported.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// Above [`SILENCE_MAX`], so that a part that timed out is sent again. Below the 15 minutes for which
-/// its signature is valid.
+/// How long the library retries a request. This is above [`SILENCE_MAX`], so that a part that timed
+/// out is sent again, and below the 15 minutes for which a signature is valid.
 const RETRY_WINDOW: Duration = Duration::from_secs(540);
 /// Settings of AWS's tools that the library does not know.
 const OWN_SETTINGS: [&str; 2] = ["ca_bundle", "ec2_metadata_disabled"];
@@ -111,7 +113,7 @@ impl Location {
         match self {
             // Boxed, so that this rare step does not enlarge the future of every write.
             Self::Bucket(bucket) => probe::run(bucket, folder).boxed().await,
-            // A file system without locks fails in `swap` itself.
+            // A folder needs no probe: on a file system without locks, `swap` itself fails.
             Self::Folder(_) => Ok(()),
         }
     }
@@ -120,7 +122,7 @@ impl Location {
 fn folder(rest: &str) -> Result<Folder, LocationError> {
     let rest = rest.strip_prefix("localhost").unwrap_or(rest);
     let mut path = percent_decode_str(rest).decode_utf8_lossy();
-    // `file://$PWD` is not encoded.
+    // Fall back to the literal text, because a URL such as `file://$PWD` is not percent-encoded.
     if std::fs::metadata(&*path).is_err() {
         path = rest.into();
     }
@@ -220,7 +222,8 @@ fn known(name: &str) -> Option<Setting> {
     format!("aws_{name}").parse().or_else(|_| name.parse()).ok()
 }
 
-/// The variables, and over them the options, by their shortest names. An empty value is unset.
+/// Merges the environment variables with the options, which take precedence. Each setting is keyed
+/// by its shortest name. An empty value counts as unset.
 fn settings(options: Vec<(String, String)>) -> Result<BTreeMap<String, String>, LocationError> {
     let normalized = |(name, value): (String, String)| {
         let name = name.to_ascii_lowercase();

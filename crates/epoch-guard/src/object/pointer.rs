@@ -21,18 +21,20 @@ pub(super) const POINTER: &str = "pointer.json";
 const EMPTY_POINTER: &str = "{}";
 /// The scope's [notice](crate::document), as a pointer without objects.
 pub(super) const NOTICE: &str = "notice/fence.json";
-/// Contents, which never change.
+/// The subfolder for contents, which never change.
 pub(super) const DATA: &str = "data";
-/// An empty marker for each content that a write has replaced, or has tried to. Its date says when.
+/// The subfolder with an empty marker for each content that a write has replaced, or has tried to
+/// replace. The marker's date says when.
 pub(super) const REPLACED: &str = "replaced";
-/// The objects of running probes.
+/// The subfolder for the objects of running probes.
 pub(super) const PROBE: &str = "probe";
 
-/// Room for about 100,000 objects. Every write reads and stores the whole pointer.
+/// The largest listing, which has room for about 100,000 objects. Every write reads and stores the
+/// whole pointer.
 pub(super) const LISTING_BYTES_MAX: u64 = 32 << 20;
 /// The older intents have their own room, so that they never crowd out an object or a barrier.
 pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
-/// As in S3.
+/// The longest key, which is the same as in S3.
 const KEY_BYTES_MAX: usize = 1_024;
 
 /// An object's name within its scope: 1 to 1,024 bytes without control characters. It is stored only
@@ -55,7 +57,7 @@ impl Key {
         }
     }
 
-    /// Any text, as a place in the order of keys. It is only for lookups.
+    /// Wraps any text without validation, as a bound for range lookups.
     pub(super) fn bound(text: &str) -> Self {
         Self(text.to_owned())
     }
@@ -114,7 +116,7 @@ impl DataName {
         })
     }
 
-    /// Its path in [`DATA`] or [`REPLACED`].
+    /// The upload's path in the subfolder `kind`, which is [`DATA`] or [`REPLACED`].
     pub(super) fn path(&self, scope: &Scope, kind: &str) -> String {
         format!("{}/{kind}/{self}", stored_name(scope))
     }
@@ -131,7 +133,7 @@ impl fmt::Display for DataName {
 #[serde(deny_unknown_fields)]
 pub struct StoredObject {
     pub(super) data: DataName,
-    /// Its length, in bytes.
+    /// The object's length, in bytes.
     pub size: u64,
     /// The digest of its content.
     #[serde(with = "hex")]
@@ -189,8 +191,9 @@ impl Listing {
         listing
     }
 
-    /// The pointer of a scope that has contents but no fence, so that a missing one means a lost one.
-    /// No two are equal: a write that was decided on one cannot land after a prune.
+    /// Makes the pointer for a scope that has contents but no fence, so that contents without a
+    /// pointer always mean a lost pointer. Each placeholder is unique, so a write that was decided
+    /// on one cannot land after a prune.
     pub(super) fn placeholder(scope: &Scope, cluster: ClusterId) -> ObjectResult<Bytes> {
         let state = FenceDocument::placeholder(scope, cluster);
         Self::new(state, vec![Uuid::new_v4()], BTreeMap::new()).to_bytes()

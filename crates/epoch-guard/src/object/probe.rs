@@ -1,5 +1,5 @@
-//! Finds stores that ignore conditions or check them too early, and how a store wants its ETags.
-//! It cannot prove that a store checks conditions atomically.
+//! Finds stores that ignore conditions or check them too early, and finds out whether a store
+//! expects its ETags in quotes. The probe cannot prove that a store checks conditions atomically.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,7 +19,8 @@ use super::store::{Store as _, Versioned};
 type StoreFault = &'static str;
 
 pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
-    // Running writes keep their form of ETags until another one has passed all checks.
+    // Probe on a copy, so that running writes keep their form of ETags until the other form has
+    // passed all checks.
     let trial = Bucket {
         unquotes_etags: Arc::default(),
         ..bucket.clone()
@@ -31,7 +32,7 @@ pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
         }
         found => found?,
     };
-    // A writer need not have the right to delete. A sweep removes what stays.
+    // Ignore errors, because a writer may lack the right to delete. A sweep removes what is left.
     drop(bucket.remove(&path).await);
     if let Some(fault) = found {
         let store = bucket.name.clone();
@@ -42,7 +43,8 @@ pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
     Ok(())
 }
 
-/// A delete with an outdated ETag must leave the object, and one with its own must remove it.
+/// Checks conditional deletes: one with an outdated ETag must leave the object, and one with the
+/// current ETag must remove it.
 pub(super) async fn removal(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
     let path = new_path(folder);
     bucket.swap(&path, None, "first".into()).await?;
@@ -61,7 +63,8 @@ pub(super) async fn removal(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
     })
 }
 
-/// A write that must succeed is judged by what is stored, because its answer may have been lost.
+/// Returns the store's fault, if it has one. A write that must succeed is checked by reading it
+/// back, because its answer may have been lost.
 async fn fault(bucket: &Bucket, folder: &str, path: &str) -> ObjectResult<Option<StoreFault>> {
     let started = Instant::now();
     bucket.swap(path, None, "first".into()).await?;

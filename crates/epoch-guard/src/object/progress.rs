@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Tells the caller that a write goes on, and tells its uploads when one of them has failed.
+/// Reports a write's progress to the caller, and stops the write's uploads when one of them has
+/// failed.
 #[derive(Default)]
 pub(super) struct Progress {
     report: Option<Box<dyn Fn(u64) + Send + Sync>>,

@@ -20,7 +20,7 @@ use crate::document::{
     FenceHeight, KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned, Retention, stored_name,
 };
 
-/// How many scopes are in memory at once, and share one raise of the floor.
+/// How many scopes are held in memory at once. The floor is raised once per batch.
 const BATCH_SCOPES: usize = 1_000;
 
 /// A scope that is to be forgotten, as it was judged.
@@ -96,7 +96,7 @@ async fn one_batch(
     Ok(())
 }
 
-/// Judges a scope. If it stays, this also drops its expired intents.
+/// Decides whether a scope is pruned. If the scope stays, this also drops its expired intents.
 async fn examine(
     store: &dyn Store,
     prune: &Prune,
@@ -108,7 +108,8 @@ async fn examine(
         return Ok(Examined::Outside);
     };
     let listing = Listing::parse(&folder, &pointer.bytes)?;
-    // After the read, so that no date is earlier than that pointer's.
+    // List after reading the pointer, so that the listed date is not earlier than that of the
+    // pointer that was read.
     let mut files = store.list(&folder).await?.files;
     files.retain(|file| file.name == POINTER);
     let mut height = FenceHeight::from(&listing.state.fence());
@@ -160,7 +161,7 @@ async fn examine(
     })
 }
 
-/// Returns the scope, unless a writer was faster.
+/// Removes a scope's files. Returns the scope, or `None` if a writer changed it first.
 async fn forget(
     store: &dyn Store,
     prune: &Prune,
@@ -176,8 +177,9 @@ async fn forget(
     let path = format!("{folder}/{POINTER}");
     let placeholder = || Listing::placeholder(&scope, prune.cluster);
     if !contents.is_empty() {
-        // While the fence stands, its holder can commit one of them. Without any pointer, they would
-        // make the scope look damaged.
+        // Replace the pointer with a placeholder before removing the contents. While the fence
+        // exists, its holder could commit one of them. Without any pointer, they would make the
+        // scope look damaged.
         let bytes = placeholder()?;
         store.swap(&path, Some(&pointer), bytes.clone()).await?;
         match store.read(&path).await? {
@@ -186,7 +188,8 @@ async fn forget(
         }
         sweep::remove(store, contents).await?;
     }
-    // Listed while the pointer stands, so that none of them is a later holder's.
+    // List the leftovers while the pointer still exists, so that none of them belongs to a later
+    // holder.
     let mut leftovers = vec![format!("{folder}/{NOTICE}")];
     for kind in [REPLACED, PROBE] {
         for file in files_in(store, &folder, kind).await? {

@@ -13,22 +13,22 @@ use super::bucket::Bucket;
 use super::error::{ObjectError, ObjectResult};
 use super::store::Versioned;
 
-/// No answer says when a store has checked the stalled write's condition. So it gets as long as a
-/// whole write took, within these bounds.
+/// The bounds of the stalled write's head start. A store does not signal when it has checked the
+/// condition, so the head start is as long as a whole write took.
 const HEAD_START_MIN: Duration = Duration::from_millis(25);
 const HEAD_START_MAX: Duration = Duration::from_secs(1);
 /// A store may lock the key while it reads a body. So the stall ends after this many further head
 /// starts, even if the rival has no answer yet.
 const RIVAL_PATIENCE: u32 = 4;
-/// How often a race is run until it has a result.
+/// The most rounds of a race that are run to get a result.
 const ROUNDS_MAX: u32 = 5;
 
 /// Travels with a write's request to the [transport](super::transport).
 #[derive(Debug, Default)]
 pub(super) struct Racer {
     pub(super) stall: Option<Arc<Stall>>,
-    /// The status of its first attempt, or why that failed. The error itself goes on to the S3
-    /// library and cannot be cloned, so this is its message.
+    /// The status of the request's first try, or why that try failed. The error itself goes on to
+    /// the S3 library and cannot be cloned, so this is its message.
     pub(super) first_answer: OnceLock<Result<StatusCode, String>>,
 }
 
@@ -44,7 +44,7 @@ pub(super) enum RaceOutcome {
     OneRefused,
     /// The store made the rival wait, or told a write to come back later.
     Queued,
-    /// An attempt failed. Its retry is refused by a faulty store too, which proves nothing.
+    /// A request failed, so the round proves nothing: even a faulty store refuses the retry.
     Disturbed(String),
 }
 
@@ -60,7 +60,7 @@ where
             RaceOutcome::BothAccepted => return Ok(true),
             RaceOutcome::OneRefused => return Ok(false),
             RaceOutcome::Queued if was_queued => return Ok(false),
-            // Once can be a slow moment.
+            // One queued round may be only a slow moment.
             RaceOutcome::Queued => was_queued = true,
             RaceOutcome::Disturbed(failure) => cause = failure,
         }
@@ -85,13 +85,13 @@ pub(super) async fn round(
     let write = |racer: &Arc<Racer>| {
         let mut extensions = Extensions::new();
         extensions.insert(Arc::clone(racer));
-        // Equal bytes would keep their ETag.
+        // Use random content, because equal bytes would keep their ETag.
         let content = Uuid::new_v4().to_string();
         Box::pin(bucket.swap_with(path, old, content.into(), extensions))
     };
     let stalling = async {
         let won = write(&late).await;
-        // The rival must not wait for a stall that a failed attempt never reached.
+        // Wake the rival, in case the write failed before it reached the stall.
         stall.reached.notify_one();
         won
     };

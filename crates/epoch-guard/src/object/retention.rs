@@ -8,10 +8,11 @@ use super::error::{ObjectError, ObjectResult};
 use super::store::{Store, Versioned};
 use crate::document::{self, Action, FenceDocument, Retention, backoff};
 
-/// A folder of its own, because a swap in a folder reads all names beside it.
+/// The retention has a folder of its own, because a swap on a file system lists all names beside
+/// its file.
 pub(super) const RETENTION_FOLDER: &str = "epoch-retention";
 const PATH: &str = "epoch-retention/retention.json";
-/// Only operators race here.
+/// The most tries of an update. Few are needed, because only operators race here.
 const ATTEMPTS_MAX: u64 = 10;
 
 #[derive(Serialize, Deserialize)]
@@ -42,7 +43,7 @@ pub(super) async fn read(store: &dyn Store) -> ObjectResult<Retention> {
     parse(twice(|| store.read(PATH)).await?.as_ref())
 }
 
-/// Saves the request if the decision is the same under every retention.
+/// Reads the retention, but skips the request if the decision on `action` does not depend on it.
 pub(super) async fn read_for(
     store: &dyn Store,
     action: &Action,
@@ -54,7 +55,7 @@ pub(super) async fn read_for(
     }
 }
 
-/// `change` may be repeated on its own result.
+/// Applies `change` to the stored retention. A retry may apply `change` to its own result.
 pub(super) async fn update(store: &dyn Store, change: impl Fn(&mut Retention)) -> ObjectResult<()> {
     for attempt in 1..=ATTEMPTS_MAX {
         let old = store.read(PATH).await?;

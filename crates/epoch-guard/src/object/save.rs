@@ -23,11 +23,11 @@ use super::tree::{draft_name, folder_prefix, is_relative_path, keys_from};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct SavedFolder {
-    /// The scope's revision that all files are of, for a write's `expected_revision`.
+    /// The scope's revision that all files belong to, for a write's `expected_revision`.
     pub revision: u64,
-    /// How many objects.
+    /// How many objects were saved.
     pub objects: u64,
-    /// Their size.
+    /// The objects' total size, in bytes.
     pub bytes: u64,
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn run(
         ObjectResult::Ok(())
     }
     .await;
-    // In a thread, because it may have many drafts to remove.
+    // Drop the staging folder on a blocking thread, because it may have many drafts to remove.
     drop(tokio::task::spawn_blocking(move || drop(staging)).await);
     saved.map(|()| SavedFolder {
         revision: listing.state.revision,
@@ -94,7 +94,8 @@ pub(super) async fn run(
     })
 }
 
-/// Any writer of the scope chooses its keys, so they are untrusted as paths.
+/// Converts a key to a relative path. Any writer of the scope can choose keys, so they are
+/// untrusted.
 fn file_name(listing: &Listing, prefix: &str, key: &Key) -> ObjectResult<PathBuf> {
     let refused = |fault: &str| {
         ObjectError::Invalid(format!(
@@ -119,7 +120,8 @@ fn file_name(listing: &Listing, prefix: &str, key: &Key) -> ObjectResult<PathBuf
 struct Staging {
     folder: PathBuf,
     drafts: PathBuf,
-    /// Each step holds it, so that none creates a draft after the removal.
+    /// Whether the drafts were removed. Each step holds this lock, so that no step creates a draft
+    /// after the removal.
     is_removed: RwLock<bool>,
 }
 
@@ -149,7 +151,7 @@ impl Staging {
         })
     }
 
-    /// First checks that each file can take its place.
+    /// Creates the staging folder, after checking that each file can be moved to its target.
     fn create(&self, names: &[PathBuf]) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         self.check_subfolders(names)?;
@@ -165,7 +167,8 @@ impl Staging {
         DirBuilder::new().mode(0o700).create(&self.drafts)
     }
 
-    /// A link could lead out of the target, or give two keys one file. And no rename crosses file systems.
+    /// Refuses a subfolder that is a link or is on another file system. A link could lead out of
+    /// the target, or map two keys to one file. A rename cannot cross file systems.
     fn check_subfolders(&self, names: &[PathBuf]) -> io::Result<()> {
         let device = fs::metadata(&self.folder)?.dev();
         let subfolders = names.iter().flat_map(|name| name.ancestors().skip(1));
@@ -175,7 +178,7 @@ impl Staging {
                 Ok(old) if old.is_symlink() => "is a link",
                 Ok(old) if !old.is_dir() => "is a file, where the objects need a folder",
                 Ok(old) if old.dev() != device => "is on another file system",
-                // The check of its files reports any other fault.
+                // The check of the subfolder's files reports any other fault.
                 Ok(_) | Err(_) => continue,
             };
             return Err(io::Error::other(format!(
@@ -185,14 +188,16 @@ impl Staging {
         Ok(())
     }
 
-    /// Under its real name, so that this fails if the file system takes two keys for one.
+    /// Creates a draft under the file's real name, so that this fails if the file system maps two
+    /// keys to one file.
     fn create_draft(&self, name: &Path) -> io::Result<File> {
         let draft = self.drafts.join(name);
         fs::create_dir_all(draft.parent().unwrap_or(&self.drafts))?;
         File::create_new(draft)
     }
 
-    /// Keeps a replaced file's mode and, as far as this user may, its owners.
+    /// Renames a draft to its target. A replaced file's mode is kept, and so are its owners as far
+    /// as this user may set them.
     fn move_into_place(&self, name: &Path) -> io::Result<()> {
         let draft = self.drafts.join(name);
         let target = self.folder.join(name);

@@ -19,12 +19,12 @@ pub(super) type Sources = BTreeMap<Key, Source>;
 pub(super) enum Source {
     Bytes(Bytes),
     File(SourceFile),
-    /// Boxed, because its hash state would enlarge every entry of a batch.
+    /// A stream. It is boxed, because its hash state would enlarge every entry of a batch.
     Stream(Box<Content>),
 }
 
 impl Source {
-    /// In bytes. For a stream it is only a hint.
+    /// The content's size in bytes. For a stream it is only a hint.
     pub(super) fn size(&self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes.len() as u64,
@@ -91,7 +91,7 @@ impl SourceFile {
         let file = match file {
             Some(file) => file,
             None => {
-                // First, because opening a pipe that has taken its place would block.
+                // Check before opening: if a pipe has replaced the file, opening it would block.
                 self.check(&fs::metadata(&self.path)?)?;
                 File::open(&self.path)?
             }

@@ -1,7 +1,8 @@
 //! An intent's date, in the form of a UUID of version 8.
 //!
-//! Programs of format 3 refuse a pointer with an unknown field, but carry any UUID along in its list
-//! of writes. So the dates stand at the front of that list. The ids of writes have version 4.
+//! Programs of format 3 refuse a pointer with an unknown field, but carry any UUID along in its
+//! list of writes. So the dates are stored at the front of that list. The ids of writes have
+//! version 4.
 
 use uuid::Uuid;
 

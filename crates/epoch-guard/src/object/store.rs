@@ -14,7 +14,7 @@ use super::error::ObjectResult;
 #[derive(Debug, Clone)]
 pub(super) struct Versioned {
     pub(super) bytes: Bytes,
-    /// A folder has no versions, and compares the bytes.
+    /// The object's version in a bucket. A folder has no versions, and compares the bytes instead.
     pub(super) version: UpdateVersion,
 }
 
@@ -36,8 +36,8 @@ pub(super) struct ListedFile {
 pub(super) trait Store: Debug + Send + Sync {
     async fn read(&self, path: &str) -> ObjectResult<Option<Versioned>>;
 
-    /// Durably replaces an object if it is still `old`. False does not prove that nothing was stored:
-    /// a request that was repeated fails on its own first attempt.
+    /// Durably replaces an object if it is still `old`. False does not prove that nothing was
+    /// stored: if the first try succeeded and its answer was lost, the retry fails its condition.
     async fn swap(&self, path: &str, old: Option<&Versioned>, new: Bytes) -> ObjectResult<bool>;
 
     /// Durably stores an object under a name that nobody else writes.
@@ -47,7 +47,7 @@ pub(super) trait Store: Debug + Send + Sync {
 
     async fn list(&self, path: &str) -> ObjectResult<Children>;
 
-    /// A missing object is no error.
+    /// Removes an object. A missing object is not an error.
     async fn remove(&self, path: &str) -> ObjectResult<()>;
 
     /// Removes an object if it is still `old`. As with a swap, false does not prove that it stays.

@@ -16,18 +16,20 @@ use crate::document::{is_stored_name, stored_name};
 
 /// How long replaced contents stay by default, for readers that have begun.
 pub const GRACE_DEFAULT: Duration = Duration::from_secs(15 * 60);
-/// A writer that was paused for longer in its probe repeats it.
+/// The age at which a sweep removes a probe's objects. A writer that was paused for longer during
+/// its probe repeats the probe.
 const PROBE_AGE: Duration = Duration::from_secs(3_600);
 
 /// What a sweep did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Swept {
-    /// How many contents it removed.
+    /// How many contents the sweep removed.
     pub removed: u64,
-    /// Their size.
+    /// The total size of the removed contents, in bytes.
     pub removed_bytes: u64,
-    /// How many that no pointer names it kept, for a reader or a write that may be running.
+    /// How many unreferenced contents the sweep kept, because a reader or a running write may need
+    /// them.
     pub kept: u64,
 }
 
@@ -67,8 +69,9 @@ async fn one_scope(
     };
     let path = |kind, file: &ListedFile| format!("{folder}/{kind}/{}", file.name);
     let age = |file: &ListedFile| file.modified.elapsed().unwrap_or_default();
-    // Both before the pointer is read. A content is marked only after a pointer has named it, so if
-    // this later pointer does not, none will again.
+    // List contents and markers before reading the pointer. A content is marked only after a
+    // pointer has named it. So if this later pointer does not name a marked content, no pointer
+    // ever will again.
     let contents = files(DATA).await?;
     let once_named =
         BTreeSet::from_iter(files(REPLACED).await?.into_iter().map(|marker| marker.name));
@@ -76,7 +79,7 @@ async fn one_scope(
         swept.kept += contents.len() as u64;
         return Ok(());
     };
-    // Again, for the dates of all that this pointer has replaced.
+    // List the markers again, to get the dates of all contents that this pointer has replaced.
     let markers = files(REPLACED).await?.into_iter();
     let mut markers = BTreeMap::from_iter(
         markers.filter_map(|marker| Some((DataName::parse(&marker.name)?, marker))),
@@ -90,7 +93,8 @@ async fn one_scope(
         };
         let is_dead = match markers.get(&data) {
             Some(marker) => once_named.contains(&marker.name) && age(marker) >= grace,
-            // Its writer can commit it for as long as the fence admits that epoch.
+            // The content has no marker, so its writer can still commit it while the fence admits
+            // its epoch.
             None => {
                 age(file) >= grace
                     && (data.incarnation, data.epoch) < (fence.incarnation, fence.epoch)

@@ -15,7 +15,8 @@ use reqwest::{Certificate, NoProxy, Proxy};
 
 use super::race::{Racer, Stall};
 
-/// Passing errors that can come with a 4xx status. The library looks only at the status.
+/// The codes of transient errors that can come with a 4xx status. The library looks only at the
+/// status.
 const PASSING_CODES: [&str; 16] = [
     "BadDigest",
     "BandwidthLimitExceeded",
@@ -63,7 +64,7 @@ impl HttpConnector for S3Connector {
 #[derive(Debug)]
 struct S3Transport {
     client: HttpClient,
-    /// The library's client sends only whole bodies.
+    /// The client for stalled writes. The library's own client can send only whole bodies.
     stalling_client: tokio::sync::OnceCell<reqwest::Client>,
     options: ClientOptions,
     roots_pem: Vec<u8>,
@@ -77,7 +78,7 @@ impl HttpService for S3Transport {
         {
             request.headers_mut().insert(http::header::IF_MATCH, tag);
         }
-        // A retry comes after the race, so only the first attempt takes part.
+        // A retry comes after the race, so only the first try takes part.
         let racer = request.extensions().get::<Arc<Racer>>().cloned();
         let racer = racer.filter(|racer| racer.first_answer.get().is_none());
         let answer = match racer.as_ref().and_then(|racer| racer.stall.clone()) {
@@ -126,7 +127,8 @@ impl S3Transport {
         Ok(response)
     }
 
-    /// It takes the same way to the store as the library's client, and trusts the same servers.
+    /// Builds a client that takes the same route to the store as the library's client, and trusts
+    /// the same servers.
     fn build_stalling_client(&self) -> reqwest::Result<reqwest::Client> {
         let value = |setting| self.options.get_config_value(&setting);
         let is_set = |setting| {
@@ -158,7 +160,7 @@ impl S3Transport {
     }
 }
 
-/// Turns each passing failure into one that the library retries.
+/// Turns each transient failure into one that the library retries.
 ///
 /// All of the guard's requests can be repeated: contents have unique names, and a pointer's
 /// condition holds only once.
@@ -180,7 +182,7 @@ async fn mark_passing(answer: Result<HttpResponse, HttpError>) -> Result<HttpRes
     }
 }
 
-/// The library retries this kind for every method.
+/// Wraps `cause` in the kind of error that the library retries for every HTTP method.
 fn passing(cause: impl Into<AnyError>) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Request, cause.into())
 }

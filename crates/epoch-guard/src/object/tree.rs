@@ -1,7 +1,8 @@
 //! A scope's keys as a tree of folders and files.
 //!
-//! Invariant: the write of a folder adds only keys that a download of that folder can save as files.
-//! A [`Key`] that the caller names may be any, as in S3, since it is read back by that name.
+//! Invariant: the write of a folder adds only keys that a download of that folder can save as
+//! files. A [`Key`] that the caller names is not restricted in this way, as in S3, since it is read
+//! back by that name.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ pub fn draft_name() -> String {
     format!("{DRAFT}{}", Uuid::new_v4().simple())
 }
 
-/// The Python package's drafts have 16 digits.
+/// Whether `name` is a draft's name. Its id has 32 hex digits, or 16 if the Python package made it.
 pub(super) fn is_draft(name: &str) -> bool {
     name.strip_prefix(DRAFT).is_some_and(|id| {
         matches!(id.len(), 16 | 32) && id.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -96,7 +97,8 @@ pub(super) enum Deletion<'a> {
 }
 
 impl Deletion<'_> {
-    /// The stored keys that go. A name without any is refused if it shows that the caller meant others.
+    /// Returns the stored keys to delete. A name that matches no key is refused if the caller
+    /// evidently meant other keys.
     pub(super) fn select(self, stored: &Objects) -> ObjectResult<Vec<Key>> {
         let (names, is_recursive) = match self {
             Self::Keys(keys) => (keys.iter().map(Key::as_str).collect(), false),
@@ -121,7 +123,8 @@ impl Deletion<'_> {
     }
 }
 
-/// Why a name that selects nothing must not pass for an object that is gone already.
+/// For a name that matches no key, returns why it looks like a mistake rather than an object that
+/// is already gone.
 fn misnamed(name: &str, stored: &Objects) -> Option<String> {
     if let Some(below) = keys_from(stored, &folder_prefix(name)).next() {
         return Some(format!(

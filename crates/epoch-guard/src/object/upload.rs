@@ -1,7 +1,7 @@
 //! Uploads the contents of one write, several at a time.
 //!
-//! Invariant: it returns objects only if every content is durable. The pointer that names them is
-//! written afterwards, so a reader sees all of them or none.
+//! Invariant: an upload returns objects only if every content is durable. The pointer that names
+//! them is written afterwards, so a reader sees all of them or none.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -19,9 +19,10 @@ use super::source::{Source, Sources};
 use super::store::Store;
 use super::sweep;
 
-/// An upload takes one of [`PARALLEL_REQUESTS`] slots for each this many bytes.
+/// An upload takes one of the [`PARALLEL_REQUESTS`] slots per this many bytes of its size.
 const SLOT_BYTES: u64 = 4 << 20;
-/// So two large uploads run at once. In S3, each of them holds 40 MiB.
+/// The most slots that one upload takes, so that two large uploads run at once. In S3, each of them
+/// holds 40 MiB.
 const UPLOAD_SLOTS_MAX: u32 = 8;
 
 #[derive(Debug)]
@@ -33,7 +34,7 @@ pub(super) struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// After a failure, it removes what it has stored.
+    /// Uploads all sources. After a failure, it removes what it has stored.
     pub(super) async fn run(&self, sources: Sources) -> ObjectResult<Objects> {
         let slots = Semaphore::new(PARALLEL_REQUESTS);
         let mut running = stream::iter(sources)
@@ -45,7 +46,8 @@ impl Upload<'_> {
             .buffer_unordered(PARALLEL_REQUESTS);
         let mut objects = Objects::new();
         let mut failure = None;
-        // The others end by themselves. One that was dropped could arrive after its removal.
+        // After a failure, wait for the other uploads to stop. A dropped upload could arrive after
+        // the cleanup.
         while let Some((key, (object, result))) = running.next().await {
             objects.insert(key, object);
             if let Err(error) = result {

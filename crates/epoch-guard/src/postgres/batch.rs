@@ -11,27 +11,28 @@ use super::error::{GuardError, WriteError};
 use super::guard::PostgresGuard;
 use super::nesting::{DATABASE, LockedFences, Place, refuse_if_nested};
 
-/// A new fence takes a subtransaction, and more than 64 in one transaction slow every snapshot down.
+/// The most barriers in one transaction. Each new fence takes a subtransaction, and more than 64 in
+/// one transaction slow every snapshot down.
 const BARRIERS_PER_COMMIT: usize = 32;
 
 impl PostgresGuard {
     /// Runs `business` in one transaction that has admitted every scope with its certificate. It
     /// takes no intents or expected revisions: for those, call [`admit`](Self::admit).
     ///
-    /// First it commits a [barrier](Self::advance) for each scope. So the database verifies the
-    /// signatures, which is most of the work, before the transaction locks the fences. Committed
-    /// barriers stay if the write fails, so a retry does not verify again. To verify on several
-    /// cores, call `advance` on several connections beforehand.
+    /// This method first commits a [barrier](Self::advance) for each scope. So the database
+    /// verifies the signatures, which is most of the work, before the transaction locks the fences.
+    /// Committed barriers stay if the write fails, so a retry does not verify again. To verify on
+    /// several cores, call `advance` on several connections beforehand.
     ///
     /// # Errors
-    /// As [`write`](Self::write). If one scope is refused, nothing is written.
+    /// The same errors as [`write`](Self::write). If one scope is refused, nothing is written.
     pub async fn write_many<C: Connection, T, E: Error + 'static>(
         &self,
         connection: &mut C,
         grants: &[(&Scope, &str)],
         business: impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<T, E>,
     ) -> Result<T, WriteError<E>> {
-        // In a fixed order, two batches cannot deadlock.
+        // Lock the scopes in a fixed order, so that two batches cannot deadlock.
         let mut grants = grants.to_vec();
         grants.sort_unstable_by_key(|(scope, _)| scope.as_str());
         match self.write_sorted(connection, &grants, business).await {
@@ -78,7 +79,8 @@ impl PostgresGuard {
             pairs.push([scope.to_string(), call::without_nul(certificate)]);
         }
         let pairs = serde_json::json!(pairs).to_string();
-        // The server logs the parameters of a slow statement, so these go ahead in a fast one.
+        // The server logs the parameters of a slow statement, so send the certificates first, in a
+        // separate fast statement.
         let select = "SELECT FROM set_config('epochd.grants', $1, true)";
         let call = SqlCall::new(&self.schema, "take the certificates", select).text(pairs.as_str());
         call.rows::<IgnoredAny>(transaction).await?;

@@ -16,8 +16,8 @@ pub(super) struct SqlCall {
 }
 
 impl SqlCall {
-    /// `select` names the schema `epoch_guard`. It runs only if the installed version is
-    /// compatible.
+    /// Wraps `select`, which calls the schema `epoch_guard`, so that it runs only if the installed
+    /// version is compatible.
     pub(super) fn new(schema: &Schema, step: &'static str, select: &str) -> Self {
         let sql = format!(
             "SELECT to_json(answer)::text FROM ({select}) answer
@@ -36,13 +36,14 @@ impl SqlCall {
         self
     }
 
-    /// For `$n::bigint`. No count or revision reaches the bound.
+    /// Adds a parameter for `$n::bigint`. It saturates at `i64::MAX`, which no count or revision
+    /// reaches.
     pub(super) fn number(self, number: Option<u64>) -> Self {
         let number = number.map(|number| i64::try_from(number).unwrap_or(i64::MAX).to_string());
         self.text(number.as_deref())
     }
 
-    /// For `decode($n, 'hex')`.
+    /// Adds a parameter for `decode($n, 'hex')`.
     pub(super) fn bytes(self, bytes: Option<&[u8]>) -> Self {
         self.text(bytes.map(to_hex).as_deref())
     }
@@ -59,8 +60,8 @@ impl SqlCall {
             .map_err(|error| GuardError::at(self.step, error))
     }
 
-    /// Runs it in a transaction of its own. That is `READ COMMITTED` whatever the database's
-    /// default, so a wait for a fence does not end in a conflict.
+    /// Runs the statement in a transaction of its own. The transaction is `READ COMMITTED` whatever
+    /// the database's default, so a wait for a fence does not end in a conflict.
     pub(super) async fn run<R: DeserializeOwned>(
         &self,
         connection: &mut impl Connection,
@@ -104,14 +105,15 @@ pub(super) async fn end<T, E: From<GuardError>>(
         let committed = transaction.commit().await;
         committed.map_err(|error| GuardError::at("commit", error))?;
     } else {
-        // A rollback fails when the connection is gone, which rolls back too. The first error
-        // says more.
+        // Ignore a failed rollback: it means that the connection is gone, which rolls back too. The
+        // first error is more useful.
         drop(transaction.rollback().await);
     }
     result
 }
 
-/// As [`end`]. If a success comes with a transaction's id, it commits only that transaction.
+/// Like [`end`]. If a success includes a transaction id, this commits only if that transaction is
+/// still the current one.
 pub(super) async fn end_checked<T, E: From<GuardError>>(
     transaction: impl Transaction,
     result: Result<(T, Option<u64>), E>,
@@ -126,8 +128,8 @@ pub(super) async fn end_checked<T, E: From<GuardError>>(
     }
 }
 
-/// PostgreSQL's text cannot hold NUL. This way the guard refuses a certificate that has one,
-/// instead of the statement failing.
+/// Replaces NUL, which PostgreSQL's text cannot hold. A certificate with a NUL then gets the
+/// guard's refusal instead of a failed statement.
 pub(super) fn without_nul(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }

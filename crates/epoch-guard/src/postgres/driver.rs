@@ -16,8 +16,8 @@ pub enum Isolation {
 
 /// A connection that is in no transaction. Implement it to wrap a driver's, for tracing or a pool.
 pub trait Connection: Send + 'static {
-    /// The driver's error. It, or one of its sources, must be an error of `tokio-postgres` or
-    /// `sqlx`: that is where the guard reads the SQLSTATE.
+    /// The driver's error. This error, or one of its sources, must be an error of `tokio-postgres`
+    /// or `sqlx`: that is where the guard reads the SQLSTATE.
     type Error: Error + Send + Sync + 'static;
     /// The driver's own transaction.
     type Transaction<'c>: Transaction<Error = Self::Error>;
@@ -31,7 +31,7 @@ pub trait Connection: Send + 'static {
 
 /// An open transaction, which rolls back when it is dropped.
 pub trait Transaction: Send {
-    /// As [`Connection::Error`].
+    /// The driver's error, with the same requirement as [`Connection::Error`].
     type Error: Error + Send + Sync + 'static;
 
     /// Runs a statement whose parameters are `text`, and returns its one `text` column. It must

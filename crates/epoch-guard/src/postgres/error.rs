@@ -12,13 +12,13 @@ use super::server_error::ServerError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GuardError {
-    /// Refused. The content is unchanged.
+    /// The guard refused. The content is unchanged.
     #[error("{refusal}")]
     Refused {
         /// The cause of the refusal.
         refusal: Box<SqlRefusal>,
-        /// Whether it was written to the table of refusals. If not, the fence was not raised
-        /// either, whatever [`SqlRefusal::raises_fence`] says.
+        /// Whether the refusal was written to the table of refusals. If not, the fence was not
+        /// raised either, whatever [`SqlRefusal::raises_fence`] says.
         recorded: bool,
     },
     /// A serialization failure or a deadlock. Nothing was changed, and a retry can succeed.
@@ -81,7 +81,7 @@ pub enum GuardError {
         "this call is inside a write that has locked the fence of {scope}, and would wait for it forever; use that write's transaction, or make the call after it"
     )]
     Nested {
-        /// The scope of both.
+        /// The scope of both the call and the outer write.
         scope: Scope,
     },
 }

@@ -14,7 +14,8 @@ use super::refusal::SqlRefusal;
 use super::request::{Admitted, Write};
 use super::schema::Schema;
 
-/// A challenge changes only if the database meets another event before the answer arrives.
+/// The most challenges that one write answers. A challenge changes only if the database has another
+/// failover or restore before the answer arrives.
 const ANSWERS_MAX: usize = 3;
 
 /// The guard in one schema. It holds no connection and no state.
@@ -75,12 +76,13 @@ impl PostgresGuard {
             .await
     }
 
-    /// As [`write`](Self::write), and it goes on by itself after a failover or a restore of the
-    /// database. It passes the database's challenge to `answer`, and presents the certificate that
-    /// comes back. With `epoch-client`, that is `async |challenge| grant.answer(challenge).await`.
+    /// Like [`write`](Self::write), but continues automatically after a failover or a restore of
+    /// the database. It passes the database's challenge to `answer`, and presents the certificate
+    /// that comes back. With `epoch-client`, that is
+    /// `async |challenge| grant.answer(challenge).await`.
     ///
     /// # Errors
-    /// As [`write`](Self::write), or [`GuardError::Unanswered`].
+    /// The errors of [`write`](Self::write), or [`GuardError::Unanswered`].
     pub async fn write_answering<C: Connection, E: Error + 'static, A>(
         &self,
         connection: &mut C,
@@ -117,7 +119,7 @@ impl PostgresGuard {
         result
     }
 
-    /// One transaction. It takes `business` only if the write is admitted.
+    /// Tries the write in one transaction. `business` is consumed only if the write is admitted.
     async fn write_once<C: Connection, E: Error + 'static>(
         &self,
         connection: &mut C,
@@ -135,7 +137,8 @@ impl PostgresGuard {
         }
     }
 
-    /// Also returns the transaction's id, if the commit has to check it.
+    /// Admits and runs the write. Returns the result, and the transaction's id if the commit has to
+    /// check it.
     async fn attempt<T: Transaction, E: Error + 'static>(
         &self,
         transaction: &mut T,
@@ -173,8 +176,8 @@ impl PostgresGuard {
     /// answer is a replay, skip the write and commit.
     ///
     /// # Errors
-    /// As [`write`](Self::write), but a refusal is not recorded: roll back, then pass it to
-    /// [`record_refusal`](Self::record_refusal).
+    /// The same errors as [`write`](Self::write), but a refusal is not recorded: roll back, then
+    /// pass it to [`record_refusal`](Self::record_refusal).
     pub async fn admit(
         &self,
         transaction: &mut impl Transaction,
@@ -183,7 +186,7 @@ impl PostgresGuard {
         Ok(self.admission(transaction, write).await?.0)
     }
 
-    /// Also identifies the transaction.
+    /// Like `admit`, but also returns the identity of the transaction.
     async fn admission(
         &self,
         transaction: &mut impl Transaction,

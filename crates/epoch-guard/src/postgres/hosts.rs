@@ -1,6 +1,6 @@
 //! A PostgreSQL URL with several hosts, as one URL for each. `sqlx` reads only one host.
 
-/// More than any cluster has.
+/// The most hosts in a URL, which is more than any cluster has.
 const HOSTS_MAX: usize = 32;
 
 /// Reads the forms of libpq (`a:1,b:2/db`, `?host=a,b&port=1,2`, and the same lists in `PGHOST` and
@@ -35,7 +35,7 @@ pub fn split_hosts(url: &str, pghost: &str, pgport: &str) -> Result<Vec<String>,
     }
     match hosts.len() {
         0 | 1 => return Ok(vec![url.to_owned()]),
-        // The hosts are then pieces of the password.
+        // If the password has a `/`, the supposed hosts are pieces of the password.
         _ if database.contains('@') => return Err("has a / in its password, which must be %2F"),
         _ if (hosts.iter().chain(&ports)).any(|item| item.contains(['&', '#'])) => {
             return Err("has a & or a # among its hosts; parameters begin with ?");
@@ -67,7 +67,7 @@ fn list(text: &str) -> Vec<String> {
     items.map(str::to_owned).collect()
 }
 
-/// An IPv6 address has a port only if it is in brackets.
+/// Splits off the port. An IPv6 address can have a port only if it is in brackets.
 fn host_and_port(text: &str) -> (&str, Option<&str>) {
     if let Some((host, rest)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return (host, rest.strip_prefix(':'));

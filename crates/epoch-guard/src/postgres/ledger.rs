@@ -56,7 +56,7 @@ fn call_json(call: &Call, matching: &Matching) -> String {
     fields.to_string()
 }
 
-/// These need a role that was given to `allow_gateway`.
+/// The ledger's operations. They need a role that was passed to the SQL function `allow_gateway`.
 impl PostgresGuard {
     /// Decides on a write or a barrier, raises the fence, and records an admitted call.
     ///
@@ -90,7 +90,8 @@ impl PostgresGuard {
             FROM epoch_guard.begin_call($1, $2, $3::jsonb, $4) answer,
                 coalesce(answer -> 'begun', answer) begun"
             .to_owned();
-        // An earlier step would ignore the rule. It lacks the function, so the statement fails.
+        // A guard at an earlier step would ignore the rule. Name a function that such a guard
+        // lacks, so that the statement fails instead.
         if matching.headers.is_some() || matching.replays_failures {
             select += " WHERE 'epoch_guard.fail_call'::regproc IS NOT NULL";
         } else if matching.addressee.is_some() || matching.is_guessed {
@@ -161,7 +162,7 @@ impl PostgresGuard {
         Ok(!call.run::<IgnoredAny>(connection).await?.is_empty())
     }
 
-    /// Commits a write, and so fails if a call would. It needs step 16.
+    /// Commits a test write, which fails if recording a call would fail. It needs step 16.
     pub async fn probe_ledger(&self, connection: &mut impl Connection) -> Result<(), GuardError> {
         let select = "SELECT FROM epoch_guard.probe_ledger()";
         let call = SqlCall::new(&self.schema, "probe the ledger", select);
@@ -200,7 +201,8 @@ impl PostgresGuard {
         Ok(call.run(connection).await?.pop())
     }
 
-    /// Ends a call as failed. `None` if it has ended before. It needs step 19, as do the next three.
+    /// Ends a call as failed. `None` if it has ended before. This method, `fail_intent`,
+    /// `reopen_intent` and `ended_intents` need step 19.
     pub async fn fail_call(
         &self,
         connection: &mut impl Connection,
@@ -288,7 +290,7 @@ impl PostgresGuard {
         call.run(connection).await
     }
 
-    /// Adds a refusal to the guard's table of them.
+    /// Adds a refusal to the guard's table of refusals.
     pub async fn record_call_refusal(
         &self,
         connection: &mut impl Connection,

@@ -1,4 +1,4 @@
-//! Refuses a call that would wait for the guarded write whose closure makes it.
+//! Refuses a call that is made inside a guarded write's closure and would wait for that same write.
 //!
 //! PostgreSQL cannot see that deadlock: the outer transaction waits in the client, not for a lock.
 
@@ -16,7 +16,7 @@ use super::driver::Transaction;
 use super::error::GuardError;
 use super::schema::Schema;
 
-/// Names the database as the server knows it, whatever URL or pooler leads there.
+/// SQL that identifies the database on the server's side, whichever URL or pooler leads there.
 pub(super) const DATABASE: &str =
     "concat(current_database(), ' ', extract(epoch FROM pg_postmaster_start_time())::numeric)";
 
@@ -29,7 +29,7 @@ thread_local! {
 /// Identifies an open transaction.
 #[derive(Debug, Deserialize)]
 pub(super) struct Place {
-    /// Its `pg_current_xact_id()`.
+    /// The transaction's `pg_current_xact_id()`.
     pub(super) transaction: u64,
     database: String,
 }
@@ -89,8 +89,9 @@ impl Drop for Leave {
     }
 }
 
-/// Call it before `transaction` locks the scope's fence. It sends a statement only inside a write
-/// of the same scope. A higher epoch passes, since it ends the outer transaction after the patience.
+/// Refuses a call that would wait for its enclosing write. Call this before `transaction` locks the
+/// scope's fence. It sends a statement only inside a write of the same scope. A higher epoch
+/// passes, because the guard ends the outer transaction once its `patience` has run out.
 pub(super) async fn refuse_if_nested(
     schema: &Schema,
     transaction: &mut impl Transaction,
@@ -121,7 +122,8 @@ pub(super) async fn refuse_if_nested(
     Ok(())
 }
 
-/// Without its signature, a certificate may appear in the server's log.
+/// The certificate's payload. Unlike the signed certificate, it is safe to appear in the server's
+/// log.
 fn payload(certificate: &str) -> Option<&str> {
     certificate.split('.').nth(1)
 }

@@ -15,9 +15,9 @@ use super::nesting::refuse_if_nested;
 pub struct FenceRecord {
     /// The highest incarnation seen.
     pub incarnation: Incarnation,
-    /// The highest epoch seen in it.
+    /// The highest epoch seen in that incarnation.
     pub epoch: Epoch,
-    /// Its holder. `None` after a holderless barrier.
+    /// The holder of the fence's epoch. `None` after a holderless barrier.
     pub holder: Option<String>,
     /// How many writes were admitted in the scope.
     pub revision: u64,
@@ -29,9 +29,9 @@ pub struct FenceRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RefusalRecord {
-    /// Rises with each refusal.
+    /// The refusal's sequence number.
     pub number: u64,
-    /// When, in milliseconds since 1970, by the database's clock.
+    /// When the refusal was recorded, in milliseconds since 1970, by the database's clock.
     pub at_ms: u64,
     /// `write` or `barrier`.
     pub operation: String,
@@ -49,7 +49,7 @@ pub struct RefusalRecord {
     pub epoch: Option<u64>,
     /// The intent id of a write.
     pub intent: Option<String>,
-    /// The database role that reported it.
+    /// The database role that reported the refusal.
     pub reported_by: String,
 }
 

@@ -36,7 +36,7 @@ pub struct SqlRefusal {
     pub incarnation: Option<Incarnation>,
     /// The certificate's epoch.
     pub epoch: Option<Epoch>,
-    /// The epoch that superseded it.
+    /// The fence's epoch, which superseded the certificate.
     pub fence_epoch: Option<Epoch>,
     /// Whether a superseded write had taken effect before.
     #[serde(default)]
@@ -79,7 +79,8 @@ impl SqlRefusal {
         })
     }
 
-    /// Whether it belongs in the table of refusals. A wrong call or setup does not.
+    /// Whether this refusal belongs in the table of refusals. One for a wrong call or setup does
+    /// not.
     pub(super) fn is_recordable(&self) -> bool {
         !matches!(
             self.reason,

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 /// The schema's name in the SQL files. They use this word for nothing else.
 const DEFAULT_SCHEMA: &str = "epoch_guard";
-/// PostgreSQL cuts longer names.
+/// The longest schema name. PostgreSQL truncates longer names.
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
@@ -63,7 +63,7 @@ pub const STEPS: &[Step] = steps![
 /// One migration file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// Its number, from 1.
+    /// The step's number, from 1.
     pub version: i32,
     /// The file's name.
     pub name: &'static str,
@@ -77,7 +77,7 @@ impl Step {
         schema.apply(&self.file.replace(FIRST_CONFIG, FIRST_CONFIG_ANYWHERE))
     }
 
-    /// The same without `BEGIN` and `COMMIT`, for a caller that has begun a transaction.
+    /// The step's SQL without `BEGIN` and `COMMIT`, for a caller that has begun a transaction.
     #[must_use]
     pub fn statements(&self, schema: &Schema) -> String {
         let sql = self.sql(schema);
@@ -139,7 +139,7 @@ impl fmt::Display for Schema {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_str() {
             DEFAULT_SCHEMA => f.write_str(DEFAULT_SCHEMA),
-            // It may be a keyword.
+            // Quote the name, because it may be an SQL keyword.
             name => write!(f, "\"{name}\""),
         }
     }

@@ -32,7 +32,8 @@ impl<'a> ServerError<'a> {
 
 #[cfg(feature = "sqlx")]
 fn from_sqlx<'a>(error: &'a (dyn Error + 'static)) -> Option<ServerError<'a>> {
-    // This is the source of `sqlx::Error::Database`, so it is found behind a transparent wrapper too.
+    // The boxed error is the source of `sqlx::Error::Database`, so it is found behind a transparent
+    // wrapper too.
     let error = error.downcast_ref::<Box<dyn sqlx::error::DatabaseError>>()?;
     let error = error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>()?;
     Some(ServerError {

@@ -43,14 +43,16 @@ impl Transaction for tokio_postgres::Transaction<'_> {
         tokio_postgres::Transaction::commit(self).await
     }
 
-    /// In one round trip: the server skips the `COMMIT` if the statement before it fails.
+    /// Checks and commits in one round trip: the server skips the `COMMIT` if the statement before
+    /// it fails.
     async fn commit_if_current(self, id: u64) -> Result<bool, Self::Error> {
         let sql = format!(
             "SELECT current_setting('{ENDED}', (pg_current_xact_id_if_assigned() = '{id}') IS TRUE);
             COMMIT"
         );
         let Err(error) = self.batch_execute(&sql).await else {
-            // A drop would send ROLLBACK. An outermost transaction owns no memory.
+            // Forget the transaction, because dropping it would send ROLLBACK. Nothing leaks: an
+            // outermost transaction owns no memory.
             std::mem::forget(self);
             return Ok(true);
         };

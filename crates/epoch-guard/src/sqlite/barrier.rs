@@ -12,7 +12,8 @@ use super::guard::SqliteGuard;
 /// Raises the fence of one scope of a database before the first write.
 pub struct SqliteBarrier {
     guard: Arc<SqliteGuard>,
-    /// With `parking_lot`'s lock, this public type would no longer be `RefUnwindSafe`.
+    /// This is the standard library's mutex, because `parking_lot`'s would keep this public type
+    /// from being `RefUnwindSafe`.
     connection: Mutex<Connection>,
     scope: Scope,
     resource: String,

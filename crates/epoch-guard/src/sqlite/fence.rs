@@ -1,4 +1,4 @@
-//! The fence rows: one per scope, never lowered, and deleted only behind a floor.
+//! The fence rows: one per scope, never lowered, and deleted only once a floor covers them.
 
 use std::fmt::Display;
 

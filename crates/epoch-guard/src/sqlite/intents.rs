@@ -9,7 +9,7 @@ use super::settings::{INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX};
 use super::statement::{execute, query_row, stored_ms};
 use crate::sqlite_format as sql;
 
-/// `None` also for an intent that has expired.
+/// Reads an intent's record. Returns `None` if it is missing or has expired.
 pub(super) fn read(
     connection: &Connection,
     scope: &Scope,

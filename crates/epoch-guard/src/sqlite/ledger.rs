@@ -33,9 +33,10 @@ const TABLES: &str = concat!(
     include_str!("../../sql/sqlite/ledger.sql"),
     include_str!("../../sql/sqlite/calls.sql"),
 );
-/// Finds the newest of [`TABLES`].
+/// A query that finds the newest table of [`TABLES`].
 const HAS_TABLES: &str = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_guessed_headers'";
-/// A sweep deletes four times as many intents and scopes, so a backlog shrinks under full batches.
+/// A batch runs one more sweep per this many requests. A sweep deletes four times as many intents
+/// and scopes, so a backlog shrinks even under full batches.
 const ENTRIES_PER_SWEEP: u64 = 16;
 /// Without `fullfsync`, macOS leaves a commit in the drive's cache. Other systems ignore it.
 const PRAGMAS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
@@ -55,7 +56,7 @@ pub struct LedgerBatch<'a> {
     transaction: Transaction<'a>,
     cutoff: &'a mut Cutoff,
     changes_before: u64,
-    /// How many writes and barriers it has decided.
+    /// How many writes and barriers the batch has decided.
     entries: u64,
     now_ms: u64,
 }
@@ -99,11 +100,11 @@ impl SqliteLedger {
         query_row(&self.connection, "checkpoint", sql, [], |_| Ok(())).map(drop)
     }
 
-    /// Begins a batch. Only one that `writes` locks the file. `clock` is read after that wait, in
-    /// milliseconds since 1970.
+    /// Begins a batch, which locks the file only if `writes` is true. `clock` is called after the
+    /// wait for the lock, and returns milliseconds since 1970.
     ///
     /// # Errors
-    /// As [`open`](Self::open), here and in all of the batch's operations.
+    /// This method and all of the batch's operations have the same errors as [`open`](Self::open).
     pub fn batch(
         &mut self,
         writes: bool,
@@ -113,7 +114,7 @@ impl SqliteLedger {
             true => schema::begin(&self.connection)?,
             false => (self.connection.transaction()).map_err(GuardError::at("begin to read"))?,
         };
-        // An older program's backup may have been restored into the open file.
+        // Add missing tables: a backup that lacks them may have been restored into the open file.
         if writes && !schema::has(&transaction, HAS_TABLES)? {
             schema::add(&transaction, HAS_RETENTION, RETENTION)?;
             let created = transaction.execute_batch(TABLES);
@@ -170,7 +171,7 @@ impl LedgerBatch<'_> {
         Ok(())
     }
 
-    /// Writes so many bytes, so that the commit fails if a call's would.
+    /// Writes `bytes` bytes, so that the commit fails if recording a call would fail.
     pub fn probe(&self, bytes: usize) -> Result<(), GuardError> {
         let sql = "REPLACE INTO main.epoch_ledger_probe VALUES (1, randomblob(?))";
         execute(&self.transaction, "probe the ledger", sql, [bytes]).map(drop)
@@ -197,7 +198,7 @@ impl LedgerBatch<'_> {
             .collect()
     }
 
-    /// Adds a refusal to the guard's table of them.
+    /// Adds a refusal to the guard's table of refusals.
     pub fn record_refusal(&self, refusal: &RefusalRecord) -> Result<(), GuardError> {
         refusals::insert(&self.transaction, refusal, REFUSALS_MAX)
     }

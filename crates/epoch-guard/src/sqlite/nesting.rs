@@ -1,11 +1,12 @@
-//! Notices a call that would wait for the guarded write whose closure makes it.
+//! Detects a call that is made inside a guarded write's closure and would wait for that same write.
 
 use std::cell::RefCell;
 
 use rusqlite::Connection;
 
 thread_local! {
-    /// The files of the writes whose closures this thread is in. A database in memory has none.
+    /// The database files that are locked by the writes whose closures this thread is running. The
+    /// entry for an in-memory database is `None`.
     static LOCKED_FILES: RefCell<Vec<Option<String>>> = const { RefCell::new(Vec::new()) };
 }
 

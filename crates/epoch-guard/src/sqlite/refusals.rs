@@ -12,7 +12,7 @@ use crate::sqlite_format as sql;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "ledger", derive(serde::Serialize))]
 pub struct RefusalRecord {
-    /// When, in milliseconds since 1970, by the caller's clock.
+    /// When the refusal was recorded, in milliseconds since 1970, by the caller's clock.
     pub at_ms: u64,
     /// `write` or `barrier`.
     pub operation: String,
@@ -66,7 +66,7 @@ pub(super) fn record(
     schema::commit(transaction)
 }
 
-/// The same in the caller's transaction.
+/// Records a refusal in the caller's transaction, and keeps only the latest `kept_max`.
 pub(super) fn insert(
     connection: &Connection,
     record: &RefusalRecord,

@@ -28,9 +28,9 @@ pub struct Retention {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forgetting {
-    /// The beginning of its scopes.
+    /// The prefix of the scopes that the rule covers.
     pub prefix: String,
-    /// How long a scope must be unused. `None` once forgetting has stopped.
+    /// How long a scope must be unused before it is forgotten. `None` once forgetting has stopped.
     pub after: Option<Duration>,
     /// The highest (incarnation, epoch) that was forgotten.
     pub floor: Option<(String, u64)>,
@@ -161,7 +161,8 @@ fn read_prefix(row: &Row<'_>) -> rusqlite::Result<Forgetting> {
     })
 }
 
-/// Rolls back if the rule for `prefix`, or without one any rule, is shorter than intents last.
+/// Commits, unless a rule would forget scopes before their intents expire. It checks the rule for
+/// `prefix`, or all rules if `prefix` is `None`.
 fn commit_unless_early(
     transaction: Transaction<'_>,
     prefix: Option<&str>,
@@ -185,7 +186,8 @@ fn commit_unless_early(
     }
 }
 
-/// Lengthens the file's lifetime to a guard's own, so that no other writer's sweep ends its intents early.
+/// Raises the file's intent lifetime to this guard's, so that no other writer's sweep deletes this
+/// guard's intents early.
 pub(super) fn demand_intent_age(connection: &Connection, age_ms: u64) -> Result<(), GuardError> {
     if age_ms == INTENT_AGE_MS_MAX {
         return Ok(());
@@ -200,7 +202,7 @@ pub(super) fn floor_refusal(
     scope: &Scope,
     certificate: &Certificate,
 ) -> Result<Option<Refusal>, GuardError> {
-    // The decision has a better refusal for that.
+    // Leave a certificate for another scope to the decision, which has a clearer refusal for it.
     if certificate.scope() != scope {
         return Ok(None);
     }

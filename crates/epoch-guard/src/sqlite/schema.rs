@@ -16,15 +16,15 @@ pub(super) fn begin(connection: &Connection) -> Result<Transaction<'_>, GuardErr
         .map_err(GuardError::at("begin a transaction"))
 }
 
-/// Begins a transaction, and [checks](check) the guard's tables in it. It first completes the
-/// tables of an older program.
+/// Begins a transaction, and [checks](check) the guard's tables in it. If the file lacks the
+/// retention tables, this adds them first.
 pub(super) fn begin_checked(connection: &Connection) -> Result<Transaction<'_>, GuardError> {
     let transaction = begin(connection)?;
     check(&transaction)?;
     if !add(&transaction, sql::HAS_RETENTION, sql::RETENTION)? {
         return Ok(transaction);
     }
-    // Otherwise each replay would build the index, and roll it back.
+    // Commit the new tables now. Otherwise each replay would build their index and roll it back.
     commit(transaction)?;
     begin_checked(connection)
 }

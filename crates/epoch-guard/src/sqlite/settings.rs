@@ -12,10 +12,10 @@ pub const BUSY_TIMEOUT_MS: u32 = 5_000;
 pub struct SqliteSettings {
     /// How long an intent is replayed, in milliseconds. A later retry counts as a new action.
     ///
-    /// With the default here, the guard follows the file's lifetime, which
-    /// [`SqliteGuard::set_intent_age`](super::SqliteGuard::set_intent_age) sets. Another value lengthens
-    /// that if need be, and never shortens it. While the file has the default lifetime, a shorter
-    /// value applies to the scopes that this guard writes.
+    /// If this field has its default, the guard follows the file's lifetime, which
+    /// [`SqliteGuard::set_intent_age`](super::SqliteGuard::set_intent_age) sets. Another value
+    /// raises the file's lifetime if that is shorter, and never shortens it. While the file has the
+    /// default lifetime, a shorter value applies to the scopes that this guard writes.
     pub intent_age_ms_max: u64,
     /// Most intents kept per scope, at least 1. Beyond it, the oldest are deleted even within their
     /// lifetime, and their retries run again.

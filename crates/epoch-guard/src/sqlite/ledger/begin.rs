@@ -7,8 +7,8 @@
 //!
 //! The order of the steps matters:
 //!
-//! 1. A grant at or below the floor of forgotten scopes is refused. One that a restored file may
-//!    wrongly take for current is confirmed (`cutoff.rs`).
+//! 1. A grant at or below the floor of forgotten scopes is refused. A grant that a restored file
+//!    may wrongly consider current must be confirmed (`cutoff.rs`).
 //! 2. The fence rises, even if the call is then blocked or refused. Otherwise a busy predecessor
 //!    could keep its successor waiting for ever.
 //! 3. A guessed intent gets the id of its headers (`headers.rs`) and occurrence (`guess.rs`).
@@ -34,7 +34,7 @@ const OTHER_ADDRESSEE: &str = "this request was made before under this intent id
     upstream or with other credentials; if it is another action, give it another intent id; if it \
     is the same one, do not repeat it, and have the gateway's operator set `party` or `upstream_name`";
 
-/// A scope as an entry has found it.
+/// The state of a scope when a request to the ledger arrived.
 #[derive(Clone, Copy)]
 struct Found<'a> {
     fence: Option<&'a Fence>,
@@ -86,7 +86,8 @@ impl LedgerBatch<'_> {
             let blocked = self.blocked(entry, None, raised)?;
             return without_intent(blocked.unwrap_or(Begun::Barrier { raised, revision }));
         };
-        // Only the current grant's occurrences are known, so no other learns that one took effect.
+        // Refuse a superseded grant at once. The ledger knows only the current grant's occurrences,
+        // so it cannot tell another grant whether its call took effect.
         if matching.is_guessed
             && let Advance::Refuse(refusal) = &advance
         {
@@ -200,8 +201,8 @@ impl LedgerBatch<'_> {
 
     /// Looks for an open call that the entry must not overtake or repeat. One blocks it if:
     ///
-    /// - `is_older`: it is another grant's. The fence has passed this entry, so that grant is
-    ///   older.
+    /// - `is_older`: the open call belongs to another grant. This entry has passed the fence, so
+    ///   that grant is older.
     /// - `is_same`: it has the same intent id. The same request under another id counts if the open
     ///   call is in doubt, because callers invent new ids for their retries. If the entry has no
     ///   intent id, the same request in flight counts too, because proxies and SDKs retry unasked.
@@ -284,7 +285,8 @@ impl LedgerBatch<'_> {
     }
 }
 
-/// The refusal of a call whose intent is done, with another request or for another addressee.
+/// The refusal of a call whose intent is done, but was used with another request or for another
+/// addressee.
 fn reused(is_same_request: bool) -> Begun {
     if !is_same_request {
         return refused(&Refusal::IntentReused);

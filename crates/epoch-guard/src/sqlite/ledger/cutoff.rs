@@ -4,9 +4,9 @@
 //! confirmed as still held. A file that was restored from a backup lacks the latest fences, and
 //! would otherwise admit a holder that has been replaced.
 //!
-//! Nothing tells a restored file from one that was only closed. So the cutoff is the moment when
-//! the file was opened, or when its count of commits was seen to go back. The cluster signs only
-//! current grants, so a certificate that is later by more than the clock skew needs no
+//! A restored file cannot be distinguished from one that was only closed. So the cutoff is the
+//! moment when the file was opened, or when its count of commits was seen to go back. The cluster
+//! signs only current grants, so a certificate that is later by more than the clock skew needs no
 //! confirmation.
 
 use std::collections::BTreeSet;
@@ -17,7 +17,8 @@ use uuid::Uuid;
 
 use crate::ledger::{Begun, Entry};
 
-/// Beyond this, all are forgotten, and confirmed again.
+/// The most confirmed grants that are remembered. Beyond that, all are forgotten and must be
+/// confirmed again.
 const CONFIRMED_MAX: usize = 100_000;
 
 #[derive(Debug)]
@@ -29,7 +30,7 @@ pub(super) struct Cutoff {
     challenge: String,
     /// The cutoff, by the monotonic clock.
     at: Instant,
-    /// The same moment by the wall clock. It moves ahead with a clock that is corrected later.
+    /// The cutoff, by the wall clock. It moves forward if that clock is later set forward.
     at_ms: u64,
     confirmed: BTreeSet<(Epoch, Incarnation, Scope)>,
 }
@@ -46,7 +47,8 @@ impl Cutoff {
         }
     }
 
-    /// Begins anew if a backup was restored into the open file.
+    /// Records the ledger's count of commits. If the count went back, a backup was restored into
+    /// the open file, and a new cutoff begins.
     pub(super) fn observe(&mut self, commits: u64, now_ms: u64) {
         if commits < self.commits {
             *self = Self::new(commits);
@@ -83,7 +85,8 @@ impl Cutoff {
     }
 }
 
-/// `iat` has whole seconds. The cluster's `jti` is a UUID of version 7, which has the millisecond.
+/// When the certificate was issued, in milliseconds. `iat` has only whole seconds, but the
+/// cluster's `jti` is a UUID of version 7, which has the millisecond.
 fn issued_ms(certificate: &Certificate) -> u64 {
     let validity = certificate.claims().validity();
     let time = (validity.jti.parse().ok()).and_then(|id: Uuid| id.get_timestamp());

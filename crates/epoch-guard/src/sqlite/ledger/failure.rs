@@ -7,7 +7,8 @@
 //!   success.
 //! - An intent's [round](crate::ledger::Matched::round) does not change while one of its calls is
 //!   open. That call may be sent again, and with another key it would take effect twice.
-//! - Nor does it fall while the intent is done. A reopening would return to a key that was used.
+//! - An intent's round does not fall while the intent is done. Otherwise a reopened intent would
+//!   reuse an upstream key.
 
 use epoch_core::{IntentId, PayloadDigest, Scope};
 use rusqlite::named_params;
@@ -79,7 +80,8 @@ impl LedgerBatch<'_> {
             WHERE scope = ?1 AND intent = ?2 AND outcome IS NOT NULL
                 AND failed_at_ms > ?3 - (SELECT intent_age_ms FROM main.epoch_retention)";
         let failed = query_row(db, STEP, sql, (key.0, key.1, self.now_ms), |row| row.get(0))?;
-        // An upstream may keep the answer that has caused a doubt under its key.
+        // Also look for a resolved call: an upstream may have stored the answer that caused the
+        // doubt under the call's key.
         let sql = "SELECT payload FROM main.epoch_call WHERE scope = ? AND intent = ?";
         let resolved = query_row(db, STEP, sql, key, |row| row.get(0))?;
         let (state, payload) = match (done, failed.or(resolved)) {
@@ -133,8 +135,9 @@ impl LedgerBatch<'_> {
             .collect()
     }
 
-    /// The answer to a failed call with the same request, if that may have acted. It is empty unless
-    /// the call had the same addressee too. `digests` are the request's own, and its stored one.
+    /// The answer to a failed call with the same request, if that may have acted. It is empty
+    /// unless the call had the same addressee too. `digests` holds the request's own digest and its
+    /// stored digest.
     pub(super) fn failure(
         &self,
         scope: &Scope,
@@ -192,7 +195,7 @@ impl LedgerBatch<'_> {
         Ok(past.unwrap_or_default())
     }
 
-    /// Deletes as many expired rows as a sweep does of intents.
+    /// Deletes expired failures, at most as many as a sweep deletes intents.
     pub(super) fn sweep_failures(&self) -> Result<(), GuardError> {
         let sql = "DELETE FROM main.epoch_failure NOT INDEXED WHERE rowid IN (
             SELECT rowid FROM main.epoch_failure f INDEXED BY epoch_failure_by_age
@@ -230,7 +233,8 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, STEP, sql, params).map(drop)
     }
 
-    /// A trigger keeps a live intent from being deleted, so this leaves it to the next sweep.
+    /// Marks an intent as expired, for the next sweep to delete. A trigger prevents deleting a live
+    /// intent directly.
     fn expire_intent(&self, key: (&str, &str)) -> Result<(), GuardError> {
         let sql = "UPDATE main.epoch_intent
             SET recorded_at_ms = -(SELECT intent_age_ms FROM main.epoch_retention)

@@ -72,8 +72,9 @@ impl LedgerBatch<'_> {
             let scope = Scope::parse(&scope).map_err(corrupt)?;
             let fits = outcome.len() <= OUTCOME_BYTES_MAX;
             revision += 1;
-            // An intent from before the call had expired, or the call would have been a replay. A
-            // later one is that of a retry, after a wrong "not done".
+            // On a conflict, an intent from before the call must have expired, or the call would
+            // have been a replay. An intent from after the call belongs to a retry that followed a
+            // wrong "not done".
             let sql = "INSERT INTO main.epoch_intent
                     (scope, intent, payload, outcome, revision, epoch, recorded_at_ms)
                 SELECT scope, intent, payload, ?2, ?3, epoch, ?4 FROM main.epoch_call

@@ -10,10 +10,10 @@
 //! an intent are numbered, and each is stored as an intent of its own. A successor is given its
 //! predecessor's occurrences in turn, until it writes something new.
 //!
-//! A call that has failed, but may have acted, counts as a write between. It does not count as
-//! something new, because a successor repeats its predecessor's mistakes too. Nor is it new if a
-//! successor makes up for a call that its predecessor has tried in vain. The rest of the job would
-//! otherwise be sent again.
+//! A call that has failed, but may have acted, counts as an intervening write. It does not count as
+//! something new, because a successor repeats its predecessor's mistakes too. A call that the
+//! predecessor tried without success and that the successor completes is not new either. Otherwise
+//! the rest of the job would be sent again.
 //!
 //! | Grant | Requests | Occurrences | Result |
 //! | --- | --- | --- | --- |
@@ -34,17 +34,18 @@ const STEP: &str = "order the calls";
 pub(super) struct Occurrence {
     /// What all occurrences of the intent share: see [`Matching::stem`].
     stem: String,
-    /// Counted from 1.
+    /// The occurrence's number, from 1.
     number: u64,
     caller_key: Option<IntentId>,
     /// The id under which this occurrence is stored.
     pub(super) intent: IntentId,
-    /// Whether it was tried before, by this grant or by one that it follows.
+    /// Whether this occurrence was tried before, by this grant or by a predecessor that it follows.
     pub(super) was_tried: bool,
 }
 
 impl LedgerBatch<'_> {
-    /// `None` unless the call's intent is guessed. `revision` is the scope's.
+    /// Finds which occurrence of a guessed intent the call is. Returns `None` if the intent is not
+    /// guessed. `revision` is the scope's revision.
     pub(super) fn occurrence(
         &self,
         entry: &Entry,
@@ -98,7 +99,8 @@ impl LedgerBatch<'_> {
             // A retry.
             (latest, latest)
         } else if last_writer == epoch || last_user < last_writer {
-            // Another write has ended the guess: this grant's, or that of one that never used it.
+            // Another write has come between, so this is not a retry. That write was this grant's,
+            // or that of a grant that never used the intent.
             (latest, u64::MAX)
         } else if last_user == epoch {
             // The grant is still following its predecessor, even if `latest` has just expired.

@@ -3,7 +3,8 @@
 //! **Invariant:** two calls with different [headers](Matching::headers) never share an intent.
 //!
 //! The id itself cannot cover the headers, because stored intents and older gateways have ids
-//! without them. So the first headers that come with an id keep it, and others get a *variant*.
+//! without them. So the id belongs to the first headers that it is used with, and calls with other
+//! headers get a *variant* of the id.
 
 use epoch_core::{IntentId, Scope};
 
@@ -15,7 +16,7 @@ use crate::sqlite::statement::{execute, query_row};
 const STEP: &str = "tell calls apart by their headers";
 
 impl LedgerBatch<'_> {
-    /// The call with the intent id that its headers have.
+    /// Returns the call with the intent id that belongs to its headers.
     pub(super) fn by_headers(
         &self,
         scope: &Scope,
@@ -56,7 +57,7 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, STEP, sql, params).map(drop)
     }
 
-    /// Deletes as many expired rows as a sweep does of intents.
+    /// Deletes expired rows of headers, at most as many as a sweep deletes intents.
     pub(super) fn sweep_headers(&self) -> Result<(), GuardError> {
         let sql = "DELETE FROM main.epoch_guessed_headers NOT INDEXED WHERE rowid IN (
             SELECT rowid FROM main.epoch_guessed_headers h INDEXED BY epoch_guessed_headers_by_age

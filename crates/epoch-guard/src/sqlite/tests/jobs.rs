@@ -16,12 +16,12 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    /// Intents last one period, and nothing is forgotten.
+    /// Creates a file in which intents last one period, and no scope is forgotten.
     pub(super) fn keeping() -> Self {
         let db = TestDatabase::new();
         db.sql("PRAGMA journal_mode = WAL");
         SqliteGuard::set_intent_age(&db.connection, PERIOD).unwrap();
-        // In 2096, so that nothing has expired by SQLite's own clock.
+        // Start in 2096, so that nothing has expired by SQLite's own clock.
         let start_ms = 4_000_000_000_000;
         Self {
             db,
@@ -46,14 +46,15 @@ impl Jobs {
         self.guard_ms += ms;
     }
 
-    /// Lets the time pass, and has another scope's write sweep.
+    /// Advances the time, and triggers a sweep by writing to another scope.
     pub(super) fn sweep_after(&mut self, ms: u64) {
         self.wait(ms);
         let other = self.grant("other");
         self.write(&other, "").unwrap();
     }
 
-    /// Takes a millisecond. The certificate never expires, as if the grant were renewed or revived.
+    /// Issues a new grant, which advances the time by a millisecond. The certificate never expires,
+    /// as if the grant were renewed or revived.
     pub(super) fn grant(&mut self, scope: &str) -> Certificate {
         self.wait(1);
         let epoch = Epoch::new(self.cluster_ms << 10).unwrap();

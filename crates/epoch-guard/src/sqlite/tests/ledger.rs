@@ -44,7 +44,8 @@ fn fails(batch: &mut LedgerBatch<'_>, grant: &Certificate) -> bool {
     matches!(begun, Begun::InFlight)
 }
 
-/// The cluster confirms every grant.
+/// Begins a call under `matching`. If the ledger asks for a confirmation of the grant, this gives
+/// it.
 fn begin_as(
     matching: &Matching,
     batch: &mut LedgerBatch<'_>,

@@ -186,7 +186,7 @@ fn cluster() -> ClusterId {
     "018f4d1c-0000-7000-8000-00000000000a".parse().unwrap()
 }
 
-/// All its numbers differ, so that a mix-up of two columns shows.
+/// A fence whose numbers all differ, so that a mix-up of two columns shows.
 fn fence(epoch: u64) -> Fence {
     Fence {
         incarnation: "018f4d1c-0000-7000-8000-000000000001".parse().unwrap(),
@@ -214,7 +214,7 @@ fn token(scope: &Scope, fence: Fence) -> String {
     token_at(scope, fence, NOW_MS)
 }
 
-/// Signed by key 1, and valid for 30 days.
+/// A token that is signed by key 1 and valid for 30 days.
 fn token_at(scope: &Scope, fence: Fence, now_ms: u64) -> String {
     let validity = Validity {
         issued_at_s: now_ms / 1000,

@@ -45,7 +45,8 @@ fn racing_holders_never_leave_a_late_write() {
     const SCOPES: usize = 1000;
     let db = concurrent_database();
     let start = Barrier::new(2);
-    // It returns errors: a panic would leave the other thread waiting at `start`.
+    // The closure returns its errors, because a panic would leave the other thread waiting at
+    // `start`.
     let holder = |mut db: TestDatabase, epoch, times| {
         let mut errors = Vec::new();
         for number in 0..SCOPES {

@@ -164,7 +164,7 @@ fn the_longest_prefix_gives_the_age_also_to_earlier_scopes() {
     }
     jobs.job("j_/ü/2");
     for expected in ["j_/ü/1 j_/ü/2 off/1 jo/1", "off/1 jo/1"] {
-        // As a program does at each start. It must not restart the wait.
+        // Set the rule again, as a program does at each start. That must not restart the wait.
         jobs.forget("j_/ü/", 2);
         jobs.sweep_after(PERIOD_MS);
         let known = Vec::from_iter(scopes.into_iter().filter(|scope| jobs.knows(scope)));
@@ -204,7 +204,8 @@ fn a_sweep_scans_no_table_even_with_the_statistics_of_a_young_file() {
     assert!(many < few + 100, "{few} steps, then {many}");
 }
 
-/// Older programs raise fences and delete intents without asking the new tables.
+/// Programs that predate the retention tables raise fences and delete intents without consulting
+/// them.
 #[test]
 fn plain_statements_pass_no_floor_and_delete_nothing_early() {
     let mut jobs = Jobs::forgetting();
