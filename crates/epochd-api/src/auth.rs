@@ -1,4 +1,4 @@
-//! Who the caller is, and whether it may make a call.
+//! Authentication and authorization of callers.
 
 pub(crate) mod access;
 pub(crate) mod credential;

@@ -19,21 +19,24 @@ pub struct Api {
     pub node: Arc<Node>,
     /// Whether a follower forwarded the request. Such a request is never forwarded again.
     pub(crate) forwarded: bool,
-    /// What the caller has presented.
+    /// The token or client certificate that the caller presented.
     pub credential: Credential,
-    /// `None` for a forwarded request.
+    /// The client's connection. `None` for a forwarded request.
     pub connection: Option<Arc<ConnectionHandle>>,
-    /// Whose turn its commands take.
+    /// The connection that the proposer attributes this request's commands to. The proposer serves
+    /// connections in turn.
     pub(crate) source: Source,
     pub(crate) large_reply: LargeReply,
-    /// Whether an acquire leaves its wait's deadline as it is. Set if the node itself makes the
-    /// caller retry, as behind a proxy: the wait would otherwise never time out.
+    /// Whether a repeated acquire keeps the deadline of its queued wait, instead of restarting it.
+    /// It is set when the node itself makes the caller retry, as it does behind a proxy. The wait
+    /// would otherwise never time out.
     pub(crate) keeps_wait_deadline: bool,
     /// Whether the call came on a stream of batched calls.
     pub(crate) is_batched: bool,
 }
 
 impl Api {
+    /// A context without a caller. Each request's context is derived from it.
     pub(crate) fn new(node: &Arc<Node>) -> Self {
         Self {
             node: Arc::clone(node),
@@ -47,7 +50,8 @@ impl Api {
         }
     }
 
-    /// The context of a routed request, which `transport/dispatch.rs` has put into its extensions.
+    /// Returns the caller's context, which `transport/dispatch.rs` put into the request's
+    /// extensions.
     pub fn for_caller(&self, extensions: &Extensions) -> Self {
         extensions.get().unwrap_or(self).clone()
     }
@@ -64,7 +68,7 @@ impl Api {
         Ok(())
     }
 
-    /// Refuses `what` until the cluster's format can store it.
+    /// Refuses the feature `what` if the cluster's storage format is below `needed`.
     pub(crate) fn require_format(&self, needed: Format, field: &str, what: &str) -> Result<()> {
         let format = self.node.state.read().format();
         if format >= needed {
@@ -77,8 +81,9 @@ impl Api {
         Err(ApiError::field(field, why))
     }
 
-    /// The same for a new field of an old call. Call it before forwarding, because an older leader would
-    /// drop the field and carry out the rest.
+    /// Like [`require_format`](Self::require_format), for a field that was added to an existing
+    /// call. Call it before forwarding, because an older leader would ignore the field and carry
+    /// out the rest of the request.
     pub(crate) async fn require_format_here(
         &self,
         rpc: Rpc,
@@ -88,7 +93,7 @@ impl Api {
         what: &str,
     ) -> Result<()> {
         if self.node.state.read().format() < needed {
-            // This node may only be behind.
+            // This node may not have applied the format raise yet, so catch up before refusing.
             Box::pin(self.admit_current(rpc, target, false)).await?;
         }
         self.require_format(needed, field, what)
@@ -99,6 +104,11 @@ impl Api {
         self.propose_with(command.into(), Urgency::Now).await
     }
 
+    /// Like [`propose`](Self::propose), with a given urgency.
+    ///
+    /// Invariant: no command enters the log after the removal of its caller's token. A command
+    /// checks the token and is queued while it holds the access gate open; changes of access close
+    /// that gate.
     pub(crate) async fn propose_with(&self, command: Command, urgency: Urgency) -> Result<Outcome> {
         let outcome = match command {
             Command::RemoveToken(_)
@@ -124,8 +134,8 @@ impl Api {
         }
     }
 
-    /// Proposes a command that may end another caller's access. It has a task of its own, so that the gate
-    /// stays closed if the operator hangs up.
+    /// Proposes a command that may end another caller's access. The proposal runs in its own task,
+    /// so that the access gate stays closed even if the operator disconnects.
     pub(crate) async fn change_access(&self, command: Command) -> Result<Outcome> {
         let api = self.clone();
         let changing = tokio::spawn(async move {
@@ -150,8 +160,9 @@ impl Api {
         }
     }
 
-    /// Ends a long call with a refusal when the node stops. A proxy counts a call that is cut off
-    /// as the node's failure, and avoids the node after its restart.
+    /// Runs a long call, and ends it with a refusal when the node stops. If the call were simply
+    /// cut off, a proxy would count that as a failure of the node, and avoid the node after its
+    /// restart.
     pub(crate) async fn unless_stopping<T>(
         &self,
         call: impl Future<Output = Result<T>>,

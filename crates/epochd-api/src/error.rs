@@ -13,30 +13,31 @@ use serde_json::json;
 use tonic::Status;
 use tonic_types::StatusExt as _;
 
-/// The longest message, not counting the next step.
+/// The longest error message, not counting the advice that is appended to it.
 const MESSAGE_BYTES_MAX: usize = 512;
 
 /// Why a call was refused, and what the caller should do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
-    /// What programs act on. It decides the gRPC and HTTP codes.
+    /// The machine-readable cause. It determines the gRPC and HTTP status codes.
     pub reason: Reason,
-    /// What people read.
+    /// The explanation for people.
     pub message: String,
-    /// In order, such as `("epoch", "42")`.
+    /// Name-value pairs such as `("epoch", "42")`, in a fixed order.
     details: Vec<(String, String)>,
-    /// For a denial by this node's access check: the newest audit record of the state that decided it.
+    /// Set on a denial by this node's access check: the number of the newest audit record in the
+    /// state that the check used.
     pub(crate) denied_as_of: Option<u64>,
 }
 
 impl ApiError {
-    /// Appends the reason's next step to the message.
+    /// Builds an error whose message ends with the standard advice for `reason`.
     pub fn new(reason: Reason, message: impl Display) -> Self {
         let message = format!("{}; {}", truncated(message), reason.next_step());
         Self::verbatim(reason, message)
     }
 
-    /// For a message that names its own next step.
+    /// Builds an error from a message that already contains its own advice.
     pub fn verbatim(reason: Reason, message: String) -> Self {
         Self {
             reason,
@@ -67,7 +68,8 @@ impl ApiError {
         Self::new(Reason::NoLeader, "this node does not lead any more")
     }
 
-    /// Every client retries this reason, and knows that nothing was done.
+    /// The error for a denial that may be outdated. It is `NoLeader`, because every client retries
+    /// that reason and knows that the call had no effect.
     pub(crate) fn access_changed() -> Self {
         let why = "the permissions changed while this call was checked; send it again";
         Self::verbatim(Reason::NoLeader, why.to_owned())
@@ -86,7 +88,7 @@ impl ApiError {
         Self::new(Reason::NoQuorum, "the leader did not answer")
     }
 
-    /// The error of a forwarded request.
+    /// Converts the status of a failed forwarded request back into the leader's error.
     pub(crate) fn from_leader(status: Status) -> Self {
         let Some(reason) = reason_of(&status) else {
             return Self::no_reply();
@@ -99,7 +101,7 @@ impl ApiError {
         error
     }
 
-    /// A problem document (RFC 9457) with this HTTP status.
+    /// Renders the error as a problem document (RFC 9457) with the HTTP status `code`.
     pub(crate) fn problem(self, code: StatusCode) -> Response {
         let mut problem = json!({
             "type": "about:blank",
@@ -110,7 +112,8 @@ impl ApiError {
         });
         if let Some(members) = problem.as_object_mut() {
             for (name, text) in self.details {
-                // These are JSON numbers everywhere. They are below 2^53, so the number is exact.
+                // These details are JSON numbers in every other reply too. They are below 2^53, so
+                // JSON represents them exactly.
                 let number = text
                     .parse::<u64>()
                     .ok()
@@ -129,7 +132,7 @@ impl ApiError {
     }
 }
 
-/// Parsers quote the input that they could not read, however long it is.
+/// Limits a message's length, because parsers quote the input that they reject, however long it is.
 fn truncated(message: impl Display) -> String {
     let mut message = message.to_string();
     if message.len() > MESSAGE_BYTES_MAX {
@@ -197,7 +200,8 @@ impl From<Unready> for ApiError {
 
 impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
-        // In each case, another node can send one.
+        // Whatever the cause, another node can send the backup, and `NoLeader` makes the client try
+        // one.
         Self::new(Reason::NoLeader, error)
     }
 }
@@ -263,6 +267,7 @@ impl IntoResponse for ApiError {
 /// A handler's result.
 pub type Result<T> = std::result::Result<T, ApiError>;
 
+/// Logs and reports a bug: the state machine returned an outcome of another kind of command.
 pub(crate) fn unexpected(outcome: &Outcome) -> ApiError {
     tracing::error!(?outcome, "the outcome does not match the command");
     ApiError::new(Reason::Internal, "the outcome does not match the command")

@@ -1,4 +1,4 @@
-//! Between the proto's fields and the state machine's types.
+//! Conversions between the proto's fields and the state machine's types.
 
 pub(crate) mod page;
 pub mod parse;

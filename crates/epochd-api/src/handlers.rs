@@ -1,4 +1,5 @@
-//! The handlers of the RPCs, by subject. The crate's first page lists the steps that each takes.
+//! The handlers of the RPCs, by subject. The crate's documentation lists the steps that every
+//! handler follows.
 
 pub(crate) mod acquire;
 pub(crate) mod addresses;

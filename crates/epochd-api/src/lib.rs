@@ -9,8 +9,8 @@
 //! 4. propose a command, or read the state after a leadership check;
 //! 5. build the reply.
 //!
-//! **Invariant: permissions are checked before any lookup** (`auth/access.rs`), and again at apply and
-//! at each delivery.
+//! **Invariant: permissions are checked before any lookup** (`auth/access.rs`), and again when a
+//! command is applied and before each message of a stream.
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |

@@ -19,13 +19,14 @@ const DESCRIPTION: &str = "Issues epochs: fencing tokens that only ever rise. An
     After a time-out or a 503 the outcome is unknown: send the same call again, with the same ids. \
     Requests may also use protobuf's JSON: names in camel case, numbers in quotes, null for a default.";
 
-/// The document as JSON. It is built at the first call.
+/// Returns the OpenAPI document as JSON. It is built on first use.
 pub(crate) fn document() -> Result<&'static str> {
     static DOCUMENT: LazyLock<Option<String>> = LazyLock::new(|| Some(build()?.to_string()));
     let mismatch = || ApiError::new(Reason::Internal, "the RPCs do not match the proto");
     DOCUMENT.as_deref().ok_or_else(mismatch)
 }
 
+/// Builds the document. Returns `None` if the table of RPCs does not match the proto.
 fn build() -> Option<Value> {
     let proto = Proto::read()?;
     let mut paths = other_paths();
@@ -46,7 +47,8 @@ fn build() -> Option<Value> {
             "description": DESCRIPTION,
             "license": {"name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE")},
         },
-        // A cluster without permissions takes calls without a token, and so does mutual TLS.
+        // The token is optional: a cluster without permissions needs none, nor does a client that
+        // uses mutual TLS.
         "security": [{"token": []}, {}],
         "tags": tags.chain([node]).collect::<Value>(),
         "paths": paths,
@@ -65,7 +67,7 @@ fn build() -> Option<Value> {
     }))
 }
 
-/// Adds the schema of the request's body to `schemas`.
+/// Describes one RPC's route, and adds the schema of its request body to `schemas`.
 fn rpc_operation(proto: &Proto, route: &JsonRoute, schemas: &mut Value) -> Option<Value> {
     let method = proto.methods.get(route.rpc.name)?;
     let reply = schemas::reference(&method.reply);
@@ -180,7 +182,7 @@ fn other_paths() -> Value {
     })
 }
 
-/// An operation without its request. `name` is `Service.Method`.
+/// Describes an operation, except for its parameters and request body. `name` is `Service.Method`.
 fn operation(name: &str, needs: Needs, comment: &str, media_type: &str, reply: &Value) -> Value {
     let access = match needs {
         Needs::Nothing => "none".to_owned(),

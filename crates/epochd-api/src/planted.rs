@@ -8,7 +8,7 @@ use epochd_machine::commands::{Acquire, OpenAndAcquire};
 use epochd_machine::{AttemptTerms, RequestStatus, TaskKey};
 use epochd_node::Node;
 
-/// `Bug::RetryReissues`.
+/// Plants `Bug::RetryReissues`: the retry of a granted acquire gets a new epoch.
 pub(crate) fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
     let Acquire {
         scope,
@@ -29,13 +29,14 @@ pub(crate) fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
     acquire
 }
 
-/// `Bug::LateOpenAcquires`.
+/// Plants `Bug::LateOpenAcquires`: a delayed Open looks as if it had just been sent.
 pub(crate) fn sent_now(mut both: OpenAndAcquire, node: &Node) -> OpenAndAcquire {
     both.first_sent_ms = node.known_ms().unwrap_or(both.first_sent_ms);
     both
 }
 
-/// The bugs of attempts. Each proposes a wrong number, while the answer repeats the caller's.
+/// Plants the bugs in a task's attempts. Each bug proposes a wrong attempt number, while the reply
+/// repeats the caller's number.
 pub(crate) fn renumber(
     attempt: AttemptTerms,
     principal: Option<&Principal>,

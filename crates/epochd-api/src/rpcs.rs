@@ -23,7 +23,8 @@ use crate::monitoring::latency;
 use crate::transport::call::{self, Call, Unary};
 use crate::transport::http;
 
-/// The largest gRPC request: every field fits at its longest, as in JSON.
+/// The size limit of a gRPC request. As with the JSON limit, a request fits even with every field
+/// at its longest.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Starts a call of one gRPC service.
@@ -33,7 +34,7 @@ pub(crate) type GrpcService = fn(Api, call::Request) -> Call;
 #[derive(Debug)]
 pub(crate) struct JsonRoute {
     pub(crate) rpc: Rpc,
-    /// In lower case.
+    /// The HTTP method, in lower case.
     pub(crate) method: &'static str,
     pub(crate) path: &'static str,
 }
@@ -280,7 +281,8 @@ rpcs! {
     }
 }
 
-/// gRPC has no such method: its keepalive stream carries the notices.
+/// The loss stream of one session. It exists only in JSON, because in gRPC the keepalive stream
+/// carries the notices.
 pub(crate) const LOSSES: Rpc = Rpc {
     name: "/v1/sessions/{id}/losses",
     needs: OwnSession,
@@ -289,7 +291,8 @@ pub(crate) const LOSSES_OF_MANY: Rpc = Rpc {
     name: "/v1/losses",
     needs: OwnSession,
 };
-/// What a batch on the keepalive stream is to gRPC. It is checked and counted as [`KEEP_ALIVE`].
+/// The JSON route that renews several sessions, like a batch on gRPC's keepalive stream. It is
+/// checked and counted as [`KEEP_ALIVE`].
 pub(crate) const KEEP_ALIVE_MANY: &str = "/v1/keepalives";
 pub(crate) const JWKS: &str = "/.well-known/jwks.json";
 pub(crate) const LIVE: &str = "/livez";
@@ -308,7 +311,8 @@ pub(crate) fn json_routes() -> Router<Api> {
         .route(READY, get(http::ready))
 }
 
-/// The values of the label `rpc`. Watches and backups last as long as their callers read.
+/// The values of the `rpc` label of the latency histogram. Watches and backups are not timed,
+/// because they last as long as their callers read.
 pub fn timed_calls() -> impl Iterator<Item = &'static str> {
     let is_timed = |rpc: &&Rpc| ![WATCH, BACKUP].contains(rpc);
     let names = ALL.iter().filter(is_timed).map(|rpc| rpc.name);

@@ -1,5 +1,5 @@
-//! The access check: who the caller is, and whether it may make a call. What each call needs is in
-//! [`rpcs`](crate::rpcs).
+//! The access check: who the caller is, and whether it may make a call. Each RPC's requirement is
+//! listed in [`rpcs`](crate::rpcs).
 
 use std::fmt;
 use std::time::Duration;
@@ -13,8 +13,10 @@ use super::needs::{Needs, Rpc};
 use crate::context::Api;
 use crate::error::{ApiError, Result};
 
-/// How often, and how far apart, a follower checks a token that it may not have applied yet.
+/// How many times a follower checks an unknown token. The token may be in an entry that the
+/// follower has not applied yet.
 const TOKEN_TRIES: u32 = 6;
+/// The pause between two checks of an unknown token.
 const TOKEN_RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// What a call acts on.
@@ -26,7 +28,7 @@ pub enum AccessTarget<'a> {
     Scope(&'a Scope),
     /// Each of these scopes.
     Scopes(&'a [&'a Scope]),
-    /// Every scope that begins with this.
+    /// Every scope that begins with this prefix.
     Prefix(&'a str),
     /// The holder of a new session, which must belong to the caller.
     Holder(&'a Holder),
@@ -50,7 +52,8 @@ impl fmt::Display for AccessTarget<'_> {
 /// The caller's principal; `None` while the cluster has no permissions.
 type AdmittedAs = Option<Principal>;
 
-/// The admitted caller; or the denied one, if it is known, and its error.
+/// The result of an access check: the admitted caller, or the error together with the denied
+/// principal, if it is known.
 type AccessDecision = std::result::Result<AdmittedAs, (Option<Principal>, ApiError)>;
 
 impl Api {
@@ -73,7 +76,7 @@ impl Api {
         Ok(caller)
     }
 
-    /// [`admit`](Self::admit) for a call that acts in a session.
+    /// Like [`admit`](Self::admit), and also checks that `session` belongs to the caller.
     pub(crate) fn admit_in(
         &self,
         session: &SessionId,
@@ -84,8 +87,8 @@ impl Api {
         check_session_owner(&self.node.state.read(), caller.as_ref(), session)
     }
 
-    /// The access check for a call that any node answers. A follower may not have applied a
-    /// new token yet, so it retries briefly.
+    /// Checks access for a call that any node answers. A follower may not have applied a new token
+    /// yet, so it retries briefly before it rejects one.
     pub async fn admit_locally(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<AdmittedAs> {
         let has_token = self.credential.token_hash().is_some();
         if has_token && self.node.state.read().bundle().is_none() {
@@ -107,7 +110,8 @@ impl Api {
         self.admit(rpc, target)
     }
 
-    /// The same for a call that is answered from a current state. If `is_stale`, it is not.
+    /// Checks access for a read that any node answers, and waits until this node has applied every
+    /// acknowledged write. If `is_stale`, the caller accepts an old state, so this does not wait.
     pub(crate) async fn admit_current(
         &self,
         rpc: Rpc,
@@ -117,7 +121,8 @@ impl Api {
         if is_stale {
             return self.admit_locally(rpc, target).await;
         }
-        // The token or the permission may be in the entries that this node lacks.
+        // If the local state would deny a credential, decide only after catching up: the token or
+        // the permission may be in entries that this node lacks.
         let admitted = match self.has_credential() && !self.is_permitted(rpc, target) {
             true => None,
             false => Some(self.admit(rpc, target)?),
@@ -133,8 +138,12 @@ impl Api {
         !matches!(self.credential, Credential::None | Credential::Malformed(_))
     }
 
-    /// Passes an error on. A leader's denial needs a quorum first: a later leader may have allowed the
-    /// call. So may an entry that the followers have applied, while the leader waited for its own disk.
+    /// Confirms a leader's access denial with a quorum before the caller sees it. Other errors are
+    /// returned unchanged.
+    ///
+    /// The denial may be outdated in two ways: a later leader has allowed the call, or the
+    /// followers have applied an entry that allows it while this leader was waiting for its own
+    /// disk.
     pub(crate) async fn confirm_denial(&self, error: ApiError) -> ApiError {
         let is_denial = matches!(
             error.reason,
@@ -153,13 +162,15 @@ impl Api {
         }
     }
 
-    /// Before an admitted read on the leader: confirms the leadership, and checks the caller again.
+    /// Makes an admitted read on the leader linearizable: confirms the leadership with a quorum,
+    /// and then checks the caller's permission again.
     pub(crate) async fn confirm_read(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<()> {
         self.node.reads.confirm().await?;
         self.readmit(rpc, target).map(drop)
     }
 
-    /// The same for a read of many rows, which also waits for its turn.
+    /// Like [`confirm_read`](Self::confirm_read), for a read of many rows. It also waits for a
+    /// permit that limits concurrent scans; hold the permit during the read.
     pub(crate) async fn confirm_scan(
         &self,
         rpc: Rpc,
@@ -185,6 +196,8 @@ impl Api {
             .is_ok()
     }
 
+    /// Authenticates the caller and checks its permission in `state`. A denial carries the number
+    /// of the state's newest audit record, so that `confirm_denial` can detect that it is outdated.
     fn check_permission(
         &self,
         state: &State,
@@ -208,8 +221,8 @@ impl Api {
         })
     }
 
-    /// Calls that keep or give up what a session has are exempt. So are operators' calls, so that a
-    /// limit can be undone.
+    /// Enforces the principal's rate limit. Calls that only keep or give up what a session has are
+    /// exempt. Operators' and metrics calls are exempt too, so that a limit can always be undone.
     fn check_rate(&self, state: &State, rpc: Rpc, caller: AdmittedAs) -> AccessDecision {
         if let Some(who) = &caller
             && !matches!(
@@ -242,7 +255,8 @@ impl Api {
         self.authenticate(state).ok().flatten()
     }
 
-    /// `Some` if the caller has any permission other than `metrics`, or the cluster has none.
+    /// Returns `Some` if the caller has any permission other than `metrics`, or if the cluster has
+    /// no permissions at all.
     pub(crate) fn known_caller(&self) -> Option<AdmittedAs> {
         let state = self.node.state.read();
         let principal = self.authenticate(&state).ok()?;
@@ -250,8 +264,9 @@ impl Api {
         (state.is_open() || known.is_some()).then_some(known)
     }
 
-    /// Marks a known caller's connection as authenticated, which protects it from eviction. Only the
-    /// leader checks a forwarded request, and its reply may take as long as the request queues.
+    /// Marks a known caller's connection as authenticated, which protects it from eviction. A
+    /// follower calls this before it forwards a request, because only the leader admits that
+    /// request, and the reply may take as long as the request waits in a queue.
     pub(crate) fn prove_connection_if_known(&self) {
         if let Some(connection) = &self.connection
             && !connection.is_proven()
@@ -262,7 +277,8 @@ impl Api {
     }
 }
 
-/// Refuses another principal's session exactly as an expired one.
+/// Refuses a session that belongs to another principal. The error is that of an expired session, so
+/// it does not reveal that the session exists.
 pub(crate) fn check_session_owner(
     state: &State,
     caller: Option<&Principal>,
@@ -276,6 +292,7 @@ pub(crate) fn check_session_owner(
     }
 }
 
+/// Whether `principal` has the permission that `needs` requires on the target.
 fn is_allowed(state: &State, principal: &Principal, needs: Needs, on: AccessTarget<'_>) -> bool {
     let Needs::Verb(verb) = needs else {
         return needs == Needs::Credential || state.is_user(principal);
@@ -306,6 +323,7 @@ fn denial(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> ApiError {
     }
 }
 
+/// The message of a denial: which permission `who` lacks.
 fn missing_permission(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> String {
     let Needs::Verb(verb) = needs else {
         return format!("{who} has no permission that allows this");

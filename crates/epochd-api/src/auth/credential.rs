@@ -12,39 +12,42 @@ use epochd_machine::TokenHash;
 use tonic::metadata::AsciiMetadataValue;
 
 const TOKEN_BYTES_MAX: usize = 512;
-/// Between nodes: the hash of the token, as base64url.
+/// The header in which a follower forwards the hash of a token, as base64url.
 const TOKEN_HASH: &str = "epochd-token-hash";
-/// Between nodes: a JWT. Its hash goes with it, so that an older leader refuses it as unknown.
+/// The header in which a follower forwards a JWT. The JWT's hash is sent too, so that a leader
+/// without JWT support refuses it as an unknown token.
 const JWT: &str = "epochd-jwt";
-/// Between nodes: the URI of the client certificate, as base64url.
+/// The header in which a follower forwards the URI of a client certificate, as base64url.
 const URI: &str = "epochd-uri";
 
-/// Finds what the node knows of a JWT.
+/// Looks up a JWT's text in the node's cache of parsed tokens.
 type JwtLookup<'a> = &'a dyn Fn(&str) -> Arc<WorkloadToken>;
 
 /// A credential that has not been checked yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Credential {
-    /// The caller has presented none.
+    /// The caller presented no credential.
     #[default]
     None,
     /// The SHA-256 of a bearer token.
     Token(TokenHash),
     /// A bearer token that looks like a JWT.
     Jwt {
-        /// The JWT, with what the rules say of it.
+        /// The JWT, with the result of checking it against the identity rules.
         token: Arc<WorkloadToken>,
-        /// Its key is unknown, and the next fetch from its issuer may bring it.
+        /// Whether the JWT's signing key is unknown, but may arrive with the next fetch from its
+        /// issuer.
         is_key_awaited: bool,
     },
     /// The URI in a verified client certificate.
     Uri(Arc<str>),
-    /// Carries the reason.
+    /// The credential cannot be used, for the reason given.
     Malformed(&'static str),
 }
 
 impl Credential {
-    /// A token overrides the connection's certificate, because the caller chose it for this call.
+    /// Reads a client's credential from its request and its connection. A token overrides the
+    /// connection's certificate, because the caller chose the token for this call.
     pub(crate) fn of_client(headers: &HeaderMap, uris: &[String], jwt: JwtLookup<'_>) -> Self {
         let mut given = headers.get_all(header::AUTHORIZATION).iter();
         match (given.next(), given.next()) {
@@ -58,6 +61,7 @@ impl Credential {
         }
     }
 
+    /// Parses an `Authorization` header.
     fn of_header(value: &HeaderValue, jwt: JwtLookup<'_>) -> Self {
         const FORM: &str = "authorization is not of the form: Bearer <token>";
         let token = value.to_str().ok().and_then(|text| {
@@ -101,7 +105,7 @@ impl Credential {
         }
     }
 
-    /// A request to the leader that carries this credential.
+    /// Wraps `message` in a request to the leader that carries this credential.
     pub(crate) fn forwarded_with<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let (name, value) = match self {

@@ -1,4 +1,5 @@
-//! From a credential to its principal, and the call that tells a caller the result.
+//! Authentication: maps a credential to its principal. Also the WhoAmI call, which reports the
+//! result.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -47,8 +48,9 @@ impl Api {
         }
     }
 
-    /// Ends a call whose token is no longer valid, with a reason that clients of all versions retry. The next
-    /// call has the replaced token, or is refused.
+    /// Fails if the caller's token has become invalid during the call. The error is `NoLeader`,
+    /// which clients of all versions retry. The retry carries the client's current token, or is
+    /// refused.
     pub(crate) fn check_token_still_valid(&self) -> Result<()> {
         if self.credential.token_hash().is_none() {
             return Ok(());
@@ -60,7 +62,7 @@ impl Api {
         })
     }
 
-    /// The refusal of the caller's JWT, if newer keys of its issuer might lift it.
+    /// Returns why the caller's JWT is refused, if newer keys from its issuer might make it valid.
     pub(crate) fn missing_key(&self) -> Option<LoginRefusal> {
         let Credential::Jwt { token, .. } = &self.credential else {
             return None;
@@ -69,7 +71,9 @@ impl Api {
         refusal.filter(|refusal| refusal.issuer_to_ask().is_some())
     }
 
-    /// Has the leader look for a [missing key](Self::missing_key), before the call begins.
+    /// Makes the leader fetch a [missing key](Self::missing_key) before the call begins, and
+    /// records whether the key may still arrive. A follower triggers the fetch by forwarding a
+    /// WhoAmI call.
     pub(crate) async fn look_for_key(&mut self, refusal: LoginRefusal) {
         let may_come = match self.remote_leader(Duration::ZERO) {
             Ok(None) => self.node.look_for_key(&refusal, KeyAsker::Stranger).await,
@@ -87,7 +91,8 @@ impl Api {
         }
     }
 
-    /// The same on the leader for keepalives, whose leases cannot wait for strangers' cool-down.
+    /// Fetches a missing key for keepalives of existing sessions, on the leader. Their leases could
+    /// expire during the cool-down that applies to fetches for unknown callers.
     pub(crate) async fn look_for_holders_key(
         &self,
         mut sessions: impl Iterator<Item = &SessionId>,
@@ -96,13 +101,15 @@ impl Api {
             && sessions.any(|id| self.node.state.read().session(id).is_some())
         {
             Box::pin(self.node.look_for_key(&refusal, KeyAsker::Holder)).await;
-            // That may have been a stranger's fetch, from before the key was published.
+            // The first call may only have joined an unknown caller's fetch that began before the
+            // key was published, so fetch once more.
             if let Some(refusal) = self.missing_key() {
                 Box::pin(self.node.look_for_key(&refusal, KeyAsker::Holder)).await;
             }
         }
     }
 
+    /// Reports the caller's principal, its permissions and how it authenticated.
     pub(crate) async fn who_am_i(&self, request: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse> {
         forward_unless_leader!(self, request);
         self.admit(rpcs::WHO_AM_I, AccessTarget::Nothing)?;
@@ -146,9 +153,10 @@ impl Api {
     }
 }
 
+/// The error for a refused JWT. It is retryable while the JWT's signing key may still arrive.
 fn jwt_error(refusal: &LoginRefusal, is_key_awaited: bool) -> ApiError {
     match refusal.issuer_to_ask() {
-        // Clients retry this reason, so a new key fails no call.
+        // Clients retry `Overloaded`, so no call fails because an issuer has rotated its key.
         Some((issuer, _)) if is_key_awaited => {
             let why = format!(
                 "no known key verifies the token's signature, and {issuer} is asked for new keys \

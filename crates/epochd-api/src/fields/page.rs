@@ -13,11 +13,13 @@ pub(crate) trait PageKey: Sized {
     fn from_text(text: &str) -> Option<Self>;
 }
 
+/// Builds the token of the page that follows the row `last`.
 pub(crate) fn encode(last: &impl PageKey) -> String {
     URL_SAFE_NO_PAD.encode(last.to_text())
 }
 
-/// `None` for the first page.
+/// Parses a page token into the key of the previous page's last row. Returns `None` for the first
+/// page.
 pub(crate) fn decode<K: PageKey>(token: Option<&str>) -> Result<Option<K>> {
     let Some(token) = token else { return Ok(None) };
     let bytes = URL_SAFE_NO_PAD.decode(token).ok();
@@ -79,7 +81,8 @@ impl PageKey for SessionCursor {
 mod tests {
     use super::*;
 
-    /// A page token outlives a rolling upgrade, so its text is fixed.
+    /// Checks that `text` is decoded and encoded unchanged. A page token must survive a rolling
+    /// upgrade, so its text may not change.
     fn round_trip<K: PageKey>(text: &str) {
         let token = URL_SAFE_NO_PAD.encode(text);
         assert_eq!(encode(&decode::<K>(Some(&token)).unwrap().unwrap()), token);

@@ -19,13 +19,14 @@ use crate::error::{ApiError, Result};
 /// Limit on one request's audiences as JSON, so that a certificate with them always fits.
 const AUDIENCES_JSON_BYTES_MAX: usize = 2 << 10;
 const TOKEN_TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
-/// Rows in one page of a list.
+/// The number of rows in a page if the request gives no limit.
 const PAGE_ROWS_DEFAULT: usize = 100;
 const PAGE_ROWS_MAX: u32 = 1_000;
-/// Sessions in one JSON request. So many keepalives fit into a body, with every field at its longest.
+/// The most sessions in one JSON request. This many keepalives fit into a body, even with every
+/// field at its longest.
 pub(crate) const SESSIONS_MAX: usize = 400;
 
-/// Blames an error on a field of the request.
+/// Converts an error into an `InvalidArgument` that names a field of the request.
 pub(crate) trait InField<T> {
     fn in_field(self, name: &str) -> Result<T>;
 }
@@ -56,7 +57,7 @@ pub(crate) fn scopes(names: &[String]) -> Result<Scopes> {
     Scopes::new(names.iter().map(parse).collect::<Result<_>>()?).in_field("scopes")
 }
 
-/// A prefix is empty, or the beginning of a scope.
+/// Checks that a prefix is empty or is the beginning of a valid scope.
 pub fn prefix(text: &str) -> Result<&str> {
     if !text.is_empty() {
         Scope::parse(text).in_field("prefix")?;
@@ -64,7 +65,7 @@ pub fn prefix(text: &str) -> Result<&str> {
     Ok(text)
 }
 
-/// `None` for an empty field, which matches every holder.
+/// Parses a list's holder filter. An empty field gives `None`, which matches every holder.
 pub(crate) fn holder_filter(text: &str) -> Result<Option<Holder>> {
     optional("holder", Some(text).filter(|text| !text.is_empty()))
 }
@@ -92,6 +93,8 @@ pub(crate) fn request_id(value: u64) -> Result<RequestId> {
     RequestId::new(value).in_field("request_id")
 }
 
+/// Parses an intent id. A placeholder UUID is refused, because two actions that used it would count
+/// as one.
 pub(crate) fn intent_id(text: &str) -> Result<IntentId> {
     if Uuid::try_parse(text).is_ok_and(|id| is_placeholder(&id)) {
         let why = format!(
@@ -107,6 +110,8 @@ pub(crate) fn principal(text: &str) -> Result<Principal> {
     Principal::parse(text).in_field("principal")
 }
 
+/// Parses a permission's prefix. The field is required, so that omitting it cannot grant all scopes
+/// by accident.
 pub(crate) fn permission_prefix(text: Option<&str>) -> Result<Prefix> {
     let missing = "say which scopes: \"\" means all of them, and operate requires it";
     Prefix::parse(text.ok_or(missing).in_field("prefix")?).in_field("prefix")
@@ -120,7 +125,7 @@ pub(crate) fn verbs(names: &[String]) -> Result<Verbs> {
     Verbs::new(names.iter().map(parse).collect::<Result<Vec<_>>>()?).in_field("verbs")
 }
 
-/// `None` for a token that never expires.
+/// Parses a token's lifetime. Returns `None` for a token that never expires.
 pub(crate) fn token_ttl_ms(ttl: Option<&Duration>) -> Result<Option<u64>> {
     let Some(ttl) = ttl else { return Ok(None) };
     let ms = duration::to_ms(ttl).filter(|ms| (1_000..=TOKEN_TTL_MS_MAX).contains(ms));
@@ -147,7 +152,7 @@ pub(crate) fn stall_limit(limit: Option<&Duration>) -> Result<Option<Ttl>> {
     limit.map(Some).in_field("stall_limit")
 }
 
-/// Milliseconds, rounded up; 0 if the field is absent.
+/// Converts a duration to milliseconds, rounded up. Returns 0 if the field is absent.
 fn ms_or_zero(name: &str, duration: Option<&Duration>) -> Result<u64> {
     let ms = duration.map_or(Some(0), duration::to_ms);
     ms.ok_or("it must be from 0 s to 24 h").in_field(name)
@@ -165,6 +170,7 @@ pub(crate) fn terms(lock_delay: Option<&Duration>, metadata: &str) -> Result<Gra
     })
 }
 
+/// Checks that the audiences fit into a certificate.
 pub(crate) fn audience(audience: &[String]) -> Result<()> {
     let count = audience.len();
     let mut lengths = audience.iter().map(String::len);
@@ -182,7 +188,7 @@ pub(crate) fn audience(audience: &[String]) -> Result<()> {
     Err(ApiError::field("audience", why))
 }
 
-/// A number of rows; 0 means the default.
+/// Parses a page's row limit, where 0 selects the default.
 pub(crate) fn rows(name: &str, limit: u32) -> Result<usize> {
     match limit {
         0 => Ok(PAGE_ROWS_DEFAULT),

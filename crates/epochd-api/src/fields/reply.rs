@@ -1,4 +1,4 @@
-//! What the replies of several handlers share.
+//! Parts of replies that several handlers use.
 
 use epoch_core::Position;
 use epoch_proto::v1;

@@ -21,6 +21,9 @@ use crate::transport::batches::send_alone;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
+    /// Grants a scope to a session, or waits in the scope's queue for up to `request.wait`.
+    ///
+    /// A retry with the same request id returns the same grant, or resumes the same wait.
     pub(crate) async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant> {
         let scope = parse::scope(&request.scope)?;
         let session = parse::session_id(&request.session_id)?;
@@ -53,7 +56,8 @@ impl Api {
             reissue: request.reissue,
         };
         let acquire = epochd_consensus::plant!(RetryReissues, acquire => crate::planted::retry(acquire, &self.node));
-        // A request that will only join the queue must not hold up the release that it waits for.
+        // A request that will only join the queue goes into the log with the next command. An entry
+        // of its own would delay the release that it waits for.
         let will_queue =
             wait.ms() > 0 && !request.reissue && self.node.state.read().held(&scope).is_some();
         let urgency = if will_queue {
@@ -61,7 +65,8 @@ impl Api {
         } else {
             Urgency::Now
         };
-        // A long wait is a series of calls. Only the first one changes the state.
+        // A client waits for a long time by repeating the call. Only the first call needs a
+        // proposal.
         let is_queued = will_queue && self.is_queued(&acquire);
         let grant = loop {
             let outcome = match is_queued {
@@ -73,7 +78,8 @@ impl Api {
                 // The grant timed out unclaimed and is being released. Propose again to learn the
                 // outcome.
                 Outcome::Granted { .. } => {}
-                // The wait keeps its place for the single call.
+                // A batched call may not wait. The wait stays queued, and the client resumes it
+                // with an unbatched call.
                 Outcome::Waiting if self.is_batched => return Err(may_queue()),
                 Outcome::Waiting => {
                     let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
@@ -86,6 +92,7 @@ impl Api {
             .await
     }
 
+    /// Whether an earlier call has already put this request into the scope's queue.
     fn is_queued(&self, acquire: &Acquire) -> bool {
         let session = &acquire.session;
         let request_id = acquire.request_id;
@@ -118,8 +125,9 @@ impl Api {
                 .state
                 .read()
                 .request(scope, session, request_id, terms);
-            // After the read, so that nothing is told that happened after the caller lost its access. The wait
-            // then keeps its place for a retry, and a grant stays unclaimed.
+            // Check access after reading the state, so that the caller learns nothing that happened
+            // after it lost access. If the check fails, the wait stays queued for a retry, and a
+            // grant stays unclaimed.
             self.check_token_still_valid()?;
             if requested.is_ok() {
                 self.readmit(rpcs::ACQUIRE, AccessTarget::Scope(scope))?;
@@ -130,7 +138,7 @@ impl Api {
                     continue;
                 }
                 Ok(RequestStatus::Granted(grant)) => Ok(*grant),
-                // A wait that has ended leaves its request id spent.
+                // The request was queued and is now unknown, so its wait has ended.
                 Ok(RequestStatus::New) => Err(CommandError::WaitExpired),
                 Err(refusal) => Err(refusal),
             };
@@ -148,6 +156,7 @@ impl Api {
         })
     }
 
+    /// Builds the reply for a grant, with a newly signed certificate.
     pub(super) async fn grant_reply(
         &self,
         grant: &IssuedGrant,
@@ -166,6 +175,8 @@ impl Api {
         })
     }
 
+    /// Grants all of the scopes or none of them, without waiting. A refusal names the scope that
+    /// caused it.
     pub(crate) async fn acquire_many(
         &self,
         request: v1::AcquireManyRequest,
@@ -215,6 +226,8 @@ impl Api {
         })
     }
 
+    /// Removes a wait from its queue. If the wait was granted first, the reply has the grant's
+    /// epoch, and the grant counts as claimed.
     pub(crate) async fn cancel_wait(
         &self,
         request: v1::CancelWaitRequest,
@@ -243,6 +256,7 @@ impl Api {
     }
 }
 
+/// The refusal of a batched acquire that might have to wait.
 fn may_queue() -> ApiError {
     send_alone("this acquire may have to wait")
 }

@@ -1,7 +1,8 @@
 //! Changing one member's addresses, on the leader.
 //!
-//! The node takes them at its next start, and stays down then if they are mistyped. So a change is
-//! refused unless a majority would be left without that node and all others that have yet to restart.
+//! A node starts to use new addresses at its next restart, and stays down if they are mistyped. A
+//! change is therefore allowed only if a majority remains without that node and without every other
+//! node that has yet to restart.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
+    /// Changes a member's addresses. The reply says whether the member must restart to use them.
     pub(crate) async fn update_member(
         &self,
         request: v1::UpdateMemberRequest,
@@ -51,7 +53,8 @@ impl Api {
         if changed {
             check_wildcards(all.values().chain([&new])).map_err(ApiError::invalid)?;
             check_free(node, &new, &all).map_err(ApiError::invalid)?;
-            // Recording the addresses at which a node answers risks nothing, so an undo always works.
+            // Skip the checks if the node already answers at the new addresses. Recording those is
+            // safe, so a change can always be undone.
             let called_at = view.members.get(&node).map(|member| &member.addresses);
             if restart_needed || called_at != Some(&new) {
                 self.check_all_follow_moves(view)?;
@@ -71,6 +74,7 @@ impl Api {
         })
     }
 
+    /// Refuses the change if a member runs a version that ignores address changes.
     fn check_all_follow_moves(&self, view: &ClusterView) -> Result<()> {
         let mut members = view.members.keys();
         let Some(older) = members.find(|id| self.node.consensus.ignores_moves(**id)) else {
@@ -83,6 +87,7 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
+    /// Refuses the change unless a majority of voters would still work if `node` never came back.
     fn check_majority_without(
         &self,
         view: &ClusterView,
@@ -113,7 +118,7 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// Why a majority must not rely on this voter.
+    /// Returns why this voter cannot be counted towards a majority, or `None` if it can.
     fn doubt_about(&self, voter: NodeId) -> Option<&'static str> {
         let consensus = &self.node.consensus;
         if consensus.addresses_in_use(voter).is_none() {

@@ -18,7 +18,7 @@ use futures::stream::FuturesUnordered;
 use crate::context::Api;
 use crate::error::{ApiError, Result};
 
-/// How long peers have to sign.
+/// How long the leader waits for a peer's signature.
 const SIGN_WITHIN: Duration = Duration::from_secs(3);
 
 impl Api {
@@ -66,7 +66,7 @@ pub(crate) async fn grant(
     sign(node, &claims, signatures).await
 }
 
-/// The certificate of an epoch without a holder. It can only raise a fence.
+/// Signs a certificate for an epoch that has no holder. Such a certificate can only raise a fence.
 pub(crate) async fn holderless(
     node: &Node,
     scope: &Scope,
@@ -87,14 +87,15 @@ fn internal(error: impl std::fmt::Display) -> ApiError {
     ApiError::new(Reason::Internal, error)
 }
 
-/// Requires a known time: with a wrong clock, the certificate would be valid too early or too long.
+/// Builds a certificate's claims. Fails if the node does not know the time: with a wrong clock, the
+/// certificate would be valid too early or for too long.
 fn claims(node: &Node, scope: &Scope, fence: Fence) -> Result<Claims> {
     let known_ms = node.known_ms().ok_or_else(|| {
         let why = "this node does not know the time, so it cannot sign; the grant itself is made";
         ApiError::new(Reason::ClockUntrusted, why)
     })?;
     let issued_at_s = known_ms / 1_000;
-    // `Uuid::now_v7` would ask the kernel for its random bits.
+    // Build the UUID by hand, because `Uuid::now_v7` would make a system call for its random bits.
     let id = uuid::Builder::from_unix_timestamp_millis(known_ms, &rand::random());
     let validity = Validity {
         issued_at_s,
@@ -104,8 +105,8 @@ fn claims(node: &Node, scope: &Scope, fence: Fence) -> Result<Claims> {
     Claims::new(node.bootstrap.cluster_id, scope.clone(), fence, validity).map_err(internal)
 }
 
-/// Signs with this node's key, if that may sign, and with peers' keys until there are `wanted`
-/// signatures.
+/// Signs with this node's key, if that key may sign yet, and adds peers' signatures until there are
+/// `wanted` in all.
 async fn sign(node: &Node, claims: &Claims, wanted: usize) -> Result<String> {
     node.metrics.certificates.increment(1);
     let signer = node.keys.signer(&node.state.read());
@@ -117,13 +118,14 @@ async fn sign(node: &Node, claims: &Claims, wanted: usize) -> Result<String> {
     Box::pin(sign_with_peers(node, signer, claims, wanted)).await
 }
 
+/// Asks all peers at once, and returns as soon as the certificate has `wanted` signatures.
 async fn sign_with_peers(
     node: &Node,
     signer: Option<Arc<SigningKey>>,
     claims: &Claims,
     wanted: usize,
 ) -> Result<String> {
-    // A peer signs only what it has applied.
+    // A peer signs only grants that it has applied, so send it the commit index at once.
     node.consensus.announce_commit();
     let payload = claims.to_json();
     let own = signer.map(|key| (key.id(), key.signature(TextKind::Certificate, &payload)));

@@ -22,13 +22,16 @@ use crate::transport::forward::forward_unless_leader;
 
 /// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
 const BACKUP_READ_AHEAD: usize = 4;
+/// How many times the leader polls the voters for a successor before it gives up.
 const SUCCESSOR_ASKS: u32 = 4;
 
 impl Api {
-    /// Any node answers, so that an operator sees each node's own view.
+    /// Reports this node's status. The call is never forwarded, so that an operator sees each
+    /// node's own view.
     ///
-    /// A peer that asks wants to [catch up](epochd_node::reads::catch_up). It needs no permission for that: it
-    /// gets the whole log anyway.
+    /// A status request from a peer asks for the read index, so that the peer can [catch
+    /// up](epochd_node::reads::catch_up). The peer needs no permission, because it receives the
+    /// whole log anyway.
     pub(crate) async fn status(&self, _request: v1::StatusRequest) -> Result<v1::StatusResponse> {
         if self.forwarded {
             return Ok(v1::StatusResponse {
@@ -41,7 +44,7 @@ impl Api {
         Ok(self.node.status(admitted.await?.as_ref()))
     }
 
-    /// Waits until this node has all that the cluster has acknowledged.
+    /// Waits until this node has applied every write that the cluster has acknowledged.
     pub(crate) async fn catch_up(&self) -> Result<()> {
         let asking = self.credential.forwarded_with(v1::StatusRequest {});
         self.node.catch_up(asking).await.map_err(|why| {
@@ -50,6 +53,7 @@ impl Api {
         })
     }
 
+    /// Hands the leadership to `request.node`, or to a suitable voter if that is 0.
     pub(crate) async fn transfer_leader(
         &self,
         request: v1::TransferLeaderRequest,
@@ -76,7 +80,8 @@ impl Api {
         })
     }
 
-    /// Asks the voters a few times, since a busy one may answer late.
+    /// Finds a voter that can take over the leadership. Tries several times, because a busy voter
+    /// may answer late.
     pub(crate) async fn find_successor(
         &self,
         wanted: Option<NodeId>,
@@ -89,6 +94,7 @@ impl Api {
         self.node.consensus.successor(wanted).await
     }
 
+    /// Raises the cluster's storage format, provided that every member can read the new one.
     pub(crate) async fn raise_format(
         &self,
         request: v1::RaiseFormatRequest,
@@ -98,7 +104,8 @@ impl Api {
         let to = to.ok_or_else(|| ApiError::field("format", "it is from 1 to 255"))?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RAISE_FORMAT, AccessTarget::Nothing)?;
-        // A new cluster has passed the formats that older set-up scripts ask for.
+        // A lower format is no error: a set-up script may ask for one that a new cluster is already
+        // past.
         if to < self.node.state.read().format() {
             return Ok(v1::RaiseFormatResponse { raised: false });
         }
@@ -109,7 +116,7 @@ impl Api {
     }
 
     /// Checks that every member has recently reported that it can read `format`. A node that cannot
-    /// would stop at the raise.
+    /// read it would stop when it reaches the raise in the log.
     fn check_readable_by_all(&self, format: Format) -> Result<()> {
         let consensus = &self.node.consensus;
         let members = consensus.view_now().members;
@@ -129,7 +136,8 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// Each node answers with its own denials, and the leader with the actions.
+    /// Lists audit records. Denials are kept on each node, so this node answers for its own.
+    /// Operators' actions are replicated, so the leader answers for those.
     pub(crate) async fn audit(&self, request: v1::AuditRequest) -> Result<v1::AuditResponse> {
         let limit = parse::rows("limit", request.limit)?;
         let before = page::decode(request.page.as_deref())?;
@@ -175,8 +183,9 @@ impl Api {
     }
 
     /// Returns the size and the bytes of a snapshot with everything that was acknowledged before
-    /// the call. Any node answers that can catch up with the leader. With `stale`, any node answers
-    /// with what it has: after the loss of a majority, that may be the best state left.
+    /// the call. Any node can answer, once it has caught up with the leader. With `stale`, the node
+    /// sends its current state without catching up: after the loss of a majority, that may be the
+    /// best state left.
     pub(crate) async fn backup(
         &self,
         request: v1::BackupRequest,
@@ -198,7 +207,7 @@ impl Api {
             })?;
         let total_bytes = chunks.total_bytes();
         let (sender, receiver) = tokio::sync::mpsc::channel(BACKUP_READ_AHEAD);
-        // Stops early if the caller disconnects.
+        // This task reads chunks ahead, and stops early if the caller disconnects.
         tokio::spawn(async move {
             let _place = place;
             while let Ok((Some(chunk), rest)) = blocking(move || (chunks.next(), chunks)).await
@@ -216,6 +225,7 @@ impl Api {
         Ok((total_bytes, chunks))
     }
 
+    /// The gRPC form of [`backup`](Self::backup).
     pub(crate) async fn backup_stream(
         &self,
         request: v1::BackupRequest,

@@ -1,7 +1,9 @@
-//! The acquire that an Open can carry, so that a grant takes one commit.
+//! The acquire that an Open can carry, so that a new session and its first grant need only one
+//! commit.
 //!
-//! Invariant: without a grant in the answer, an ordinary acquire with the same request id settles the
-//! outcome. So no refusal needs a second form, and a node that ignores the acquire is merely slower.
+//! Invariant: if the reply to the Open has no grant, an ordinary acquire with the same request id
+//! determines the outcome. The reply therefore needs no field for a refusal, and a node that
+//! ignores the acquire is merely slower.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::error::{ApiError, Result};
 use crate::fields::parse;
 use crate::rpcs;
 
-/// The certificate may take one such part of the session's TTL.
+/// Signing the certificate may take at most the session's TTL divided by this number.
 const SIGNING_PART_OF_TTL: u64 = 4;
 
 /// A parsed [`v1::FirstAcquire`].
@@ -49,7 +51,8 @@ impl Api {
         })
     }
 
-    /// The command for an admitted Open. The state machine checks the permission for the scope.
+    /// Builds the command for an admitted Open, including its acquire if the cluster's format
+    /// allows. The state machine checks the permission for the scope.
     pub(super) async fn open_command(
         &self,
         open: Open,
@@ -78,7 +81,8 @@ impl Api {
         Ok(both.into())
     }
 
-    /// `None` if the grant cannot be handed out now. The caller's ordinary acquire then learns why.
+    /// Builds the grant for the reply to an Open. Returns `None` if the grant cannot be handed out
+    /// now; the caller then sends an ordinary acquire, which reports the reason.
     pub(super) async fn first_grant_reply(
         &self,
         first: &FirstAcquire,
@@ -90,7 +94,8 @@ impl Api {
         }
         let session_id = grant.session.to_string();
         let reply = self.grant_reply(grant, session_id, &first.audience, first.signatures);
-        // Peers may have to sign, and the caller cannot renew its session before this answer.
+        // Limit the wait for peers' signatures, because the caller cannot renew its session until
+        // it has this reply.
         let within = Duration::from_millis(ttl.ms() / SIGNING_PART_OF_TTL);
         timeout(within, reply).await.ok()?.ok()
     }

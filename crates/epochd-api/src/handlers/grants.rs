@@ -17,6 +17,8 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
+    /// Ends a session's grant. The epoch identifies the grant, so a late retry cannot release a
+    /// newer one.
     pub(crate) async fn release(&self, request: v1::ReleaseRequest) -> Result<v1::ReleaseResponse> {
         let scope = parse::scope(&request.scope)?;
         let session = parse::session_id(&request.session_id)?;
@@ -35,6 +37,7 @@ impl Api {
         }
     }
 
+    /// Hands a grant's scope to another session, under a new epoch.
     pub(crate) async fn transfer(
         &self,
         request: v1::TransferRequest,
@@ -60,6 +63,8 @@ impl Api {
         }
     }
 
+    /// Takes a scope from its holder. Returns a certificate of a new epoch without a holder, with
+    /// which the caller can fence the old holder out of a resource.
     pub(crate) async fn revoke(&self, request: v1::RevokeRequest) -> Result<v1::RevokeResponse> {
         let scope = parse::scope(&request.scope)?;
         let epoch = request.epoch.map(parse::epoch).transpose()?;
@@ -67,7 +72,8 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::REVOKE, AccessTarget::Scope(&scope))?;
         let mut revoked = self.propose(Revoke { by, scope, epoch }).await;
-        // The usual message advises a worker, and would not help an operator.
+        // The standard message for this reason advises a worker. Replace it with advice for an
+        // operator.
         if let Err(error) = &mut revoked
             && error.reason == Reason::EpochSuperseded
         {
@@ -95,6 +101,7 @@ impl Api {
         }
     }
 
+    /// Signs a fresh certificate for a grant, after confirming that the grant is still current.
     pub(crate) async fn certify(&self, request: v1::CertifyRequest) -> Result<v1::CertifyResponse> {
         let scope = parse::scope(&request.scope)?;
         let session = parse::session_id(&request.session_id)?;
@@ -116,6 +123,7 @@ impl Api {
         })
     }
 
+    /// Reads a scope's grant and queue. The read is linearizable.
     pub(crate) async fn get(&self, request: v1::GetRequest) -> Result<v1::ScopeState> {
         let scope = parse::scope(&request.scope)?;
         let queue_limit = parse::rows("queue_limit", request.queue_limit)?;
@@ -127,6 +135,8 @@ impl Api {
         Ok(scope_state(state))
     }
 
+    /// Lists one page of the held scopes, or of those in their lock delay, with a cursor from which
+    /// a watch can continue.
     pub(crate) async fn list(&self, request: v1::ListRequest) -> Result<v1::ListResponse> {
         let prefix = parse::prefix(&request.prefix)?;
         let holder = parse::holder_filter(&request.holder)?;

@@ -1,4 +1,5 @@
-//! The history of grants. Any node answers from its own copy; only checkpoints are the leader's.
+//! The history of grants. Any node answers from its own copy. Only checkpoints come from the
+//! leader.
 //!
 //! The API and its messages call the history's leaves "entries".
 
@@ -21,16 +22,16 @@ use crate::fields::reply::position;
 use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
-/// Leaves name every tenant's scopes.
+/// Reading leaves needs a permission for all scopes, because leaves name every tenant's scopes.
 const ALL_SCOPES: AccessTarget<'_> = AccessTarget::Prefix("");
-/// A reply of leaves is complete at this size.
+/// No more blocks of leaves are added to a reply once it has this many bytes.
 const LEAVES_BYTES: usize = 1 << 20;
 
-/// Where a list continues.
+/// Where the next page of the history begins. Held grants are listed first, then ended ones.
 enum HistoryPage {
-    /// With the held grants after this scope.
+    /// Continue with the held grants after this scope.
     Held(Option<Scope>),
-    /// With the grants that ended before the leaf of this number.
+    /// Continue with the ended grants whose leaves come before this leaf number.
     Ended(u64),
 }
 
@@ -52,7 +53,7 @@ impl PageKey for HistoryPage {
 }
 
 impl Api {
-    /// The handler that lists grants from this node's history. The page calls it too.
+    /// Lists grants from this node's history. The web page calls this handler too.
     pub async fn list_history(
         &self,
         request: v1::ListHistoryRequest,
@@ -74,7 +75,8 @@ impl Api {
         Ok(reply)
     }
 
-    /// One page from this node's state and history. The caller has checked the permission.
+    /// Reads one page of grants from this node's state and history. The caller has checked the
+    /// permission.
     async fn find_grants(
         &self,
         query: &Query,
@@ -92,7 +94,8 @@ impl Api {
                     .iter()
                     .map(|scope| held_message(scope, state.now_ms())),
             );
-            // Under the same lock, so that a grant which ends now is neither lost nor shown twice.
+            // Read the history's size under the same lock as the held grants, so that a grant that
+            // ends now is neither lost nor listed twice.
             let ended = HistoryPage::Ended(state.history().map_or(0, |edge| edge.size()));
             page = held
                 .next
@@ -138,8 +141,9 @@ impl Api {
         })
     }
 
-    /// The rollbacks since `reach_ms` that began by the query's end. Unlike other gaps, a later one
-    /// hides nothing: the grants that were held before it came back with the disks.
+    /// Returns the gaps left by rollbacks that ended at or after `reach_ms` and began by the end of
+    /// the query's period. Unlike other gaps, a rollback after the period hides nothing, because
+    /// the restored disks contain the grants that were held before it.
     fn rollback_gaps(&self, query: &Query, reach_ms: u64) -> impl Iterator<Item = v1::HistoryGap> {
         let mut periods = self.node.lost_periods();
         periods.retain(|lost| lost.until_ms >= reach_ms && lost.since_ms <= *query.period_ms.end());
@@ -150,6 +154,7 @@ impl Api {
         })
     }
 
+    /// Returns the current checkpoint of the history, signed by the nodes.
     pub(crate) async fn history_checkpoint(
         &self,
         request: v1::HistoryCheckpointRequest,
@@ -166,6 +171,8 @@ impl Api {
         })
     }
 
+    /// Returns leaves from number `request.first` on, with the hashes that are needed to verify
+    /// them against a checkpoint.
     pub(crate) async fn history_entries(
         &self,
         request: v1::HistoryEntriesRequest,
@@ -190,18 +197,21 @@ impl Api {
         Ok(reply)
     }
 
+    /// Fails, with the reason, if the cluster keeps no history yet.
     fn require_history(&self) -> Result<()> {
         if self.node.state.read().history().is_some() {
             return Ok(());
         }
-        // A node that has just started may not have applied the raise yet.
+        // Without a leader, report that instead: a node that has just started may not have applied
+        // the format raise yet.
         self.node.leader()?;
         self.require_format(Format::THIRD, "format", "the history of grants")?;
         let why = "the history begins once every node is up and runs this version";
         Err(ApiError::verbatim(Reason::NoLeader, why.to_owned()))
     }
 
-    /// The reason makes a client try another node. The fetch may have ended since the read began.
+    /// Refuses an incomplete answer while this node fetches history from its peers. `NoLeader`
+    /// makes the client try another node. `was_fetching` covers a fetch that ended during the read.
     fn refuse_while_fetching(&self, was_fetching: bool) -> Result<()> {
         let why = "this node is still fetching its history: ask another node, or try again shortly";
         match was_fetching || self.node.history.is_fetching() {
@@ -210,6 +220,7 @@ impl Api {
         }
     }
 
+    /// Runs `reader` on this node's history store. A semaphore limits concurrent reads.
     async fn read_history<T: Send + 'static>(
         &self,
         reader: impl Fn(&View) -> std::result::Result<T, SegmentError> + Send + 'static,
@@ -252,6 +263,8 @@ fn query(filter: &WatchFilter, request: &v1::ListHistoryRequest) -> Result<Query
     })
 }
 
+/// Reads about [`LEAVES_BYTES`] of leaves. The reply starts at `first`, or at the nearest end of
+/// the unbroken range that this node has.
 fn leaves_from(
     view: &View,
     first: u64,

@@ -17,6 +17,8 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
+    /// Adds or replaces an identity rule. If the issuer's keys come from discovery and its source
+    /// is new or given again, the leader fetches them first.
     pub(crate) async fn put_identity_rule(
         &self,
         request: v1::PutIdentityRuleRequest,
@@ -52,8 +54,8 @@ impl Api {
         Ok(v1::PutIdentityRuleResponse { replaced })
     }
 
-    /// Call it while the access gate is closed. Two puts at once could otherwise both find the
-    /// issuer unknown.
+    /// Refuses a rule that would share signing keys between issuers in an unsafe way. Call it while
+    /// the access gate is closed, or two concurrent puts could both find the issuer unknown.
     pub(crate) async fn check_shared_keys(&self, put: &PutIdentityRule) -> Result<()> {
         if put.source.is_some() {
             self.await_earlier_proposals().await?;
@@ -62,8 +64,9 @@ impl Api {
         shared_keys::check(put, &known).map_err(|why| ApiError::field("issuer", why))
     }
 
-    /// A put that has timed out may still be in the log, where a check of the state would miss it.
-    /// This commits a command behind it that changes nothing, since no issuer has a blank name.
+    /// Waits until all earlier proposals are applied. A put that timed out may still be in the log,
+    /// where a check of the state would miss it. So this commits a command behind it, which changes
+    /// nothing because no issuer has a blank name.
     async fn await_earlier_proposals(&self) -> Result<()> {
         let issuer = TokenIssuer {
             name: IdentityText::parse(" ").in_field("issuer")?,
@@ -75,7 +78,8 @@ impl Api {
         Ok(())
     }
 
-    /// A source that does not work is refused now, instead of each workload later.
+    /// Fetches an issuer's keys when its rule is put, so that a broken source fails the operator's
+    /// call and not every workload's login later.
     async fn first_keys(&self, issuer: &TokenIssuer) -> Result<IssuerKeys> {
         let why = match self.node.fetch_keys(issuer, fetch::FETCH_WITHIN).await {
             Ok(keys) if keys.is_empty() => keys::KeySetError::NoUsableKey.to_string(),
@@ -89,6 +93,7 @@ impl Api {
         Err(ApiError::field("issuer", why))
     }
 
+    /// Removes an identity rule. The reply says whether the rule existed.
     pub(crate) async fn remove_identity_rule(
         &self,
         request: v1::RemoveIdentityRuleRequest,
@@ -101,6 +106,7 @@ impl Api {
         Ok(v1::RemoveIdentityRuleResponse { removed })
     }
 
+    /// Lists the identity rules, and each issuer's keys and last fetch.
     pub(crate) async fn list_identity_rules(
         &self,
         request: v1::ListIdentityRulesRequest,

@@ -23,12 +23,14 @@ use crate::fields::parse;
 use crate::fields::reply::ReplyStream;
 use crate::rpcs;
 
-/// Keepalives of one stream that are handled as one batch, if that many have arrived.
+/// The most keepalives of one stream that are handled as one batch. A batch never waits to fill up.
 const BATCH_MAX: usize = 512;
-/// Batches of one stream in flight. Further keepalives wait in the connection.
+/// The most batches of one stream in flight. Further keepalives wait in the connection.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
 
 impl Api {
+    /// Serves a gRPC keepalive stream: one reply for each keepalive, in order, with notices of
+    /// losses in between.
     pub(crate) async fn keep_alive_stream(
         &self,
         requests: tonic::Streaming<v1::KeepAliveRequest>,
@@ -50,18 +52,22 @@ impl Api {
             .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&notified)))
             .buffered(BATCHES_IN_FLIGHT_MAX)
             .flat_map(stream::iter);
-        // The next stream has the client's current credential, or is refused.
+        // Stop the notices once the credential is invalid. The client then opens a new stream with
+        // its current credential, or is refused.
         let notices = ReceiverStream::new(notices)
             .take_while(move |_| ready(of_receiver.may_deliver(&receiver)));
         let notices = notices.map(|notice| Ok(notice_reply(notice)));
         let notices = notices.chain(stream::once(async { Err(missed_notice().into()) }));
-        // The stream ends when the requests end, or with that error when the notices do.
+        // The stream ends normally when the requests end, and with `missed_notice` when the notices
+        // end.
         let replies = replies.map(Some).chain(stream::once(ready(None)));
         let all = stream::select(replies, notices.map(Some));
         Ok(Box::pin(all.scan(permit, |_permit, reply| ready(reply))))
     }
 
-    /// A follower's stream needs no place. Callers without a permission share a few, since this node may lag.
+    /// Takes a permit from the quota of keepalive streams. A stream that a follower forwards needs
+    /// none. Callers without a permission share a small quota, because this node may not have
+    /// applied their permission yet.
     fn reserve_keepalive_stream(&self) -> Result<Option<QuotaPermit>> {
         if self.forwarded {
             return Ok(None);
@@ -114,6 +120,7 @@ impl Api {
         replies.collect()
     }
 
+    /// Renews one session. This is the handler of the JSON route.
     pub(crate) async fn keep_alive(
         &self,
         request: v1::KeepAliveRequest,
@@ -122,7 +129,8 @@ impl Api {
         reply.unwrap_or_else(missing_reply)
     }
 
-    /// Returns one reply for each request, in the same order. A refusal of one session is its reply.
+    /// Renews several sessions, and returns one reply for each request, in the same order. If a
+    /// session is refused, its reply carries the refusal.
     pub(crate) async fn keep_alive_many(
         &self,
         requests: Vec<v1::KeepAliveRequest>,
@@ -131,7 +139,8 @@ impl Api {
         let mut keepalives = Vec::with_capacity(requests.len());
         let accept = |request| Ok(keepalives.push_mut(Keepalive::try_from(request)?).session);
         let sessions: Vec<Result<SessionId>> = requests.into_iter().map(accept).collect();
-        // Otherwise a caller that was never admitted could get a long reply.
+        // If every keepalive is malformed, no access check runs. Fail the whole call, so that an
+        // unauthenticated caller cannot obtain a long reply.
         if keepalives.is_empty()
             && let Some(Err(malformed)) = sessions.first()
         {
@@ -176,8 +185,8 @@ impl Api {
         let Some(leadership) = self.node.serving() else {
             return refused(ApiError::not_leader());
         };
-        // Renew first, so that no session expires while a majority records the renewal. Acknowledge
-        // only after that.
+        // Renew the leases first, so that no session expires while a majority records the renewals.
+        // Acknowledge them only once the majority has.
         let results: Vec<_> = {
             let state = self.node.state.read();
             let mut leases = self.node.leases();
@@ -209,7 +218,8 @@ impl Api {
                 let id = keepalive.session;
                 check_session_owner(&state, principal.as_ref(), &id)?;
                 let session = state.session(&id).ok_or(CommandError::SessionExpired)?;
-                // `None`: the session was unknown here until the leadership was confirmed.
+                // `result` is `None` if the session appeared in the state only after the leases
+                // were renewed. The client must retry.
                 result.ok_or_else(ApiError::not_leader)??;
                 let grants_differ = keepalive
                     .grants
@@ -228,7 +238,8 @@ impl Api {
     }
 }
 
-/// Like `ready_chunks`, which allocates a full batch for each lone item.
+/// Groups the items that are ready into batches. `ready_chunks` does the same, but allocates a full
+/// batch even for a single item.
 fn in_batches<T>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = Vec<T>> {
     let mut items = items.fuse();
     stream::poll_fn(move |context| {
@@ -242,8 +253,9 @@ fn in_batches<T>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = Vec
     })
 }
 
-/// The refusal that all results share, unless it is about their sessions. As the call's own error, it
-/// makes clients and load balancers try another node or credential, as after a single keepalive.
+/// Returns the refusal that all results share, unless it concerns the sessions themselves. The
+/// whole call then fails with it, so that clients and load balancers try another node or
+/// credential, as they do after a single keepalive.
 fn refusal_of_call(results: &[Result<v1::KeepAliveResponse>]) -> Option<&ApiError> {
     let first = results.first()?.as_ref().err()?;
     let is_same = |result: &Result<_>| matches!(result, Err(error) if error.reason == first.reason);
@@ -254,17 +266,18 @@ fn refusal_of_call(results: &[Result<v1::KeepAliveResponse>]) -> Option<&ApiErro
     (!is_about_session && results.iter().all(is_same)).then_some(first)
 }
 
-/// Every keepalive gets a reply, so this would be a bug.
+/// The error for a keepalive without a result, which would be a bug.
 fn missing_reply() -> Result<v1::KeepAliveResponse> {
     Err(ApiError::new(Reason::Internal, "a keepalive got no reply"))
 }
 
-/// Why a stream ends when its notices do.
+/// The error that ends a stream whose subscription to notices has ended.
 pub(crate) fn missed_notice() -> ApiError {
     let why = "this node may have missed a loss; begin another stream";
     ApiError::new(Reason::NoLeader, why)
 }
 
+/// Encodes a refusal as a reply, so that the stream can continue.
 pub(crate) fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::KeepAliveResponse {
     v1::KeepAliveResponse {
         session_id: session.map_or_else(String::new, |id| id.to_string()),
@@ -290,8 +303,8 @@ pub(crate) fn notice_reply(notice: Notice) -> v1::KeepAliveResponse {
     }
 }
 
-/// A parsed keepalive. A malformed one is never forwarded: it is malformed without a leader too,
-/// and may be long.
+/// A parsed keepalive. A malformed keepalive is never forwarded: refusing it needs no leader, and
+/// it may be long.
 #[derive(Debug)]
 struct Keepalive {
     session: SessionId,

@@ -1,9 +1,10 @@
 //! Keeping operators from locking everyone out.
 //!
 //! The state machine refuses to remove the last `operate` permission. That is not enough, because
-//! its owner must also be able to authenticate: with a token that never expires, or with the client
-//! certificate of this request. A node knows nothing of other certificates. An identity rule does not
-//! count: if its issuer fails, somebody must be able to change it.
+//! the principal with that permission must also be able to authenticate. Two credentials count: a
+//! token that never expires, and the client certificate of this request (a node does not know which
+//! other certificates exist). An identity rule does not count, because somebody must be able to
+//! change the rule if its issuer fails.
 
 use epoch_core::Principal;
 use epochd_machine::{Prefix, State, TokenLabel, Verb, Verbs};
@@ -22,7 +23,8 @@ pub(crate) enum AccessChange<'a> {
 }
 
 impl Api {
-    /// Refuses a change after which no operator could authenticate, if one can now.
+    /// Refuses a change that would leave no operator able to authenticate, unless that is already
+    /// the case.
     pub(crate) fn prevent_lockout(&self, change: AccessChange<'_>) -> Result<()> {
         let state = self.node.state.read();
         let by_certificate = match self.credential {

@@ -1,5 +1,5 @@
-//! The stream that tells an HTTP client of its sessions' losses. Any node serves it. Over gRPC, the
-//! keepalive stream carries the same notices.
+//! The stream that notifies an HTTP client of its sessions' losses. Any node serves it. Over gRPC,
+//! the keepalive stream carries the same notices.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,12 +23,14 @@ use crate::rpcs::{LOSSES, LOSSES_OF_MANY};
 /// How often an idle stream sends a line, so that proxies keep it and clients notice a dead node.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// An open stream of losses, with its subscription and its quota permit.
 struct LossStream {
     api: Api,
     rpc: Rpc,
-    /// The session that heartbeats and a final refusal name, if the URL names one.
+    /// The session id to put into heartbeats and into a final refusal. `None` for a stream of
+    /// several sessions.
     session: Option<SessionId>,
-    /// The subscribed sessions that have not ended. The stream ends with the last.
+    /// How many subscribed sessions have not ended. The stream ends when this reaches 0.
     live: usize,
     notices: mpsc::Receiver<Notice>,
     _subscription: NoticeSubscription,
@@ -36,7 +38,8 @@ struct LossStream {
 }
 
 impl Api {
-    /// Reports every loss after its first line. A line with a reason is the last.
+    /// Streams one session's losses. Every loss that happens after the first line is reported. A
+    /// line with a reason ends the stream.
     pub(crate) async fn losses(
         &self,
         session: &str,
@@ -50,7 +53,8 @@ impl Api {
         Ok(losses.into_lines(expired))
     }
 
-    /// The same for several sessions. One that has ended gets a line, and the stream goes on.
+    /// Streams the losses of several sessions. A session that has ended gets a line, and the stream
+    /// continues for the others.
     pub(crate) async fn losses_of_many(
         &self,
         sessions: Vec<String>,
@@ -62,13 +66,14 @@ impl Api {
         Ok(losses.into_lines(expired))
     }
 
-    /// Subscribes to the caller's live sessions among `sessions`, and also returns the others.
+    /// Subscribes to those of `sessions` that are live and belong to the caller. Returns the stream
+    /// and the remaining sessions.
     async fn open_loss_stream(
         &self,
         rpc: Rpc,
         sessions: BTreeSet<SessionId>,
     ) -> Result<(LossStream, Vec<SessionId>)> {
-        // A lagging node would take a new session for an expired one.
+        // Catch up first, or a lagging node would report a new session as expired.
         let caller = self
             .admit_current(rpc, AccessTarget::Nothing, false)
             .await?;
@@ -80,7 +85,8 @@ impl Api {
                 "this node is at its limit of loss streams, or this principal has half of them";
             return Err(ApiError::new(Reason::WatchLimit, why));
         };
-        // With this lock, nothing can happen unreported between the checks and the stream.
+        // Hold the state's lock from the checks until the subscription, so that no loss in between
+        // goes unreported.
         let state = self.node.state.read();
         let (live, expired): (Vec<_>, Vec<_>) = sessions.into_iter().partition(|id| {
             state.session(id).is_some() && check_session_owner(&state, caller.as_ref(), id).is_ok()
@@ -108,6 +114,7 @@ impl Api {
 }
 
 impl LossStream {
+    /// Yields a heartbeat, then a line for each `expired` session, then the losses as they happen.
     fn into_lines(self, expired: Vec<SessionId>) -> impl Stream<Item = KeepAliveResponse> + Send {
         let first = stream::iter([self.heartbeat()]);
         let expired = stream::iter(expired).map(|id| notice_reply(Notice::Session(id)));
@@ -121,6 +128,7 @@ impl LossStream {
         first.chain(expired).chain(later)
     }
 
+    /// Waits for the next loss, and returns a heartbeat if none comes in time.
     async fn next_line(&mut self) -> Result<KeepAliveResponse> {
         let notice = tokio::time::timeout(HEARTBEAT_INTERVAL, self.notices.recv()).await;
         // The permission may have been revoked meanwhile, or the token may have expired.

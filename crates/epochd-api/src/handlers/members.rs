@@ -26,12 +26,13 @@ use crate::transport::forward::forward_unless_leader;
 
 /// A trust bundle holds the keys of at most this many nodes.
 const MEMBERS_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
-/// How long to wait for a new node's key to enter the trust bundle (the leader checks every 250
-/// ms), or for a new leader to learn its followers' progress.
+/// How long a membership change waits for a condition, such as a new node's key entering the trust
+/// bundle (the leader checks every 250 ms), or a new leader learning its followers' progress.
 const CONDITION_WITHIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Api {
+    /// Lists the members, with their replication progress as the leader sees it.
     pub(crate) async fn members(&self, request: v1::MembersRequest) -> Result<v1::MembersResponse> {
         forward_unless_leader!(self, request);
         self.admit(rpcs::MEMBERS, AccessTarget::Nothing)?;
@@ -63,6 +64,8 @@ impl Api {
         })
     }
 
+    /// Adds a learner and returns its join token. A retry with the same addresses returns the same
+    /// node.
     pub(crate) async fn add_member(
         &self,
         request: v1::AddMemberRequest,
@@ -78,6 +81,7 @@ impl Api {
         .await
     }
 
+    /// Makes a learner a voter, and optionally removes the member that it replaces.
     pub(crate) async fn promote_member(
         &self,
         request: v1::PromoteMemberRequest,
@@ -90,6 +94,7 @@ impl Api {
         .await
     }
 
+    /// Removes a member. It is safe to retry a removal that was interrupted.
     pub(crate) async fn remove_member(
         &self,
         request: v1::RemoveMemberRequest,
@@ -117,7 +122,8 @@ impl Api {
         let changed = tokio::spawn(async move {
             let _exclusive = node.members.lock().await;
             node.consensus.finish_change().await?;
-            // A join token must not name addresses that a member has just left.
+            // Record pending address changes first, so that a join token does not name addresses
+            // that a member has just left.
             node.record_moves().await;
             let view = api.settled_view().await?;
             api.readmit(rpc, AccessTarget::Nothing)?;
@@ -128,8 +134,9 @@ impl Api {
             .unwrap_or_else(|error| Err(ApiError::new(Reason::Internal, error)))
     }
 
-    /// The view of a confirmed leader, once no change is under way. A view shows a membership as soon as
-    /// it is in this node's log.
+    /// Confirms the leadership, and returns the cluster view once its membership is applied and is
+    /// not joint. The wait is needed because a view shows a membership as soon as it is in this
+    /// node's log.
     async fn settled_view(&self) -> Result<ClusterView> {
         let leadership = self.node.reads.confirm().await?;
         // The view may lag behind the state.
@@ -236,14 +243,14 @@ impl Api {
         }
         self.change_node(by.clone(), NodeChange::Admit(node))
             .await?;
-        // The removal below relies on the new node's key being in the trust bundle. If the key does
-        // not arrive, continue anyway: a majority for the log matters more.
+        // Removing the replaced node relies on the new node's key being in the trust bundle. If the
+        // key does not arrive, continue anyway, because keeping a majority of voters matters more.
         eventually(&self.node, || has_key(&self.node.state.read(), node)).await;
         if let Some(old) = replaces {
             self.wait_for_due_bundle(old).await;
             self.check_signers_without(old)?;
         }
-        // Again, because that may have taken seconds.
+        // Check the majority again, because the steps above may have taken seconds.
         self.check_majority(&voters, newcomer).await?;
         self.readmit(rpcs::PROMOTE_MEMBER, AccessTarget::Nothing)?;
         self.node.consensus.set_voters(view, voters).await?;
@@ -275,8 +282,8 @@ impl Api {
             self.node.consensus.set_voters(view, voters).await?;
         }
         let removed = members.contains_key(&node);
-        // Also for a node that is no member: an earlier attempt may have stopped just before this
-        // step.
+        // Expel the node even if it is not a member: an earlier try may have stopped just before
+        // this step.
         self.expel(by, node).await?;
         Ok(v1::RemoveMemberResponse {
             removed,
@@ -284,6 +291,8 @@ impl Api {
         })
     }
 
+    /// Whether the remaining nodes are too few to sign the next trust bundle, so that the root key
+    /// must.
     fn needs_root(&self) -> bool {
         !self.node.state.read().can_renew_bundle()
     }
@@ -368,9 +377,10 @@ impl Api {
         Ok(())
     }
 
-    /// Checks that a majority of `voters` stores new entries, and `newcomer` too. Being reachable or up to
-    /// date is not enough: so is a node whose disk hangs. If a change counted on it, no entry could be
-    /// committed any more, not even one that undoes the change.
+    /// Checks that a majority of `voters` stores new entries, and that `newcomer` does too. Being
+    /// reachable and up to date is not enough, because a node whose disk hangs can be both. If a
+    /// change relied on such a node, no further entry could be committed, not even one that undoes
+    /// the change.
     async fn check_majority(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -407,7 +417,8 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// What a node's signatures are still needed for. One that is down signs nothing anyway.
+    /// Returns what a node's signatures are still needed for. Returns `None` for an unreachable
+    /// node, which signs nothing anyway.
     fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
         let consensus = &self.node.consensus;
         if node != self.node.id && !consensus.is_reachable(node) {
@@ -417,8 +428,9 @@ impl Api {
             return Some(NodeNeeded::ToSign { until_s: None });
         }
         let needed = self.node.state.read().needed_of(node)?;
-        // No bundle is worth waiting for a stalled node. But if it is the only one that signs
-        // certificates, mending it ends the outage, and removing it would rule that out.
+        // Do not wait for a stalled node to sign a bundle. But keep it if it is the only node that
+        // can sign certificates: repairing it would end the outage, and removing it would make that
+        // impossible.
         let is_last_signer = matches!(needed, NodeNeeded::ToSign { .. });
         (is_last_signer || !consensus.is_left_behind(node)).then_some(needed)
     }
@@ -429,8 +441,8 @@ impl Api {
         eventually(&self.node, has_signed).await;
     }
 
-    /// Refuses to remove a node whose signatures are still needed; waiting or retiring old keys
-    /// resolves that.
+    /// Refuses to remove a node whose signatures are still needed; the operator can wait, or retire
+    /// old keys.
     fn check_signers_without(&self, node: NodeId) -> Result<()> {
         let why = match self.needed_of(node) {
             None => return Ok(()),
@@ -504,7 +516,8 @@ fn lost_log(node: NodeId) -> ApiError {
     ApiError::invalid(why)
 }
 
-/// The id of the learner that already has these addresses, as after a call whose reply was lost.
+/// Returns the id of the learner that already has exactly these addresses, which happens when a
+/// call is retried. Fails if another member uses any of them.
 fn added_before(members: &BTreeMap<NodeId, Member>, new: &Addresses) -> Result<Option<NodeId>> {
     for (id, member) in members {
         if member.addresses == *new && !member.voter {

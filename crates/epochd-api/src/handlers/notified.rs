@@ -1,4 +1,5 @@
-//! A keepalive stream's notices of losses: who may subscribe, and who may still get them.
+//! Loss notices on a keepalive stream: which sessions the stream may subscribe to, and whether its
+//! caller may still receive notices.
 
 use std::sync::OnceLock;
 
@@ -11,7 +12,8 @@ use crate::context::Api;
 #[derive(Debug)]
 pub(crate) struct Notified {
     subscription: NoticeSubscription,
-    /// As whom the stream's caller first subscribed. `None` inside while the cluster has no permissions.
+    /// The principal that the stream's caller had at its first subscription. The inner value is
+    /// `None` while the cluster has no permissions.
     caller: OnceLock<Option<Principal>>,
 }
 
@@ -24,8 +26,9 @@ impl Notified {
         }
     }
 
-    /// Before their keepalives go to the leader: subscribes to those of `sessions` that this node knows to
-    /// be the caller's. Returns the others, for [`Self::settle`].
+    /// Subscribes to those of `sessions` that this node knows to be the caller's. Call it before
+    /// their keepalives are sent to the leader. Returns the remaining sessions, which need
+    /// [`Self::settle`].
     pub(crate) fn subscribe(
         &self,
         api: &Api,
@@ -35,7 +38,7 @@ impl Notified {
         let Some(caller) = new.first().and_then(|_| self.known_caller(api)) else {
             return new;
         };
-        // With this lock, no loss comes between the check and the subscription.
+        // Hold the state's lock, so that no loss is applied between the check and the subscription.
         let state = api.node.state.read();
         new.retain(|id| {
             let is_own = state.session(id).is_some()
@@ -43,7 +46,8 @@ impl Notified {
             if is_own {
                 self.subscription.add(*id);
             } else if id.index > state.index() {
-                // This node lags, and may apply the open and a loss before the leader's answer is here.
+                // This node has not applied the Open yet. It may apply both the Open and a loss
+                // before the leader's reply arrives, so keep the session's notices until then.
                 self.subscription.claim(id);
             }
             !is_own
@@ -51,21 +55,25 @@ impl Notified {
         new
     }
 
-    /// The leader has acknowledged the session's keepalive, and so knows it as the caller's, or has not.
+    /// Completes a subscription once the leader has answered the session's keepalive. An
+    /// acknowledgement proves that the caller owns the session; a refusal withdraws the
+    /// subscription.
     pub(crate) fn settle(&self, api: &Api, id: SessionId, is_acknowledged: bool) {
         let state = api.node.state.read();
-        // Nothing would remove the subscription to a session that has ended since.
+        // Do not subscribe to a session that has ended meanwhile, because nothing would remove that
+        // subscription.
         match is_acknowledged && (id.index > state.index() || state.session(&id).is_some()) {
             true => self.subscription.add(id),
             false => self.subscription.withdraw(&id),
         }
     }
 
-    /// Whether the stream's credential is still valid, and stands for the same caller.
+    /// Whether the stream's credential is still valid, and still maps to the same principal.
     pub(crate) fn may_deliver(&self, api: &Api) -> bool {
         self.known_caller(api).is_some()
     }
 
+    /// Returns the caller, if it is known and is the same as at the first call of this function.
     fn known_caller(&self, api: &Api) -> Option<&Option<Principal>> {
         let now = api.known_caller()?;
         Some(self.caller.get_or_init(|| now.clone())).filter(|first| **first == now)

@@ -19,6 +19,8 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
+    /// Sets a principal's verbs at a prefix. A name that an identity rule builds from claims may
+    /// not get `operate`.
     pub(crate) async fn grant_permission(
         &self,
         request: v1::GrantPermissionRequest,
@@ -58,6 +60,7 @@ impl Api {
         Ok(v1::GrantPermissionResponse {})
     }
 
+    /// Removes a principal's permission at a prefix, unless that would lock all operators out.
     pub(crate) async fn revoke_permission(
         &self,
         request: v1::RevokePermissionRequest,
@@ -76,6 +79,7 @@ impl Api {
         Ok(v1::RevokePermissionResponse { revoked })
     }
 
+    /// Registers a token by its hash. The token itself never reaches the cluster.
     pub(crate) async fn add_token(
         &self,
         request: v1::AddTokenRequest,
@@ -103,6 +107,7 @@ impl Api {
         Ok(v1::AddTokenResponse {})
     }
 
+    /// Removes a token, unless that would lock all operators out.
     pub(crate) async fn remove_token(
         &self,
         request: v1::RemoveTokenRequest,
@@ -121,6 +126,7 @@ impl Api {
         Ok(v1::RemoveTokenResponse { removed })
     }
 
+    /// Replaces all of a principal's limits.
     pub(crate) async fn set_limits(
         &self,
         request: v1::SetLimitsRequest,
@@ -149,6 +155,7 @@ impl Api {
         Ok(v1::SetLimitsResponse { record_bytes })
     }
 
+    /// Lists one page of principals, each with its permissions, tokens and limits.
     pub(crate) async fn list_permissions(
         &self,
         request: v1::ListPermissionsRequest,
@@ -175,7 +182,8 @@ impl Api {
     }
 }
 
-/// A proposal may use only the fields of the cluster's current format.
+/// Converts a request's limits. A proposal may use only the fields of the cluster's current
+/// `format`.
 fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
     let Some(limits) = limits.filter(|limits| **limits != v1::Limits::default()) else {
         return Limits::default();
@@ -223,8 +231,8 @@ fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
     }
 }
 
-/// The extra field of a principal's limits in the made-up format, so that drills write data that
-/// an older node cannot read.
+/// The value of the extra field that limits have in the test-only format `Format::DRILL`. With it,
+/// upgrade drills write data that an older node cannot read.
 fn limits_marker(format: Format) -> Option<u32> {
     (format >= Format::DRILL).then_some(format.0.into())
 }

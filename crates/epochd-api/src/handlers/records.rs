@@ -15,6 +15,8 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
+    /// Writes a scope's record, if the caller's grant is current and the expected revision, if
+    /// given, matches.
     pub(crate) async fn put_record(
         &self,
         request: v1::PutRecordRequest,
@@ -57,6 +59,7 @@ impl Api {
         }
     }
 
+    /// Deletes a scope's record, under the same conditions as a put.
     pub(crate) async fn delete_record(
         &self,
         request: v1::DeleteRecordRequest,
@@ -93,8 +96,9 @@ impl Api {
         }
     }
 
-    /// A write's intent, and the request id that orders it. Below format 5 it has no order. Without an
-    /// intent, the request id names the call, so that its retry is a replay.
+    /// Returns a write's intent id, and the request id that orders it among the grant's writes.
+    /// Below format 5, writes are unordered and the request id is dropped. If the caller gives no
+    /// intent id, one is derived from the request id, so that a retry is recognised as a replay.
     fn write_ids(
         &self,
         intent_id: Option<&str>,
@@ -110,7 +114,8 @@ impl Api {
         Ok((intent_id, request_id))
     }
 
-    /// `is_named` says whether the caller has given the intent.
+    /// Admits and proposes a put or a delete. `is_named` says whether the caller chose the intent
+    /// id.
     async fn write_record(
         &self,
         rpc: Rpc,
@@ -128,12 +133,13 @@ impl Api {
         if let Ok(grant) = current {
             self.claim(&grant);
         }
-        // Earlier formats keep a call's id as any other intent.
+        // Before format 4, a call's id is stored like any other intent id.
         write.is_call_id &= self.node.state.read().format() >= Format::FOURTH;
         epochd_consensus::plant!(RecordWritesUnordered => write.request_id = None);
         match self.propose(write.clone()).await {
-            // Before format 4, a full cluster refuses a delete whose intent is larger than the value.
-            // The refusal shows that it is no replay, and without the intent it needs no room.
+            // Before format 4, a full cluster refuses a delete whose intent is larger than the
+            // value. That refusal proves that the delete is not a replay, so propose it again
+            // without the intent, which needs no room.
             Err(error) if error.reason == Reason::RecordLimit && write.value.is_none() => {
                 write.intent = None;
                 self.propose(write).await
@@ -146,6 +152,7 @@ impl Api {
         }
     }
 
+    /// Reads a scope's record. The read is linearizable, and never returns an expired record.
     pub(crate) async fn get_record(&self, request: v1::GetRecordRequest) -> Result<v1::Record> {
         let scope = parse::scope(&request.scope)?;
         forward_unless_leader!(self, request);
@@ -169,6 +176,7 @@ impl Api {
         })
     }
 
+    /// Lists one page of the records under a prefix, without their values.
     pub(crate) async fn list_records(
         &self,
         request: v1::ListRecordsRequest,
@@ -194,9 +202,10 @@ impl Api {
         self.read_unexpired(rpcs::LIST_RECORDS, target, read).await
     }
 
-    /// Replicated time stands still on an idle cluster. If `read` finds a record that has expired in
-    /// real time, this commits the time and reads again. Only hiding the record would be wrong: a
-    /// later leader with a slower clock could show it again.
+    /// Runs `read` so that it returns no expired record. Replicated time does not advance on an
+    /// idle cluster. So if `read` finds a record that has expired in real time, this commits the
+    /// current time and reads again. Merely hiding the record would be wrong: a later leader with a
+    /// slower clock could show it again.
     async fn read_unexpired<T>(
         &self,
         rpc: Rpc,
@@ -222,9 +231,9 @@ impl Api {
     }
 }
 
-/// Compares the records of one read with real time.
+/// Tracks whether any record of a read has expired in real time.
 struct ExpiryCheck {
-    /// `None` while the leader does not know the time.
+    /// The real time, or `None` while the leader does not know it.
     real_ms: Option<u64>,
     may_have_expired: bool,
 }
@@ -235,6 +244,7 @@ impl ExpiryCheck {
     }
 }
 
+/// Whether an intent id was generated to identify one call, rather than chosen by the application.
 fn is_call_id(id: &IntentId) -> bool {
     id.as_str().starts_with(CALL_ID_PREFIX)
 }

@@ -9,13 +9,15 @@ use crate::context::Api;
 use crate::error::Result;
 
 impl Api {
-    /// Checks `seen`, the caller's highest certificate of the scope. One that does not verify, or
-    /// is of another scope or incarnation, proves nothing.
+    /// Raises the rollback alarm if `seen`, the caller's highest certificate of the scope, has an
+    /// epoch that the log lacks. A certificate is ignored if it does not verify, or is for another
+    /// scope or incarnation.
     pub(crate) async fn look_for_rollback(&self, scope: &Scope, seen: &str) -> Result<()> {
         let Some(epoch) = self.lost_epoch(scope, seen) else {
             return Ok(());
         };
-        // A deposed leader may merely lack its successor's entries.
+        // Confirm the leadership and look again, because a deposed leader may merely lack its
+        // successor's entries.
         self.node.reads.confirm().await?;
         if self.lost_epoch(scope, seen).is_none() {
             return Ok(());
@@ -39,7 +41,8 @@ impl Api {
     async fn mark_history(&self, scope: &Scope, lost: Epoch) {
         let lost_ms = start_ms(lost.get(), u64::MAX);
         let mut known = self.node.lost_periods().into_iter();
-        // Otherwise each further proof of one rollback would lengthen its gap.
+        // Skip a rollback that is already recorded. Otherwise each further proof of it would
+        // lengthen its gap.
         if known.any(|period| (period.since_ms..=period.until_ms).contains(&lost_ms)) {
             return;
         }
@@ -47,7 +50,7 @@ impl Api {
             let state = self.node.state.read();
             let held = state.scope(scope, 0).held;
             let held_ms = held.map(|grant| start_ms(grant.epoch.get(), state.now_ms()));
-            // A time after the lost grant's is from after the rollback.
+            // Ignore times later than the lost grant: they were recorded after the rollback.
             let times = held_ms.into_iter().chain([state.now_ms()]);
             times.filter(|ms| *ms < lost_ms).max()
         };

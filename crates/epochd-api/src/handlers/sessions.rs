@@ -23,14 +23,18 @@ use crate::fields::reply::position;
 use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
-/// How often a Close looks whether its session has been swept.
+/// How often a Close checks whether all of its session's scopes have been freed.
 const SWEPT_POLL: Duration = Duration::from_millis(20);
-/// How long it waits for that: less than a node waits for a call that it has forwarded.
+/// How long a Close waits for its session's scopes to be freed. It is less than a follower waits
+/// for a forwarded call.
 const SWEPT_WITHIN: Duration = Duration::from_secs(4);
-/// The same for a repeated Close: less than a client waits for one attempt.
+/// How long a repeated Close waits for the scopes to be freed. It is less than a client waits for
+/// one try.
 const SWEPT_WITHIN_RETRY: Duration = Duration::from_secs(1);
 
 impl Api {
+    /// Opens a session, and optionally acquires its first scope. A retry with the same open id
+    /// returns the same session, and renews it.
     pub(crate) async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session> {
         let holder = Holder::parse(&request.holder).in_field("holder")?;
         let ttl = parse::ttl(request.ttl.as_ref())?;
@@ -50,7 +54,7 @@ impl Api {
         }
         forward_unless_leader!(self, request);
         // A caller with a credential owns its session even while the cluster has no permissions, so
-        // that it keeps the session when the first one is granted.
+        // that it keeps the session when the first permission is granted.
         let principal = self
             .admit(rpcs::OPEN, AccessTarget::Holder(&holder))?
             .or_else(|| {
@@ -103,8 +107,8 @@ impl Api {
         })
     }
 
-    /// After an Open is applied. The caller counts the TTL from this request, even if it is a retry
-    /// and the session exists.
+    /// Starts or renews the lease once an Open is applied. The caller counts the TTL from this
+    /// request, even if the request is a retry and the session already exists.
     async fn begin_lease(
         &self,
         session: &SessionId,
@@ -112,7 +116,8 @@ impl Api {
         arrived: Duration,
         task: Option<(TaskKey, AttemptNumber)>,
     ) -> Result<()> {
-        // The Open has taken effect, so a lost leadership must not be reported as if it had none.
+        // The Open has taken effect. If the leadership is lost, report an unknown outcome, because
+        // `NotLeader` would mean that nothing happened.
         let leadership = self.node.serving().ok_or(ProposeError::Unknown)?;
         let renewed = {
             let state = self.node.state.read();
@@ -132,6 +137,8 @@ impl Api {
         Ok(())
     }
 
+    /// Ends a session, and waits until its scopes are free. Another principal's session is reported
+    /// like an unknown one: `closed` is false.
     pub(crate) async fn close(&self, request: v1::CloseRequest) -> Result<v1::CloseResponse> {
         let session = parse::session_id(&request.session_id)?;
         forward_unless_leader!(self, request);
@@ -176,6 +183,7 @@ impl Api {
         Ok(())
     }
 
+    /// Reads a session, with one page of its grants and waits. The listed grants count as claimed.
     pub(crate) async fn get_session(
         &self,
         request: v1::GetSessionRequest,
@@ -232,6 +240,7 @@ impl Api {
         Ok(reply)
     }
 
+    /// Lists one page of sessions. The reply has their hashes, never their secret ids.
     pub(crate) async fn list_sessions(
         &self,
         request: v1::ListSessionsRequest,

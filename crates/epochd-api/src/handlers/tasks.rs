@@ -1,4 +1,4 @@
-//! Tasks: what an attempt adds to the opening of a session, and reading and clearing a task.
+//! Tasks: opening a session as an attempt of a task, and reading and clearing a task.
 
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use crate::fields::parse::{self, InField as _};
 use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
-/// How often an Open looks whether the lower attempt's scopes are free.
+/// How often an Open checks whether the scopes of the task's lower attempts are free.
 const FREED_POLL: Duration = Duration::from_millis(10);
-/// How long it waits for that. Nobody renews the new session meanwhile, so this is below every TTL.
+/// How long an Open waits for the scopes of lower attempts to be freed. Nobody renews the new
+/// session meanwhile, so this is below the shortest TTL.
 const FREED_WITHIN: Duration = Duration::from_millis(500);
 
 impl Api {
-    /// The attempt that an Open names.
+    /// Parses the task and attempt number of an Open. A request must give both or neither.
     pub(super) fn parse_attempt(&self, request: &v1::OpenRequest) -> Result<Option<AttemptTerms>> {
         match (&request.task, request.attempt) {
             (None, None) => Ok(None),
@@ -49,8 +50,9 @@ impl Api {
             .await
     }
 
-    /// Waits until the scopes of lower attempts are free, so that the caller's acquire finds them so. That
-    /// takes further log entries only if they held many.
+    /// Waits until the scopes of the task's lower attempts are free, so that the caller can acquire
+    /// them. Freeing takes further log entries only if those attempts held many scopes. Fails if a
+    /// higher attempt has replaced `own` meanwhile.
     pub(super) async fn await_replacement(&self, task: &TaskKey, own: AttemptNumber) -> Result<()> {
         let until = Instant::now() + FREED_WITHIN;
         while self.node.state.read().is_freeing_scopes_of(task) {
@@ -67,6 +69,7 @@ impl Api {
         }
     }
 
+    /// Reads a task's highest attempt. Reading another principal's task needs `operate`.
     pub(crate) async fn get_task(&self, request: v1::GetTaskRequest) -> Result<v1::TaskState> {
         let task = Task::parse(&request.task).in_field("task")?;
         let named = parse::optional("principal", request.principal.as_deref())?;
@@ -89,6 +92,7 @@ impl Api {
         })
     }
 
+    /// Forgets a task's highest attempt, so that its attempts can be numbered from 1 again.
     pub(crate) async fn clear_task(
         &self,
         request: v1::ClearTaskRequest,
@@ -108,8 +112,9 @@ impl Api {
         Ok(v1::ClearTaskResponse { cleared })
     }
 
-    /// The principal under which the caller has opened this task's sessions. While the cluster has no
-    /// permissions, that is nobody if it named a holder that is not its own.
+    /// Returns the principal under which the caller opened this task's sessions. In a cluster
+    /// without permissions, that is `None` if the caller opened them for a holder that it does not
+    /// own.
     fn callers_name_for(&self, state: &State, task: &Task) -> Option<Principal> {
         let has_task = |who: &Principal| {
             state

@@ -18,7 +18,8 @@ use crate::transport::forward::forward_unless_leader;
 const BUNDLES_MAX: usize = 32;
 
 impl Api {
-    /// Any node answers, because bundles are signed.
+    /// Returns the trust bundles after sequence number `request.after`. Any node answers, without a
+    /// credential, because bundles are signed.
     pub(crate) async fn bundle(&self, request: v1::BundleRequest) -> Result<v1::BundleResponse> {
         self.admit(rpcs::BUNDLE, AccessTarget::Nothing)?;
         if let Some(connection) = &self.connection
@@ -36,7 +37,8 @@ impl Api {
         })
     }
 
-    /// Any node answers.
+    /// Lists the nodes' signing keys. Any node answers; with `request.current`, it catches up with
+    /// the leader first.
     pub(crate) async fn keys(&self, request: v1::KeysRequest) -> Result<v1::KeysResponse> {
         self.admit_current(rpcs::KEYS, AccessTarget::Nothing, !request.current)
             .await?;
@@ -62,6 +64,7 @@ impl Api {
         })
     }
 
+    /// Asks one node, or all nodes if `request.node` is 0, to make a new signing key.
     pub(crate) async fn rotate(&self, request: v1::RotateRequest) -> Result<v1::RotateResponse> {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::ROTATE, AccessTarget::Nothing)?;
@@ -72,11 +75,13 @@ impl Api {
         }
     }
 
+    /// Retires a signing key, unless no node could sign certificates without it.
     pub(crate) async fn retire(&self, request: v1::RetireRequest) -> Result<v1::RetireResponse> {
         let kid = request.kid.parse().in_field("kid")?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RETIRE, AccessTarget::Nothing)?;
-        // Two retirements or removals at once could each count on the other's key.
+        // Run exclusively: two concurrent retirements or removals could each rely on the key that
+        // the other one removes.
         self.exclusively(rpcs::RETIRE, async move |api, _view| {
             api.retire_key(RetireKey { by, kid }).await
         })
@@ -97,6 +102,7 @@ impl Api {
         Ok(v1::RetireResponse { retired })
     }
 
+    /// Installs a trust bundle that the root key has signed.
     pub(crate) async fn put_bundle(
         &self,
         request: v1::PutBundleRequest,
@@ -118,6 +124,7 @@ impl Api {
         Ok(v1::PutBundleResponse { sequence })
     }
 
+    /// Stores a statement, after verifying that the root key signed it for this cluster.
     pub(crate) async fn put_statement(
         &self,
         request: v1::PutStatementRequest,
@@ -194,7 +201,7 @@ fn check_root_bundle(
     let Some(current) = state.bundle() else {
         return Ok(());
     };
-    // A retry.
+    // The bundle is already in the chain, so this call is a retry.
     if state.bundles_after(0).any(|known| known == signed) {
         return Ok(());
     }

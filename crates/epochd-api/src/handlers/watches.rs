@@ -1,5 +1,5 @@
-//! The Watch RPC: a stream of events from this node's own ring. Any node serves it, because what a
-//! node has applied is committed.
+//! The Watch RPC: a stream of events from this node's ring buffer of recent events. Any node serves
+//! it, because what a node has applied is committed.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -21,20 +21,21 @@ use crate::rpcs;
 
 /// How often an idle watch reports its cursor.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node without a leader keeps its watches. It may be partitioned, so its clients should
-/// try another node.
+/// How long a node without a leader keeps its watches open. The node may be partitioned, so after
+/// this time its clients should try another node.
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
-/// How long a cursor may be ahead of this node's log. That is longer than a connected follower
-/// lags, so such a cursor is of another cluster, or from before a restore.
+/// How long a cursor may be ahead of this node's log. A connected follower never lags this long, so
+/// a cursor that is still ahead comes from another cluster, or from before a restore.
 const AHEAD_MAX: Duration = Duration::from_secs(10);
 
 /// One running watch.
 struct WatchCall {
     api: Api,
     reader: WatchReader,
-    /// Whether the next reply waits for no event.
+    /// Whether the next reply is sent at once, even without an event.
     is_due: bool,
-    /// These two last as long as the watch: registering them costs more than a reply.
+    /// The progress timer and the `stopping` future are kept for the whole watch, because
+    /// registering them anew would cost more than a reply.
     progress: Pin<Box<Sleep>>,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
     leaderless_since: Option<Instant>,
@@ -50,8 +51,9 @@ impl Api {
     ) -> Result<impl Stream<Item = Result<v1::WatchResponse>> + Send + use<>> {
         let filter = filter(&request.scope, &request.prefix)?;
         let after = parse::optional("after", request.after.as_deref())?;
-        // On a lagging node, "now" would lie before writes that the caller has seen. A watch that resumes needs
-        // no current state, unless this one would deny it.
+        // A new watch starts at the present, so catch up first: a lagging node would start before
+        // writes that the caller has seen. A resumed watch needs that only if the local state would
+        // deny it.
         let is_stale = after.is_some() && self.is_permitted(rpcs::WATCH, target(&filter));
         let caller = self
             .admit_current(rpcs::WATCH, target(&filter), is_stale)
@@ -83,6 +85,7 @@ impl Api {
         ))
     }
 
+    /// The gRPC form of [`watch`](Self::watch).
     pub(crate) async fn watch_stream(
         &self,
         request: v1::WatchRequest,
@@ -91,6 +94,7 @@ impl Api {
     }
 }
 
+/// Parses a request's scope and prefix, of which at most one may be given.
 pub(crate) fn filter(scope: &str, prefix: &str) -> Result<WatchFilter> {
     match (scope, prefix) {
         ("", prefix) => Ok(WatchFilter::Prefix(parse::prefix(prefix)?.to_owned())),
@@ -110,8 +114,8 @@ pub(crate) fn target(filter: &WatchFilter) -> AccessTarget<'_> {
 }
 
 impl WatchCall {
-    /// The permission may have been revoked meanwhile. If only the token is gone, the client reconnects with
-    /// its current one.
+    /// Checks that the caller may still watch. If only its token has become invalid, the error
+    /// makes the client reconnect with its current token.
     fn check_access(&self) -> Result<()> {
         let target = target(&self.reader.filter);
         if !self.api.is_permitted(rpcs::WATCH, target) {
@@ -121,7 +125,8 @@ impl WatchCall {
         Ok(())
     }
 
-    /// The first reply waits for no event, and gives the cursor at which the watch begins.
+    /// Waits for events, or until a progress report is due. The first reply is sent at once, and
+    /// gives the cursor at which the watch begins.
     async fn next_reply(&mut self) -> Result<v1::WatchResponse> {
         self.progress
             .as_mut()
@@ -161,7 +166,7 @@ impl WatchCall {
     }
 }
 
-/// For how long `condition` has held without a break. `since` keeps the start between calls.
+/// Returns how long `condition` has held without a break. `since` stores the start between calls.
 fn duration_of(condition: bool, since: &mut Option<Instant>) -> Duration {
     *since = condition.then(|| since.unwrap_or_else(Instant::now));
     since.map_or(Duration::ZERO, |since| since.elapsed())

@@ -8,10 +8,11 @@ use futures::FutureExt as _;
 use crate::auth::needs::Rpc;
 use crate::context::Api;
 
-/// The series of acquires that may wait in a queue. Their times would hide those of the others.
+/// The metric series for acquires that may wait in a queue. They are kept apart, because their long
+/// times would hide those of other acquires.
 pub(crate) const WAITING_ACQUIRE: &str = "EpochService.Acquire/wait";
 
-/// The series that a request counts in.
+/// Returns the metric series in which a request is timed.
 pub(crate) fn series(rpc: Rpc, request: &impl Any) -> &'static str {
     let acquire = (request as &dyn Any).downcast_ref::<v1::AcquireRequest>();
     match acquire.and_then(|acquire| acquire.wait) {

@@ -18,7 +18,8 @@ use crate::auth::needs::Rpc;
 use crate::context::Api;
 use crate::error::Result;
 
-/// An AcquireMany names up to 32 KiB of scopes, and collectors refuse large batches.
+/// The longest target that a span records. An AcquireMany can name 32 KiB of scopes, and trace
+/// collectors refuse large batches.
 const TARGET_BYTES_MAX: usize = 512;
 
 impl Api {
@@ -52,7 +53,7 @@ impl Api {
         traces::within(self.node.traces.span(name, SpanKind::Internal), work)
     }
 
-    /// Adds who calls, and about what, to the call's span.
+    /// Adds the caller and the target to the call's span.
     pub(crate) fn describe_call(&self, caller: Option<&Principal>, target: AccessTarget<'_>) {
         if !self.node.traces.is_on() {
             return;

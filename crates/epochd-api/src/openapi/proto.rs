@@ -6,20 +6,22 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 const PACKAGE: &str = "epochd.v1";
-/// A comment is found by a path of indexes and of these field numbers of `descriptor.proto`.
+/// The field number of a file's messages in `descriptor.proto`. Source info locates a comment by a
+/// path of such field numbers and of indexes.
 const MESSAGES: i32 = 4;
 const SERVICES: i32 = 6;
-/// The fields of a message, or the methods of a service.
+/// The field number of a message's fields, and also of a service's methods.
 const MEMBERS: i32 = 2;
 
 #[derive(Default)]
 pub(super) struct Proto {
-    /// Names and comments, in the proto's order.
+    /// The services' names and comments, in the proto's order.
     pub(super) services: Vec<(String, String)>,
-    /// By `Service.Method`.
+    /// The methods, keyed by `Service.Method`.
     pub(super) methods: BTreeMap<String, Method>,
     pub(super) messages: BTreeMap<String, Message>,
-    /// A map's value, by the name of the message that protobuf makes up for its entries.
+    /// The value field of each map, keyed by the name of the entry message that protobuf generates
+    /// for the map.
     pub(super) map_values: BTreeMap<String, Field>,
 }
 
@@ -44,12 +46,12 @@ impl Field {
         self.descriptor.name()
     }
 
-    /// The name of its message type; empty for a scalar.
+    /// The name of the field's message type; empty for a scalar.
     pub(super) fn message(&self) -> &str {
         local(self.descriptor.type_name())
     }
 
-    /// Whether a request must have it. proto3 can say that only in a comment.
+    /// Whether a request must set this field. proto3 can say so only in the field's comment.
     pub(super) fn is_required(&self) -> bool {
         self.comment.starts_with("Required")
     }
@@ -119,7 +121,8 @@ impl Proto {
             .any(|method| method.request == message)
     }
 
-    /// Whether the message is a request, or part of one. No message contains itself.
+    /// Whether the message is a request, or part of one. The recursion ends, because no message
+    /// contains itself.
     pub(super) fn is_input(&self, message: &str) -> bool {
         let contains =
             |outer: &Message| outer.fields.iter().any(|field| field.message() == message);

@@ -9,7 +9,7 @@ use super::proto::{Field, Proto};
 use crate::fields::parse::SESSIONS_MAX;
 
 const DURATION: &str = ".google.protobuf.Duration";
-/// The lists that JSON leaves out when they are empty, or always.
+/// The repeated fields that the JSON form omits, either when they are empty or always.
 const OMITTED_IF_EMPTY: [(&str, &str); 5] = [
     ("KeepAliveResponse", "lost"),
     ("MembersResponse", "peer_cas"),
@@ -29,8 +29,8 @@ pub(super) fn described(mut object: Value, comment: &str) -> Value {
     object
 }
 
-/// All schemas by name, except those of requests, whose routes decide what is in the body. They
-/// allow unknown fields, which later versions may add.
+/// Returns all schemas by name, except those of requests, where the route decides which fields are
+/// in the body. These schemas allow unknown fields, because later versions may add some.
 pub(super) fn shared(proto: &Proto) -> Value {
     let mut schemas = beyond_the_proto();
     let messages = proto.messages.iter();
@@ -97,7 +97,7 @@ pub(super) fn of_field(proto: &Proto, field: &Field) -> Value {
         Type::Uint32 | Type::Fixed32 => {
             json!({"type": "integer", "format": "int64", "minimum": 0, "maximum": u32::MAX})
         }
-        // Without a format, some generators choose 32 bits, which no epoch fits.
+        // Name the format, or some code generators choose 32 bits, which is too small for an epoch.
         Type::Uint64 | Type::Fixed64 => json!({"type": "integer", "format": "int64", "minimum": 0}),
         _signed => json!({"type": "integer", "format": "int64"}),
     };
@@ -107,6 +107,7 @@ pub(super) fn of_field(proto: &Proto, field: &Field) -> Value {
     }
 }
 
+/// The schemas that have no message in the proto: durations and errors.
 fn beyond_the_proto() -> Value {
     let row = |&reason: &Reason| {
         let status = http_status(reason);
@@ -122,7 +123,7 @@ fn beyond_the_proto() -> Value {
             "description": "Numbers with the units ms, s, m, h or d.",
             "examples": ["10s", "1m 30s", "4s 980ms"],
         },
-        // Not an enum: a generated client would fail on a new reason.
+        // `Reason` is not an enum, because a generated client would fail on a new reason.
         "Reason": {
             "type": "string",
             "description": format!("The stable name of a cause. Later versions may add names.\n{reasons}"),

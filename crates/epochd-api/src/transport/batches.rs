@@ -1,8 +1,9 @@
 //! The stream of batched calls. Each call runs through its usual handler. Calls that begin together
 //! share a task and a timer (`batches/unit.rs`).
 //!
-//! No call on a stream waits in a scope's queue: its caller is told to send it alone. So a stream
-//! needs no way to cancel a call, and a client can replace it at any time.
+//! No call on a stream waits in a scope's queue: the client is told to send such a call unbatched.
+//! A stream therefore needs no way to cancel a call, and a client can replace the stream at any
+//! time.
 
 mod unit;
 
@@ -27,9 +28,9 @@ use crate::error::ApiError;
 use crate::fields::reply::ReplyStream;
 use crate::rpcs;
 
-/// A stream is not read while its calls that have not begun take this much memory.
+/// The node stops reading a stream while the calls that wait to begin take this much memory.
 const WAITING_BYTES_MAX: usize = 512 << 10;
-/// A message gets no more answers once it is this large.
+/// No more answers are added to a reply message once it has this many bytes.
 const ANSWER_BYTES: usize = 64 << 10;
 
 #[tonic::async_trait]
@@ -40,7 +41,8 @@ impl BatchService for Api {
         &self,
         request: Request<Streaming<CallBatch>>,
     ) -> tonic::Result<Response<Self::CallStream>> {
-        // A stranger gets no queue. Its single calls are denied and audited as usual.
+        // A caller without a permission gets no stream. Its unbatched calls are denied and audited
+        // as usual.
         let caller = self.known_caller();
         let caller = caller.ok_or_else(|| send_alone("this credential has no permission"))?;
         let permit = self.node.quotas.batch_streams.try_acquire(caller.as_ref());
@@ -75,29 +77,35 @@ pub(crate) fn send_alone(why: &str) -> ApiError {
 }
 
 impl Api {
-    /// Whether to try an acquire with a wait: it is likely to be granted at once.
+    /// Whether an acquire with a wait may run in a batch, which is the case if it is likely to be
+    /// granted at once.
     pub(crate) fn may_batch_wait(&self, scope: &Scope) -> bool {
         let caller = self.known_caller().flatten();
-        // Without the permission, the answer must not depend on the scope's state.
+        // Check the permission first, so that an unauthorised caller learns nothing about the
+        // scope's state.
         self.is_permitted(rpcs::ACQUIRE, AccessTarget::Scope(scope)) && {
             let state = self.node.state.read();
-            // If it loses a race, it comes again alone, and would count twice against a rate limit.
+            // Exclude rate-limited callers: an acquire that loses a race is sent again unbatched,
+            // and would count twice.
             let rate = caller.and_then(|who| state.limits(&who).requests_per_second);
             rate.is_none() && state.held(scope).is_none()
         }
     }
 }
 
-/// Dropping it cancels its calls, as a disconnect cancels a single call.
+/// One client's stream of batched calls. Dropping it cancels its calls, just as a disconnect
+/// cancels a single call.
 struct CallStream {
     api: Arc<Api>,
     requests: Streaming<CallBatch>,
-    /// Once no more is read: how the stream ends after its last answer.
+    /// Set once the node stops reading requests: the result that ends the stream after its last
+    /// answer.
     end: Option<tonic::Result<()>>,
-    /// Calls that have not begun, with when they were read.
+    /// Calls that have not begun, each with the time at which it was read.
     waiting: VecDeque<(BatchedCall, Instant)>,
     waiting_bytes: usize,
-    /// How many calls have begun, and have no answer in a message yet. This bounds the channel.
+    /// How many calls have begun and have not been answered in a message yet. This count bounds the
+    /// channel of answers.
     running: usize,
     units: JoinSet<()>,
     answer_sender: mpsc::UnboundedSender<Vec<BatchedAnswer>>,
@@ -108,6 +116,8 @@ struct CallStream {
 }
 
 impl CallStream {
+    /// Reads and starts calls until some have answers, and returns those as one message. Returns
+    /// `None` at the end of the stream.
     async fn next_answers(&mut self) -> tonic::Result<Option<AnswerBatch>> {
         self.begin_calls();
         while self.unsent.is_empty() {
@@ -140,7 +150,8 @@ impl CallStream {
         while let Ok(answers) = self.answer_receiver.try_recv() {
             self.unsent.extend(answers);
         }
-        // The wait above may never get as far as the units that have ended.
+        // Reap finished tasks here too, because the biased `select!` may never reach its
+        // `join_next` branch.
         while let Some(ended) = self.units.try_join_next() {
             ended.map_err(|error| Status::unavailable(error.to_string()))?;
         }
@@ -171,6 +182,8 @@ impl CallStream {
         }
     }
 
+    /// Starts waiting calls in units, up to the number that is worth running at the current commit
+    /// time.
     fn begin_calls(&mut self) {
         if self.waiting.is_empty() {
             return;

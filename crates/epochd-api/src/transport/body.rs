@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{ApiError, Result};
 
-/// The largest JSON request: every field fits at its longest, escaped.
+/// The size limit of a JSON request. A request fits even with every field at its longest and
+/// escaped.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// How much of an oversized body is still read: a caller that is cut off while it sends may never
 /// see the refusal.
@@ -33,6 +34,7 @@ impl JsonBody {
         self.0.as_deref().map_err(Clone::clone)
     }
 
+    /// Parses the body as a JSON object. The error names the field at fault, or a wrong encoding.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         let body = without_bom(self.bytes()?);
         match body.trim_ascii_start() {
@@ -47,7 +49,8 @@ impl JsonBody {
     }
 }
 
-/// Names the field at fault. That takes a second pass, which good requests do not pay for.
+/// Builds an error that names the field at fault. Finding the field takes a second pass over the
+/// body, so that valid requests pay nothing for it.
 fn field_error<T: DeserializeOwned>(body: &[u8], error: &serde_json::Error) -> ApiError {
     let again =
         serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(body));
@@ -97,7 +100,8 @@ async fn read(request: Request) -> Result<Bytes> {
         let message = format!("the body is over {BODY_BYTES_MAX} bytes");
         return Err(ApiError::new(Reason::TooLarge, message));
     }
-    // Some clients put a character set into that header, and send plain JSON.
+    // Ignore `Content-Encoding` if the body is plain JSON: some clients put a character set into
+    // that header.
     let is_plain = body.is_empty() || without_bom(&body).trim_ascii_start().starts_with(b"{");
     match encoding.filter(|_| !is_plain) {
         Some(encoding) => Err(invalid(format_args!(

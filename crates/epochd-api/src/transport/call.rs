@@ -39,7 +39,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 impl ApiError {
-    /// As the answer to a request with these headers: in gRPC, or in JSON.
+    /// Renders the error in gRPC or in JSON, whichever the request with these headers uses.
     pub fn answer_to(self, headers: &HeaderMap) -> axum::response::Response {
         match is_grpc(headers) {
             true => tonic::Status::from(self).into_http(),

@@ -1,5 +1,5 @@
-//! Replying `DEADLINE_EXCEEDED`, as gRPC specifies, when a call's `grpc-timeout` passes, and
-//! sending a long call's head before a proxy gives up.
+//! Deadlines of calls. When a call's `grpc-timeout` passes, the node replies `DEADLINE_EXCEEDED`,
+//! as gRPC specifies. A long call's response headers are sent before a proxy would time out.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::call::{Call, Request, Response, is_grpc};
 use super::proxies::{BadTimeout, EarlyHead, early_reply};
 use crate::error::ApiError;
 
-/// How long a caller waits for the head of its reply.
+/// How long a caller waits for the head of its reply, which is the response headers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     within: Option<Duration>,
@@ -28,7 +28,7 @@ impl Deadline {
         }
     }
 
-    /// For a client's request, which may have come through a proxy.
+    /// The deadline of a client's request, which may have come through a proxy.
     pub(crate) fn of_client(request: &Request) -> Self {
         Self {
             early_head: EarlyHead::of(request),
@@ -42,7 +42,7 @@ impl Deadline {
             Ok(head) => head.filter(|head| self.within.is_none_or(|within| head.after < within)),
             Err(bad) => return Status::from(ApiError::from(bad)).into_http(),
         };
-        // One timer, for whichever comes first.
+        // One timer serves for the early head or the deadline, whichever comes first.
         let first = head.map(|head| head.after).or(self.within);
         match (run(first, &mut call).await, head) {
             (Some(response), _) => response,
@@ -59,7 +59,7 @@ impl Deadline {
     }
 }
 
-/// `None` if the call is still running after that time.
+/// Runs the call for at most `within`. Returns `None` if it is still running then.
 async fn run(within: Option<Duration>, call: &mut Call) -> Option<Response> {
     let Ok(response) = match within {
         None => call.await,
@@ -81,7 +81,7 @@ fn expired(is_grpc: bool) -> Response {
     response
 }
 
-/// Up to eight digits and a unit (gRPC's PROTOCOL-HTTP2.md).
+/// Parses a `grpc-timeout` header: up to eight digits and a unit (gRPC's PROTOCOL-HTTP2.md).
 fn timeout(header: &str) -> Option<Duration> {
     let (digits, unit) = header.split_at_checked(header.len().checked_sub(1)?)?;
     let count: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;

@@ -31,9 +31,10 @@ use crate::context::Api;
 use crate::error::ApiError;
 use crate::rpcs;
 
-/// Carries the leader's client address in every reply.
+/// The header that gives the leader's client address in every reply.
 const LEADER_HEADER: HeaderName = HeaderName::from_static("epochd-leader");
-/// Names the cluster that a request is for, and the one that a reply is from.
+/// The header that names a cluster: the intended one in a request, and the answering one in a
+/// reply.
 const CLUSTER_HEADER: HeaderName = HeaderName::from_static(epoch_proto::CLUSTER_HEADER);
 
 /// What the client listener serves.
@@ -45,7 +46,7 @@ pub struct ClientService {
 }
 
 impl ClientService {
-    /// The public API in gRPC and JSON, and `others`.
+    /// Serves the public API in gRPC and JSON, and the routes in `others`.
     pub fn new(node: &Arc<Node>, others: Routes) -> Self {
         Self {
             node: Arc::clone(node),
@@ -67,14 +68,16 @@ impl ClientService {
             router,
         } = self;
         if let Err(refusal) = cluster.check(&request) {
-            // Without a leader hint, which would lead the client further into this cluster.
+            // Send no leader hint, which would direct the client to another node of the wrong
+            // cluster.
             return refusal.answer_to(request.headers()).map(Body::new);
         }
         let parent = node.traces.parent(request.headers());
         let grpc = rpcs::grpc_service(service_name(&request));
         let answering = answer_client(&node, client, grpc, router, request);
         let mut response = traces::within(parent, answering).await;
-        // gRPC clients learn it from a health check, so their calls need not carry it.
+        // gRPC clients learn the cluster's name from a health check, so gRPC replies need not carry
+        // it.
         if grpc.is_none()
             && let Ok(name) = HeaderValue::from_str(&cluster.text)
         {
@@ -132,7 +135,7 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// Metrics, and the routes of `page`.
+    /// Serves the metrics, and the web page's routes in `page`.
     pub fn new(node: &Arc<Node>, page: Router<Api>) -> Self {
         Self {
             node: Arc::clone(node),
@@ -140,7 +143,7 @@ impl AdminService {
         }
     }
 
-    /// Answers a request for metrics or the page.
+    /// Answers a request for the metrics or the web page.
     pub async fn respond_to(self, client: ClientIdentity, request: Request) -> Response {
         answer_client(&self.node, Some(client), None, self.router, request).await
     }
@@ -199,7 +202,8 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Raft, the public gRPC services for forwarded requests, and the node's services for its peers.
+    /// Serves Raft, the public gRPC services for forwarded requests, and the node's services for
+    /// its peers.
     pub fn new(node: &Arc<Node>) -> Self {
         let cosigning = VouchServiceServer::new(Cosigner(Arc::clone(node)));
         let renewals = LeaseServiceServer::new(RenewalServer(Arc::clone(node)))

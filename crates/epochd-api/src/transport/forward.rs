@@ -18,15 +18,19 @@ use crate::auth::credential::Credential;
 use crate::context::Api;
 use crate::error::{ApiError, Result};
 
-/// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
+/// How long a follower waits for the leader's reply. It is longer than a proposal may take, so that
+/// the leader's own time-out error arrives first.
 const TIMEOUT: Duration = OUTCOME_WITHIN.saturating_add(Duration::from_secs(1));
-/// When a call first looks whether its leader has vanished, and how often from then on.
+/// When a forwarded call first checks whether its leader has vanished, and how often it checks
+/// after that.
 const VANISHED_POLL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(20));
 
-/// The number of the client's connection at the follower. With it, that client has turns of its own.
+/// The header with the id of the client's connection to the follower. The leader's proposer uses it
+/// to schedule that client fairly, apart from the follower's other clients.
 const CONNECTION_HEADER: &str = "epochd-connection";
 
-/// Whose turn a request from `follower` takes. All clients of an older follower share one.
+/// Identifies the client connection behind a request that `follower` forwarded. If the follower
+/// sends no connection id, all of its clients count as one connection.
 pub(super) fn source(follower: NodeId, headers: &HeaderMap) -> Source {
     let header = headers.get(CONNECTION_HEADER);
     let id = header.and_then(|value| value.to_str().ok()?.parse().ok());
@@ -36,7 +40,7 @@ pub(super) fn source(follower: NodeId, headers: &HeaderMap) -> Source {
     }
 }
 
-/// The way to the leader, for one request of one caller.
+/// Forwards one request of one caller to the leader.
 #[derive(Debug)]
 pub(crate) struct RemoteLeader<'a> {
     channel: Channel,
@@ -46,7 +50,8 @@ pub(crate) struct RemoteLeader<'a> {
     timeout: Duration,
 }
 
-/// Returns the leader's reply from the enclosing handler, unless this node is the leader.
+/// If this node is not the leader, forwards the request and returns the leader's reply from the
+/// enclosing handler.
 macro_rules! forward_unless_leader {
     ($api:expr, $request:expr) => {
         if let Some(leader) = $api.remote_leader(std::time::Duration::ZERO)? {
@@ -58,7 +63,8 @@ pub(crate) use forward_unless_leader;
 
 impl Api {
     /// The leader to forward to, or `None` if this node is the serving leader. `wait` is how long
-    /// the request may queue there. Such requests use a connection of their own.
+    /// the request may queue there. Requests that may queue use a separate connection to the
+    /// leader.
     pub(crate) fn remote_leader(&self, wait: Duration) -> Result<Option<RemoteLeader<'_>>> {
         if self.node.serving().is_some() {
             return Ok(None);
@@ -66,7 +72,8 @@ impl Api {
         if self.forwarded {
             return Err(ApiError::not_leader());
         }
-        // The leader would see no credential at all, and give the wrong reason.
+        // Refuse a malformed credential here. It is not forwarded, so the leader would report a
+        // missing one.
         if let Credential::Malformed(why) = self.credential {
             return Err(ApiError::new(Reason::Unauthenticated, why));
         }
@@ -98,6 +105,8 @@ impl Api {
 }
 
 impl RemoteLeader<'_> {
+    /// Sends the request to the leader with the caller's credential. If no reply comes, the outcome
+    /// is unknown.
     pub(crate) async fn forward<R: Unary>(self, request: R) -> Result<R::Reply> {
         let mut request = self.api.credential.forwarded_with(request);
         request.set_timeout(self.timeout);
@@ -109,13 +118,15 @@ impl RemoteLeader<'_> {
             proxies::keep_wait_deadline(request.metadata_mut());
         }
         self.api.node.traces.propagate(request.metadata_mut());
-        // Boxed, like the other rare paths of a handler: its future is copied for every call.
+        // Box this path, like a handler's other rare paths, to keep the handler's future small:
+        // that future is copied for every call.
         let reply = Box::pin(self.unless_vanished(R::send(request, self.channel.clone()))).await?;
         Ok(reply.into_inner())
     }
 
-    /// Gives a call up once its leader answers no ping and is no longer followed. The connection
-    /// would take longer to fail. Waits are left to that, because there may be thousands.
+    /// Runs a forwarded call, and gives up once the leader answers no ping and this node has
+    /// stopped following it. That is sooner than the connection would fail. Queued acquires do not
+    /// poll, because there may be thousands; they end when the connection fails.
     async fn unless_vanished<T>(&self, call: impl Future<Output = tonic::Result<T>>) -> Result<T> {
         let consensus = &self.api.node.consensus;
         let vanished = async {
@@ -169,6 +180,8 @@ impl RemoteLeader<'_> {
     }
 }
 
+/// Converts the status of a failed forwarded call. A plain `UNIMPLEMENTED` means that the leader's
+/// version lacks the call.
 fn leader_error(status: tonic::Status) -> ApiError {
     if status.code() == tonic::Code::Unimplemented && !epoch_proto::is_refusal(&status) {
         let why = "the leader runs an older version, which lacks this call; upgrade every node";

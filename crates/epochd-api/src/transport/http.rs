@@ -24,7 +24,7 @@ use crate::error::{ApiError, Result};
 /// The media type of a stream with one JSON object a line.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
 
-/// For a stream. Without this header, nginx holds it back until a buffer is full.
+/// The header that stops nginx from holding a stream back until a buffer is full.
 pub const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 impl FromRequestParts<Self> for Api {
@@ -44,10 +44,12 @@ async fn reply<R: Unary>(api: &Api, request: Result<R>) -> Response {
     api.count_refusal(reply).map(Json).into_response()
 }
 
+/// Serves an RPC whose request is the JSON body.
 pub(crate) async fn from_body<R: Unary>(api: Api, body: JsonBody) -> Response {
     reply(&api, body.parse::<R>()).await
 }
 
+/// Serves an RPC whose request is the URL's query.
 pub(crate) async fn from_query<R: Unary>(api: Api, uri: Uri) -> Response {
     reply(&api, query::<R>(&uri)).await
 }
@@ -80,7 +82,8 @@ fn set_from_url(name: &str, field: &mut String, in_url: String) -> Result<()> {
     Ok(())
 }
 
-/// Behind a proxy, a long wait takes several calls.
+/// Serves an acquire. Behind a proxy, a long wait is ended with 503 before the proxy times out, and
+/// the caller resumes it with another call.
 pub(crate) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> Response {
     let request = body.parse::<v1::AcquireRequest>();
     let wait = request
@@ -97,7 +100,7 @@ pub(crate) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> R
     Box::pin(proxy.limit(reply(&api, request), detail)).await
 }
 
-/// The session id is in the path, and the body may be empty.
+/// Serves one keepalive. The session id is in the path, and the body may be empty.
 pub(crate) async fn keep_alive(api: Api, path: SessionPath, body: JsonBody) -> Response {
     let reply = async {
         let id = session_id(path)?;
@@ -148,7 +151,8 @@ pub(crate) async fn get_session(api: Api, path: SessionPath, uri: Uri) -> Respon
     reply(&api, request).await
 }
 
-/// The scope is in the query, as for a read; the rest is in the body.
+/// Serves a record's put. The scope is in the query, as it is for a read; the other fields are in
+/// the body.
 pub(crate) async fn put_record(api: Api, uri: Uri, body: JsonBody) -> Response {
     /// Unlike protobuf, JSON can tell a missing value from an empty one. A forgotten value must not
     /// empty the record.
@@ -224,6 +228,7 @@ pub(crate) async fn openapi() -> Result<impl IntoResponse> {
     Ok((content_type, crate::openapi::document()?))
 }
 
+/// Serves a backup, or 503 if taking the snapshot would outlast a proxy's time-out.
 pub(crate) async fn backup(api: Api, proxy: JsonProxy, uri: Uri) -> Response {
     let detail = "the snapshot takes longer than a proxy waits; use `epochctl backup save`, or \
                   call a node directly";
@@ -241,7 +246,7 @@ async fn backup_file(api: Api, uri: Uri) -> Result<impl IntoResponse> {
     Ok((content_type, length, Body::from_stream(chunks)))
 }
 
-/// Ignores the query.
+/// Serves the node's status. The URL's query is ignored.
 pub(crate) async fn status(api: Api) -> Response {
     reply(&api, Ok(v1::StatusRequest {})).await
 }
@@ -263,6 +268,7 @@ fn cacheable(api: &Api, response: Response) -> Response {
     ([(header::CACHE_CONTROL, policy)], response).into_response()
 }
 
+/// Serves `/readyz`, which succeeds if an acquire through this node would.
 pub(crate) async fn ready(api: Api) -> Result<&'static str> {
     api.node.readiness()?;
     Ok("ok")

@@ -1,12 +1,12 @@
 //! Calls that outlast a proxy's time-out.
 //!
-//! nginx waits 60 s for the head of a reply. It then marks the node as dead, for all its clients.
-//! So a call that may take longer sends its head first:
+//! nginx waits 60 s for the head of a reply (its status and headers). It then marks the node as
+//! dead, for all its clients. A call that may take longer therefore sends its head before that:
 //!
 //! - In gRPC the status comes last, so the head can go out [early](early_reply). After the head,
 //!   nginx counts the connection's pings as activity. HAProxy counts only data.
-//! - In JSON the head has the status. So behind a proxy the call is [ended](JsonProxy::limit) with
-//!   503, and its caller retries.
+//! - In JSON the head has the status. Behind a proxy, the call is therefore
+//!   [ended](JsonProxy::limit) with 503, and its caller retries.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -28,17 +28,19 @@ use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap, MetadataValue};
 use super::call::{Request, Response};
 use crate::error::ApiError;
 
-/// A proxy or its client names the proxy's time-out in this header, if it is not nginx's.
+/// The header in which a proxy or its client gives the proxy's time-out, if that differs from
+/// nginx's default.
 const TIMEOUT_HEADER: &str = "epochd-proxy-timeout";
-/// nginx's `proxy_read_timeout` and `grpc_read_timeout`.
+/// The default of nginx's `proxy_read_timeout` and `grpc_read_timeout`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(366 * 24);
-/// How long before the time-out the head is sent. By then HAProxy has ended the call with its 504,
-/// at 50 s. gRPC clients retry that, but not a reply that ends after its head.
+/// How long before the proxy's time-out the head is sent. The margin is small, so that HAProxy has
+/// already ended the call with a 504, at 50 s. gRPC clients retry a 504, but not a reply that is
+/// cut off after its head.
 const MARGIN: Duration = Duration::from_secs(5);
-/// Proxies that are set up in the usual ways add one of these. nginx by default adds none, but it
-/// speaks HTTP/1.0.
+/// Headers that show that a request came through a proxy. By default nginx adds none of them, but
+/// it can be recognised by its use of HTTP/1.0.
 const PROXY_HEADERS: [&str; 5] = [
     TIMEOUT_HEADER,
     "x-forwarded-for",
@@ -62,7 +64,7 @@ impl From<BadTimeout> for ApiError {
     }
 }
 
-/// How long a reply's head may take.
+/// How long the node may wait before it sends a reply's head: the proxy's time-out less a margin.
 fn silence_max(headers: &HeaderMap) -> Result<Duration, BadTimeout> {
     let timeout = match headers.get(TIMEOUT_HEADER) {
         None => TIMEOUT_DEFAULT,
@@ -81,12 +83,13 @@ fn silence_max(headers: &HeaderMap) -> Result<Duration, BadTimeout> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EarlyHead {
     pub(crate) after: Duration,
-    /// Whether an empty message follows at the same interval, until the real ones begin.
+    /// Whether empty messages follow the head, one every `after`, until the real reply begins.
     has_filler: bool,
 }
 
 impl EarlyHead {
-    /// `None` unless the call is one that can take long. The others end within seconds.
+    /// Returns `None` unless the call is an acquire or a backup. All other calls end within
+    /// seconds.
     pub(crate) fn of(request: &Request) -> Option<Result<Self, BadTimeout>> {
         let has_filler = match request.uri().path() {
             "/epochd.v1.EpochService/Acquire" => false,
@@ -94,7 +97,8 @@ impl EarlyHead {
             _ => return None,
         };
         Some(silence_max(request.headers()).map(|silence| Self {
-            // Filler keeps HAProxy's call open too, so it must begin before 50 s.
+            // The empty messages also keep the call open through HAProxy, so they must begin before
+            // its time-out of 50 s.
             after: if has_filler { silence / 2 } else { silence },
             has_filler,
         }))
@@ -114,7 +118,8 @@ pub(crate) fn early_reply(head: EarlyHead, reply: BoxFuture<'static, Response>) 
     response
 }
 
-/// Runs the rest of a call, so the call is dropped when its caller disconnects.
+/// The body of a reply whose head was sent early. Polling it runs the rest of the call, so the call
+/// is dropped when its caller disconnects.
 enum LateBody {
     Awaited {
         reply: BoxFuture<'static, Response>,
@@ -145,7 +150,8 @@ impl http_body::Body for LateBody {
             };
             let (mut parts, body) = reply.into_parts();
             *self = Self::Begun(body);
-            // A refusal is a head without a body. That head is now the trailers.
+            // A gRPC refusal consists of headers without a body. A head was already sent, so send
+            // these headers as trailers.
             if parts.headers.contains_key(Status::GRPC_STATUS) {
                 parts.headers.remove(header::CONTENT_TYPE);
                 return Poll::Ready(Some(Ok(Frame::trailers(parts.headers))));
@@ -157,7 +163,7 @@ impl http_body::Body for LateBody {
 /// The proxy in front of a JSON request, if the request shows one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JsonProxy {
-    /// `None` without a proxy.
+    /// How long the proxy lets a reply's head take. `None` if there is no proxy.
     silence_max: Option<Duration>,
 }
 
@@ -182,8 +188,8 @@ impl JsonProxy {
 
     /// Runs a call, and replies 503 with `detail` if the proxy is about to give up.
     ///
-    /// That reply has no reason, like the proxy's own: callers retry those, and stop at a reason
-    /// that they do not know.
+    /// The 503 has no `reason` field, like a proxy's own 503. Callers retry such a reply, but would
+    /// stop at a reason that they do not know.
     pub(crate) async fn limit(
         self,
         call: impl Future<Output = axum::response::Response>,

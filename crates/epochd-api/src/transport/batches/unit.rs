@@ -1,4 +1,4 @@
-//! Batched calls that run in one task, under one timer.
+//! A unit: a group of batched calls that run in one task, under one timer.
 //!
 //! Invariant: a unit runs whether or not its client reads answers. A call that nobody polled could hold
 //! the access gate, and keep a credential from being removed.
@@ -23,7 +23,8 @@ use crate::error::ApiError;
 use crate::transport::call::Unary;
 use crate::transport::deadline;
 
-/// Most calls of a unit. Each wake-up polls them all, and their signatures keep one thread busy.
+/// The most calls in one unit. Each wake-up polls all of them, and one thread signs all their
+/// certificates.
 pub(super) const CALLS_MAX: usize = 32;
 
 struct RunningCall<'a> {
@@ -50,7 +51,8 @@ pub(super) async fn run(
     poll_fn(|cx| {
         let ready = take_ready(&mut running, cx);
         if !ready.is_empty() {
-            // If the stream is gone, this task is being cancelled.
+            // Sending fails only if the stream is gone, and then this task is being cancelled
+            // anyway.
             drop(answers.send(ready));
         }
         if let Some(first_end) = running.iter().filter_map(|call| call.ends).min() {
@@ -69,7 +71,8 @@ pub(super) async fn run(
     .await;
 }
 
-/// Removes the calls that have a reply, or whose deadline has passed. The latter may never have begun.
+/// Removes and answers the calls that have a reply or have passed their deadline. A call may pass
+/// its deadline before it is first polled.
 fn take_ready(running: &mut Vec<RunningCall<'_>>, cx: &mut Context<'_>) -> Vec<BatchedAnswer> {
     let now = Instant::now();
     let mut ready = Vec::new();
@@ -87,6 +90,7 @@ fn take_ready(running: &mut Vec<RunningCall<'_>>, cx: &mut Context<'_>) -> Vec<B
     ready
 }
 
+/// Returns the future of the handler that the call's method names.
 fn route<'a>(api: &'a Api, call: &'a BatchedCall) -> BoxFuture<'a, tonic::Result<Vec<u8>>> {
     let parent = api.node.traces.parent_named(&call.traceparent);
     macro_rules! by_method {

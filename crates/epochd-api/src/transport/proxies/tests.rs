@@ -26,7 +26,8 @@ fn code(headers: &HeaderMap) -> Option<Code> {
     Status::from_header_map(headers).map(|status| status.code())
 }
 
-/// What a client receives of a gRPC call that takes 100 s, each part with its second.
+/// Returns what a client receives from a gRPC call that takes 100 s. Each part is prefixed with the
+/// second at which it arrived.
 async fn received(path: &str, headers: &[(&str, &str)], reply: Response) -> Vec<String> {
     let began = Instant::now();
     let at = |part: String| format!("{} {part}", began.elapsed().as_secs());
