@@ -275,7 +275,7 @@ groups:
         annotations:
           summary: "The backup folder of node {{ $labels.node }} has no backup from the last two intervals."
           description: "Read the node's log. Check the folder's space, permissions and mount."
-          runbook: runbook.md#schedule-backups
+          runbook: runbook.md#a-backup-is-too-old
 
       - alert: EpochdKeyDoesNotSign
         expr: epochd_key_signs == 0

@@ -5,6 +5,7 @@ mod code_map;
 mod fencing;
 pub(crate) mod links;
 mod page;
+mod rehearsal;
 mod rust;
 mod terminal;
 
@@ -58,7 +59,7 @@ pages! {
     the_tls_page_runs_as_printed: "operate/tls.md" in Empty;
     the_permissions_page_runs_as_printed: "operate/permissions.md" in Empty;
     the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;
-    the_runbook_runs_as_printed: "operate/runbook.md" in Empty;
+    the_runbook_runs_as_printed: "operate/runbook.md" in Rehearsal;
 }
 
 #[tokio::test]

@@ -14,8 +14,8 @@ use epoch_tests::postgres::{Postgres, program};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
-use super::ROOT;
 use super::page::ManualPage;
+use super::{ROOT, rehearsal};
 
 /// Far more than the longest page takes: a loop that waits has hung by then.
 const BOUND: Duration = Duration::from_secs(240);
@@ -31,6 +31,8 @@ pub(super) enum PageFolder {
     Python,
     /// An empty one. The page starts its own nodes.
     Empty,
+    /// An empty folder, in which `rehearsal.sh` starts nodes and causes the runbook's faults.
+    Rehearsal,
 }
 
 const START_DEV: &str = "epochd dev 2>dev.log &
@@ -43,7 +45,7 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
     let [work, output, script] = ["work", "output", "script"].map(|name| outside.path().join(name));
     fs::create_dir(&work)?;
     let mut commands = "set -euo pipefail\ntrap 'echo \"FAILED: $BASH_COMMAND\"' ERR\n".to_owned();
-    if !matches!(folder, PageFolder::Empty) {
+    if !matches!(folder, PageFolder::Empty | PageFolder::Rehearsal) {
         std::os::unix::fs::symlink(Path::new(ROOT).join("crates"), work.join("crates"))?;
         commands += START_DEV;
     }
@@ -53,10 +55,16 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
         let gateway = binary("epoch-gateway")?.with_file_name("");
         commands += &format!("export PATH={venv:?}:{gateway:?}:$PATH PYTHONPATH={package:?}\n");
     }
-    commands.extend(page.blocks("sh"));
+    if matches!(folder, PageFolder::Rehearsal) {
+        commands += &rehearsal::script_with(page)?;
+    } else {
+        commands.extend(page.blocks("sh"));
+    }
     let postgres = match folder {
         PageFolder::Database => Some(database().await?),
-        PageFolder::Checkout | PageFolder::Python | PageFolder::Empty => None,
+        PageFolder::Checkout | PageFolder::Python | PageFolder::Empty | PageFolder::Rehearsal => {
+            None
+        }
     };
     if let Some(postgres) = &postgres {
         commands = commands.replace(":5432/", &format!(":{}/", postgres.port()));
