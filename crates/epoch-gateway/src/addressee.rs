@@ -1,8 +1,9 @@
 //! Where a call goes, and on whose behalf.
 //!
-//! A stored answer is replayed only for the same addressee. Any other is refused, not forwarded: it
-//! may be the same API at a new address, or the same account with a new token. So a value that
-//! counts needlessly costs a replay, and never causes a second effect.
+//! A stored answer is replayed only for the same addressee. The same call for another addressee is
+//! refused, not forwarded, because that may be the same API at a new address, or the same account
+//! with a new token. So including a needless value in the addressee costs a replay, but never
+//! causes a second effect.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -13,31 +14,37 @@ use hyper::header::{AUTHORIZATION, COOKIE};
 
 use crate::settings::Settings;
 
-/// A name with one of these words holds a credential, such as `X-Api-Key` or `PRIVATE-TOKEN`.
+/// A header or variable whose name has one of these words holds a credential, such as `X-Api-Key`
+/// or `PRIVATE-TOKEN`.
 const CREDENTIAL_WORDS: &str = "accesskey accesstoken apikey apitoken auth authentication \
     authorization authtoken credential credentials jwt key password secret token";
-/// A name with one of these selects an account, such as `Stripe-Account` or `Impersonate-User`.
+/// A header or variable whose name has one of these words selects an account, such as
+/// `Stripe-Account` or `Impersonate-User`.
 const ACCOUNT_WORDS: &str = "account actor as behalf business company customer impersonate \
     impersonation mailbox merchant namespace org organisation organization principal profile project \
     realm shop store subaccount subject sudo team tenant user username workspace";
-/// They select a party too, but their words are common in tracing.
+/// Further headers that select a party. They are listed by whole name, because their words are
+/// common in tracing headers.
 const PARTY_HEADERS: &str = "mscrmcallerid stripe-context x-anchormailbox x-session x-session-id";
-/// A variable with one of these tells a server what to act on, such as `DATABASE_URL`.
+/// An environment variable whose name has one of these words tells a server what to act on, such as
+/// `DATABASE_URL`.
 const PLACE_WORDS: &str = "bucket channel database db dsn endpoint host kubeconfig pgdatabase pghost \
     pgport pgservice pguser region uri url";
-/// A name with one of these differs between retries, whatever its other words are.
+/// If a name has one of these words, its value differs between retries, whatever the name's other
+/// words are.
 const PASSING_WORDS: &str = "csrf idempotency idempotent nonce signature timestamp xsrf";
-/// Variables that begin so describe the worker, or its run in a CI system.
+/// Environment variables with these prefixes describe the worker, or its run in a CI system.
 const WORKER_VARIABLES: &str = "ACTIONS_ BUILD_ BUILDKITE_ CI_ CIRCLE_ EPOCH JOB_ OTEL_ RUN_ SSH_";
-/// Cookies that begin so are those of balancers, which change with each answer.
+/// Cookies with these prefixes belong to load balancers, and change with each answer.
 const BALANCER_COOKIES: &str = "__cf _cfuvid ARRAffinity AWSALB AWSELB BIGip GCLB INGRESSCOOKIE";
 
 /// The digests that tell addressees apart.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Addressee {
-    /// Of the upstream and the party.
+    /// The digest of the upstream and the party.
     pub(crate) digest: Option<PayloadDigest>,
-    /// Of what the caller has shown the upstream. `None` if a check could not show the same.
+    /// The digest of the credentials that the caller presented to the upstream. `None` if a check
+    /// could not present the same credentials.
     pub(crate) login: Option<PayloadDigest>,
 }
 
@@ -83,7 +90,7 @@ fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &[u8])> {
         .map(|(name, value)| (name.as_str(), value.as_bytes()))
 }
 
-/// `None` without the setting `party`.
+/// Whether the setting `party` lists `name`. `None` if that setting is absent.
 fn is_listed(settings: &Settings, name: &str) -> Option<bool> {
     let listed = &settings.party.as_ref()?.0;
     Some(listed.iter().any(|one| one.eq_ignore_ascii_case(name)))
@@ -98,7 +105,7 @@ pub(crate) struct Parties<'a> {
 }
 
 impl Parties<'_> {
-    /// The caller's headers by which the upstream knows who calls.
+    /// The caller's headers that identify it to the upstream.
     pub(crate) fn login(&self, caller: &HeaderMap) -> HeaderMap {
         let mut login = HeaderMap::new();
         for (name, value) in caller {
@@ -112,7 +119,8 @@ impl Parties<'_> {
         login
     }
 
-    /// The gateway's own credentials count by the paths of their files, which are renewed in place.
+    /// The digest of the credentials that the upstream gets. The gateway's own credentials are
+    /// represented by the paths of their files, because those are renewed in place.
     pub(crate) fn login_digest(&self, login: &HeaderMap) -> PayloadDigest {
         let files = [&self.settings.header_file, &self.settings.upstream_cert];
         let files = files.map(|file| std::path::absolute(file.as_ref()?).ok());
@@ -123,7 +131,8 @@ impl Parties<'_> {
         let accounts =
             pairs(self.own).filter(|(name, _)| selects_party(name) && !is_credential(name));
         let headers = pairs(login).filter(|(name, _)| *name != COOKIE);
-        // An API that takes `Authorization` may still give each client a session of its own.
+        // Ignore cookies if there is an `Authorization` header: such an API may still give each
+        // client its own session cookie.
         let is_authorized =
             login.contains_key(AUTHORIZATION) || self.own.contains_key(AUTHORIZATION);
         let cookies = login
@@ -163,20 +172,22 @@ fn joined(upstream: &[u8], party: PayloadDigest) -> PayloadDigest {
 }
 
 impl Addressee {
-    /// Of a server on standard input. Two often have one command, and differ in their environment.
+    /// The addressee for an MCP server on stdio. It includes the environment, because two servers
+    /// often share a command and differ only there.
     pub(crate) fn of_server(
         settings: &Settings,
         program: &OsStr,
         arguments: &[OsString],
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Self {
-        // Not through its links: they lead from each virtual environment to the same Python.
+        // Do not follow the program's links: they lead from every virtual environment to the same
+        // Python.
         let mut command = match std::path::absolute(program) {
             Ok(path) if program.as_encoded_bytes().contains(&b'/') => path.into_os_string(),
             _ => program.to_owned(),
         };
         for argument in arguments {
-            // `.` is another folder for each worker.
+            // Resolve arguments that are paths, because `.` is a different folder for each worker.
             let path = Path::new(argument).canonicalize();
             command.push("\0");
             command.push(path.as_ref().map_or(&**argument, |path| path.as_os_str()));

@@ -22,13 +22,13 @@ use crate::settings::CheckSettings;
 use crate::template::{Template, TemplateError, Values};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-/// Common servers take no longer URL.
+/// The longest check. Common servers accept no longer URL.
 const CHECK_BYTES_MAX: usize = 8 * 1024;
 
 /// One call's check. The ledger stores it as JSON, whose first fields are its [subject](Self::subject).
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Check {
-    /// Only gateways in front of this upstream send it.
+    /// The call's upstream. Only gateways in front of this upstream send the check.
     pub(crate) upstream: String,
     pub(crate) path: String,
     /// The text that proves the effect. Without it, the answer must have the path's last segment as
@@ -37,23 +37,25 @@ pub(crate) struct Check {
     /// How long the call must have been in doubt before a miss counts as "not done". Without it, a
     /// miss never does.
     pub(crate) absent_after_ms: Option<u64>,
-    /// As [`Addressee::login`]. Checks of format 3 lack this and the next.
+    /// The call's [`Addressee::login`]. Checks of format 3 lack this field and `intent`.
     pub(crate) login: Option<[u8; 32]>,
-    /// The route's intent id. A call that has another is a later occurrence of a guessed intent.
+    /// The intent id that the route built. If the call has another id, it is a later occurrence of
+    /// a guessed intent.
     pub(crate) intent: Option<String>,
     /// The caller's key, if the upstream got another in its place.
     pub(crate) replaced_key: Option<String>,
 }
 
 impl Check {
-    /// How the JSON of each check begins that looks for the same effect.
+    /// The prefix that the JSON of all checks for the same effect shares.
     pub(crate) fn subject(&self) -> String {
         let [upstream, path] = [&self.upstream, &self.path].map(|text| json!(text));
         let contains = json!(self.contains);
         format!(r#"{{"upstream":{upstream},"path":{path},"contains":{contains},"#)
     }
 
-    /// The same check for the key that the upstream got. `None` unless it has a replaced key.
+    /// This check, with the caller's key replaced by the key that the upstream got. `None` if the
+    /// caller's key was not replaced.
     pub(crate) fn for_key(&self, sent: &str) -> Option<Self> {
         let key = self.replaced_key.as_deref()?;
         let encoded = utf8_percent_encode(key, RESERVED).to_string();

@@ -52,7 +52,8 @@ pub fn run() -> ExitCode {
         .map_err(Into::into)
         .and_then(|runtime| {
             let result = runtime.block_on(execute(cli));
-            // A read of standard input cannot be cancelled.
+            // Do not wait for the runtime's threads, because a read of standard input cannot be
+            // cancelled.
             runtime.shutdown_background();
             result
         });
@@ -70,11 +71,12 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
         Some(Command::Stdio { flags, server }) => (*flags, server),
         None => (cli.flags, Vec::new()),
     };
-    // For drills and tests, which may be killed.
+    // Drills and tests set this variable, so that the gateway ends if they are killed.
     if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|value| value == "true") {
         crate::platform::die_with_parent()?;
     }
-    // Before the settings are read: their file may be a pipe, which only one process can read.
+    // Become the front before reading the settings: their file may be a pipe, which only one
+    // process can read.
     if !server.is_empty() && Front::of_this_process().is_none() {
         return Front::run().await;
     }
@@ -98,9 +100,10 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
     }
 }
 
-/// If nobody reads the log, its lines are dropped.
+/// Starts logging to standard error. If nobody reads the log, its lines are dropped.
 fn start_log(filter: &str) -> Result<WorkerGuard> {
-    // An unknown word counts as a module's name, and must not hide the others' errors.
+    // Default to `warn`: an unknown word in the filter counts as a module's name, and would
+    // otherwise hide all other modules' errors.
     let filter = EnvFilter::try_new(format!("warn,{}", filter.replace(' ', ""))).context("log")?;
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(4_096)

@@ -19,11 +19,13 @@ pub(crate) mod simulated {
     use tokio::time::Instant;
 
     thread_local! {
-        /// When the present runtime began: by its own clock, and since the simulation began.
+        /// When the current runtime started: by its own clock, and as the time since the simulation
+        /// began.
         static STARTED: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
     }
 
-    /// Makes this thread's time go on from `now`, by the clock of the present runtime.
+    /// Makes this thread's simulated time continue from `now`, driven by the current runtime's
+    /// clock.
     pub(crate) fn resume_at(now: Duration) {
         STARTED.set(Some((Instant::now(), now)));
     }

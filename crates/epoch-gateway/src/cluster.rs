@@ -14,11 +14,11 @@ use crate::settings::{Settings, WrongSettings};
 
 pub(crate) trait Cluster: Send + Sync {
     /// Checks the signatures, the audience and the validity of a certificate. A valid certificate
-    /// can still be that of a replaced holder: the ledger decides that.
+    /// can still belong to a replaced holder: the ledger decides that.
     fn verify<'a>(&'a self, token: &'a str)
     -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>>;
 
-    /// Why no certificate can verify now.
+    /// The reason why no certificate can be verified at present, if there is one.
     fn missing_trust(&self) -> Option<VerifyError>;
 
     /// Whether the scope is still held under this epoch. The read is linearizable.
@@ -34,7 +34,8 @@ pub(crate) struct RemoteCluster {
 }
 
 impl RemoteCluster {
-    /// Checks the settings at once. The future connects, and needs the folder of the trust file.
+    /// Checks the settings at once, and returns a future that connects. The trust file's folder
+    /// must exist before that future runs.
     pub(crate) fn prepare(settings: &Settings) -> Result<impl Future<Output = Result<Self>>> {
         let pin = settings.pin().context(WrongSettings)?;
         let client = settings.cluster().context(WrongSettings)?;

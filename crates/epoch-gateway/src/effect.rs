@@ -1,9 +1,9 @@
 //! What an upstream's answer says about a call's effect.
 //!
-//! **Invariant:** by default, only a success counts as "done", and an error counts as "not done"
-//! only if servers give it before they act, or if it is a 4xx that asks for a retry. A wrong "done"
-//! loses an action, and a wrong "not done" repeats one. So an error that is not known here is
-//! "failed", which claims neither.
+//! **Invariant:** by default, only a success counts as "done". An error counts as "not done" only
+//! if servers return it before they act, or if it is a 4xx that asks for a retry. A wrong "done"
+//! loses an action, and a wrong "not done" repeats one. So an unknown error counts as "failed",
+//! which claims neither.
 //!
 //! A rule overrides the defaults by its lists `done`, `failed`, `not_done` and `in_doubt`.
 
@@ -21,10 +21,10 @@ const FAILED: &str = "failed";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Effect {
-    /// The call has used its intent up. A retry gets the answer as a replay.
+    /// The call succeeded, and its intent is used. A retry gets the answer as a replay.
     Done,
-    /// The call is over, and is no success, but the upstream may have acted. Only an equal call
-    /// under a named intent gets the answer as a replay.
+    /// The call ended without success, but the upstream may have acted. Only an equal call under a
+    /// named intent gets the answer as a replay.
     Failed,
     /// The upstream has not acted. A retry is forwarded.
     NotDone,
@@ -72,7 +72,8 @@ impl EffectTable {
             }
         }
         if settings.idempotent_for().is_some() {
-            // Such an upstream says this while the key is in use. A repetition is harmless there.
+            // An upstream that honours idempotency keys answers 409 while the key is in use.
+            // Repeating a call is harmless there.
             listed.entry("409".to_owned()).or_insert(Effect::NotDone);
         }
         Ok(Self(Arc::new(listed)))
@@ -83,7 +84,7 @@ impl EffectTable {
         self.0.get(code).copied()
     }
 
-    /// The effect of an HTTP answer to a first attempt. An error that asks for a retry is never
+    /// The effect of an HTTP answer to a call's first try. An error that asks for a retry is never
     /// stored: each retry would get it again, for days.
     pub(crate) fn of_answer(&self, head: &Parts) -> Effect {
         let effect = self.of(head.status.as_str());
@@ -100,9 +101,9 @@ impl EffectTable {
 
     /// The effect of an HTTP answer to a call that was sent again.
     ///
-    /// A redirect or a 4xx ends the call only if it is the result for the idempotency key. Any other may come
-    /// from a proxy, or from before the upstream has looked the key up, and would hide the effect
-    /// of the first attempt. A 402, a declined payment, comes after that look-up.
+    /// A redirect or a 4xx ends the call only if it is the result for the idempotency key. Any
+    /// other may come from a proxy, or from before the upstream has looked the key up, and would
+    /// hide the effect of the first try. A 402, a declined payment, comes after that look-up.
     pub(crate) fn of_repetition(&self, head: &Parts) -> Effect {
         if !(head.status.is_client_error() || head.status.is_redirection()) {
             return self.of_answer(head);
@@ -144,16 +145,18 @@ fn default_effect(code: &str) -> Effect {
             Effect::NotDone
         }
         // MCP's errors for headers, capabilities, version and elicitation, after which a client
-        // repeats the call. Not JSON-RPC's own: a tool can raise those after it has acted.
+        // repeats the call. JSON-RPC's own errors are not listed, because a tool can raise those
+        // after it has acted.
         -32022..=-32020 | -32042 => Effect::NotDone,
-        // The last three are the SDKs' closed connection, time-out and cancellation.
+        // The three JSON-RPC codes are the SDKs' closed connection, time-out and cancellation.
         500..600 | -32000 | -32001 | -32800 => Effect::InDoubt,
         _ => Effect::Failed,
     }
 }
 
-/// Whether an upstream that honours idempotency keys may keep this error as the key's answer. It does
-/// not keep one that says "try again", or "the key is in use", unless it says so.
+/// Whether an upstream that honours idempotency keys may keep this error as the key's answer. An
+/// error that means "try again" or "the key is in use" is assumed not to be kept, unless the
+/// upstream marks it as replayed.
 pub(crate) fn may_be_kept(head: &Parts) -> bool {
     let is_passing = matches!(head.status.as_u16(), 408 | 409 | 425 | 429) || asks_for_retry(head);
     head.status.is_client_error() && (!is_passing || is_replayed(head))
@@ -165,7 +168,8 @@ fn is_replayed(head: &Parts) -> bool {
         .is_some_and(|value| value == "true")
 }
 
-/// The SDKs of Stripe and OpenAI obey `Stripe-Should-Retry` and `X-Should-Retry` before all else.
+/// Whether the answer asks for a retry. `Stripe-Should-Retry` and `X-Should-Retry` take precedence,
+/// as they do in the SDKs of Stripe and OpenAI.
 fn asks_for_retry(head: &Parts) -> bool {
     let mut headers = head.headers.iter();
     match headers.find(|(name, _)| name.as_str().ends_with("should-retry")) {

@@ -33,7 +33,8 @@ fn settings(input: &[u8]) -> Option<()> {
     rules(str::from_utf8(input).ok()?).map(drop)
 }
 
-/// A line with the target, one with the content type, and the body.
+/// Parses the input as an HTTP write: a line with the target, a line with the content type, and the
+/// body.
 fn http_write(input: &[u8]) -> Option<()> {
     let mut lines = input.splitn(3, |byte| *byte == b'\n');
     let request = hyper::Request::post(lines.next()?).header("content-type", lines.next()?);
@@ -53,7 +54,8 @@ fn http_write(input: &[u8]) -> Option<()> {
         .map(drop)
 }
 
-/// Another parser finds the same tool in what is forwarded, and no certificate.
+/// Checks that an independent parser finds the same tool in the forwarded message, and no
+/// certificate.
 fn tool_call(input: &[u8]) -> Option<()> {
     let message = Message::parse(&Bytes::copy_from_slice(input)).ok()?;
     let forwarded: serde_json::Value = serde_json::from_slice(&message.bytes).ok()?;
@@ -72,7 +74,7 @@ fn tool_call(input: &[u8]) -> Option<()> {
         .map(drop)
 }
 
-/// The size of the chunks makes no difference.
+/// Checks that the size of the chunks does not change which events are read.
 fn events(input: &[u8]) -> Option<()> {
     let whole = EventReader::default().push(input);
     let mut reader = EventReader::default();

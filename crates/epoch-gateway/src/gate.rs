@@ -11,8 +11,8 @@
 //! A write takes these steps:
 //!
 //! 1. `verify.rs` checks the certificate, the scope's prefix and the proof of possession.
-//! 2. `admission.rs` has the ledger compare the epoch, raise the fence and record the call, in one
-//!    commit. The result is a [`Permit`], a replay of a stored answer, or a refusal.
+//! 2. `admission.rs` asks the ledger to compare the epoch, raise the fence and record the call, in
+//!    one commit. The result is a [`Permit`], a replay of a stored answer, or a refusal.
 //! 3. The protocol's `send` function uses the permit, once. Only an upstream that honours
 //!    idempotency keys can get a call again (`resend.rs`).
 //! 4. `forward.rs` renews the call's lease meanwhile, and commits the outcome: done, failed,
@@ -53,19 +53,20 @@ use crate::ledger::Ledger;
 use crate::refusal::{Refusal, Result};
 use crate::settings::Settings;
 
-/// The log names the gate, and not the part of it that writes the line.
+/// The log target for all of the gate's submodules, so that the log names the gate as a whole.
 const LOG_TARGET: &str = module_path!();
 /// How long a drain waits for an unavailable ledger.
 const LAST_OUTCOMES_WITHIN: Duration = Duration::from_secs(10);
 
-/// One for each process. Fences and calls are in the ledger, so several gateways can share them.
+/// The gate, of which each process has one. Fences and calls are in the ledger, so several gateways
+/// can share them.
 pub(crate) struct Gate {
     pub(crate) ledger: Ledger,
     cluster: Box<dyn Cluster>,
     last_probe: LastProbe,
     /// The last certificate whose barrier was raised for a read.
     admitted_reader: Mutex<Option<String>>,
-    /// The actions that have no result yet. It is closed by a drain.
+    /// Tracks the actions that have no result yet. A drain closes the tracker.
     running: TaskTracker,
     /// The outcomes that are not stored yet.
     unstored: TaskTracker,

@@ -17,7 +17,8 @@ use crate::refusal::{Refusal, Result, excerpt};
 pub(crate) struct Object<'a>(BTreeMap<String, Cow<'a, RawValue>>);
 
 impl<'a> Object<'a> {
-    /// It keeps the last of two equal keys, so give a caller's text to [`digest`] first.
+    /// Parses an object. Of two equal keys this keeps the last, so first pass a caller's text to
+    /// [`digest`], which refuses duplicates.
     pub(crate) fn parse(text: &'a [u8]) -> Option<Self> {
         let members: BTreeMap<_, &RawValue> = serde_json::from_slice(text).ok()?;
         let members = members
@@ -43,7 +44,7 @@ impl<'a> Object<'a> {
             .filter(|json| *json != "null"))
     }
 
-    /// An empty object if the member is missing, or of another type.
+    /// The member `name` as an object, which is empty if the member is missing or has another type.
     pub(crate) fn object(&self, name: &str) -> Result<Object<'_>> {
         let object = self
             .member(name)?
@@ -77,7 +78,8 @@ impl<'a> Object<'a> {
     }
 }
 
-/// Equal in any letter case, also by Unicode's rules, in which `ſ` is an `s`.
+/// Whether two keys are equal when case is ignored, also by Unicode's rules, in which `ſ` is an
+/// `s`.
 pub(crate) fn is_alike(one: &str, other: &str) -> bool {
     let fold = |letter: char| letter.to_uppercase().flat_map(char::to_lowercase);
     one.chars().flat_map(fold).eq(other.chars().flat_map(fold))
@@ -122,7 +124,8 @@ pub(crate) fn find(json: &[u8], path: &str) -> Result<Option<String>> {
 pub(crate) fn digest(json: &[u8]) -> Result<PayloadDigest> {
     let invalid = |error| Refusal::invalid(format!("the JSON is not valid: {error}"));
     let Hashed(hash) = serde_json::from_slice(json).map_err(invalid)?;
-    // The parser rounds to 15 digits or more, so longer numbers also count as they are written.
+    // The parser may round numbers beyond 15 digits, so also hash longer numbers as they are
+    // written.
     let numbers = json.split(|byte| !byte.is_ascii_digit() && *byte != b'.');
     let mut long = Vec::from_iter(numbers.filter(|number| number.len() > 15));
     long.sort_unstable();

@@ -33,7 +33,8 @@ pub(crate) enum Ledger {
 }
 
 impl Ledger {
-    /// Only a gateway that `will_serve` creates a ledger, and needs the guard's latest step.
+    /// Opens the ledger. Only if `will_serve` is true may this create a ledger, and does it require
+    /// the guard's latest step.
     pub(crate) async fn open(settings: &Settings, will_serve: bool) -> anyhow::Result<Self> {
         let place = settings.ledger().context(WrongSettings)?;
         if !is_url(&place) {

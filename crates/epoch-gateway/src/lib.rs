@@ -11,7 +11,8 @@
 //!   honours idempotency keys gets it again, while it is open (`gate/resend.rs`).
 //! - A call whose outcome is unknown is *in doubt*. It stays open, blocks higher epochs, and is
 //!   never pruned (`gate/forward.rs`).
-//! - Only a success uses an intent up. An error leaves it free for a corrected call (`effect.rs`).
+//! - Only a success marks an intent as used. After an error, the intent is free for a corrected
+//!   call (`effect.rs`).
 //! - The scope comes from the request, never from the certificate. The exception is the setting
 //!   `scope_prefix` (`rule.rs`).
 //!

@@ -12,7 +12,7 @@ fn task_step(id: &str) -> Option<&str> {
     is_hex(task, 32).then_some(step)
 }
 
-/// Whether the id is a task's. All scopes of a job share it.
+/// Whether the id is a task's intent id. All scopes of a job share such an id.
 pub(crate) fn is_of_task(id: &str) -> bool {
     task_step(id).is_some()
 }
@@ -30,7 +30,7 @@ pub(crate) fn is_later_count(id: &str) -> bool {
     next_count(id).is_some() && !id.ends_with(":1")
 }
 
-/// If the id stands for the n-th equal call of a task, that of the next one.
+/// If the id stands for the n-th equal call of a task, returns the id of the next equal call.
 pub(crate) fn next_count(id: &str) -> Option<String> {
     let step: Vec<_> = task_step(id)?.split(':').collect();
     let (digest, digits, count) = match step[..] {

@@ -22,7 +22,7 @@ const REFUSAL_COLUMNS: &str = "at_ms reason operation scope epoch holder intent 
 pub(crate) enum Operation {
     /// List the calls whose outcome is unknown.
     Doubts {
-        /// Also those in flight, and those that were resolved.
+        /// Also list the calls in flight, and those that were resolved.
         #[arg(long)]
         all: bool,
         #[command(flatten)]
@@ -34,13 +34,14 @@ pub(crate) enum Operation {
         /// The call's id, from `doubts`.
         #[arg(value_parser = |text: &str| text.trim().parse::<Uuid>())]
         call: Uuid,
-        /// It took effect. A retry of its intent is not forwarded.
+        /// The call took effect. A retry of its intent is not forwarded.
         #[arg(long, group = "outcome")]
         done: bool,
-        /// It took no effect, and neither the upstream nor a paused gateway can still act on it.
+        /// The call took no effect, and neither the upstream nor a paused gateway can still act on
+        /// it.
         #[arg(long, group = "outcome")]
         not_done: bool,
-        /// How you know. It is recorded with your user name.
+        /// How you know the outcome. The note is recorded with your user name.
         #[arg(long)]
         note: String,
         #[command(flatten)]
@@ -51,7 +52,7 @@ pub(crate) enum Operation {
         /// The scope.
         #[arg(value_parser = |text: &str| Scope::parse(trimmed(text)))]
         scope: Scope,
-        /// How many.
+        /// How many intents to list.
         #[arg(long, default_value_t = 50)]
         limit: u32,
         #[command(flatten)]
@@ -74,7 +75,7 @@ pub(crate) enum Operation {
     },
     /// List the latest refusals, the newest first.
     Refusals {
-        /// How many.
+        /// How many refusals to list.
         #[arg(long, default_value_t = 50)]
         limit: u32,
         #[command(flatten)]
@@ -87,7 +88,7 @@ pub(crate) struct LedgerArgs {
     /// The gateway's settings file.
     #[arg(long)]
     config: Option<PathBuf>,
-    /// Its SQLite file or PostgreSQL URL. The default is the same as the gateway's.
+    /// The ledger's SQLite file or PostgreSQL URL. The default is the same as the gateway's.
     #[arg(long)]
     ledger: Option<String>,
     /// The PostgreSQL guard's schema.
@@ -213,7 +214,7 @@ async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Resu
     }
 }
 
-/// Leaves out the columns that no row has.
+/// Formats the rows as a table, without the columns that no row has.
 fn table(rows: &[Value], columns: &str) -> String {
     if rows.is_empty() {
         return "none".to_owned();
@@ -239,7 +240,7 @@ fn table(rows: &[Value], columns: &str) -> String {
 fn cell(name: &str, value: &Value) -> String {
     match (value, value.as_u64()) {
         (Value::Null, _) => "-".to_owned(),
-        // Workers wrote it, and it must not drive the terminal.
+        // Escape the text: workers wrote it, and it must not control the terminal.
         (Value::String(text), _) => text
             .escape_debug()
             .to_string()

@@ -6,7 +6,8 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Raises the limit on open files as far as the system allows.
 pub(crate) fn raise_open_files_limit() -> io::Result<()> {
-    /// macOS reports no hard limit, but has one. Its setrlimit(2) says to ask for this.
+    /// The limit to request on macOS, as its setrlimit(2) advises. macOS reports no hard limit, but
+    /// has one.
     const OPEN_MAX: u64 = 10_240;
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = match cfg!(target_os = "macos") {
@@ -16,7 +17,7 @@ pub(crate) fn raise_open_files_limit() -> io::Result<()> {
     Ok(setrlimit(Resource::Nofile, limit)?)
 }
 
-/// Has the kernel kill this process when the thread that started it ends.
+/// Makes the kernel kill this process when the thread that started it ends.
 #[cfg(target_os = "linux")]
 pub(crate) fn die_with_parent() -> io::Result<()> {
     use rustix::process::{Signal, set_parent_process_death_signal};

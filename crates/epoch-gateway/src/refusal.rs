@@ -10,13 +10,15 @@ use uuid::Uuid;
 #[derive(Debug, Clone)]
 pub(crate) struct Refusal {
     pub(crate) reason: Reason,
-    /// The cause and the next step. A model may read it, so it never says how to take a scope.
+    /// The cause and the next step. A language model may read this text, so it never says how to
+    /// acquire a scope.
     pub(crate) detail: String,
-    /// The open call that it is about.
+    /// The open call that the refusal is about.
     pub(crate) call: Option<Uuid>,
     /// Whether a superseded write had taken effect before.
     pub(crate) intent_recorded: bool,
-    /// For a reused intent, how its first call has ended. It continues "the first call".
+    /// For a reused intent, how its first call ended. The text completes a sentence that begins
+    /// with "the first call".
     pub(crate) first_call: Option<String>,
 }
 
@@ -33,7 +35,7 @@ impl Refusal {
         }
     }
 
-    /// With the reason's own next step.
+    /// A refusal whose detail is `cause`, followed by the reason's standard next step.
     pub(crate) fn because(reason: Reason, cause: impl Display) -> Self {
         Self::new(reason, format!("{cause:#}; {}", reason.next_step()))
     }

@@ -1,7 +1,7 @@
 //! Which headers are part of a request whose intent is guessed.
 //!
-//! **Invariant:** a header counts unless it is listed. Two requests that differ in an unknown header
-//! may be two actions, and a replay for the second would lose it.
+//! **Invariant:** a header is part of the request unless it is listed as ignored. Two requests that
+//! differ in an unknown header may be two actions, and replaying the first would lose the second.
 
 use epoch_core::PayloadDigest;
 use hyper::HeaderMap;
@@ -24,7 +24,8 @@ const IGNORED: &[&str] = &[
     // Credentials, which are renewed. `addressee.rs` compares them.
     "*api-key *apikey *authorization cookie *access-token *api-token *auth-token private-token",
     "*security-token *session-token x-vault-token *csrf-token *csrftoken *xsrf-token",
-    // The gateway removes, replaces or reads these. MCP's repeat the body, or name the session.
+    // Headers that the gateway removes, replaces or reads. MCP's headers repeat the body, or name
+    // the session.
     "accept-encoding content-length epoch-* epoch_* host idempotency-key mcp-*",
 ];
 
@@ -60,7 +61,7 @@ impl IgnoredHeaders {
         })
     }
 
-    /// The digest of the other headers. Ledgers store it.
+    /// The digest of the headers that are not ignored. Ledgers store it.
     pub(crate) fn digest(&self, headers: &HeaderMap) -> PayloadDigest {
         let mut lines: Vec<_> = headers
             .iter()
@@ -77,12 +78,14 @@ impl IgnoredHeaders {
     }
 }
 
-/// Such a header means the same as none, and HTTP clients differ in whether they add it.
+/// Whether this is an `Accept*` header that accepts anything. That means the same as no header, and
+/// HTTP clients differ in whether they add it.
 fn accepts_anything(name: &str, value: &[u8]) -> bool {
     name.starts_with("accept") && matches!(value, b"*" | b"*/*")
 }
 
-/// Clients draw a multipart boundary anew for each retry.
+/// Removes the multipart boundary from a content type, because clients choose a new one for each
+/// retry.
 fn without_boundary(content_type: &[u8]) -> Vec<u8> {
     let parts = content_type
         .split(|byte| *byte == b';')

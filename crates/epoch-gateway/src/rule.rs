@@ -24,7 +24,8 @@ use crate::request_headers::{IgnoredHeaders, NotAHeader};
 use crate::settings::RuleSettings;
 use crate::template::{Template, TemplateError, Values};
 
-/// What programs print for an unset variable. Different actions would share such an intent id.
+/// Texts that programs print for an unset variable. Different actions would share such an intent
+/// id.
 const UNSET: &[&str] = &[
     "null",
     "None",
@@ -50,7 +51,7 @@ pub(crate) struct Write<'a> {
     pub(crate) operation: &'a str,
     /// The digest of the body, or of the tool's arguments.
     pub(crate) content: PayloadDigest,
-    /// They tell requests apart only under a guessed intent.
+    /// The request's headers. They distinguish requests only under a guessed intent.
     pub(crate) headers: &'a HeaderMap,
     /// What operators see of the call.
     pub(crate) summary: String,
@@ -81,7 +82,8 @@ pub(crate) enum RuleError {
 }
 
 impl Rule {
-    /// `None` if it is read-only. In `variables`, a final dot stands for any further name.
+    /// Builds a rule, or returns `None` if the settings say read-only. In `variables`, a final dot
+    /// stands for any further name.
     pub(crate) fn new(
         settings: RuleSettings,
         variables: &[&str],
@@ -177,7 +179,8 @@ impl Rule {
             (Some(template), _) => {
                 let text = template.render(values, false)?;
                 match IntentId::parse(&text) {
-                    // A request's text may be too long for an id, or have line breaks.
+                    // Hash a text that is not a valid id: it comes from the request, so it may be
+                    // too long or have line breaks.
                     Err(_) if !text.is_empty() => IntentId::parse(&hash(&text)),
                     parsed => parsed,
                 }
@@ -195,11 +198,12 @@ impl Rule {
     /// Which earlier calls this write can be a retry of.
     fn matching(&self, write: &Write<'_>, has_intent: bool) -> Matching {
         let mut matching = Matching::default();
-        // Without an intent nothing is replayed, and gateways of format 3 can compare the digest.
+        // Leave out the addressee if there is no intent. Nothing is replayed then, and gateways of
+        // format 3 can compare the plain digest.
         matching.addressee = write.credentials.addressee.digest.filter(|_| has_intent);
         let uses_key = self.intent.is_none() || self.intent_uses("header.idempotency-key");
         // With `{digest}`, two equal requests may be a retry or two actions, and the ledger decides
-        // which. A library has decided that itself when it chose the id.
+        // which. If a library chose the id, it has already made that decision.
         matching.is_guessed = !uses_key && self.intent_uses("digest");
         if matching.is_guessed || uses_key && write.intent.is_some_and(library_ids::is_guessed) {
             matching.headers = Some(self.ignored_headers.digest(write.headers));
@@ -219,8 +223,8 @@ impl Rule {
             .is_some_and(|template| template.uses(variable))
     }
 
-    /// Whether the upstream must get the intent's key in place of the caller's, which an SDK draws
-    /// anew for each call.
+    /// Whether the upstream must get the intent's key in place of the caller's, which an SDK
+    /// generates anew for each call.
     pub(crate) fn replaces_key(&self) -> bool {
         self.intent.is_some() && self.settings.idempotent_for().is_some()
     }

@@ -13,12 +13,13 @@ use serde::Deserialize;
 
 use self::units::{Size, Span, Words};
 
-/// The context of an error that a restart will not mend.
+/// Marks an error in the settings, which a restart will not fix.
 #[derive(Debug, thiserror::Error)]
 #[error("wrong settings")]
 pub(crate) struct WrongSettings;
 
-/// A struct of optional flags, which are also keys of the file, and of further fields.
+/// Declares a struct of optional flags, which are also keys of the settings file, and of further
+/// fields.
 macro_rules! settings {
     ($name:ident { $($(#[$meta:meta])* $flag:ident: $type:ty,)* } $($rest:tt)*) => {
         #[derive(Clone, Default, clap::Args, Deserialize)]
@@ -62,7 +63,8 @@ settings! {
         /// The upstream is an MCP server.
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         mcp: bool,
-        /// The certificate of calls that bring none. Default, for `stdio` only: EPOCH_CERT_FILE.
+        /// A file with the certificate for calls that bring none. Default, for `stdio` only:
+        /// EPOCH_CERT_FILE.
         certificate_file: PathBuf,
         /// A file of headers for the upstream, such as "Authorization: Bearer …".
         header_file: PathBuf,
@@ -72,7 +74,7 @@ settings! {
         ca: PathBuf,
         /// The gateway's client certificate for the cluster. Default: EPOCHCTL_CERT.
         cert: PathBuf,
-        /// Its private key. Default: EPOCHCTL_KEY.
+        /// The private key of that client certificate. Default: EPOCHCTL_KEY.
         key: PathBuf,
         /// A token that may read the scopes. Default: EPOCHCTL_TOKEN_FILE.
         token_file: PathBuf,
@@ -84,7 +86,7 @@ settings! {
         trust_file: PathBuf,
         /// Serve TLS with this certificate chain (PEM).
         tls_cert: PathBuf,
-        /// Its private key.
+        /// The private key of the TLS certificate.
         tls_key: PathBuf,
         /// Demand client certificates by these CAs.
         tls_client_ca: PathBuf,
@@ -95,7 +97,7 @@ settings! {
         upstream_ca: PathBuf,
         /// The gateway's client certificate for the upstream.
         upstream_cert: PathBuf,
-        /// Its private key.
+        /// The private key of the client certificate for the upstream.
         upstream_key: PathBuf,
         /// The gateway's URL as workers write it, if a proxy is in front.
         public_url: String,
@@ -124,11 +126,11 @@ settings! {
     RuleSettings {
         /// A template for the scope, such as reports/{id}, mail/{body.to} or mail/{arguments.to}.
         scope: String,
-        /// Instead: take the certificate's scope, if it begins with this.
+        /// Instead of a template: use the certificate's scope, if it has this prefix.
         scope_prefix: String,
         /// A pattern such as /reports/{id}. Default: every path.
         path: String,
-        /// Such as POST,PUT. Default: all but GET, HEAD and OPTIONS.
+        /// The HTTP methods, such as POST,PUT. Default: all but GET, HEAD and OPTIONS.
         #[arg(visible_alias = "method")]
         #[serde(alias = "method")]
         methods: Words,
@@ -141,8 +143,8 @@ settings! {
         wait: Span,
         /// How long the upstream has to answer. Default: 60s.
         timeout: Span,
-        /// The API honours Idempotency-Key for so long, such as 24h. The gateway then settles a
-        /// doubt by sending the call again.
+        /// How long the API honours Idempotency-Key, such as 24h. The gateway then settles a doubt
+        /// by sending the call again.
         idempotent_for: Span,
         /// Further headers that differ between a request and its retry, such as X-Trace or X-Try-*.
         /// Under a guessed intent, any other header makes another request.
@@ -153,14 +155,14 @@ settings! {
         /// Answers that end a call as an error, which may have had an effect.
         #[arg(allow_hyphen_values = true)]
         failed: Words,
-        /// Answers that mean that it had no effect, and may be repeated.
+        /// Answers that mean that the call had no effect, and may be repeated.
         #[arg(allow_hyphen_values = true)]
         not_done: Words,
-        /// Answers after which it may still take effect.
+        /// Answers after which the call may still take effect.
         #[arg(allow_hyphen_values = true)]
         in_doubt: Words,
     }
-    /// A tool's.
+    /// The tool's name, in a rule for a tool.
     #[arg(skip)]
     pub(crate) name: Option<String>,
     #[arg(skip)]
@@ -192,12 +194,13 @@ impl RuleSettings {
         }
     }
 
-    /// The default is below the 5 s after which common clients give up.
+    /// How long a write waits for open calls. The default is below the 5 s after which common
+    /// clients give up.
     pub(crate) fn wait(&self) -> Duration {
         self.wait.map_or(Duration::from_secs(3), |span| span.0)
     }
 
-    /// With `0s`, a route opts out of the default.
+    /// How long the upstream honours idempotency keys. A route sets `0s` to opt out of the default.
     pub(crate) fn idempotent_for(&self) -> Option<Duration> {
         self.idempotent_for
             .map(|span| span.0)
@@ -236,8 +239,8 @@ impl Settings {
         Ok(all)
     }
 
-    /// Only a wrapper takes the certificate of `epochctl run` unasked. A listener would lend it to
-    /// everyone on the host.
+    /// Defaults `certificate_file` to the certificate of `epochctl run`. Only a stdio wrapper does
+    /// so, because a listener would lend the certificate to everyone on the host.
     pub(crate) fn for_stdio(mut self) -> Self {
         let inherited = variable("EPOCH_CERT_FILE").map(Into::into);
         self.certificate_file = self.certificate_file.or(inherited);
@@ -276,7 +279,7 @@ impl Settings {
         Ok(settings)
     }
 
-    /// No error repeats a line: it may hold a password.
+    /// Parses a settings file. No error repeats a line of it, because that may hold a password.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let settings: Self = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start));
@@ -303,8 +306,9 @@ impl Settings {
         trimmed(pin).parse().context("pin")
     }
 
-    /// The default does not depend on the working folder, so that all wrappers of a user share it.
-    /// MCP clients start them without a shell, which would expand `~`.
+    /// The ledger's URL or absolute path. The default does not depend on the working folder, so
+    /// that all wrappers of a user share it. This expands `~`, because MCP clients start wrappers
+    /// without a shell.
     pub(crate) fn ledger(&self) -> Result<String> {
         let ledger = self
             .ledger
@@ -323,7 +327,8 @@ impl Settings {
             {
                 bail!("ledger is {ledger:?}; give a plain path: variables are not expanded")
             }
-            // SQLite would keep `:memory:` in memory.
+            // Make the path absolute, so that SQLite does not keep a ledger named `:memory:` in
+            // memory.
             None => std::path::absolute(ledger).context("ledger")?,
         };
         Ok(path.display().to_string())
@@ -348,7 +353,8 @@ impl Settings {
         let pair = pair(&self.cert, &self.key, "cert and key")?;
         let has_tls = self.ca.is_some() || pair.is_some();
         let options = Options {
-            // A write may wait for this. An election fits in it.
+            // The deadline is short, because a write may wait for it, but long enough for a leader
+            // election.
             deadline: Duration::from_secs(3),
             attempt_timeout: Duration::from_secs(1),
             tls: has_tls
@@ -390,7 +396,7 @@ pub(crate) fn pair<'a>(
     Ok(cert.as_deref().zip(key.as_deref()))
 }
 
-/// Also reads a byte-order mark, and UTF-16.
+/// Reads a text file, which may have a byte-order mark or be in UTF-16.
 pub(crate) fn read_text(path: &Path) -> Result<String> {
     let read = || {
         anyhow::Ok(String::from_utf8(

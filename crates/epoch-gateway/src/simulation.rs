@@ -38,7 +38,7 @@ fn run(seed: u64, tally: &mut Tally) -> Result<(), String> {
     judge::judge(&world.lock(), tally)
 }
 
-/// Runs one seed after the other, until the gateways have had so many calls.
+/// Runs one seed after another, until the gateways have handled `calls` calls.
 fn run_calls(
     run: fn(u64, &mut Tally) -> Result<(), String>,
     first_seed: u64,

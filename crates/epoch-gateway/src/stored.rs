@@ -14,7 +14,8 @@ pub(crate) fn error_code(outcome: &[u8]) -> Option<String> {
     }
 }
 
-/// Continues "the first call", for a done one.
+/// Describes how a done call ended. The text completes a sentence that begins with "the first
+/// call".
 pub(crate) fn ending(outcome: &[u8]) -> String {
     match error_code(outcome) {
         Some(code) => format!("ended with {code}, which the gateway's settings count as done"),

@@ -19,7 +19,7 @@ use super::Check;
 pub(crate) enum Evidence {
     /// The call took effect.
     Present,
-    /// It has not taken effect so far. It may still do so.
+    /// The call has not taken effect so far, but still may.
     Absent,
     /// The answer proves neither.
     Unclear,
@@ -30,7 +30,8 @@ impl Check {
         let text = String::from_utf8_lossy(epoch_core::without_bom(answer.body()));
         match answer.status().as_u16() {
             200 => {}
-            // A search without a hit answers 200, and a page comes from a proxy whose API is away.
+            // A 404 proves absence, except for a search, which answers 200 when it has no hit, and
+            // for an HTML page, which comes from a proxy whose API is down.
             404 if !self.is_search() && !text.trim_start().starts_with('<') => {
                 return Evidence::Absent;
             }
@@ -59,7 +60,8 @@ impl Check {
 
     fn is_hit(&self, text: &str, json: Option<&Value>) -> bool {
         let Some(wanted) = &self.contains else {
-            // The thing that the path names must say that it is that thing.
+            // The answer must contain the path's last segment, to show that it is that very
+            // resource.
             let name = self.path.trim_end_matches('/').rsplit('/').next();
             let name = percent_decode_str(name.unwrap_or_default()).decode_utf8_lossy();
             return json.is_some_and(|json| has_value(json, &name));
@@ -88,7 +90,7 @@ fn reports_error(json: &Value) -> bool {
             .any(|name| json[name] == false)
 }
 
-/// Whether it is anything but null, false, zero or empty.
+/// Whether `json` is anything but null, false, zero or empty.
 fn is_set(json: &Value) -> bool {
     match json {
         Value::Null | Value::Bool(false) => false,
@@ -109,7 +111,8 @@ fn has_value(json: &Value, wanted: &str) -> bool {
     }
 }
 
-/// As [`has_value`], but only within an array. Outside one, it may be the search's own query.
+/// Like [`has_value`], but searches only within arrays. A value outside an array may be the
+/// search's own query.
 fn is_listed(json: &Value, wanted: &str) -> bool {
     match json {
         Value::Object(members) => members.values().any(|member| is_listed(member, wanted)),
@@ -117,7 +120,7 @@ fn is_listed(json: &Value, wanted: &str) -> bool {
     }
 }
 
-/// Whether it is a list, or an envelope that shows that its list has no further page.
+/// Whether `json` is a list, or an envelope that shows that its list has no further page.
 fn is_whole_list(json: &Value) -> bool {
     fn members(json: &Value) -> Vec<(String, &Value)> {
         let mut all = Vec::new();
@@ -135,7 +138,7 @@ fn is_whole_list(json: &Value) -> bool {
     else {
         return json.is_array();
     };
-    // For each member that speaks of paging: whether it says that this is all.
+    // One flag for each member about paging: whether it says that the list is complete.
     let says_all = Vec::from_iter(members.iter().filter_map(|(name, value)| {
         if ["total", "total_count", "totalcount"].contains(&name.as_str()) {
             return Some(**value == length);

@@ -18,18 +18,19 @@ pub(crate) struct Action {
     pub(crate) call: Option<Call>,
     /// Which earlier calls this one can be a retry of.
     pub(crate) matching: Matching,
-    /// What its answers mean, and those that the ledger has stored.
+    /// How to interpret the upstream's answers, both new ones and those that the ledger has stored.
     pub(crate) effects: EffectTable,
-    /// How long the upstream acts only once for each idempotency key, if it does.
+    /// How long the upstream deduplicates calls by idempotency key. `None` if it does not.
     pub(crate) idempotent_for: Option<Duration>,
-    /// How long open calls may hold it up.
+    /// How long the action may wait for open calls.
     pub(crate) wait: Duration,
     /// How long the upstream has to answer.
     pub(crate) timeout: Duration,
 }
 
 impl Action {
-    /// A certificate may always raise the fence of its own scope.
+    /// A barrier for the certificate's own scope. A certificate may always raise that scope's
+    /// fence.
     pub(crate) fn barrier(credentials: Credentials, wait: Duration) -> Self {
         Self {
             target: Target::Under(String::new()),
@@ -54,13 +55,13 @@ pub(crate) enum Target<S> {
     Under(String),
 }
 
-/// What a caller presents. It has no `Debug`, so that no log can show it.
+/// The credentials that a caller presents. This type has no `Debug`, so that no log can show it.
 #[derive(Default)]
 pub(crate) struct Credentials {
     pub(crate) certificate: Option<String>,
     pub(crate) proof: Option<Proof>,
-    /// The revision that the scope must have. A client that knows that it has lost its grant sends
-    /// one that no scope reaches.
+    /// The revision that the scope must have. A client that knows it has lost its grant sends a
+    /// revision that no scope can reach.
     pub(crate) expected_revision: Option<String>,
     pub(crate) addressee: Addressee,
 }
@@ -94,15 +95,15 @@ pub(crate) enum Passed<A> {
 /// Why a call gets a stored answer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Replay {
-    /// Its named intent is done.
+    /// The call's named intent is done.
     Named,
-    /// An equal request is done, and this one is taken for its retry.
+    /// An equal request is done, and this call is treated as its retry.
     Guessed,
-    /// An equal request under its named intent has failed, and may have acted.
+    /// An equal request under the call's named intent has failed, and may have acted.
     Failure,
 }
 
-/// What the caller of a [`Replay::Failure`] is told.
+/// The message for the caller of a [`Replay::Failure`].
 pub(crate) const FAILED_BEFORE: &str = "this request has failed before, and may have had an effect, \
     so it was not sent again; to send it again, correct its body or arguments, give it another intent \
     id unless the route sets that, or have an operator run `epoch-gateway reopen`";

@@ -27,15 +27,16 @@ use crate::ledger::error::LedgerError;
 use crate::refusal::{Refusal, Result};
 use crate::stored;
 
-/// A blocked write asks the ledger again, because the open call may be another gateway's. Its pauses
-/// double between these bounds.
+/// The bounds of the pause, which doubles each time, before a blocked write asks the ledger again.
+/// It has to poll, because the open call may be another gateway's.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) enum Admission<A> {
     /// The ledger has recorded the call as in flight. Send it.
     Forward(Permit),
-    /// An earlier attempt at this action was in doubt, and is now this gateway's to send again.
+    /// An earlier try of this action was in doubt. This gateway has taken it over, and sends it
+    /// again.
     TakeOver(Permit),
     /// Nothing is to be sent.
     Settled(Passed<A>),
@@ -80,7 +81,7 @@ impl Gate {
         // A barrier's receipt also counts a fence that an earlier, blocked round has raised.
         let mut has_raised = false;
         while !self.running.is_closed() {
-            // Made before the commit, so that it expires before the call's lease.
+            // Create the permit before the commit, so that it expires before the call's lease.
             let mut permit = Permit::new(id);
             let matched = self.decide(action, entry).await?;
             let intent = matched.intent.clone();
@@ -131,8 +132,8 @@ impl Gate {
                     if in_doubt && let Some(permit) = self.take_over(action, call, permit).await? {
                         return Ok(Admission::TakeOver(permit));
                     }
-                    // A repeat does not wait for its own first attempt. Without an intent id, it
-                    // would be admitted as a second call as soon as that one is done.
+                    // A repeated call does not wait for its own first try. Without an intent id, it
+                    // would be admitted as a second call as soon as the first is done.
                     let waits = !is_repeat && uptime() < wait_until;
                     if waits {
                         sleep(pause).await;
@@ -147,13 +148,14 @@ impl Gate {
         Err(Refusal::not_forwarded("the gateway is shutting down"))
     }
 
-    /// The ledger's decision, once it rests on no error that is stored as done.
+    /// Gets the ledger's decision. If that is based on an error that was stored as done, this
+    /// corrects the record and asks again.
     async fn decide(self: &Arc<Self>, action: &Action, entry: &Entry) -> Result<Matched> {
         let begin = async || {
             let begun = self.ledger.begin(entry, &action.matching, &*self.cluster);
             begun.await.inspect_err(|error| {
-                // The call is not sent. If the commit did succeed, its record would block
-                // successors until an operator resolved it.
+                // The call will not be sent, so withdraw it. If the commit did succeed, its record
+                // would otherwise block successors until an operator resolved it.
                 if let (LedgerError::MayHaveCommitted(_), Some(call)) = (error, &entry.call) {
                     self.withdraw(call.id);
                 }
@@ -212,7 +214,7 @@ fn barrier_receipt(entry: &Entry, raised: bool, revision: u64) -> serde_json::Va
     })
 }
 
-/// The refusal of an action that waits no longer for the open `call`.
+/// The refusal of an action that has stopped waiting for the open `call`.
 fn blocked_by(call: Uuid, in_doubt: bool) -> Refusal {
     let (reason, state) = match in_doubt {
         true => (Reason::CallInDoubt, "may have taken effect"),

@@ -5,8 +5,9 @@
 //! holder could read "mail not sent yet", its predecessor's mail could pass after that, and the
 //! holder would send a second one.
 //!
-//! A client that knows epochs asks for its barrier. For one that does not (the setting
-//! `certificate_file`), the gateway raises it before the first read under each certificate.
+//! A client that knows about epochs requests its own barrier. For a client that does not (the
+//! setting `certificate_file`), the gateway raises the barrier before the first read under each
+//! certificate.
 
 use std::sync::Arc;
 use std::time::Duration;

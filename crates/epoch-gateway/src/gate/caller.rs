@@ -6,7 +6,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::action::Passed;
 use crate::refusal::Result;
 
-/// Who waits for an action's result. A drain waits until every caller has its reply.
+/// The request that waits for an action's result. A drain waits until every caller has its reply.
 pub(super) struct Caller<A> {
     result: oneshot::Sender<Result<Passed<A>>>,
     running: TaskTrackerToken,

@@ -5,8 +5,8 @@
 //! time-out counted as "not done", a retry or a successor would be admitted while the upstream may
 //! still act.
 //!
-//! The call's lease only tells "in flight" from "in doubt". Both block a successor, so a failed
-//! renewal or a dead gateway delays writes, and never reorders them.
+//! The call's lease only distinguishes "in flight" from "in doubt". Both block a successor, so a
+//! failed renewal or a dead gateway delays writes, and never reorders them.
 //!
 //! The outcome is committed before the caller gets its reply, so that a retry finds it. If that
 //! commit fails, the caller still gets the answer, without a revision, and the call stays open
@@ -28,14 +28,14 @@ use crate::clock::uptime;
 use crate::ledger::error::LedgerError;
 use crate::refusal::{Refusal, Result};
 
-/// Several renewals can fail before a call's lease ends.
+/// How often a call's lease is renewed. Several renewals can fail before the lease ends.
 const RENEW_EVERY: Duration = Duration::from_millis(CALL_LEASE_MS / 5);
 /// How long a late answer can still end a doubt, and how long a late commit is looked for.
 const LINGER: Duration = Duration::from_secs(300);
 
 impl Gate {
     /// Keeps the call in flight while `sending` runs, and records its outcome. After the time-out,
-    /// the call is in doubt, but `sending` goes on and can still end that.
+    /// the call is in doubt, but `sending` goes on and can still resolve the doubt.
     pub(super) async fn forward<A>(
         self: &Arc<Self>,
         action: &Action,
@@ -163,7 +163,7 @@ impl Gate {
         });
     }
 
-    /// Ends a call that was not sent, because its `begin` gave no answer. That commit may become
+    /// Closes a call that was never sent because its `begin` gave no answer. That commit may become
     /// visible only later, as when PostgreSQL waits for a standby.
     pub(super) fn withdraw(self: &Arc<Self>, call: Uuid) {
         let gate = Arc::clone(self);

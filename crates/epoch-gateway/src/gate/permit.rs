@@ -21,18 +21,20 @@ pub(crate) struct Permit {
     pub(crate) call: Uuid,
     /// The intent that the ledger has matched. The upstream's idempotency key is derived from it.
     pub(crate) intent: Option<(Scope, IntentId)>,
-    /// How often that intent has failed or was reopened. Each round has a key of its own.
+    /// How often the call's intent has failed or was reopened. Each round has a key of its own.
     pub(crate) round: u64,
-    /// Whether a gateway of format 4 has begun the call, so that it must keep that one's key.
+    /// Whether a gateway of format 4 began the call. If so, the call must keep the idempotency key
+    /// that that gateway chose.
     pub(crate) is_of_format_4: bool,
-    /// Whether an earlier attempt at this call may have taken effect.
+    /// Whether an earlier try of this call may have taken effect.
     pub(crate) is_repetition: bool,
     /// The expiry, on the boot clock.
     until: Duration,
 }
 
 impl Permit {
-    /// Make it before the ledger operation that starts the lease, so that it expires first.
+    /// Creates a permit. Call this before the ledger operation that starts the lease, so that the
+    /// permit expires first.
     pub(crate) fn new(call: Uuid) -> Self {
         let until = uptime() + Duration::from_millis(CALL_LEASE_MS);
         Self {
@@ -55,7 +57,7 @@ impl Permit {
         }
     }
 
-    /// Call this last before the first byte is sent.
+    /// Fails if the permit has expired. Call this immediately before the first byte is sent.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if uptime() >= self.until {
             let cause = "the gateway was held up before it could forward";
@@ -73,10 +75,11 @@ pub(crate) type Sent<A> = Result<(A, Ending), Failure>;
 pub(crate) enum Ending {
     Done(Vec<u8>),
     Failed(Vec<u8>),
-    /// Not done, but the upstream may keep the error under the key. So the intent's round ends.
+    /// The call is not done, but the upstream may keep the error under the idempotency key. So the
+    /// intent's round ends.
     Rejected,
     NotDone,
-    /// With its cause.
+    /// The call is in doubt, for this cause.
     InDoubt(String),
 }
 
@@ -92,7 +95,7 @@ impl Ending {
 }
 
 /// Why there is no answer. Only the variant decides anything. The cause is for people: the caller
-/// gets it, and the ledger stores that of a doubt.
+/// gets it, and the ledger stores it if the call is in doubt.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The upstream has certainly not read the request. The call is closed as not done.

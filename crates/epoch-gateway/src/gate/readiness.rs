@@ -10,7 +10,7 @@ use super::verify::unverified;
 use crate::clock::uptime;
 use crate::refusal::{Refusal, Result};
 
-/// Anyone may ask, and each probe costs a flush. So its result counts for this long.
+/// How long a probe's result is cached. Anyone may request a probe, and each costs a flush.
 const PROBE_VALID_FOR: Duration = Duration::from_secs(1);
 
 /// When the ledger was last probed, and the result.
@@ -22,7 +22,8 @@ impl Gate {
         if let Some(error) = self.cluster.missing_trust() {
             return Err(unverified(&error));
         }
-        // In a task, so that impatient callers do not queue probes behind a disk that hangs.
+        // Probe in a separate task, so that callers who give up do not queue more probes behind a
+        // disk that hangs.
         let probing = tokio::spawn(Arc::clone(self).probe_ledger());
         probing.await.map_err(Refusal::not_forwarded)?
     }

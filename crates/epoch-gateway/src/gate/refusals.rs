@@ -23,7 +23,8 @@ impl Gate {
         let scope = entry.map_or("", |entry| entry.scope.as_str());
         counter!("epoch_gateway_refusals_total", "reason" => reason).increment(1);
         tracing::info!(target: LOG_TARGET, reason, operation, scope, detail, "refused");
-        // This is an outage, often of the ledger itself, and no decision about the caller.
+        // Do not record this refusal: it reports an outage, often of the ledger itself, and is not
+        // a decision about the caller.
         if refusal.reason == Reason::NotForwarded {
             return;
         }

@@ -2,11 +2,11 @@
 //!
 //! **Invariants:**
 //!
-//! - Before each further attempt, the ledger confirms that the call is still open, and young enough
-//!   for the upstream to remember its key. Otherwise the attempt could follow a successor's
-//!   barrier, or take effect a second time.
-//! - Once an attempt may have acted, only its key's result closes the call. A later 429 or 401
-//!   says nothing about the earlier attempt, and "not done" would hide its effect.
+//! - Before each further try, the ledger confirms that the call is still open, and young enough for
+//!   the upstream to remember its key. Otherwise the try could follow a successor's barrier, or
+//!   take effect a second time.
+//! - Once a try may have acted, only the result for its idempotency key closes the call. A later
+//!   429 or 401 says nothing about the earlier try, and "not done" would hide its effect.
 //!
 //! The ledger stores no requests. So if a gateway dies, only a caller's retry can supply the
 //! request again. That retry *takes over* the call in doubt under a new call id, which voids any
@@ -27,13 +27,13 @@ use super::{Action, Ending, Failure, Gate, Passed, Permit, Sent};
 use crate::ledger::error::LedgerError;
 use crate::refusal::Result;
 
-/// Stored in place of a call's check, to mark that it was sent under a key that every attempt
-/// repeats. The ledger lets only such a call be sent again.
+/// Stored in place of a call's check, to mark that it was sent under a key that every try repeats.
+/// The ledger lets only such a call be sent again.
 pub(crate) const SETTLED_BY_RESENDING: &str = r#"{"resend":2}"#;
-/// The mark of a gateway of format 4, which chose keys in another way.
+/// The corresponding mark of a gateway of format 4, which chose idempotency keys differently.
 pub(crate) const SETTLED_BY_RESENDING_4: &str = r#"{"resend":1}"#;
 
-/// The pauses between attempts double between these bounds.
+/// The pauses between tries double between these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
@@ -60,14 +60,16 @@ impl Gate {
                 };
                 let action = Arc::clone(&action);
                 let send = send.clone();
-                // In a second task, because `forward` replies at its time-out and then goes on.
+                // Run this in a second task, because `forward` replies at its time-out and then
+                // keeps running.
                 let settling = gate.detached(async move |gate: Arc<Self>, waiter| {
                     let call = permit.call;
                     let sending = Box::pin(gate.settle(&action, permit, is_takeover, send));
                     gate.forward(&action, call, sending, waiter).await;
                 });
                 let result = settling.await;
-                // A takeover has only settled the earlier call. The ledger decides if this one is its retry.
+                // A takeover only settles the earlier call. Loop, so that the ledger decides
+                // whether this action is a retry of that call.
                 if !is_takeover || result.is_err() || caller.has_left() {
                     break result;
                 }
@@ -77,7 +79,7 @@ impl Gate {
         self.detached(work).await
     }
 
-    /// Takes over a call in doubt, if it is an earlier attempt at this action.
+    /// Takes over a call in doubt, if it is an earlier try of this action.
     pub(super) async fn take_over(
         &self,
         action: &Action,
@@ -116,13 +118,13 @@ impl Gate {
             intent: permit.intent.clone().map(|(_, intent)| intent),
             payload: action.matching.stored_digest(own.payload),
             check: mark.to_owned(),
-            // The upstream must still know the key when the attempt arrives.
+            // The upstream must still know the key when the request arrives.
             within_ms: ceil_ms(kept_for.saturating_sub(action.timeout)),
         };
         self.ledger.resend(resend).await
     }
 
-    /// Sends the call until its outcome is known, or the ledger allows no further attempt.
+    /// Sends the call until its outcome is known, or the ledger allows no further try.
     async fn settle<A, F: Future<Output = Sent<A>>>(
         &self,
         action: &Action,

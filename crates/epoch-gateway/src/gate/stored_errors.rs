@@ -1,8 +1,8 @@
 //! Intents that are stored as done, although their answer is an error.
 //!
-//! Gateways of format 4 stored most errors so, and so does a rule that lists one under `done`. The
-//! ledger does not read answers, so no migration can find them. The gate corrects each when a call
-//! meets it.
+//! Gateways of format 4 stored most errors as done, and so does a rule that lists an error under
+//! `done`. The ledger does not parse answers, so no migration can find these intents. The gate
+//! corrects each one when a call hits it.
 
 use epoch_guard::ledger::{Begun, Entry, Matched, StoredError};
 
@@ -12,8 +12,9 @@ use crate::ledger::error::LedgerError;
 use crate::{library_ids, stored};
 
 impl Gate {
-    /// If the decision rests on an error that the action's rule does not count as done, this records
-    /// its intent as failed. It then returns true, and the ledger must decide again.
+    /// If the ledger's decision is based on a stored error that the action's rule does not count as
+    /// done, this records that intent as failed and returns true. The ledger must then decide
+    /// again.
     pub(super) async fn correct_stored_error(
         &self,
         action: &Action,
@@ -31,8 +32,8 @@ impl Gate {
         if effect.is_none_or(|effect| effect == Effect::Done) {
             return Ok(false);
         }
-        // The task has counted the error, and tried again under the next id. If this call were sent,
-        // it would repeat that one's effect.
+        // If the next id is used, the task has already counted the error and retried under that id.
+        // Sending this call would repeat that retry's effect.
         if let Some(next) = library_ids::next_count(intent.as_str())
             && self
                 .ledger

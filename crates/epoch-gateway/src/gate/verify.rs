@@ -49,7 +49,7 @@ pub(super) fn unverified(error: &VerifyError) -> Refusal {
     }
 }
 
-/// Checks the scope's prefix and the proof. The ledger refuses a proof's replay.
+/// Checks the scope's prefix and the proof. The ledger refuses a proof that was used before.
 pub(super) fn authorize(action: &Action, entry: &mut Entry) -> Result<()> {
     let scope = entry.scope.as_str();
     if let Target::Under(prefix) = &action.target

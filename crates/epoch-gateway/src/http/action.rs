@@ -32,13 +32,14 @@ pub(crate) fn of_write(
             .map(|(_, value)| value.clone())),
     };
     let mut operation = format!("{} {}", head.method, head.uri);
-    // These say what a request does. Under a named intent, others may differ between its retries.
+    // These headers determine what a request does. Under a named intent, all other headers may
+    // differ between retries.
     for name in ["content-range", "destination", "soapaction", "x-amz-target"] {
         operation.extend(header(&head.headers, name)?.map(|value| format!("\n{name}: {value}")));
     }
     rule.action(Write {
         credentials,
-        // The IETF's draft puts it in quotes, and most clients do not.
+        // The IETF's draft puts the key in quotes, but most clients do not.
         intent: header(&head.headers, "idempotency-key")?.map(|key| key.trim_matches('"')),
         operation: &operation,
         content: content.digest,
@@ -48,7 +49,8 @@ pub(crate) fn of_write(
     })
 }
 
-/// Refuses a field that has another value in the other of query and body. Rails and PHP merge them.
+/// Refuses a field that has different values in the query and in the body. Rails and PHP merge the
+/// two.
 fn agreed(value: Option<String>, other: Option<String>, name: &str) -> Result<Option<String>> {
     if other.is_some_and(|other| Some(other) != value) {
         let detail = format!("the query and the body disagree on {name}");

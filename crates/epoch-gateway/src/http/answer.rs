@@ -15,9 +15,9 @@ use crate::refusal::Refusal;
 /// A response with all of its body.
 pub(crate) type Answer = Response<Bytes>;
 
-/// Begins a stored answer. Its status, headers and body follow as in HTTP, with `\n` for CRLF.
+/// The prefix of a stored answer. Status, headers and body follow as in HTTP, with `\n` for CRLF.
 const MAGIC: &str = "http1 ";
-/// They belong to one response, or to one caller.
+/// Headers that are not stored for replays, because they belong to one response or one caller.
 const NOT_STORED: &[&str] = &["date", "server", "set-cookie", "content-length"];
 
 pub(crate) fn whole(answer: Answer) -> Response<Body> {
@@ -112,7 +112,7 @@ fn stand_in(status: StatusCode, detail: &str) -> Answer {
     answer
 }
 
-/// What the ledger stores of an answer. Of a large one, that is the status.
+/// Encodes an answer for the ledger. Of a large answer, only the status is stored.
 pub(crate) fn encode(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Vec<u8> {
     let mut stored = format!("{MAGIC}{}\n", status.as_str()).into_bytes();
     for (name, value) in headers

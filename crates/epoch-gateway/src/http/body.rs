@@ -15,9 +15,11 @@ use crate::refusal::{Refusal, Result};
 
 /// How many of the largest bodies fit into memory at once.
 const BODIES_MAX: usize = 8;
-/// So much of each body is outside the budget, so that uploads cannot crowd out small writes.
+/// How many bytes of each body do not count against the budget, so that uploads cannot crowd out
+/// small writes.
 const FREE_BYTES: usize = 16 * 1024;
-/// A client that reads only after it has sent everything has this long to get its refusal.
+/// How long a refused body is read and discarded. Some clients read their refusal only after they
+/// have sent everything.
 const DISCARD_FOR: Duration = Duration::from_secs(5);
 
 /// The body of a response.
@@ -28,7 +30,7 @@ pub(super) struct Budget {
     free: Arc<Semaphore>,
 }
 
-/// It counts against the budget until the last `Bytes` of it is dropped.
+/// A request body, which counts against the budget until its last `Bytes` is dropped.
 struct Buffer(Vec<u8>, OwnedSemaphorePermit);
 
 impl AsRef<[u8]> for Buffer {
@@ -65,7 +67,8 @@ impl Budget {
                 .unwrap_or_else(slow),
             false => Err(Refusal::too_large(self.bytes_max)),
         };
-        // Reading would tell a client that still waits for 100 Continue to send.
+        // Discard the rest of a refused body, unless the client still waits for 100 Continue:
+        // reading would make it send the body.
         if read.is_err() && (fits || !head.headers.contains_key("expect")) {
             let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
             tokio::spawn(timeout(DISCARD_FOR, discard));

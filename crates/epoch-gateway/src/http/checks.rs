@@ -3,9 +3,10 @@
 //! **Invariants:**
 //!
 //! - A hit resolves a call as done only if no equal, failed or reopened call can explain it.
-//! - A miss resolves it as not done only if the call's gateway has reported the doubt, the rule's
-//!   `absent_after` has passed since, and the check was sent with the caller's credential. Otherwise
-//!   the effect could still come, or be hidden from the check, and the caller's retry would repeat it.
+//! - A miss resolves a call as not done only if the call's gateway has reported the doubt, the
+//!   rule's `absent_after` has passed since, and the check was sent with the caller's credential.
+//!   Otherwise the effect could still come, or be hidden from the check, and the caller's retry
+//!   would repeat it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,7 +98,8 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
     }
     let (check, answer) = find(ledger, &site, call, check).await?;
     let finding = format!("GET {} answered {}", check.path, answer.status());
-    // Without a cause, the call's gateway has not reported, and may still send it.
+    // If the call has no cause, its gateway has not reported the doubt, and may still send the
+    // call.
     let is_miss_final = call.cause.is_some()
         && check
             .absent_after_ms
@@ -109,7 +111,8 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
             answer.body(),
         )),
         Evidence::Absent if !is_miss_final => return Ok(()),
-        // A private resource answers 404 to a stranger.
+        // Without the caller's credential a miss proves nothing: a private resource answers 404 to
+        // a stranger.
         Evidence::Absent if check.login.is_none() => {
             return Err(CheckError::MissWithoutLogin { finding });
         }
@@ -151,7 +154,8 @@ async fn find(
             return Ok((by_key.clone(), answer));
         }
     }
-    // Also after a miss by the key, because the upstream may know the task's intent from the body.
+    // Send the original check even after a miss by key, because the upstream may know the task's
+    // intent from the body.
     let answer = ask(site, &check).await?;
     match check.evidence(&answer) {
         Evidence::Present if by_key.is_some() => Err(CheckError::SharedKey),
@@ -163,7 +167,8 @@ async fn find(
     }
 }
 
-/// Sends the check as the call's caller. Another account's answer would prove nothing.
+/// Sends the check with the credentials of the call's caller. An answer for another account would
+/// prove nothing.
 async fn ask(site: &Site, check: &Check) -> Result<Answer, CheckError> {
     let request = Request::get(&check.path).header("user-agent", "epoch-gateway");
     let (mut head, ()) = request.body(())?.into_parts();

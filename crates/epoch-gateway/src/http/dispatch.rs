@@ -24,7 +24,8 @@ use crate::mcp;
 use crate::refusal::{Refusal, Result};
 use crate::settings::read_text;
 
-/// A scrape must not hang with the ledger.
+/// The time-out for reading the gauges, so that a metrics scrape does not hang when the ledger
+/// does.
 const GAUGES_WITHIN: Duration = Duration::from_secs(2);
 
 impl Server {
@@ -41,7 +42,8 @@ impl Server {
                 whole(answer::refused(&refusal))
             }
         };
-        // For a layer above an HTTP client that would carry the certificate to any origin.
+        // On request, rename `Location`, for a library above an HTTP client that would otherwise
+        // follow the redirect and carry the certificate to any origin.
         if response.status().is_redirection()
             && head
                 .headers
@@ -54,23 +56,24 @@ impl Server {
         response
     }
 
-    /// An error is a refusal that the gate has not seen.
+    /// Handles one request. An `Err` is a refusal from before the request reached the gate.
     async fn dispatch(&self, head: &Parts, body: Incoming) -> Result<Response<Body>> {
         let site = self.site.load_full();
         let timeout = site.settings.rule.timeout();
-        // First, because a client that is still sending reads no refusal.
+        // Read the body first, because a client that is still sending does not read a refusal.
         let body = self.budget.read(head, body, timeout).await?;
         request::screen(head)?;
         let path = segments(&site, head)?;
         let is_own = path.first().is_some_and(|segment| segment == ".epoch");
-        // Probes and scrapes come under any name.
+        // Skip the host check for health probes and metrics scrapes, which may use any host name.
         if !(is_own && is_read(&head.method)) {
             host::check(&site, head)?;
         }
         if is_own {
             return Box::pin(self.own(&site, head, &path[1..].join("/"))).await;
         }
-        // An ingress may route by a prefix, so clients append this to their whole URL.
+        // Accept the barrier's path under any prefix. An ingress may route by prefix, so clients
+        // append that path to their whole URL.
         if matches!(&path[..], [.., folder, name] if folder == ".epoch" && name == "barrier") {
             return Box::pin(self.own(&site, head, "barrier")).await;
         }
@@ -132,7 +135,7 @@ impl Server {
             timeout(GAUGES_WITHIN, self.gate.ledger.calls(false)),
             timeout(GAUGES_WITHIN, self.gate.readiness()),
         );
-        // While the ledger is away, the last count stays.
+        // While the ledger is unavailable, the gauge keeps its last value.
         if let Ok(Ok(doubts)) = doubts {
             let count = u32::try_from(doubts.len()).unwrap_or(u32::MAX);
             metrics::gauge!("epoch_gateway_calls_in_doubt").set(count);
@@ -167,8 +170,8 @@ impl Server {
     }
 }
 
-/// The path's segments. Upstreams differ on whether `%2F` ends one. That does not matter for a read
-/// that no route fences in either reading.
+/// Splits the path into segments. Upstreams differ on whether `%2F` ends a segment. That does not
+/// matter for a read that no route fences under either interpretation.
 fn segments<'a>(site: &Site, head: &'a Parts) -> Result<Vec<Cow<'a, str>>> {
     let path = head.uri.path();
     let refusal = match request::segments(path, site.settings.encoded_slashes == Some(true)) {

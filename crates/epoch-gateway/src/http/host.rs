@@ -13,7 +13,8 @@ use super::request::header;
 use super::site::Site;
 use crate::refusal::{Refusal, Result, excerpt};
 
-/// A browser sends `Origin` with every write. A read of the page's own origin has only its agent.
+/// Whether a browser sent the request. A browser sends `Origin` with every write, but a same-origin
+/// read shows only in its `User-Agent`.
 fn is_from_browser(head: &Parts) -> bool {
     let agent = head.headers.get("user-agent");
     head.headers.contains_key("origin")
@@ -21,7 +22,8 @@ fn is_from_browser(head: &Parts) -> bool {
 }
 
 pub(super) fn check(site: &Site, head: &Parts) -> Result<()> {
-    // Elsewhere, workers use names that the gateway cannot know, such as a Service's.
+    // Only a local gateway checks every request. Elsewhere, workers use host names that the gateway
+    // cannot know, such as a Kubernetes Service's.
     let is_local =
         site.is_loopback && (site.tools.is_some() || site.settings.certificate_file.is_some());
     // With TLS, the browser refuses the gateway's certificate for the page's name.

@@ -2,9 +2,9 @@
 //!
 //! **Invariants:**
 //!
-//! - An upstream with `idempotent_for` gets the same key in every attempt at one call, from any
-//!   gateway and any holder. `gate/resend.rs` sends calls again on that promise, and a new key would
-//!   be a second effect.
+//! - An upstream with `idempotent_for` gets the same key in every try of one call, from any gateway
+//!   and any holder. `gate/resend.rs` sends calls again on that promise, and a new key would be a
+//!   second effect.
 //! - A key that epochd makes differs wherever the ledger sees another action: in another scope, under
 //!   another intent, and after a failure. An upstream that honours keys would otherwise answer with
 //!   the earlier call's result, and do nothing.
@@ -36,7 +36,8 @@ impl Keying {
     pub(crate) fn apply(self, headers: &mut HeaderMap, permit: &Permit) {
         let callers = headers.get("idempotency-key");
         let callers = callers.map(|key| String::from_utf8_lossy(key.as_bytes()));
-        // A library has made such a key, and it is the same in all scopes of a job.
+        // A task's key was made by one of epochd's libraries, and is the same in all scopes of a
+        // job.
         let is_of_task = callers
             .as_ref()
             .is_some_and(|key| library_ids::is_of_task(key.trim_matches('"')))
@@ -59,7 +60,8 @@ impl Keying {
     }
 }
 
-/// Upstreams store it, so it never changes.
+/// The idempotency key for one round of an intent. Upstreams store these keys, so the derivation
+/// must never change.
 pub(super) fn key_of(scope: &str, intent: &str, round: u64) -> String {
     match round {
         0 => hash(&format!("{scope}\n{intent}")),

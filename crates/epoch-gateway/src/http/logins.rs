@@ -1,5 +1,5 @@
-//! The latest callers' credentials, so that a check can ask as the caller. They stay in memory: the
-//! ledger has only their digests.
+//! The latest callers' credentials, so that a check can authenticate as its call's caller. They
+//! stay in memory: the ledger has only their digests.
 
 use std::collections::VecDeque;
 
@@ -7,12 +7,12 @@ use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 
-/// Forgetting one is safe: its call stays in doubt.
+/// The most logins that are remembered. Forgetting one is safe: its call stays in doubt.
 const LOGINS_MAX: usize = 1_024;
-/// Common servers take no more.
+/// The largest login that is remembered. Common servers accept no larger headers.
 const LOGIN_BYTES_MAX: usize = 16 * 1024;
 
-/// The one that was used last comes first.
+/// The remembered logins by digest, most recently used first.
 #[derive(Default)]
 pub(super) struct Logins(Mutex<VecDeque<([u8; 32], HeaderMap)>>);
 
@@ -22,7 +22,7 @@ impl Logins {
         if bytes > LOGIN_BYTES_MAX || self.find(&digest).is_some() {
             return;
         }
-        // A clone would keep the connection's whole read buffer.
+        // Copy the values, because a clone would keep the connection's whole read buffer alive.
         let copies = login.iter().filter_map(|(name, value)| {
             Some((
                 name.clone(),

@@ -29,7 +29,7 @@ enum Piece {
     End(Result<Answer>),
 }
 
-/// The way to the caller, who may have left.
+/// The channel to the caller, who may have disconnected.
 pub(crate) struct Relay {
     pieces: mpsc::Sender<Piece>,
     is_started: bool,
@@ -55,7 +55,8 @@ impl Relay {
         if self.is_dropped {
             return;
         }
-        // The second place stays free for the error, so that a cut answer never looks complete.
+        // Reserve two slots: the second stays free for an error, so that a truncated answer never
+        // looks complete.
         match tokio::time::timeout(READ_WITHIN, self.pieces.reserve_many(2)).await {
             Ok(Ok(mut places)) => {
                 if let Some(place) = places.next() {
@@ -86,7 +87,7 @@ where
         is_started: false,
         is_dropped: false,
     });
-    // The end takes the same channel, so that it overtakes no chunk.
+    // The end goes through the same channel as the chunks, so that it cannot overtake one.
     let ending = call.then(|end| async move { drop(sender.send(Piece::End(end)).await) });
     // This stream yields nothing. It is there so that reading the pieces also polls the call.
     let ending = ending.into_stream().flat_map(|()| stream::empty());
@@ -100,7 +101,7 @@ where
         Some(Piece::End(end)) => return whole(end.unwrap_or_else(|refusal| refused(&refusal))),
         Some(Piece::Chunk(_)) | None => unreachable!("a head or an end comes first"),
     };
-    // Otherwise nginx holds events back.
+    // Without this header, nginx buffers events.
     super::answer::set(&mut head.headers, "x-accel-buffering", "no");
     let frames = stream::unfold(Some(pieces), move |pieces| async move {
         let mut pieces = pieces?;

@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use crate::json::{self, is_alike};
 use crate::refusal::{Refusal, Result, excerpt};
 
-/// Frameworks take the method or the path from these.
+/// Headers from which frameworks take the method or the path.
 const OVERRIDES: &[&str] = &[
     "x-http-method-override",
     "x-http-method",
@@ -24,7 +24,7 @@ pub(super) fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
 }
 
-/// Without the query, which may hold a credential.
+/// The request's method and path. The query is left out, because it may hold a credential.
 pub(crate) fn summary(head: &Parts) -> String {
     excerpt(&format!("{} {}", head.method, head.uri.path()))
 }
@@ -67,7 +67,7 @@ fn refuse_override(is_found: bool) -> Result<()> {
     }
 }
 
-/// CGI and WSGI read `_` as `-`.
+/// Whether two header names are equal, ignoring case. CGI and WSGI also read `_` as `-`.
 fn is_header(one: &str, other: &str) -> bool {
     let fold = |byte: u8| {
         if byte == b'_' {
@@ -142,11 +142,12 @@ pub(crate) fn field(form: &[u8], name: &str) -> Result<Option<String>> {
     Ok(exact.map(|(_, value)| value.into_owned()))
 }
 
-/// The decoded segments, without that of a final slash. The path itself is forwarded unchanged.
+/// The path's decoded segments, without the empty one after a final slash. The path itself is
+/// forwarded unchanged.
 pub(crate) fn segments(path: &str, allows_slashes: bool) -> Result<Vec<Cow<'_, str>>> {
     let decode = |raw| {
         let segment = percent_decode_str(raw).decode_utf8().ok()?;
-        // Behind a further proxy, it may be decoded twice.
+        // Behind a further proxy, a segment may be decoded twice.
         let twice = percent_decode_str(&segment).decode_utf8_lossy();
         let is_ambiguous = raw.is_empty()
             || raw.contains(';')
@@ -170,9 +171,9 @@ pub(crate) fn segments(path: &str, allows_slashes: bool) -> Result<Vec<Cow<'_, s
 /// A body, read as its headers say.
 pub(crate) struct Content<'a> {
     bytes: &'a [u8],
-    /// Or why its fields cannot be read.
+    /// Whether the body is a form, or the reason why its fields cannot be read.
     is_form: Result<bool>,
-    /// Whether it is neither JSON nor a form.
+    /// Whether the body is neither JSON nor a form.
     is_opaque: bool,
     pub(crate) digest: PayloadDigest,
 }
@@ -181,7 +182,8 @@ impl<'a> Content<'a> {
     pub(crate) fn of(head: &Parts, bytes: &'a [u8]) -> Result<Self> {
         let kind = media_type(&head.headers)?;
         let mut is_opaque = bytes.is_empty();
-        // As `curl -d` sends JSON. Without `=`, it has no field as a form either.
+        // `curl -d` sends JSON with a form's content type. Without `=`, such a body has no field
+        // when read as a form either.
         let is_mislabelled = || bytes.starts_with(b"{") && !bytes.contains(&b'=');
         let (is_form, digest) = if kind == "application/json" || kind.ends_with("+json") {
             let digest = json::digest(without_bom(bytes));
@@ -222,7 +224,8 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Leaves out the boundary, which clients choose anew for each retry.
+/// The digest of a multipart body. It leaves out the boundary, which clients choose anew for each
+/// retry.
 fn multipart_digest(head: &Parts, bytes: &[u8]) -> Result<Option<PayloadDigest>> {
     let kind = header(&head.headers, "content-type")?.unwrap_or_default();
     let Some(boundary) = kind
@@ -249,7 +252,8 @@ fn multipart_digest(head: &Parts, bytes: &[u8]) -> Result<Option<PayloadDigest>>
     Ok(Some(digest))
 }
 
-/// In lower case. Empty if there is none, or if the bytes are not plain UTF-8.
+/// The body's media type, in lower case. Empty if there is none, or if the bytes are not plain
+/// UTF-8.
 pub(crate) fn media_type(headers: &HeaderMap) -> Result<String> {
     let kind = header(headers, "content-type")?
         .unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Which requests a route takes, and the values of its path's variables. The first route that
+//! Which requests a route matches, and the values of its path's variables. The first route that
 //! matches applies.
 
 use std::borrow::Cow;
@@ -12,7 +12,8 @@ use crate::rule::Rule;
 use crate::settings::RuleSettings;
 use crate::template::Template;
 
-/// HTTP's and WebDAV's. A route with a mistyped method would leave its requests to a laxer one.
+/// The methods that a route may name: HTTP's and WebDAV's. A route with a mistyped method would
+/// leave its requests to a laxer route.
 const METHODS: &str = "GET HEAD OPTIONS POST PUT PATCH DELETE QUERY PURGE \
     COPY LOCK MERGE MKCOL MOVE PROPFIND PROPPATCH REPORT SEARCH UNLOCK";
 
@@ -20,14 +21,14 @@ const METHODS: &str = "GET HEAD OPTIONS POST PUT PATCH DELETE QUERY PURGE \
 pub(crate) type Captures<'a> = Vec<(&'a str, String)>;
 
 pub(crate) struct Route {
-    /// Empty for all writes.
+    /// The methods that the route matches. If empty, it matches all writes.
     methods: Vec<String>,
-    /// Each has at most one variable.
+    /// The path's segments, each with at most one variable.
     segments: Vec<Template>,
     /// The variable for all further segments.
     rest: Option<String>,
     pub(super) timeout: Duration,
-    /// `None` if it is read-only.
+    /// The route's rule, or `None` if the route is read-only.
     pub(crate) rule: Option<Rule>,
 }
 
@@ -87,8 +88,9 @@ impl Route {
         })
     }
 
-    /// Many servers ignore letter case and a final slash, and run their GET handler for HEAD. A
-    /// stricter router would let such a request slip past its route.
+    /// Returns the path's variables if the request matches this route. Like many servers, this
+    /// ignores letter case and a final slash, and treats HEAD as GET. A stricter router would let
+    /// such a request slip past its route.
     pub(crate) fn matches(&self, method: &Method, path: &[Cow<'_, str>]) -> Option<Captures<'_>> {
         let names = |method: &str| {
             self.methods
@@ -119,7 +121,7 @@ impl Route {
         Some(captures)
     }
 
-    /// Whether it takes every request of a later route.
+    /// Whether this route matches every request of a later route.
     pub(super) fn hides(&self, later: &Self) -> bool {
         let sample = |segment: &Template| {
             segment

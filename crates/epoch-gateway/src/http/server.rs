@@ -27,12 +27,13 @@ use super::site::Site;
 use crate::gate::Gate;
 use crate::settings::{Settings, WrongSettings};
 
-/// Above the 60 s of common balancers, so that they close an idle connection first.
+/// How long a connection may be idle. This is above the 60 s of common load balancers, so that they
+/// close an idle connection first.
 const IDLE_MAX: Duration = Duration::from_secs(75);
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// How long reads and streams may go on after the last write of a drain.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// A certificate with nine signatures fits.
+/// The largest request head. A certificate with nine signatures fits.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
 const CONNECTIONS_MAX: u64 = 10_000;
 const SECONDS_BUCKETS: &[f64] = &[0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0];
@@ -102,12 +103,12 @@ pub(crate) async fn serve(flags: Settings, settings: Settings, stop: impl Future
 }
 
 impl Server {
-    /// Never returns.
+    /// Sends the checks of calls in doubt. Never returns.
     async fn check_doubts(self: Arc<Self>) {
         checks::run(&self.gate.ledger, &self.site).await;
     }
 
-    /// Never returns.
+    /// Accepts and serves connections. Never returns.
     async fn accept(self: &Arc<Self>, listener: TcpListener, connections: &TaskTracker) {
         let places = Arc::new(Semaphore::new(connections_max()));
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -116,7 +117,8 @@ impl Server {
                     let server = Arc::clone(self);
                     connections.spawn(async move {
                         if let Err(error) = server.converse(&mut stream).await {
-                            // To HTTP/1.0, which nginx speaks, only a reset shows that an answer was cut.
+                            // In HTTP/1.0, which nginx speaks, only a TCP reset shows that an
+                            // answer was truncated.
                             if error.downcast_ref().is_some_and(hyper::Error::is_user) {
                                 drop(stream.set_zero_linger());
                             }
@@ -149,7 +151,7 @@ impl Server {
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection);
-        // A token of its own, because each poll locks it.
+        // Each connection gets its own child token, because each poll locks the token.
         let draining = self.draining.child_token();
         if let Some(ended) = draining.run_until_cancelled(&mut connection).await {
             return Ok(ended?);
@@ -158,7 +160,8 @@ impl Server {
         Ok(connection.await?)
     }
 
-    /// Never returns. A changed TLS or header file does not load a half-edited settings file.
+    /// Reloads the settings on SIGHUP, and the TLS and header files when they change. A change of
+    /// those files does not reread the settings file, which may be half edited. Never returns.
     async fn follow_settings(&self, flags: &Settings, mut hangup: Signal) {
         let mut files = self.site.load().files.clone();
         loop {

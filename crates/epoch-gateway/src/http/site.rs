@@ -25,12 +25,12 @@ pub(crate) struct Site {
     pub(crate) settings: Settings,
     pub(crate) upstream: Arc<Upstream>,
     pub(crate) routes: Vec<Arc<Route>>,
-    /// If the upstream is an MCP server.
+    /// The rules for tools, if the upstream is an MCP server.
     pub(super) tools: Option<Tools>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) tasks: Arc<Tasks>,
     pub(super) tls: Option<TlsAcceptor>,
-    /// [`Site::files`], before they were read.
+    /// The result of [`Site::files`] from before those files were read.
     pub(super) files: Vec<Option<(i64, i64)>>,
     pub(super) is_loopback: bool,
     pub(super) logins: Arc<Logins>,
@@ -89,7 +89,8 @@ impl Site {
         })
     }
 
-    /// Refuses a change that would seem to be in effect, but is not.
+    /// Builds the site for new settings. Refuses a change that needs a restart, so that it does not
+    /// seem to be in effect.
     pub(super) fn reloaded(&self, new: Settings) -> Result<Self> {
         macro_rules! fixed {
             ($($name:ident)*) => {$(
@@ -127,8 +128,8 @@ impl Site {
         }
     }
 
-    /// The file with the certificate of a request that brings none. Any web page can post to
-    /// loopback, so a request with an `Origin` gets none.
+    /// The certificate file to use for a request that brings no certificate. Any web page can post
+    /// to loopback, so this is `None` for a request with an `Origin`.
     pub(crate) fn certificate_file(&self, head: &Parts) -> Option<&Path> {
         let has = |name| head.headers.contains_key(name);
         let file = self.settings.certificate_file.as_deref();

@@ -3,7 +3,7 @@
 //! **Invariants:**
 //!
 //! - Only a read is ever repeated here. A write's repetition is the gate's decision, because the
-//!   first attempt may have taken effect.
+//!   first try may have taken effect.
 //! - No `Epoch-*` header is passed on, in either direction. The upstream could write with a
 //!   caller's certificate, and its headers could pass for the gateway's refusals. The gateway adds
 //!   only its own `Epoch-Call`.
@@ -30,7 +30,7 @@ use super::request::{is_read, lists, media_type};
 use crate::gate::{Failure, Permit};
 use crate::refusal::Refusal;
 
-/// They concern one connection (RFC 9110, section 7.6.1).
+/// Headers that apply to a single connection (RFC 9110, section 7.6.1).
 pub(crate) const HOP_BY_HOP: &[&str] = &[
     "connection",
     "expect",
@@ -47,13 +47,15 @@ pub(crate) const HOP_BY_HOP: &[&str] = &[
 pub(crate) struct Upstream {
     /// The origin and `prefix`.
     pub(super) url: String,
-    /// Its whole URL, and the `Host` that it gets, which `header_file` can change.
+    /// The upstream's identity: its whole URL, and the `Host` that it gets, which `header_file` can
+    /// change.
     pub(super) name: String,
-    /// Put before each path. This and the next two have no final slash, and may be empty.
+    /// The prefix for each forwarded path. `prefix`, `mcp_path` and `public_url` have no final
+    /// slash, and may be empty.
     prefix: String,
     pub(super) mcp_path: String,
     pub(super) public_url: String,
-    /// They replace the caller's.
+    /// The gateway's own headers for the upstream, which replace the caller's.
     pub(super) headers: HeaderMap,
     pool: Arc<Pool>,
 }
@@ -114,7 +116,8 @@ impl Upstream {
                 .send(self.request(head, body.clone()), is_read, None)
                 .await
             {
-                // The upstream may have closed the idle connection just then.
+                // Retry a read once: the upstream may have closed the idle connection at that
+                // moment.
                 Err(Failure::Lost(_)) if is_read => {
                     self.send(self.request(head, body), false, None).await
                 }
@@ -177,8 +180,8 @@ impl Upstream {
         }
     }
 
-    /// A URL of the upstream as one of the gateway, so that no redirect leads around it. The scheme
-    /// does not count: behind a proxy, servers often name the wrong one.
+    /// Rewrites a URL of the upstream into the gateway's URL, so that no redirect bypasses the
+    /// gateway. The scheme is ignored: behind a proxy, servers often name the wrong one.
     fn own_url(&self, location: &str) -> Option<String> {
         let rest = match location.starts_with('/') {
             true => location.strip_prefix(&self.prefix)?,
@@ -196,7 +199,7 @@ pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
     media_type(headers).is_ok_and(|kind| kind == "text/event-stream")
 }
 
-/// Removes the headers of one connection, and the gateway's own.
+/// Removes the hop-by-hop headers, and the gateway's own.
 fn strip(headers: &mut HeaderMap) {
     let is_chunked = headers.contains_key(hyper::header::TRANSFER_ENCODING);
     let is_dropped = |name: &&HeaderName| {

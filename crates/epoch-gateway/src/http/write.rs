@@ -5,7 +5,7 @@
 //! body. If the status closed the call, a successor could be admitted during that work.
 //!
 //! Event streams and large answers are relayed as they arrive, except for their end (`relay.rs`).
-//! An idempotent upstream's answer is read whole, because another attempt may replace it.
+//! An idempotent upstream's answer is read whole, because another try may replace it.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub(super) async fn pass(
     let keying = Keying::of(rule, &action);
     if action.idempotent_for.is_some() {
         let bytes_max = site.settings.body_bytes_max().max(ANSWER_BYTES_MIN);
-        // Nothing is streamed, because the answer may not be the last.
+        // Nothing is streamed, because a further try may replace this answer.
         let attempt = async move |permit: Permit| {
             keying.apply(request.headers_mut(), &permit);
             let is_repetition = permit.is_repetition;
@@ -88,7 +88,8 @@ pub(crate) fn with_ending(
     mark_failure(&mut head, effect);
     let ending = ending(effect, &head, &body);
     if is_repetition {
-        // The upstream replays this very call. The caller would take that for an earlier one.
+        // The upstream is replaying this very call. Remove its mark, which the caller would read as
+        // the replay of an earlier call.
         head.headers.remove("idempotent-replayed");
     }
     (Answer::from_parts(head, body), ending)
@@ -132,7 +133,7 @@ async fn receive(
     }
     let kind = request::media_type(&head.headers).unwrap_or_default();
     let is_stream = ["text/event-stream", "application/x-ndjson"].contains(&kind.as_str());
-    // For the ledger. It stops growing once it is too large to be stored.
+    // The body as the ledger will store it. It stops growing once it is too large to be stored.
     let mut kept = Vec::new();
     // What the caller has not been sent yet.
     let mut unsent = Vec::new();

@@ -16,14 +16,14 @@ pub(super) type Result<T, E = LedgerError> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LedgerError {
-    /// The operation may have taken effect, or may still do so. After such a `begin`, the gate
-    /// withdraws the call.
+    /// The operation may have taken effect, or may still do so. If a `begin` fails this way, the
+    /// gate withdraws the call.
     #[error("the commit was not confirmed")]
     MayHaveCommitted(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 
-    // SQLite.
+    // Errors of the SQLite ledger.
     #[error("its disk is too slow")]
     QueueFull,
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub(crate) enum LedgerError {
     #[error(transparent)]
     FreeSpaceUnknown(rustix::io::Errno),
 
-    // PostgreSQL.
+    // Errors of the PostgreSQL ledger.
     #[error("all connections to PostgreSQL are busy")]
     PoolBusy(#[source] Elapsed),
     #[error("PostgreSQL does not answer")]
@@ -83,7 +83,8 @@ pub(crate) enum CommitError {
 /// Why one PostgreSQL host cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
-    /// It names no source, because the message of `sqlx` includes its cause.
+    /// Connecting failed. This variant has no `source`, because the message of `sqlx` includes its
+    /// cause.
     #[error("{0}")]
     Open(sqlx::Error),
     #[error(transparent)]

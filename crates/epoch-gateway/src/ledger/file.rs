@@ -3,9 +3,9 @@
 //! **Invariant:** a ledger that was deleted or emptied is not silently replaced by a new one. An
 //! empty ledger would forward finished calls and calls in doubt again.
 //!
-//! Nothing in an empty ledger tells a loss from a first start, so a hidden marker file beside it
-//! says that there was one. If the whole folder is lost, the marker is too, and there is only a
-//! warning. While the gateway runs, it compares the file's inode before each batch.
+//! An empty ledger looks the same after a loss as at a first start, so a hidden marker file beside
+//! it records that a ledger existed. If the whole folder is lost, the marker is too, and there is
+//! only a warning. While the gateway runs, it compares the file's inode before each batch.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -20,7 +20,8 @@ use crate::clock::uptime;
 
 /// How long another process may take to make a new file.
 const CREATED_WITHIN: Duration = Duration::from_secs(5);
-/// With less room, the disk counts as full: a batch of large answers would not fit.
+/// With fewer free bytes than this, the disk counts as full: a batch of large answers would not
+/// fit.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// Why the SQLite ledger cannot be opened.
@@ -51,7 +52,7 @@ impl LedgerFile {
         may_create: bool,
     ) -> Result<(Self, SqliteLedger), OpenError> {
         let folder = path.parent().unwrap_or(path);
-        // Hidden, so that `rm ledger.db*` spares it.
+        // The marker is a hidden file, so that `rm ledger.db*` spares it.
         let name = path.file_name().unwrap_or_default().display();
         let marker = folder.join(format!(".{name}.used"));
         // The marker is made after the ledger, and read before it. In the other order, another
@@ -87,7 +88,8 @@ impl LedgerFile {
         found.is_ok_and(|file| file.ino() == self.inode && file.len() > 0)
     }
 
-    /// SQLite reuses the room in its write-ahead log, so some commits succeed on a full disk.
+    /// Fails if the disk is nearly full. A test commit would not show that, because SQLite reuses
+    /// the room in its write-ahead log.
     pub(super) fn ensure_room(&self) -> Result<()> {
         let disk = rustix::fs::statvfs(&self.path).map_err(LedgerError::FreeSpaceUnknown)?;
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -108,7 +110,8 @@ fn create_private(path: &Path) -> std::io::Result<File> {
         .open(path)
 }
 
-/// SQLite does not wait for another process that switches a new file to WAL.
+/// Retries an operation while the file is locked. SQLite itself does not wait for another process
+/// that is switching a new file to WAL.
 async fn when_unlocked<T>(attempt: impl Fn() -> Result<T, GuardError>) -> Result<T, GuardError> {
     let until = uptime() + CREATED_WITHIN;
     loop {

@@ -3,7 +3,7 @@
 //! **Invariant:** a connection is reused only if its last operation ran to its end. One that timed
 //! out or was cancelled may still be inside a transaction, which the next operation would continue.
 //!
-//! This is one reason not to use the pool of `sqlx`. The other is that this one finds the primary
+//! That is one reason not to use the pool of `sqlx`. The other is that this pool finds the primary
 //! among several hosts, also after a failover.
 
 use std::time::Duration;
@@ -21,18 +21,21 @@ use tokio::time::timeout;
 use super::error::{ConnectError, LedgerError, Result};
 use crate::clock::uptime;
 
-/// Several gateways fit into PostgreSQL's default of 100.
+/// The pool's size, chosen so that several gateways fit into PostgreSQL's default of 100
+/// connections.
 const CONNECTIONS_MAX: usize = 16;
-/// For each of waiting, connecting and an operation. It is above the guard's patience.
+/// The time-out for each step: waiting for a free connection, connecting, and running an operation.
+/// It is above the guard's `patience`.
 const STEP_WITHIN: Duration = Duration::from_secs(6);
-/// A connection that was idle for longer gets a ping, which it must answer within the same time.
+/// A connection that was idle for longer than this is pinged before use. The ping has the same
+/// time-out.
 const TRUSTED_IDLE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {
     guard: PostgresGuard,
     hosts: Vec<PgConnectOptions>,
     places: Semaphore,
-    /// With the time of their last use.
+    /// The idle connections, each with the time of its last use.
     idle: Mutex<Vec<(PgConnection, Duration)>>,
 }
 
@@ -64,7 +67,7 @@ impl Pool {
         let mut connection = connected.map_err(LedgerError::ConnectTimedOut)??;
         let result = timeout(STEP_WITHIN, operation(&self.guard, &mut connection, input)).await;
         match &result {
-            // After a failover, the others are broken too.
+            // Drop all idle connections: after a failover, they are broken too.
             Err(_) | Ok(Err(GuardError::Postgres { .. })) => self.idle.lock().clear(),
             Ok(_) => self.idle.lock().push((connection, uptime())),
         }

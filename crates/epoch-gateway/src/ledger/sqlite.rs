@@ -20,17 +20,19 @@ use tokio::time::timeout;
 use super::error::{CommitError, LedgerError, Result};
 use super::file::{LedgerFile, OpenError};
 
-/// Bounds how long other processes wait for the file.
+/// The most jobs in one batch, which bounds how long other processes wait for the file.
 const BATCH_MAX: usize = 256;
-/// Beyond this, the disk is not keeping up, and further operations fail at once.
+/// The most queued jobs. Beyond this, the disk is not keeping up, and further operations fail at
+/// once.
 const QUEUED_MAX: usize = 16_384;
-/// For a disk that hangs. It is above two of SQLite's waits for a lock.
+/// The time-out for a job, in case the disk hangs. It is longer than two of SQLite's waits for a
+/// lock.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
 /// The handle by which tasks queue jobs for the ledger's thread.
 pub(crate) struct Committer {
     jobs: mpsc::Sender<Job>,
-    /// `None` in the simulation, which runs the jobs itself.
+    /// The ledger's file. `None` in the simulation, which runs the jobs itself.
     file: Option<LedgerFile>,
     /// Whether a write has failed since the last probe began.
     has_failed: AtomicBool,
@@ -49,7 +51,7 @@ impl<T, F> Operation<T> for F where
 pub(crate) struct Job {
     /// Whether the batch needs SQLite's write lock.
     writes: bool,
-    /// `None` asks for [`Committer::merge_wal`].
+    /// The job's operation. `None` requests [`Committer::merge_wal`] instead.
     pub(crate) operation: Option<Box<dyn Operation<()>>>,
     pub(crate) committed: oneshot::Sender<Result<(), CommitError>>,
 }
@@ -80,7 +82,8 @@ impl Committer {
         Ok(committer)
     }
 
-    /// After a failed write, it writes more than any call, since a small write may still fit.
+    /// Tests whether the ledger can commit. After a failed write, the probe writes more than any
+    /// call does, because a small write may still fit.
     pub(super) async fn probe(&self) -> Result<()> {
         let has_failed = self.has_failed.swap(false, Ordering::Relaxed);
         let bytes = if has_failed { 2 * OUTCOME_BYTES_MAX } else { 1 };
@@ -164,8 +167,9 @@ fn commit(ledger: &mut SqliteLedger, turn: &File, jobs: &mut [Job]) -> Result<()
         ledger.checkpoint()?;
     }
     let writes = jobs.iter().any(|job| job.writes);
-    // SQLite's waiters poll, so a busy process would starve the others. The one that holds `turn` is
-    // next. This is only for fairness, so its errors do not matter.
+    // SQLite's waiters poll, so a busy process would starve the others. Instead, the process that
+    // holds the lock on `turn` goes next. That lock is only for fairness, so its errors do not
+    // matter.
     if writes {
         drop(turn.lock());
     }

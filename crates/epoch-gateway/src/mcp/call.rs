@@ -47,8 +47,8 @@ pub(crate) async fn pass<T: Transport>(
             revision,
             effect,
         }) => {
-            // A released library counts each result with a revision, and its task's retry would then
-            // send the failed call's successor again.
+            // Hide the revision of a failed call. Released libraries count each result that has a
+            // revision, so a retry of their task would send the call after the failed one again.
             let is_hidden = is_counted && effect == Effect::Failed;
             result::answered(&response, revision.filter(|_| !is_hidden), effect)
         }
@@ -85,7 +85,7 @@ async fn send<T: Transport>(
     let flat = text_at(&response, "result.taskId").filter(|_| kind == "task");
     let task = flat.or_else(|| text_at(&response, "result.task.taskId"));
     if let Some(task) = &task {
-        // Before the client has the task's id, and so can cancel it.
+        // Register the task before the client learns its id and can cancel it.
         let is_cancelled = transport.tasks().follow(task);
         transport.answer_early(with_id(&response, &call.id)).await;
         let ended = task::follow(&mut transport, &call, task, &is_cancelled).await;
@@ -94,7 +94,8 @@ async fn send<T: Transport>(
     }
     let code = result::failure_code(&response);
     let ending = match effects.of(&code) {
-        // A task has run, whatever the server says of the request for its result.
+        // If there was a task, the tool has run, even if the server's error for the result request
+        // suggests otherwise.
         Effect::NotDone if task.is_none() || code == IS_ERROR => Ending::NotDone,
         Effect::Done => Ending::Done(result::encode(&response)),
         Effect::Failed => Ending::Failed(result::encode(&response)),

@@ -1,10 +1,12 @@
 //! A client's `tasks/cancel` for the task of a fenced call.
 //!
-//! **Invariant:** the server is not told while the task runs, as for any cancelled call. It would
-//! report the task as cancelled at once, although its work may go on, so the call could never be
-//! closed. The task runs to its end, and the client is not told that it has stopped.
+//! **Invariant:** the cancellation is not forwarded while the task runs, as with any cancelled
+//! call. The server would report the task as cancelled at once, although its work may go on, so the
+//! call could never be closed. The task runs to its end, and the client gets no report that it has
+//! stopped.
 //!
-//! A task that waits for input does not run, and would never end. `task.rs` cancels that one.
+//! A task that waits for input is not running, and would never end. `task.rs` does cancel such a
+//! task.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,16 +27,19 @@ pub(super) const TASKS_GET: &str = "tasks/get";
 #[derive(Default)]
 pub(crate) struct Tasks(Mutex<BTreeMap<String, Weak<AtomicBool>>>);
 
-/// What takes the place of a `tasks/cancel`.
+/// What the gateway does instead of forwarding a `tasks/cancel`.
 pub(super) enum Instead {
-    /// This response. In revision 2026-07-28 it only acknowledges the request.
+    /// Send this response to the client. In revision 2026-07-28, the response only acknowledges the
+    /// request.
     Respond(Bytes),
-    /// This `tasks/get`. In revision 2025-11-25 both are answered with the task's state.
+    /// Send this `tasks/get` to the server. In revision 2025-11-25, both requests are answered with
+    /// the task's state.
     Ask(Bytes),
 }
 
 impl Tasks {
-    /// The task counts as followed until the flag is dropped.
+    /// Registers a task, and returns its cancellation flag. The task counts as followed until the
+    /// flag is dropped.
     pub(super) fn follow(&self, task: &str) -> Arc<AtomicBool> {
         let is_cancelled = Arc::default();
         let mut tasks = self.0.lock();
@@ -43,7 +48,8 @@ impl Tasks {
         is_cancelled
     }
 
-    /// `None` unless the message cancels the task of a fenced call.
+    /// Returns the replacement for a message that cancels the task of a fenced call, and `None` for
+    /// any other message.
     pub(super) fn intercept(&self, message: &Message, tools: &Tools) -> Option<Instead> {
         if message.method.as_deref() != Some(TASKS_CANCEL) {
             return None;
@@ -52,7 +58,8 @@ impl Tasks {
         let followed = self.0.lock().get(&task).and_then(Weak::upgrade);
         match followed {
             Some(is_cancelled) => is_cancelled.store(true, Ordering::Relaxed),
-            // It may be a read. If it is another gateway's call, that falls into doubt.
+            // An unknown task may belong to a read-only tool, so forward the cancellation. If the
+            // task is another gateway's call, that call ends in doubt.
             None if tools.has_reads() => return None,
             None => {}
         }

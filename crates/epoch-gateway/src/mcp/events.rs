@@ -15,8 +15,8 @@ pub(crate) struct EventReader {
 }
 
 impl EventReader {
-    /// The data of each event that this chunk completes. It is empty for a comment, which servers
-    /// send to keep a connection alive.
+    /// The data of each event that this chunk completes. The data is empty for a comment, which
+    /// servers send to keep a connection alive.
     pub(crate) fn push(&mut self, chunk: &[u8]) -> Vec<Vec<u8>> {
         let mut events = Vec::new();
         for &byte in chunk {

@@ -17,13 +17,13 @@ use crate::refusal::{Refusal, Result};
 pub(super) const TOOLS_CALL: &str = "tools/call";
 
 pub(crate) struct Message {
-    /// As it is forwarded: without the gateway's keys.
+    /// The message as it is forwarded, without the gateway's keys.
     pub(crate) bytes: Bytes,
     pub(super) id: Value,
     pub(super) method: Option<String>,
-    /// If it is a tool call.
+    /// The tool's name, if the message is a tool call.
     pub(crate) tool: Option<String>,
-    /// The id of the request that it cancels, as JSON.
+    /// If the message is a cancellation, the id of the cancelled request, as JSON.
     pub(super) cancels: Option<String>,
     /// The gateway's keys, without their prefix.
     pub(super) own: BTreeMap<&'static str, String>,
@@ -32,7 +32,7 @@ pub(crate) struct Message {
 impl Message {
     pub(crate) fn parse(bytes: &Bytes) -> Result<Self> {
         let text = epoch_core::without_bom(bytes);
-        // Only to refuse invalid JSON and duplicate keys.
+        // The digest is computed only to refuse invalid JSON and duplicate keys.
         json::digest(text)?;
         let not_one =
             || Refusal::invalid("send one JSON-RPC object at a time; batches are refused");
@@ -91,7 +91,7 @@ impl Message {
     }
 }
 
-/// The id of a server's message, if that is a response. Its requests have ids too.
+/// The id of a server's message, if that is a response. A server's requests have ids too.
 pub(super) fn response_id(message: &[u8]) -> Option<Value> {
     #[derive(Deserialize)]
     struct Envelope {
@@ -107,7 +107,7 @@ pub(super) fn text_at(message: &[u8], path: &str) -> Option<String> {
     json::find(message, path).unwrap_or_default()
 }
 
-/// Some servers cut a text within a character. Clients replace such bytes too.
+/// Replaces invalid UTF-8, as clients do. Some servers truncate a text within a character.
 pub(super) fn as_utf8(message: &[u8]) -> Bytes {
     String::from_utf8_lossy(message).into_owned().into()
 }
@@ -120,8 +120,8 @@ pub(super) fn with_id(message: &[u8], id: &Value) -> Bytes {
         .into()
 }
 
-/// In JSON, a line break is white space. Python also ends a line at a lone CR, so one message could
-/// hide another.
+/// Replaces line breaks, which are white space in JSON, and appends one. Python also ends a line at
+/// a lone CR, so one message could otherwise hide another.
 pub(super) fn one_line(message: &[u8]) -> Vec<u8> {
     let blank = |byte: &u8| if b"\r\n".contains(byte) { b' ' } else { *byte };
     message

@@ -47,7 +47,8 @@ pub(super) async fn admit(
     gate.admit_read(certificate, wait).await
 }
 
-/// The response to a read that was not admitted. Only a tool's result can be an error.
+/// The response to a read that was not admitted. A tool call gets a result with `isError`, and any
+/// other request a JSON-RPC error.
 pub(super) fn refused(read: &Message, refusal: &Refusal) -> Bytes {
     if read.tool.is_some() {
         return with_id(&result::refused(refusal), &read.id);

@@ -12,15 +12,15 @@ use crate::gate::{FAILED_BEFORE, Replay};
 use crate::json::Object;
 use crate::refusal::Refusal;
 
-/// Begins a stored response, whose JSON follows.
+/// The prefix of a stored response, whose JSON follows.
 const MAGIC: &[u8] = b"mcp1 ";
-/// A model sees no `_meta`, and would take a replay for the present state. The libraries know a
-/// replayed JSON-RPC error by this text at its end.
+/// The text that marks a replay. A model does not see `_meta`, and would mistake a replay for the
+/// current state. The libraries recognise a replayed JSON-RPC error by this text at its end.
 const REPLAY_NOTICE: &str =
     "REPLAYED: this is the stored result of an earlier call. The tool was not run again.";
 
-/// Frameworks show the model the text of a result with `isError`, but not that of a JSON-RPC or
-/// HTTP error.
+/// A tool's result with one block of text. Frameworks show the model the text of a result with
+/// `isError`, but not that of a JSON-RPC or HTTP error.
 fn text_result(text: &str, is_error: bool) -> Value {
     let content = json!([{"type": "text", "text": text}]);
     json!({"jsonrpc": "2.0", "result": {"resultType": "complete", "isError": is_error, "content": content}})
@@ -36,7 +36,8 @@ fn annotated(response: &[u8], keys: &[(&str, Value)]) -> Vec<u8> {
         for (name, value) in keys.iter().filter(|(_, value)| !value.is_null()) {
             meta = meta.with(&format!("{PREFIX}{name}"), value);
         }
-        // A client of the newer revision demands it, also in the replay of an older one's call.
+        // A client of the newer revision requires `resultType`, even in the replay of a call that
+        // was made under the older revision.
         let kind = result.text("resultType").ok()?.unwrap_or("complete".into());
         Some(
             envelope
@@ -106,7 +107,8 @@ pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay) -> Vec<u8> {
         keys.push(("outcome", stored.is_none().then_some("omitted").into()));
         keys.push(("guessed", (kind == Replay::Guessed).then_some(true).into()));
     }
-    // As an error, because clients check any other result against the tool's output schema.
+    // The stand-in is marked as an error, because clients check any other result against the tool's
+    // output schema.
     let stand_in = text_result(without_result, true).to_string();
     let response = stored.unwrap_or(stand_in.as_bytes());
     annotated(
@@ -117,7 +119,7 @@ pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay) -> Vec<u8> {
     )
 }
 
-/// The notice comes last, because programs read the first block.
+/// Adds the notice to a response. It comes last, because programs read the first block.
 fn with_notice(response: &[u8], notice: &str) -> Option<Vec<u8>> {
     let envelope = Object::parse(response)?;
     if envelope.member("error").ok()?.is_some() {

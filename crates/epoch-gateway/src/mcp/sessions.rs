@@ -21,7 +21,8 @@ impl Sessions {
         Some(over.drop_guard())
     }
 
-    /// A call of the request's session. The token is cancelled at its end.
+    /// A token for one open call of the request's session, if there is one. The token is cancelled
+    /// when that call ends.
     pub(super) fn open_call(&self, headers: &HeaderMap) -> Option<CancellationToken> {
         let session = headers.get(HEADER)?;
         let calls = self.0.lock();

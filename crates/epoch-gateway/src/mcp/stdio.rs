@@ -40,9 +40,10 @@ use crate::settings::{Settings, WrongSettings};
 /// give the wrapper 2 s for each.
 const EXIT_WITHIN: Duration = Duration::from_millis(1_500);
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-/// A daemon that the server has started may keep its log open for good.
+/// How long to wait for the end of the server's log. A daemon that the server has started may keep
+/// the log open forever.
 const LAST_LOG_WITHIN: Duration = Duration::from_millis(250);
-/// The log names this module, and not the part of it that writes the line.
+/// The log target for all submodules, so that the log names this module as a whole.
 const LOG_TARGET: &str = module_path!();
 
 /// Runs the server until it, the client or the front ends, or a signal comes. Returns the server's
@@ -83,7 +84,7 @@ pub(crate) async fn wrap(
         _ = stop => {}
         () = front.died() => {}
         _ = hangup.recv() => {}
-        // Its children would keep the output open.
+        // The server has exited. Stop its children too, which would keep its output open.
         _ = server.wait() => { signal(Signal::TERM); }
         _ = &mut relaying => {}
     }
@@ -116,7 +117,8 @@ fn start_server(program: &OsStr, arguments: &[OsString]) -> Result<Child> {
         .env_remove("EPOCHCTL_TOKEN_FILE")
         .env_remove("EPOCHCTL_KEY")
         .env_remove(front::VARIABLE)
-        // So that one signal ends it with its children, and spares the wrapper.
+        // Give the server its own process group, so that one signal ends it with its children and
+        // spares the wrapper.
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -1,8 +1,9 @@
 //! MCP over streamable HTTP.
 //!
 //! **Invariant:** a client cannot cut the gateway off from a fenced call's result. Cancellations
-//! end here, the end of a session waits for this gateway's calls in it, and the gateway resumes a
-//! broken event stream itself. Otherwise each impatient client would leave a call in doubt.
+//! are not forwarded, the end of a session waits for this gateway's calls in it, and the gateway
+//! resumes a broken event stream itself. Otherwise each impatient client would leave a call in
+//! doubt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,7 @@ pub(crate) async fn post(
         }
     };
     // A cancelled tool may still act, but its server sends no result. The call may be at another
-    // gateway, so all cancellations end here, as the protocol allows.
+    // gateway, so drop all cancellations, as the protocol allows.
     if message.cancels.is_some() {
         let mut answer = Answer::default();
         *answer.status_mut() = StatusCode::ACCEPTED;
@@ -62,7 +63,7 @@ pub(crate) async fn post(
     if !tools.fences(&message) {
         return pass_unfenced(gate, site, tools, head, message).await;
     }
-    // These two are the protocol's, and a call over stdio lacks them.
+    // Leave out these two headers: they belong to the transport, and a call over stdio lacks them.
     let mut headers = head.headers.clone();
     headers.remove("accept");
     headers.remove("content-type");
@@ -133,7 +134,8 @@ pub(crate) async fn delete(site: Arc<Site>, head: Parts) -> hyper::Response<Body
     whole(Answer::default())
 }
 
-/// A proxy behind the gateway may route by the headers, so they must agree with the body.
+/// Parses the message, and checks that the MCP headers agree with the body, because a proxy behind
+/// the gateway may route by them.
 fn parse(head: &Parts, body: &Bytes) -> refusal::Result<Message> {
     if media_type(&head.headers)? != JSON {
         return Err(Refusal::invalid(
@@ -154,7 +156,8 @@ fn parse(head: &Parts, body: &Bytes) -> refusal::Result<Message> {
     Ok(message)
 }
 
-/// It has no id: the gateway resumes a stream itself, and would miss the result if the client did.
+/// Formats a server-sent event. It has no id, because the gateway resumes a stream itself, and
+/// would miss the result if the client resumed it.
 fn event(data: &[u8]) -> Bytes {
     match data {
         [] => ":\n\n".into(),
@@ -166,7 +169,7 @@ fn event(data: &[u8]) -> Bytes {
 
 struct Streamable {
     site: Arc<Site>,
-    /// The caller's, with its session and credentials.
+    /// The head of the caller's request, with its session and credentials.
     head: Parts,
     relay: Relay,
     effects: EffectTable,
@@ -258,7 +261,7 @@ impl Streamable {
             while let Ok(Some(chunk)) = body.chunk().await {
                 for data in reader.push(&chunk) {
                     if response_id(&data).as_ref() == Some(id) {
-                        // Reading on to the stream's end keeps the connection.
+                        // Read on to the stream's end, so that the connection can be reused.
                         tokio::spawn(tokio::time::timeout(RESUME_AFTER, body.whole(1_024)));
                         return Ok(as_utf8(&data));
                     }

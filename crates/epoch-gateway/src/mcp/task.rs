@@ -2,7 +2,8 @@
 //!
 //! The gateway polls by itself, because the client may die or never ask. Only a completed or failed
 //! task has an outcome. A cancelled or forgotten one may still be acting, so its call is in doubt.
-//! The exception is one that the gateway has cancelled while it waited for input (`cancellation.rs`).
+//! The exception is a task that the gateway has cancelled while it waited for input
+//! (`cancellation.rs`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,9 +18,10 @@ use super::transport::{Request, Response, Transport};
 use crate::json::Object;
 
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A poll may be lost on a connection that has died in silence.
+/// The time-out of one poll, which may be lost on a connection that has died silently.
 const POLL_WITHIN: Duration = Duration::from_secs(15);
-/// Any other error says nothing about the task.
+/// The error codes that mean that the server does not know the task. Any other error says nothing
+/// about the task.
 const NO_SUCH_TASK: &[&str] = &["-32600", "-32601", "-32602"];
 
 /// Polls a task, and returns the response that the call would have had without it. `None` if the
@@ -57,7 +59,8 @@ pub(super) async fn follow<T: Transport>(
             .as_deref()
             .is_some_and(|code| NO_SUCH_TASK.contains(&code));
         if method == "tasks/result" {
-            // A completed task has not failed, also if its result has expired or cannot be read now.
+            // A completed task has not failed, even if its result has expired or cannot be read
+            // now.
             match (is_completed, code) {
                 (false, _) => return Some(as_failure(response)),
                 (true, None) => return Some(response),

@@ -1,4 +1,4 @@
-//! The rules for tools, and the action that they make of a call.
+//! The rules for tools, which turn a tool call into an action.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,11 +17,13 @@ use crate::settings::{RuleSettings, Settings};
 
 /// The gateway answers this tool itself.
 const BARRIER: &str = "epochd/barrier";
-/// A proof needs a URL, and a call over stdio has none.
+/// The URL that a proof for a tool call must name. A proof needs a URL, and a call over stdio has
+/// none.
 const PROOF_URL: &str = "https://mcp.invalid/";
 
 pub(crate) struct Tools {
-    /// `None` for a read-only one. A server's own `readOnlyHint` is not trusted.
+    /// The rules by tool name, with `None` for a read-only tool. A server's own `readOnlyHint` is
+    /// not trusted.
     named: BTreeMap<String, Option<Rule>>,
     others: Option<Rule>,
     barrier_wait: Duration,
@@ -87,8 +89,8 @@ impl Tools {
             .unwrap_or_default()
     }
 
-    /// What the message itself presents replaces the transport's `credentials`. `headers` are the
-    /// caller's own, if the transport has any.
+    /// Builds the action for a tool call. Credentials in the message itself replace the transport's
+    /// `credentials`. `headers` are the caller's own, if the transport has any.
     pub(crate) fn action(
         &self,
         message: &Message,

@@ -16,11 +16,11 @@ pub(crate) enum Request<'a> {
 pub(crate) enum Response<R> {
     /// The JSON-RPC response with the request's id.
     Message(Bytes),
-    /// The transport has turned the request away.
+    /// The transport has rejected the request.
     Rejected(R),
 }
 
-/// One call's way to the server, and back to its caller.
+/// Carries one call to the server, and its response back to the caller.
 pub(crate) trait Transport: Send + 'static {
     /// What the caller gets if the request was turned away before any tool ran.
     type Rejection: Send + 'static;
@@ -39,6 +39,6 @@ pub(crate) trait Transport: Send + 'static {
     /// The tasks that this process follows.
     fn tasks(&self) -> &Tasks;
 
-    /// Answers the caller while the call stays in flight. It then gets no other response.
+    /// Answers the caller while the call stays in flight. The caller then gets no other response.
     fn answer_early(&mut self, response: Bytes) -> impl Future<Output = ()> + Send;
 }

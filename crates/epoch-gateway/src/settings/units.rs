@@ -7,7 +7,7 @@ use anyhow::{Context as _, Error, Result, ensure};
 use serde::{Deserialize, Deserializer};
 use toml::Value;
 
-/// A value of the file, as a flag would have it.
+/// Converts a value of the settings file into the text that the flag would have.
 fn text(value: Value) -> String {
     match value {
         Value::String(text) => text,
@@ -96,7 +96,7 @@ impl Words {
     }
 }
 
-/// For a flag that can be repeated.
+/// Deserializes one list from the file, for a setting whose flag can be repeated.
 pub(super) fn one<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<Words>, D::Error> {
     Ok(vec![Words::deserialize(value)?])
 }

@@ -31,7 +31,7 @@ pub(super) async fn send(
     tokio::spawn(serve(world, effect)).await.unwrap()
 }
 
-/// A success names its effect by number.
+/// Serves one request. A successful answer contains the number of its effect.
 async fn serve(world: World, effect: AppliedWrite) -> Result<Answer, Failure> {
     let is_payment = effect.attempt.step.path == PAY;
     world.delay().await;

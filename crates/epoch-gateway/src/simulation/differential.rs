@@ -3,9 +3,9 @@
 //! **Promise:** without a handover, a job has the same effects either way, except that the gateway
 //! repeats no action that has or may have happened. With handovers, each success has one effect.
 //!
-//! A worker repeats and corrects its calls as its answers tell it to (`worker.rs`). Each call that it
-//! makes through the gateway is also made directly, to a second upstream that has the same fault in
-//! store. `judge.rs` compares the two.
+//! A worker repeats and corrects its calls according to the answers (`worker.rs`). Each call that
+//! it makes through the gateway is also made directly, to a second upstream that is set up with the
+//! same fault. `judge.rs` compares the two.
 
 mod gateway;
 mod job;

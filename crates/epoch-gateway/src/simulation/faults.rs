@@ -45,7 +45,7 @@ impl World {
         Gate::new(Ledger::Sqlite(committer), Issuer::new())
     }
 
-    /// Some commits fail, and some are never confirmed.
+    /// Commits the ledger's jobs, with faults: some commits fail, and some are never confirmed.
     async fn commit(self, mut queue: mpsc::Receiver<sqlite::Job>) {
         let mut unconfirmed = Vec::new();
         while let Some(job) = queue.recv().await {

@@ -56,7 +56,7 @@ impl Cluster for Issuer {
         None
     }
 
-    /// Always, so that only the fence can stop a replaced worker.
+    /// Always answers true, so that only the fence can stop a replaced worker.
     fn is_held<'a>(&'a self, _: &'a Scope, _: Epoch) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async { Ok(true) })
     }

@@ -1,5 +1,5 @@
-//! A job is a list of writes. A run records each attempt at one: what its caller was told, and what
-//! the API did.
+//! A job is a list of writes. A run records each try of a write: the answer that its caller got,
+//! and what the API did.
 
 use fastrand::Rng;
 use uuid::Uuid;
@@ -25,13 +25,13 @@ pub(super) struct Step {
     pub(super) api: usize,
     pub(super) party: usize,
     pub(super) value: usize,
-    /// Whether it repeats the step before it, but for another API or party.
+    /// Whether this step repeats the previous one, but for another API or party.
     pub(super) is_twin: bool,
 }
 
 pub(super) struct Job {
     pub(super) steps: Vec<Step>,
-    /// How many steps each worker has made. The last one holds the scope.
+    /// How many steps each worker has made. The last worker holds the scope.
     pub(super) workers: Vec<usize>,
 }
 
@@ -49,7 +49,7 @@ impl Job {
                 is_twin: false,
             };
             if path == SCALE {
-                // Sizes come back, but never at once: that would be a retry.
+                // Sizes recur, but never twice in a row: that would be a retry.
                 size = (size + rng.usize(1..3)) % 3;
                 step.value = size;
             }

@@ -12,7 +12,7 @@ use super::{api, front, issuer};
 use crate::gate::Gate;
 use crate::http::request::tests::head;
 
-/// A worker learns of its successor only from a refusal.
+/// Runs one worker. It learns of its successor only from a refusal.
 pub(super) async fn work(world: World, gates: [Arc<Gate>; 2], job: usize, worker: usize) {
     let epoch = u64::try_from(worker).unwrap() + 1;
     let certificate = issuer::certificate(&format!("jobs/{job}"), epoch);
@@ -58,7 +58,7 @@ async fn call(world: &World, gate: Arc<Gate>, attempt: Attempt, certificate: &st
         value,
         ..
     } = attempt.step;
-    // Where the route has the intent, the key is an SDK's random one.
+    // Where the route builds the intent id, the caller's key is random, as an SDK's would be.
     let key = match path {
         MAIL => format!("mail-{value}"),
         _ => world.draw(u64::MAX).to_string(),

@@ -16,13 +16,13 @@ use crate::http::site::Site;
 use crate::settings::Settings;
 
 pub(super) const JOBS: usize = 8;
-/// Above the routes' time-out.
+/// The longest delay, which is above the routes' time-out.
 const DELAY_MS_MAX: u64 = 4_000;
 
 #[derive(Clone)]
 pub(super) struct World {
     state: Arc<Mutex<State>>,
-    /// One for each API.
+    /// One site for each API.
     pub(super) sites: Arc<[Site; 2]>,
 }
 
@@ -70,7 +70,7 @@ impl World {
         self.lock().rng.u64(..below)
     }
 
-    /// Mostly short.
+    /// Sleeps for a random time, which is usually short.
     pub(super) async fn delay(&self) {
         let ms_max = if self.draw(12) == 0 { DELAY_MS_MAX } else { 40 };
         sleep(Duration::from_millis(self.draw(ms_max))).await;
@@ -82,7 +82,8 @@ impl World {
 }
 
 impl State {
-    /// An operator looks each call up once the API can no longer act on it. Payments need nobody.
+    /// Resolves doubts as an operator would, once the API can no longer act on the call. Doubts
+    /// about payments are left to the gateway, which resends them.
     pub(super) fn resolve_doubts(&mut self) {
         let batch = self.ledger.batch(true, wall_ms).unwrap();
         for call in batch.calls(false).unwrap() {

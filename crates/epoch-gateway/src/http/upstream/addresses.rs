@@ -1,6 +1,7 @@
-//! The upstream's IP addresses, kept at hand.
+//! A cache of the upstream's IP addresses.
 //!
-//! A write connects while its permit runs, and a silent name server takes as long as a permit lasts.
+//! A write must connect before its permit expires, and one silent name server can use up that whole
+//! time.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,14 +11,15 @@ use std::time::Duration;
 use epoch_resolver::Resolver;
 use hyper::Uri;
 
-/// While lookups are slow, a connection uses the previous answer. This bounds that answer's age.
+/// How often the addresses are refreshed. While lookups are slow, a connection uses the previous
+/// answer, so this bounds that answer's age.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// One for the process, so that the answers survive a reload.
+/// One resolver for the whole process, so that its answers survive a reload.
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
 
 pub(super) struct UpstreamAddresses {
-    /// With port 0, which hyper replaces by the URL's.
+    /// The upstream's host with port 0, which hyper replaces by the URL's port.
     authority: Arc<str>,
     refreshing: Once,
 }

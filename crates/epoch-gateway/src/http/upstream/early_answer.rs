@@ -1,9 +1,9 @@
 //! A connection that still reads the upstream's answer after a write has failed.
 //!
 //! An upstream can refuse a large request without reading it, and close the connection. hyper gives
-//! up at the write that then fails, although the answer has arrived (RFC 9112, section 9.5). The call
-//! would be in doubt without need. So such a write counts as made, and the next read reports either
-//! the answer or the end of the connection.
+//! up at the write that then fails, although the answer has arrived (RFC 9112, section 9.5). The
+//! call would be in doubt without need. So such a write is reported as successful, and the next
+//! read reports either the answer or the end of the connection.
 
 use std::io::{ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -14,7 +14,8 @@ use tokio::net::TcpStream;
 
 pub(super) struct ReadsOn(pub(super) TcpStream);
 
-/// `bytes` is how many the write had.
+/// Reports a write of `bytes` bytes as successful if it failed because the upstream closed the
+/// connection.
 fn unless_closed(written: Result<usize>, bytes: usize) -> Result<usize> {
     match written.as_ref().map_err(std::io::Error::kind) {
         Err(ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => Ok(bytes),

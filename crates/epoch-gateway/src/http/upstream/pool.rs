@@ -35,12 +35,15 @@ use super::early_answer::ReadsOn;
 use crate::clock::uptime;
 use crate::gate::{Failure, Permit};
 
-/// A write that crosses the upstream's close is in doubt. gunicorn closes after 2 s of idleness.
+/// A write reuses only a connection that has been idle for less than this. A write that races with
+/// the upstream's close ends in doubt, and gunicorn closes after 2 s of idleness.
 const WRITE_IDLE_MAX: Duration = Duration::from_millis(750);
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Shorter than a permit's life, so that a new connection can still be used.
+/// The time-out for connecting. It is shorter than a permit's life, so that a new connection can
+/// still be used.
 const CONNECT_WITHIN: Duration = Duration::from_secs(4);
-/// A connection that takes longer is still sending a body that the upstream did not wait for.
+/// How long to wait for a pooled connection to be ready. One that takes longer is still sending a
+/// body that the upstream did not wait for.
 const READY_WITHIN: Duration = Duration::from_millis(50);
 
 pub(crate) type Outgoing = Request<Full<Bytes>>;
@@ -50,7 +53,7 @@ pub(super) struct Pool {
     origin: Uri,
     pub(super) addresses: UpstreamAddresses,
     tls: Option<Tls>,
-    /// With the time since which each is idle, the oldest first.
+    /// The idle connections, oldest first, each with the time when it became idle.
     idle: Mutex<VecDeque<(Connection, Duration)>>,
 }
 
@@ -164,7 +167,8 @@ impl Pool {
     }
 }
 
-/// Such a body ends with its connection, and an upstream that has not read the request resets that.
+/// Whether the response is a 4xx without a known length. Such a body ends when the connection does,
+/// and an upstream that has not read the request ends the connection with a reset.
 fn is_refusal_without_length(response: &Response<Incoming>) -> bool {
     let has_length = response.body().size_hint().exact().is_some()
         || response
@@ -173,7 +177,8 @@ fn is_refusal_without_length(response: &Response<Incoming>) -> bool {
     response.status().is_client_error() && !has_length
 }
 
-/// TLS 1.3 refuses a client's certificate after the client has begun to send, but reads none of that.
+/// Classifies a request that got no answer. In TLS 1.3, a server refuses a client's certificate
+/// after the client has begun to send, but reads none of the request.
 fn unanswered(error: &hyper::Error) -> Failure {
     use rustls::AlertDescription::{
         BadCertificate, CertificateExpired, CertificateRequired, UnknownCA,
@@ -199,7 +204,8 @@ fn lost(error: &dyn std::error::Error) -> Failure {
 pub(crate) struct Reply {
     body: Incoming,
     may_end_by_reset: bool,
-    /// With the time of the head: the upstream may count the connection as idle from then on.
+    /// The connection, its pool, and when the response's head arrived. The upstream may count the
+    /// connection as idle from that time on.
     from: Option<(Connection, Arc<Pool>, Duration)>,
     is_read: bool,
 }

@@ -57,7 +57,7 @@ impl Upstream {
     }
 }
 
-/// No error repeats the URL: it may hold a password.
+/// Parses the URL in the setting `name`. No error repeats the URL, because it may hold a password.
 fn parse_url(url: Option<&str>, name: &str) -> Result<Uri> {
     let uri = url.and_then(|url| epoch_core::trimmed(url).parse::<Uri>().ok());
     let uri = uri.filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));

@@ -15,10 +15,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{exit_code, process_id};
 
-/// Gives the wrapper its front's process id. Its parent's id is not enough: the front may have died.
+/// The environment variable that gives the wrapper its front's process id. The wrapper's parent id
+/// is not enough, because the front may have died.
 pub(super) const VARIABLE: &str = "EPOCH_GATEWAY_FRONT";
 
-/// macOS has no signal for the death of a parent.
+/// How often the wrapper checks that its front is alive. It polls, because macOS has no signal for
+/// the death of a parent.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The front, as its wrapper sees it.
@@ -26,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Front(Pid);
 
 impl Front {
-    /// `None` if the client has started this process, which must then [be the front](Self::run).
+    /// The front of this process. `None` if the client started this process directly, which must
+    /// then [be the front](Self::run).
     pub(crate) fn of_this_process() -> Option<Self> {
         let id: u32 = env::var(VARIABLE).ok()?.parse().ok()?;
         Pid::from_raw(id.try_into().ok()?).map(Self)
@@ -52,7 +55,7 @@ impl Front {
                 _ = hangup.recv() => {}
             }
             if let Some(id) = process_id(&wrapper) {
-                // It may just have exited.
+                // Ignore errors, because the wrapper may just have exited.
                 _ = kill_process(id, Signal::TERM);
             }
         }

@@ -21,7 +21,7 @@ use crate::mcp::transport::{Request, Response, Transport};
 pub(super) struct Piped {
     pub(super) pipes: Arc<Pipes>,
     pub(super) tasks: Arc<Tasks>,
-    /// Takes the response that names a task, while the call goes on.
+    /// Carries the response that names a task to the client, while the call goes on.
     pub(super) early: mpsc::Sender<Bytes>,
     pub(super) front: Front,
     pub(super) run: Option<RunFolder>,
@@ -32,7 +32,8 @@ pub(super) struct Piped {
 }
 
 impl Piped {
-    /// The wrapper outlives its client and its grant only for the calls that it has forwarded.
+    /// Fails if the call is no longer wanted. The wrapper outlives its client and its grant only
+    /// for calls that it has already forwarded.
     fn check_wanted(&self) -> Result<(), Failure> {
         let cause = if self.wait_ended.is_cancelled() {
             "the client has cancelled the call"
@@ -58,7 +59,8 @@ impl Transport for Piped {
     ) -> Result<Response<Self::Rejection>, Failure> {
         let permit = match request {
             Request::Call(permit) => {
-                // In this order, a cancellation either stops the call or waits for its outcome.
+                // Set the flag before checking for cancellation. In this order, a cancellation
+                // either stops the call or waits for its outcome.
                 self.is_admitted.store(true, Ordering::SeqCst);
                 self.check_wanted()?;
                 Some(permit)

@@ -21,7 +21,8 @@ use uuid::Uuid;
 use crate::gate::{Failure, Permit};
 use crate::mcp::message::{as_utf8, one_line, response_id, with_id};
 
-/// A client that is paused reads nothing. So much may queue for it before its calls are held up.
+/// The most bytes that may queue for the client before its calls are held up. A paused client reads
+/// nothing.
 const QUEUED_BYTES_MAX: u32 = 64 << 20;
 
 pub(super) struct Pipes {
@@ -43,7 +44,8 @@ impl Pipes {
         tokio::spawn(async move {
             let mut output = tokio::io::stdout();
             while let Some((line, _room)) = queue.recv().await {
-                // If the client has left, its calls still need their outcomes.
+                // Ignore write errors: even if the client has left, its calls still need their
+                // outcomes.
                 drop(output.write_all(&line).await);
                 drop(output.flush().await);
             }
@@ -112,7 +114,7 @@ impl Pipes {
         let mut output = BufReader::new(output);
         while let Some(line) = read_line(&mut output, bytes_max).await {
             if line.len() > bytes_max {
-                // Its id is unknown, so only an exit ends the wait for it.
+                // The oversized message's id is unknown, so only an exit can end the wait for it.
                 tracing::error!(
                     bytes_max,
                     "a message of the server is too large; raise body_max"
@@ -152,7 +154,7 @@ pub(super) async fn relay_log(mut log: ChildStderr) {
     }
 }
 
-/// The next line. Of one above `bytes_max`, it keeps one byte more than that.
+/// Reads the next line. A line longer than `bytes_max` is truncated to `bytes_max + 1` bytes.
 pub(super) async fn read_line(
     input: &mut (impl AsyncBufRead + Unpin),
     bytes_max: usize,

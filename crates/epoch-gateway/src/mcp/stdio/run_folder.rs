@@ -22,7 +22,8 @@ pub(super) struct RunFolder {
 }
 
 impl RunFolder {
-    /// Clients pass on few variables, so the certificate's path may be the only sign of `run`.
+    /// Finds the folder of the enclosing `epochctl run`. MCP clients pass on few variables, so the
+    /// certificate's path may be the only sign of it.
     pub(super) fn find(certificate_file: Option<&Path>) -> Option<Self> {
         let named = std::env::var_os("EPOCH_LEASE_FILE").map(PathBuf::from);
         let lease = named.or_else(|| Some(certificate_file?.with_file_name("lease")))?;
@@ -43,13 +44,14 @@ impl RunFolder {
         let mut call = OpenCall { path, file };
         let deadline_ms = uptime().saturating_add(limit).as_millis();
         writeln!(call.file, "{FORMAT} {deadline_ms}")?;
-        // Last, so that a locked file is complete.
+        // Lock the file last, so that a locked file is always complete.
         fcntl_lock(&call.file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(call)
     }
 }
 
-/// An announcement. Dropping it withdraws it.
+/// The announcement of an open call to `epochctl run`. Dropping this value withdraws the
+/// announcement.
 pub(super) struct OpenCall {
     path: PathBuf,
     file: File,
@@ -57,7 +59,7 @@ pub(super) struct OpenCall {
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
-        // A file that stays has no lock, and means nothing.
+        // Ignore errors: a leftover file has no lock, so `run` ignores it.
         drop(fs::remove_file(&self.path));
     }
 }

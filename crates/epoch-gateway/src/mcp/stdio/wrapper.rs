@@ -1,9 +1,9 @@
 //! Sorts a stdio client's messages: fenced calls go through the gate, and the rest to the server.
 //!
 //! **Invariant:** a cancellation either stops a fenced call before it is sent, or only ends the
-//! client's wait. The server is not told, because its tool could still act but would send no
-//! result. A call that was sent stays announced to `epochctl run` until the gate has returned.
-//! Otherwise `run` could kill the wrapper, and leave the call in doubt.
+//! client's wait. The cancellation is not forwarded to the server, because its tool could still act
+//! but would send no result. A call that was sent stays announced to `epochctl run` until the gate
+//! has returned. Otherwise `run` could kill the wrapper, and leave the call in doubt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,7 +72,8 @@ impl Wrapper<'_> {
                     running.insert(id, wait_ended);
                 }
                 Ok(message) => match message.cancels.as_ref().and_then(|id| running.get(id)) {
-                    // The server is not told: the tool could still act, but no result would come.
+                    // Do not forward the cancellation: the tool could still act, but no result
+                    // would come.
                     Some(call) => call.cancel(),
                     None => self.pass_unfenced(&message).await,
                 },
@@ -81,7 +82,8 @@ impl Wrapper<'_> {
         self.calls.wait().await;
     }
 
-    /// Later messages wait behind a read's barrier, so that the server gets them in their order.
+    /// Forwards a message that needs no fence. Later messages wait behind a read's barrier, so that
+    /// the server gets them in order.
     async fn pass_unfenced(&self, message: &Message) {
         let wait = self.settings.rule.wait();
         if let Some(file) = &self.settings.certificate_file
@@ -95,7 +97,7 @@ impl Wrapper<'_> {
             Some(Instead::Ask(question)) => question,
             Some(Instead::Respond(response)) => return self.pipes.to_client(&response).await,
         };
-        // If the server has exited, the wrapper exits too, and that tells the client.
+        // Ignore errors: if the server has exited, the wrapper exits too, which the client notices.
         drop(self.pipes.to_server(&forwarded, None).await);
     }
 
@@ -116,7 +118,8 @@ impl Wrapper<'_> {
             is_admitted: Arc::clone(&is_admitted),
         };
         let action = self.action(&message);
-        // From before the ledger has the call until it has the outcome, a kill would leave a doubt.
+        // Announce the call before the ledger records it. From then until its outcome is stored, a
+        // kill would leave a doubt.
         let announcement = action
             .as_ref()
             .ok()

@@ -75,7 +75,7 @@ pub(super) struct Call<'a> {
     pub(super) request: &'a Request,
     pub(super) intent: Option<&'a str>,
     pub(super) certificate: &'a str,
-    /// It is new in each call.
+    /// A trace id, which is new in each call.
     pub(super) trace: u64,
 }
 
@@ -121,7 +121,8 @@ impl Gateway {
             header,
             ..
         } = *call.action;
-        // Only a route that names the intent is told the step, so that other requests can be equal.
+        // The request names its step only if the route builds the intent from it, so that other
+        // requests can be equal.
         let step = if naming == Naming::Route { step } else { 0 };
         let content = &call.request.content;
         let mut headers = format!("Content-Disposition: {header}\nTraceparent: {}", call.trace);
@@ -203,7 +204,7 @@ impl Gateway {
         self.gate.ledger.finish(finish).await.unwrap().unwrap();
     }
 
-    /// False if the intent is neither done nor failed.
+    /// Reopens an intent. Returns false if it is neither done nor failed.
     pub(super) async fn reopen(&self, scope: &str, intent: &str) -> bool {
         let reopen = Reopen {
             scope: scope.parse().unwrap(),

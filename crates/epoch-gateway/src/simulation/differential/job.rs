@@ -6,11 +6,11 @@ const SCOPES: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Api {
-    /// It ignores idempotency keys.
+    /// An API that ignores idempotency keys.
     Plain,
-    /// It keeps its answer for each key, errors too.
+    /// An API that keeps its answer for each key, errors too.
     Keyed,
-    /// The same, and the route has `idempotent_for`.
+    /// Like `Keyed`, and the route has `idempotent_for`.
     Resent,
     Tool,
 }
@@ -59,7 +59,7 @@ impl Behaviour {
     fn unclear_error(rng: &mut Rng, api: Api) -> Self {
         let codes: &[i32] = match api {
             Api::Tool => &[0, -32600, -32602, -32603],
-            // Such a route takes a 409 for "the key is in use".
+            // A route with `idempotent_for` reads a 409 as "the key is in use".
             Api::Resent => &[302, 400, 402],
             Api::Plain | Api::Keyed => &[302, 400, 402, 409],
         };
@@ -79,7 +79,7 @@ impl Behaviour {
         }
     }
 
-    /// For a request without a mistake.
+    /// Draws a random behaviour for a request without a mistake.
     pub(super) fn draw(rng: &mut Rng, api: Api) -> Self {
         match rng.usize(..12) {
             0 => Self::IsLost {
@@ -94,21 +94,22 @@ impl Behaviour {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Action {
     pub(super) scope: usize,
-    /// Its place among its scope's actions.
+    /// The action's position among its scope's actions.
     pub(super) step: usize,
     pub(super) api: Api,
     pub(super) naming: Naming,
-    /// Values come back, and some actions differ only in their header.
+    /// The request's value. Values recur, and some actions differ only in their header.
     pub(super) value: usize,
     pub(super) header: usize,
-    /// What the first version of its request always gets, if that has a mistake.
+    /// If the first version of the action's request has a mistake, the behaviour that this version
+    /// always gets.
     pub(super) mistake: Option<Behaviour>,
     /// Whether the worker goes on without correcting the mistake.
     pub(super) is_given_up: bool,
 }
 
 impl Action {
-    /// Whether its API keeps an error for good, under the caller's own key.
+    /// Whether the action's API keeps an error forever, under the caller's own key.
     pub(super) fn can_be_stuck(self) -> bool {
         self.naming == Naming::Key && matches!(self.api, Api::Keyed | Api::Resent)
     }
@@ -119,7 +120,8 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Action> {
     let mut job: Vec<Action> = Vec::new();
     for _ in 0..rng.usize(8..24) {
         let mut action = match job.last() {
-            // Equal actions, in one scope or in several, are what a guess can confuse.
+            // Repeat actions often: equal actions, in one scope or in several, are what a guessed
+            // intent can confuse.
             Some(last) if rng.bool() => *last,
             _ => Action {
                 scope: 0,

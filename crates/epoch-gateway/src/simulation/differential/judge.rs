@@ -32,12 +32,13 @@ fn is_success(served: &Served) -> bool {
 struct Known {
     is_done: bool,
     is_in_doubt: bool,
-    /// For the right request and the wrong one: whether its last error leaves its effect open.
+    /// For the correct request and for the mistaken one: whether it may have acted despite its last
+    /// error.
     may_have_acted: [bool; 2],
 }
 
 impl Known {
-    /// What the caller must be told in place of a call, if the gateway must not repeat it.
+    /// If the gateway must not repeat the action, the answer that the caller must get instead.
     fn withheld(&self, action: &Action, made: &Made) -> Option<Told> {
         let has_failed = self.may_have_acted[usize::from(made.has_mistake)];
         if self.is_in_doubt {
@@ -59,7 +60,8 @@ impl Known {
     }
 }
 
-/// Without a handover, each call does what it does directly, unless it would repeat an action.
+/// Checks a job without a handover: each call must do the same through the gateway as directly,
+/// unless it would repeat an action.
 pub(super) fn compare(job: &[Action], history: &[Event]) -> Result<(), String> {
     let mut known = vec![Known::default(); job.len()];
     for event in history {
@@ -102,7 +104,8 @@ fn fault_in(made: &Made, withheld: Option<Told>) -> Option<&'static str> {
     (made.told != expected).then_some("a forwarded call has the wrong answer")
 }
 
-/// With handovers, an action that any worker takes for done has exactly one successful effect.
+/// Checks a job with handovers: an action that any worker considers done must have exactly one
+/// successful effect.
 pub(super) fn one_effect_each(job: &[Action], history: &[Event]) -> Result<(), String> {
     for (place, action) in job.iter().enumerate() {
         let calls = history.iter().filter_map(|event| match event {

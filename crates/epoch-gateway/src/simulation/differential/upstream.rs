@@ -16,7 +16,7 @@ pub(super) struct Request {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Served {
     pub(super) has_acted: bool,
-    /// The request's own, or what the API has kept for its key.
+    /// The request's own behaviour, or the one that the API has kept for its key.
     pub(super) behaviour: Behaviour,
 }
 
@@ -24,7 +24,7 @@ pub(super) struct Served {
 pub(super) struct Upstream {
     /// For each key, the content and how it was answered.
     kept: BTreeMap<String, (String, Behaviour)>,
-    /// Since the worker last took them.
+    /// The requests that were served since the worker last emptied this list.
     pub(super) served: Vec<Served>,
 }
 
@@ -51,7 +51,7 @@ impl Upstream {
     }
 
     fn execute(&mut self, request: &Request, key: Option<&str>) -> Served {
-        // The gateway's own repetition finds the connection mended.
+        // Only the first try is faulty. When the gateway resends the call, it succeeds.
         let behaviour = match self.served.is_empty() {
             true => request.behaviour,
             false => Behaviour::Succeeds,

@@ -8,7 +8,8 @@ use super::job::{Action, Api, Behaviour, Naming};
 use super::upstream::{Request, Served, Upstream};
 use crate::simulation::issuer;
 
-/// An API that has kept an error under the caller's own key gives it for good.
+/// The most tries of one action. An API that has kept an error under the caller's own key returns
+/// it forever.
 const TRIES_MAX: usize = 40;
 
 #[derive(Debug)]
@@ -40,7 +41,7 @@ struct Worker<'a> {
     direct: Upstream,
     history: Vec<Event>,
     epoch: u64,
-    /// Until the next handover.
+    /// How many calls remain until the next handover.
     calls_left: usize,
 }
 
@@ -120,7 +121,7 @@ impl Worker<'_> {
         }
     }
 
-    /// The worker may try once more before the operator looks the call up.
+    /// Resolves a doubt as an operator would. The worker may try once more before that.
     async fn resolve(&mut self, place: usize) {
         let lost = Behaviour::IsLost { has_acted: true };
         let has_acted = matches!(self.history.last(),
@@ -182,7 +183,7 @@ impl Worker<'_> {
         )
     }
 
-    /// `None` once the worker is replaced.
+    /// Makes one call. Returns `None` once the worker is replaced.
     async fn call(&mut self, place: usize, has_mistake: bool) -> Option<Told> {
         self.calls_left = self.calls_left.checked_sub(1)?;
         let action = &self.job[place];
