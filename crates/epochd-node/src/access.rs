@@ -1,4 +1,4 @@
-//! What a node keeps to admit callers. The permission check itself is in `epochd-api`.
+//! The state that a node needs to admit callers. The permission check itself is in `epochd-api`.
 
 pub(crate) mod denials;
 pub(crate) mod gate;

@@ -1,10 +1,12 @@
 //! Scheduled backups: one in each interval, counted from 1970 in UTC, so hourly ones fall on the hour.
 //!
-//! The folder is the schedule's only memory. A backup is due while the folder has none of this
-//! interval, so restarts change nothing, and nodes that share a folder share the work.
+//! The schedule has no state except the backup folder. A backup is due while the folder has none
+//! from the current interval. So a restart changes nothing, and nodes that share a folder share the
+//! work.
 //!
-//! Architecture invariant: only detached threads touch the folder, one writer at a time, and nothing
-//! else waits for them. A mount that hangs holds up neither service nor a stop.
+//! Architecture invariant: only detached threads touch the folder, one writer at a time, and
+//! nothing else waits for them. A hanging mount therefore blocks neither requests nor the node's
+//! shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -22,16 +24,18 @@ use crate::monitoring::disk_space;
 use crate::node::Node;
 use crate::reads::catch_up::NotCurrent;
 
-// Each of these times is at most a tenth of the interval.
-/// Between two looks at the folder.
+// Each of the following times is capped at a tenth of the backup interval.
+/// The pause between two checks of the backup folder.
 const LOOK_AFTER: Duration = Duration::from_secs(10);
-/// After the node was not current. An election takes about this long.
+/// The pause after the node failed to catch up with the leader. An election takes about this long.
 const CATCH_UP_AFTER: Duration = Duration::from_secs(1);
-/// After a failure. Each attempt may cost a snapshot.
+/// The pause after a failed backup. It is long, because each try may cost a snapshot.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
-/// Between the turns of two nodes, so that they do not all write a snapshot at once.
+/// The offset between two nodes' turns to write a backup, so that they do not all write a snapshot
+/// at once.
 const TURN: Duration = Duration::from_secs(30);
-/// Later members share the last turn, which is then still within the interval.
+/// The number of distinct turns. Further members share the last turn, so that it still falls within
+/// the interval.
 const TURNS_MAX: usize = 8;
 
 /// Writes the backups, and keeps their metrics. Never returns.
@@ -51,12 +55,13 @@ struct Schedule {
     node: Arc<Node>,
     settings: BackupSettings,
     folder: BackupFolder,
-    /// The time of the newest backup at the last look, in seconds since 1970; 0 if there was none.
+    /// The time of the newest backup at the last check, in seconds since 1970; 0 if there was none.
     newest_s: AtomicU64,
 }
 
 impl Schedule {
-    /// Apart from the writing, so that the age rises while the disk hangs.
+    /// Keeps the metric of the newest backup's age current. It runs separately from the writing, so
+    /// that the age keeps rising while the disk hangs.
     async fn report_age(&self) {
         let metrics = &self.node.metrics;
         metrics.backup_interval.set(self.settings.interval);
@@ -103,7 +108,7 @@ impl Schedule {
         let Some(since_s) = due_since(now_s, interval_s, self.turn().as_secs(), newest_s) else {
             return Ok(());
         };
-        // The backup has all that was acknowledged before `now_s`.
+        // Catch up first, so that the backup has everything that was acknowledged before `now_s`.
         self.node.catch_up(Request::new(StatusRequest {})).await?;
         let snapshot = self.node.consensus.backup().await?;
         let adding = self.on_disk(move |folder| folder.add(snapshot.chunks()?, now_s, since_s));

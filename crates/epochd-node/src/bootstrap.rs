@@ -43,16 +43,16 @@ pub struct BootstrapFile {
     pub incarnation: Incarnation,
     /// This node.
     pub node: NodeId,
-    /// The first voters, or the members when this node joined; it is among them.
+    /// The first voters, or the members at the time when this node joined. Includes this node.
     pub nodes: BTreeMap<NodeId, Addresses>,
     /// The text of the first trust bundle, signed by the root key. `None` for a node that joined:
-    /// it never begins the cluster's log.
+    /// such a node never writes the cluster's first commands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bundle: Option<String>,
     /// The operator that the cluster starts with, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<FirstOperator>,
-    /// The format that a new cluster's first commands raise it to, if any.
+    /// The format to which a new cluster's first commands raise the cluster, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raise_to: Option<u8>,
 }
@@ -122,7 +122,7 @@ impl BootstrapFile {
         }
     }
 
-    /// What consensus needs of it.
+    /// The part of the file that consensus needs.
     pub fn for_consensus(&self) -> epochd_consensus::Bootstrap {
         epochd_consensus::Bootstrap {
             cluster_id: self.cluster_id,
@@ -162,8 +162,8 @@ impl BootstrapFile {
         }
         if let Some(operator) = &self.operator {
             let principal = || operator.principal.clone();
-            // Add the token first: the first permission closes the cluster, and must leave a way
-            // in.
+            // Add the token first: once a permission exists, every call needs a credential, so the
+            // operator must already have one.
             let label = TokenLabel::parse(FIRST_LABEL).ok();
             commands.extend(label.map(|label| {
                 Command::AddToken(AddToken {
@@ -243,7 +243,7 @@ impl BootstrapFile {
         Ok(bootstrap)
     }
 
-    /// Checks that a node of this version could start from it.
+    /// Checks that a node of this version could start from this file.
     pub fn check(&self) -> anyhow::Result<()> {
         let Self { format, node, .. } = *self;
         ensure!(format == FORMAT, "format {format} is not {FORMAT}");
@@ -274,7 +274,7 @@ impl BootstrapFile {
         Ok(())
     }
 
-    /// Writes the bootstrap file into `folder`, unless that has one.
+    /// Writes the bootstrap file into `folder`, unless the folder already has one.
     pub fn write(&self, folder: &Path) -> anyhow::Result<()> {
         Self::check_absent(folder)?;
         epochd_net::tls::write_private(
@@ -283,7 +283,8 @@ impl BootstrapFile {
         )
     }
 
-    /// The addresses of the node in `folder`, as it last stored them. Its start may learn newer ones.
+    /// The addresses of the node in `folder`, as it last stored them. The node may learn newer ones
+    /// when it starts.
     pub fn stored_addresses(folder: &Path) -> anyhow::Result<Addresses> {
         let bootstrap = Self::read(folder)?.for_consensus();
         let mut members = StoredAddresses::read(folder, &bootstrap, None)?.members();

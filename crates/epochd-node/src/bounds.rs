@@ -14,7 +14,7 @@ pub fn use_tiny_bounds() {
     ARE_TINY.store(true, Ordering::Relaxed);
 }
 
-/// Without `test-util`, this is a constant.
+/// Whether the tiny bounds are in use. Without the feature `test-util`, the result is a constant.
 #[inline]
 pub(crate) fn are_tiny() -> bool {
     #[cfg(feature = "test-util")]

@@ -39,7 +39,7 @@ pub struct NodeConfig {
 pub struct HistorySettings {
     /// The age and the size beyond which the oldest leaves are pruned.
     pub bounds: Bounds,
-    /// Each witness's `add-checkpoint`.
+    /// The URL of each witness's `add-checkpoint` endpoint.
     pub witnesses: Vec<Url>,
 }
 
@@ -61,8 +61,8 @@ impl Default for HistorySettings {
 pub struct BackupSettings {
     /// The folder, which nodes may share.
     pub dir: PathBuf,
-    /// Whole seconds, and at least one.
+    /// The time between two backups: a whole number of seconds, at least one.
     pub interval: Duration,
-    /// At least one.
+    /// How many backups are kept; at least one.
     pub keep: usize,
 }

@@ -2,8 +2,8 @@
 
 use tokio::sync::oneshot;
 
-/// Runs `work` on a thread of its own. Not in tokio's blocking pool: the process waits for that when
-/// it stops.
+/// Runs `work` on its own thread. It avoids tokio's blocking pool, because the process waits for
+/// that pool when it stops.
 pub(crate) async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> anyhow::Result<T> {

@@ -1,4 +1,4 @@
-//! What a node takes from its machine before it starts.
+//! The resources that a node acquires from its machine before it starts.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub struct Foundation {
     pub paths: StorePaths,
     /// Keeps other processes out of the folder.
     pub lock: FolderLock,
-    /// When it got the lock. The previous process had ended by then.
+    /// When this process got the folder's lock. The previous process had ended by then.
     pub begun: Duration,
     /// The node's side of TLS with its peers. The simulation has none.
     pub peer_tls: Option<PeerTls>,
@@ -41,7 +41,8 @@ impl Foundation {
         let begun = clock::boot();
         let keys = Keys::open(folder, bootstrap.node)?;
         let place = || format!("node {} in {}", bootstrap.node, folder.display());
-        // A swapped bootstrap file does not match the certificate either, but this error names the cause.
+        // Check the owner before TLS. A swapped bootstrap file would fail there too, but this error
+        // names the cause.
         check_owner(folder, &bootstrap.for_consensus(), true).with_context(place)?;
         let tls = PeerTls::open(folder, bootstrap.peer_name())
             .context("TLS to the other nodes cannot be set up")

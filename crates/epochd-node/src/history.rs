@@ -31,13 +31,14 @@ pub use self::rollbacks::check_rollbacks_file;
 use crate::node::Node;
 
 impl Node {
-    /// On the leader: begins the history if the format has one. After a failure, the next round of
-    /// checkpoints tries again.
+    /// Begins the history, if the cluster's format supports it and there is none yet. Call it on
+    /// the leader. After a failure, the next round of checkpoints tries again.
     pub async fn begin_history(&self) {
         let is_due = |state: &epochd_machine::State| {
             state.format() >= Format::THIRD && state.history().is_none()
         };
-        // Builds that read format 3 but have no history report no version. They would stop.
+        // Some builds read format 3 but do not know the history, and would stop at its first
+        // command. They are the ones that report no version.
         let all_can = || {
             self.consensus
                 .other_members()
@@ -92,7 +93,7 @@ impl Node {
     }
 }
 
-/// Never returns.
+/// Runs all of the history's background tasks. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let witnesses = node.history.settings.witnesses.iter().enumerate();
     tokio::join!(

@@ -17,8 +17,8 @@ use crate::program::Program;
 
 #[derive(Debug)]
 pub(crate) struct NodeHost {
-    /// Events with their log index, or `None` after a snapshot. Unbounded, because the timer task always drains it, also on a
-    /// follower.
+    /// Sends events to the timer task, each with its log index; `None` means that a snapshot was
+    /// installed. The channel is unbounded, because that task always drains it, even on a follower.
     pub(crate) timers: mpsc::UnboundedSender<(u64, Option<StateEvent>)>,
     pub(crate) watches: Watches,
     pub(crate) history: Arc<NodeHistory>,

@@ -1,6 +1,6 @@
 //! Starts and ends this node's service as leader.
 //!
-//! A leadership serves only once an empty batch of its own is applied and the state has a trust
+//! A leader serves only once it has applied an empty batch of its own and the state has a trust
 //! bundle. Leaderships are compared by the whole leader id, never by role or term alone.
 
 use std::sync::Arc;
@@ -13,15 +13,16 @@ use crate::leases::renewals::{RecoveredRenewals, RenewalRecovery};
 use crate::leases::takeover::Takeover;
 use crate::node::Node;
 
-/// A leader that cannot serve yet steps down once no voter has made progress for this long, plus
-/// what slow disks and links take.
+/// A leader that cannot serve yet steps down once no voter has made progress for this long, plus an
+/// allowance for slow disks and links.
 const SERVE_WITHIN: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(100);
-/// A change may be signalled just before the view shows it.
+/// The pause before the view is read again, because a change may be signalled just before the view
+/// shows it.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Never returns.
+/// Starts and stops serving as this node gains and loses the leadership. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut changes = node.consensus.changes();
     let mut current: Option<Leadership> = None;
@@ -41,7 +42,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         node.metrics.term.set(view.term as f64);
         let is_served = node.leader().is_ok();
         if was_served && !is_served {
-            // This node may be partitioned from the others, and then misses their events.
+            // End the notice streams: this node may be partitioned from the others, and would then
+            // miss events.
             node.notices.end_all();
         }
         was_served = is_served;
@@ -139,8 +141,9 @@ async fn finish_change(node: &Node, leadership: Leadership) {
     }
 }
 
-/// Returns once no voter has accepted entries or a snapshot chunk for [`SERVE_WITHIN`]. The quorum
-/// may depend on a follower that is catching up, and another leader would have to start that over.
+/// Returns once no voter has accepted entries or a snapshot chunk for [`SERVE_WITHIN`]. While a
+/// voter makes progress, stepping down would not help: the quorum may depend on a follower that is
+/// catching up, and another leader would have to start that over.
 async fn wait_for_standstill(node: &Node) {
     let mut since = clock::boot();
     let within = || node.consensus.stretch(SERVE_WITHIN);

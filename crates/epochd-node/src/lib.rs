@@ -31,13 +31,14 @@
 //! - **A node never starts empty by accident.** Its folder needs a bootstrap file from `init`, `join` or
 //!   `restore` (`bootstrap.rs`).
 //! - **A node signs only what it finds in its own state** (`signing/cosigning.rs`).
-//! - **A key signs only after its bundle has been out for `max_age`,** and a leader grants only with a
-//!   bundle (`leader.rs`).
+//! - **A key signs only after its bundle has been published for `max_age`,** and a leader grants
+//!   only with a bundle (`leader.rs`).
 //! - **The history is flushed before a state is stored** (`host.rs`), unless its disk fails or hangs.
 //!   No grant waits for it, and its faults end no process.
-//! - **No step grows with the state.** An entry, a message and a turn under a lock each take a bounded
-//!   piece (`leases/pieces.rs`).
-//! - **Time comes from [`epochd_consensus::clock`],** which drills bend and the simulation replaces.
+//! - **No step grows with the state.** Each log entry, each message and each hold of a lock covers
+//!   a bounded number of rows (`leases/pieces.rs`).
+//! - **Time comes from [`epochd_consensus::clock`],** which drills distort and the simulation
+//!   replaces.
 
 pub mod access;
 pub mod backup_schedule;

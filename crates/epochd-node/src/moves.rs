@@ -1,7 +1,7 @@
 //! The leader records the addresses of the nodes that `epochd move` has moved.
 //!
 //! Invariant: the membership never gives one address to two nodes. Nodes that swap addresses are
-//! recorded in one entry, once both run.
+//! recorded in one entry, once both are running.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::node::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Never returns.
+/// On the leader, records moves as they are proven. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     loop {
         clock::next_tick(CHECK_INTERVAL).await;

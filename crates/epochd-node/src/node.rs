@@ -76,7 +76,7 @@ pub struct Node {
     pub history: Arc<NodeHistory>,
     /// Notifies keepalive streams of lost grants.
     pub notices: Notices,
-    /// How many long calls of each kind it serves at once.
+    /// How many long calls of each kind the node serves at once.
     pub quotas: Quotas,
     /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub scans: Semaphore,
@@ -90,7 +90,7 @@ pub struct Node {
     pub(crate) sweeping: Arc<tokio::sync::Mutex<()>>,
     pub(crate) queues: Mutex<Queues>,
     pub(crate) delays: Mutex<LockDelays>,
-    /// Held during a membership change: one at a time.
+    /// Held during a membership change, so that only one runs at a time.
     pub members: tokio::sync::Mutex<()>,
     /// The proof that the cluster's disks were rolled back, if there is one.
     pub(crate) rollback: Mutex<Option<String>>,
@@ -105,8 +105,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Commits a batch of the leader's own, past the proposer's queue. It is void under any other
-    /// leadership.
+    /// Commits a batch that the leader itself originates, bypassing the proposer's queue. The batch
+    /// has no effect under any other leadership.
     pub(crate) async fn commit(
         &self,
         leadership: Leadership,

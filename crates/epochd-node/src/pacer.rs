@@ -1,4 +1,5 @@
-//! Tells occasional work, which is done at once, from a steady load, which is worth batching.
+//! Distinguishes occasional work, which is done at once, from a steady load, which is worth
+//! batching.
 
 use std::time::Duration;
 
@@ -10,12 +11,13 @@ pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// A token bucket whose tokens are time. It starts full.
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
-    /// When it will be full again, by the boot clock.
+    /// When the bucket will be full again, by the boot clock.
     full: Duration,
 }
 
 impl Pacer {
-    /// Counts work that may be done once in each `interval`, and returns the pause before more.
+    /// Records one unit of work, which is allowed once per `interval` on average. Returns how long
+    /// to pause before the next unit.
     pub(crate) fn count(&mut self, interval: Duration, now: Duration) -> Duration {
         let used = (self.full.saturating_sub(now) + interval).min(SAVED_MAX + PAUSE_MAX);
         self.full = now + used;

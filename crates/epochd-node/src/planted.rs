@@ -30,7 +30,7 @@ async fn write_impatiently(consensus: &Consensus, batch: &Batch<EncodedCommand>)
     written.unwrap_or(Err(CommitError::Unknown))
 }
 
-/// `Bug::UnknownAsGranted`.
+/// Plants `Bug::UnknownAsGranted`: reports a write with an unknown outcome as successful.
 pub(crate) async fn write_or_pretend(
     consensus: &Consensus,
     batch: &Batch<EncodedCommand>,

@@ -12,6 +12,7 @@ pub trait Program: Debug + Sync {
     /// How many log lines the process could not write.
     fn dropped_log_lines(&self) -> u64;
 
-    /// Gets the events of each applied entry before any client does. The simulation checks them.
+    /// Receives the events of each applied entry before any client does, so that the simulation can
+    /// check them.
     fn observe(&self, _events: &[StateEvent]) {}
 }

@@ -3,10 +3,10 @@
 //! openraft appends one entry at a time and waits for its flush, so throughput comes from putting
 //! many commands into one entry.
 //!
-//! `proposer/turns.rs` chooses them, and keeps their order.
+//! `proposer/turns.rs` chooses the commands of each batch, and keeps their order.
 //!
-//! A caller gets `NotLeader` or `Overloaded` only if its command certainly took no effect. Every doubt
-//! is `Unknown`, because the next leader may still commit the entry.
+//! A caller gets `NotLeader` or `Overloaded` only if its command certainly took no effect. In any
+//! case of doubt it gets `Unknown`, because the next leader may still commit the entry.
 
 mod turns;
 
@@ -26,11 +26,11 @@ use crate::monitoring::metrics::Metrics;
 #[cfg(feature = "planted-bugs")]
 use crate::planted;
 
-/// How long commands that are in no hurry wait for one that is.
+/// How long commands that are not urgent wait for an urgent one before they start a batch anyway.
 const PATIENCE: Duration = Duration::from_millis(1);
-/// On slow disks or links, a batch waits for the callers of the last one: at most for this part of a
-/// commit's time, and within these bounds. Most send their next command at once, and would otherwise
-/// miss this batch and wait for two.
+/// On slow disks or links, a batch waits for the previous batch's callers to send their next
+/// commands. Most do so at once, and would otherwise miss this batch and wait for two commits. The
+/// wait is at most a commit's time divided by this number, and within `RETURN_WITHIN`.
 const RETURN_PART: u32 = 4;
 const RETURN_WITHIN: RangeInclusive<Duration> =
     Duration::from_micros(400)..=Duration::from_millis(20);
@@ -38,29 +38,30 @@ const RETURN_WITHIN: RangeInclusive<Duration> =
 /// Whether a command starts a batch. Either way, commands keep their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// It starts one.
+    /// The command starts a batch at once.
     Now,
-    /// Its caller will have to wait anyway, and a batch of its own would delay the next command.
+    /// The command joins the next batch. Its caller will have to wait anyway, and a batch of its
+    /// own would delay the next command.
     WithNext,
 }
 
 /// Why a command was not applied, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It certainly took no effect.
+    /// This node does not lead. The command certainly took no effect.
     #[error("this node does not lead")]
     NotLeader,
-    /// It certainly took no effect.
+    /// The queue is full. The command certainly took no effect.
     #[error("too many requests are waiting")]
     Overloaded,
-    /// It may still take effect.
+    /// The command may have taken effect, or may still do so.
     #[error("the write was not committed in time")]
     Unknown,
 }
 
 type ProposeResult = Result<Outcome, ProposeError>;
 
-/// The channel to a command's caller. The caller may be gone; the command still counts.
+/// The channel to a command's caller. The command is committed even if its caller has gone.
 type Caller = oneshot::Sender<ProposeResult>;
 
 type QueuedCommand = Queued<Caller>;
@@ -105,7 +106,8 @@ impl Proposer {
         self.propose_from(Source::Node, command, Urgency::Now)
     }
 
-    /// Encodes a command, and queues it at once. The result waits until it is committed and applied.
+    /// Encodes a command, and queues it at once. The returned future completes when the command is
+    /// committed and applied.
     pub fn propose_from(
         &self,
         source: Source,
@@ -138,8 +140,8 @@ impl Proposer {
     }
 }
 
-/// How many calls of one connection are worth running at once: a part of the entry in flight, and one
-/// of the next.
+/// How many calls of one connection are worth running at once: its share of the entry in flight,
+/// plus its share of the next entry.
 pub fn calls_worth_running(commit_time: Duration) -> usize {
     turns::usual_part(commit_time).saturating_mul(2)
 }
@@ -155,15 +157,15 @@ impl Proposals {
     async fn until_due(&self) {
         self.until(|waiting| waiting.turns.len() > 0).await;
         let _patience_ended = timeout(PATIENCE, self.until(|waiting| waiting.is_urgent)).await;
-        // Calls that arrived at the same time belong in this batch.
+        // Yield once, so that calls that arrived at the same time can join this batch.
         tokio::task::yield_now().await;
     }
 
-    /// Also returns whether commands are left over.
+    /// Takes the commands of the next batch, and also returns whether commands are left over.
     fn take_batch(&self, commit_time: Duration) -> (Vec<QueuedCommand>, bool) {
         let mut waiting = self.0.waiting.lock();
         let batch = waiting.turns.take_batch(Instant::now(), commit_time);
-        // They have waited for one batch already.
+        // Leftover commands are urgent, because they have already waited for one batch.
         waiting.is_urgent = waiting.turns.len() > 0;
         (batch, waiting.is_urgent)
     }
@@ -248,7 +250,7 @@ async fn commit(
         // On a deposed leader a proposal can hang. The next leader may still commit it.
         _ = serving.wait_for(|serving| *serving != Some(leadership)) => Err(CommitError::Unknown),
     };
-    // A caller for whom there is no outcome gets the error.
+    // `error` goes to each caller whose command has no outcome.
     let (outcomes, error) = match written {
         Ok(Ok(outcomes)) => (outcomes, ProposeError::Unknown),
         Ok(Err(_foreign)) => {

@@ -130,7 +130,7 @@ impl Node {
         Ok(node)
     }
 
-    /// The tasks that serve no queue.
+    /// The periodic background tasks, as opposed to those that drain a queue.
     fn upkeep(self: &Arc<Self>) -> Tasks {
         vec![
             ("metrics", self.metrics.clone().keep_bounded().boxed()),
@@ -146,7 +146,7 @@ impl Node {
 /// Runs a task that only the node's stop may end.
 async fn run_until(stop: CancellationToken, name: &str, task: impl Future<Output = ()>) {
     tokio::select! {
-        // Checked first, so that a task ended by the stop is not logged as a failure.
+        // Check the stop first, so that a task that the stop has ended is not logged as a failure.
         biased;
         () = stop.cancelled() => {}
         () = task => tracing::error!(name, "a task that never ends has ended"),

@@ -54,8 +54,9 @@ impl Api {
         Ok(v1::PutIdentityRuleResponse { replaced })
     }
 
-    /// Refuses a rule that would share signing keys between issuers in an unsafe way. Call it while
-    /// the access gate is closed, or two concurrent puts could both find the issuer unknown.
+    /// Refuses a put that would wrongly change the keys that other rules of the same issuer rely
+    /// on. Call it while the access gate is closed, or two concurrent puts could both find the
+    /// issuer unknown.
     pub(crate) async fn check_shared_keys(&self, put: &PutIdentityRule) -> Result<()> {
         if put.source.is_some() {
             self.await_earlier_proposals().await?;

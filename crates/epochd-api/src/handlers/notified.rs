@@ -47,7 +47,7 @@ impl Notified {
                 self.subscription.add(*id);
             } else if id.index > state.index() {
                 // This node has not applied the Open yet. It may apply both the Open and a loss
-                // before the leader's reply arrives, so keep the session's notices until then.
+                // before the leader's reply arrives, so track the session's losses from now on.
                 self.subscription.claim(id);
             }
             !is_own

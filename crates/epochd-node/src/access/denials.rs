@@ -1,4 +1,4 @@
-//! Denied calls, for operators: logged, and the latest kept in memory.
+//! Records denied calls for operators: each is logged, and the latest are kept in memory.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -8,19 +8,19 @@ use epochd_consensus::clock;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use parking_lot::Mutex;
 
-/// Denials remembered at most.
+/// The most denials that are kept in memory.
 const KEPT_MAX: usize = 1_024;
-/// Bytes kept of a denied call's target.
+/// A denied call's target is truncated to this many bytes.
 const TARGET_BYTES_MAX: usize = 256;
-/// Bounds the log lines, so that callers cannot fill the disk.
+/// The most denials logged per second, so that callers cannot fill the disk with log lines.
 const LOGGED_PER_SECOND: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
 
 /// One denied call.
 #[derive(Debug, Clone)]
 pub struct Denial {
-    /// Counts from 1 in each process.
+    /// The denial's sequence number, counted from 1 in each process.
     pub number: u64,
-    /// When it was denied, in milliseconds since 1970.
+    /// When the call was denied, in milliseconds since 1970.
     pub time_ms: u64,
     /// The caller, if it is known.
     pub principal: Option<Principal>,
@@ -28,14 +28,14 @@ pub struct Denial {
     pub call: &'static str,
     /// What the call named, if anything, truncated to `TARGET_BYTES_MAX`.
     pub target: String,
-    /// Why it was denied.
+    /// Why the call was denied.
     pub reason: Reason,
 }
 
 /// The latest denials of this node.
 #[derive(Debug)]
 pub struct Denials {
-    /// Oldest first.
+    /// The latest denials, oldest first.
     kept: Mutex<VecDeque<Denial>>,
     logged: DefaultDirectRateLimiter,
 }
@@ -50,8 +50,8 @@ impl Default for Denials {
 }
 
 impl Denials {
-    /// Of consecutive rate-limited calls by one principal, only the first is kept: they would push
-    /// out everything else.
+    /// Logs a denial and keeps it. Of one principal's consecutive rate-limited calls, only the
+    /// first is kept, because they would push out all other denials.
     pub fn record(
         &self,
         principal: Option<&Principal>,
@@ -62,7 +62,8 @@ impl Denials {
         target.truncate(target.floor_char_boundary(TARGET_BYTES_MAX));
         if self.logged.check().is_ok() {
             let principal = principal.map(Principal::as_str);
-            // Every log line has a `target` already: its module.
+            // The field is called `about`, because every log line already has a `target`: its
+            // module.
             tracing::warn!(audit = true, principal, call, about = target, %reason, "denied");
         }
         let mut kept = self.kept.lock();

@@ -5,21 +5,23 @@
 
 use tokio::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// Writes pass it together. A change of access closes it until that change is applied.
+/// A gate that any number of writes can pass at once. A change of access closes the gate until that
+/// change is applied.
 #[derive(Debug, Default)]
 pub struct AccessGate {
     gate: RwLock<()>,
-    /// Only one removal waits at the gate, so other writes pass between any two.
+    /// Lets only one removal wait at the gate, so that other writes can pass between two removals.
     turn: Mutex<()>,
 }
 
 impl AccessGate {
-    /// Hold this from the check of a credential until its command is queued.
+    /// Waits until the gate is open. Hold the guard from checking a credential until its command is
+    /// queued.
     pub async fn pass(&self) -> RwLockReadGuard<'_, ()> {
         self.gate.read().await
     }
 
-    /// Hold this until a removal is applied.
+    /// Closes the gate. Hold the guards until the removal is applied.
     pub async fn close(&self) -> (RwLockWriteGuard<'_, ()>, MutexGuard<'_, ()>) {
         let turn = self.turn.lock().await;
         (self.gate.write().await, turn)

@@ -1,5 +1,5 @@
-//! When the leader fetches an issuer's keys: at intervals, and sooner for a token that none of them
-//! verifies. A failed fetch changes nothing.
+//! Decides when the leader fetches a JWT issuer's keys: at intervals, and sooner if a token arrives
+//! that no known key verifies. A failed fetch changes nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,27 +14,31 @@ use tokio_util::sync::CancellationToken;
 use super::key_fetches::{FetchReport, FetchState, REFRESH_INTERVAL};
 use crate::node::Node;
 
-/// The least time between two fetches that strangers or failures cause. Clients retry for longer.
+/// The least time between two fetches that are caused by unauthenticated callers or by failures.
+/// Clients keep retrying for longer than this.
 pub const COOL_DOWN: Duration = Duration::from_secs(5);
-/// The least time between two fetches for keepalives of live sessions. Strangers' fetches do not
-/// count for it, so they cannot delay a holder's new key.
+/// The least time between two fetches for keepalives of live sessions. Fetches for unauthenticated
+/// callers do not count towards it, so they cannot delay a holder's new key.
 const HOLDER_COOL_DOWN: Duration = Duration::from_secs(1);
-/// For how long after a fetch's start strangers wait for it. Later ones are told to retry.
+/// How long after a fetch's start an unauthenticated caller waits for it. After that, the caller is
+/// told to retry.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
-/// The same for holders.
+/// How long after a fetch's start a session's holder waits for it.
 const HOLDER_AWAITS_FOR: Duration = Duration::from_secs(5);
-/// Unknown key ids remembered for each fetch. Callers with further ones are told to retry.
+/// The most unknown key ids that are remembered for one fetch. A caller with any further id is told
+/// to retry.
 const UNKNOWN_IDS_MAX: usize = 1_024;
-/// Nobody waits for the whole of a background fetch, so it can outlast a lost DNS packet.
+/// The time-out of a background fetch. No caller waits that long, so it can be long enough to
+/// survive a lost DNS packet.
 const BACKGROUND_FETCH_WITHIN: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Who presents a token that the known keys do not verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyAsker {
-    /// It has proved nothing.
+    /// A caller that has proved nothing about itself.
     Stranger,
-    /// It knows the secret id of a live session.
+    /// A caller that knows the secret id of a live session.
     Holder,
 }
 
@@ -42,7 +46,7 @@ fn is_over(pause: Duration, since: Option<Instant>) -> bool {
     since.is_none_or(|since| since.elapsed() >= pause)
 }
 
-/// Never returns.
+/// On the leader, refreshes each issuer's keys when they are due. Never returns.
 pub async fn run(node: Arc<Node>) {
     let mut tick = ticks(POLL_INTERVAL);
     loop {
@@ -74,8 +78,8 @@ pub async fn run(node: Arc<Node>) {
 }
 
 impl Node {
-    /// On the leader: looks for a refused token's key, if a cool-down allows it. Returns whether a
-    /// fetch that has not ended yet may still find it.
+    /// Fetches the issuer's keys for a refused token, unless a cool-down forbids it. Call it on the
+    /// leader. Returns whether a running or later fetch may still find the token's key.
     pub async fn look_for_key(self: &Arc<Self>, refusal: &LoginRefusal, asker: KeyAsker) -> bool {
         let known = self.state.read().identity();
         let Some((name, id)) = refusal.issuer_to_ask() else {
@@ -112,7 +116,7 @@ impl Node {
             .with(name, |state| state.looked_for.contains(id))
     }
 
-    /// The fetch has its own task, so it ends even if its caller goes away.
+    /// Starts a fetch in its own task, so that it completes even if its caller goes away.
     fn begin_fetch(self: &Arc<Self>, issuer: TokenIssuer, state: &mut FetchState) {
         let node = Arc::clone(self);
         let wanted = std::mem::take(&mut state.wanted);
@@ -144,7 +148,8 @@ impl Node {
         let known = stored();
         let fetched = self.fetch_keys(issuer, BACKGROUND_FETCH_WITHIN).await?;
         if stored() != known {
-            // An operator has had them fetched meanwhile, perhaps to withdraw one.
+            // Discard this result: an operator has had the keys fetched meanwhile, perhaps to
+            // withdraw one.
             return Ok(());
         }
         let keys = self
@@ -160,7 +165,7 @@ impl Node {
         Ok(())
     }
 
-    /// Asks the issuer now, and stores nothing.
+    /// Fetches the issuer's keys now, without storing them.
     pub async fn fetch_keys(
         &self,
         issuer: &TokenIssuer,

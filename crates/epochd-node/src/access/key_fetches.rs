@@ -1,4 +1,5 @@
-//! What a leader remembers of its fetches of each issuer's keys. `issuer_keys.rs` makes them.
+//! What a leader remembers about its fetches of each issuer's keys. The fetches are made in
+//! `issuer_keys.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,10 +10,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Bounds how long a withdrawn key still works.
+/// How often an issuer's keys are fetched. This bounds how long a withdrawn key still works.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How this leader's fetches from an issuer went.
+/// The results of this leader's fetches from one issuer.
 #[derive(Debug, Clone, Default)]
 pub struct FetchReport {
     /// The last success, in milliseconds since 1970.
@@ -29,7 +30,7 @@ pub(super) struct FetchState {
     pub(super) running: Option<CancellationToken>,
     /// Ids of keys and signatures that were presented since the latest fetch began.
     pub(super) wanted: BTreeSet<String>,
-    /// Those that were presented before the last successful fetch began.
+    /// The ids that were presented before the last successful fetch began.
     pub(super) looked_for: BTreeSet<String>,
     /// The keys that fetches have added lately, and when.
     new_keys: BTreeMap<IssuerKey, Instant>,
@@ -37,7 +38,8 @@ pub(super) struct FetchState {
 }
 
 impl FetchState {
-    /// A replica or a cache of the issuer may lack a new key for a while, which does not withdraw it.
+    /// Adds recently seen keys back to the `fetched` ones. An issuer's replica or cache may lack a
+    /// new key for a while, and that must not count as withdrawing the key.
     pub(super) fn with_new_keys(&mut self, known: &[IssuerKey], fetched: IssuerKeys) -> IssuerKeys {
         self.new_keys
             .retain(|key, added| known.contains(key) && added.elapsed() < REFRESH_INTERVAL);
@@ -72,12 +74,12 @@ impl KeyFetches {
         f(self.lock().entry(issuer.clone()).or_default())
     }
 
-    /// How the fetches from `issuer` went.
+    /// The results of the fetches from `issuer`.
     pub fn report(&self, issuer: &IdentityText) -> FetchReport {
         self.with(issuer, |state| state.report.clone())
     }
 
-    /// Records a fetch that an operator's call has made and stored.
+    /// Records a successful fetch that was made, and stored, during an operator's call.
     pub fn record_success(&self, issuer: &IdentityText, now_ms: u64) {
         self.with(issuer, |state| {
             state.begun = Some(Instant::now());

@@ -2,15 +2,15 @@
 
 use epochd_net::quotas::Quota;
 
-/// Watches on one node at most. As many loss streams are allowed beside them.
+/// The most watches on one node. The same number of loss streams is allowed in addition.
 pub(crate) const WATCHES_MAX: usize = 10_000;
-/// Streams of batched calls on one node at most. Further clients make single calls.
+/// The most streams of batched calls on one node. Further clients make unbatched calls.
 const BATCH_STREAMS_MAX: usize = 1_024;
-/// Two for each connection that a node can have.
+/// The most keepalive streams on one node: two for each connection that it can have.
 const KEEPALIVE_STREAMS_MAX: usize = 32_768;
-/// Keepalive streams whose callers have no permission.
+/// The most keepalive streams whose callers have no permission.
 const STRANGERS_STREAMS_MAX: usize = 1_024;
-/// Backups that one node sends at once, at most. Each holds a file.
+/// The most backups that one node sends at once. Each keeps a file open.
 pub const BACKUPS_MAX: usize = 16;
 
 /// How many long calls of each kind a node serves at once.

@@ -8,8 +8,8 @@ use epoch_core::Principal;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use parking_lot::Mutex;
 
-/// Principals tracked at most. Beyond that all counters are reset, which allows each principal at
-/// most one extra second's worth of requests.
+/// The most principals that are tracked. Beyond this number all counters are reset, which allows
+/// each principal at most one extra second's worth of requests.
 const COUNTED_MAX: usize = 10_000;
 
 /// A limiter for each principal that has a limit, with the rate that it was made for.

@@ -1,8 +1,8 @@
 //! The join token, from which a new member's bootstrap file is made.
 //!
-//! It is JSON in base64url. Released versions of `epochd join` refuse every unknown field, but of two
-//! entries in `nodes` with one id they keep the last. So the peer CAs travel in a first entry under
-//! the new node's id, which that node's real entry overrides.
+//! The token is JSON in base64url. Released versions of `epochd join` refuse every unknown field,
+//! but if two entries in `nodes` have the same id, they keep the last. So the peer CAs are sent in
+//! an extra entry under the new node's id, and that node's real entry follows and overrides it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,11 +17,12 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const PREFIX: &str = "epochd-join-";
-/// The `client` of the entry with the peer CAs. It is no address, because it has no port.
+/// The value of `client` that marks the entry with the peer CAs. It has no port, so it cannot be
+/// mistaken for an address.
 const TRUST_MARK: &str = "peer-cas";
 
-/// What a new member needs to know of its cluster. It is no secret: a node is admitted by a
-/// certificate of the peer CA, and then by an operator who promotes it.
+/// What a new member needs to know of its cluster. The token is not a secret: a node is admitted by
+/// a certificate of the peer CA, and then by an operator who promotes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// The cluster to join.
@@ -46,7 +47,7 @@ struct Encoded<Nodes> {
 }
 
 impl JoinToken {
-    /// As text without spaces.
+    /// Encodes the token as text without spaces.
     pub fn to_text(&self) -> String {
         let trust = self
             .peer_trust
@@ -58,7 +59,8 @@ impl JoinToken {
             node: self.node,
             nodes: Entries(trust.chain(self.nodes.clone()).collect()),
         };
-        // Strings and numbers always serialise. The fallback would not parse.
+        // Serialising strings and numbers cannot fail. If it did, the empty fallback would be
+        // refused by `parse`.
         let json = serde_json::to_vec(&encoded).unwrap_or_default();
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(json))
     }

@@ -18,7 +18,8 @@ fn unread_max() -> usize {
     if bounds::are_tiny() { 2 } else { 1_024 }
 }
 
-/// The most streams that get one session's notices. Apply visits each, for each grant that the session loses.
+/// The most streams that get one session's notices. Applying an entry visits each of these streams
+/// for every grant that the session loses.
 pub const STREAMS_OF_SESSION_MAX: usize = 64;
 
 /// The most subscriptions of an ended stream that are removed at once.
@@ -29,7 +30,7 @@ const UNSUBSCRIBED_MAX: usize = 4_096;
 pub enum Notice {
     /// The session itself has ended.
     Session(SessionId),
-    /// One grant.
+    /// The session has lost one grant.
     Grant(SessionId, epoch_core::Scope, Epoch, GrantEventKind),
 }
 
@@ -41,9 +42,9 @@ pub struct Notices(Arc<Mutex<NoticeStreams>>);
 struct NoticeStreams {
     next: u64,
     senders: BTreeMap<u64, mpsc::Sender<Notice>>,
-    /// By session and stream.
+    /// The subscriptions, keyed by session and stream.
     sessions: BTreeMap<(SessionKey, u64), Subscribed>,
-    /// The same keys, by stream.
+    /// The keys of `sessions` again, ordered by stream first.
     by_stream: BTreeSet<(u64, SessionKey)>,
 }
 
@@ -51,12 +52,14 @@ struct NoticeStreams {
 enum Subscribed {
     /// The stream's caller owns this session.
     Owned(SessionId),
-    /// This node does not have the session yet, and the leader has not said whose it is. Nothing is sent.
+    /// This node has not applied the session's Open yet, and the leader has not confirmed its
+    /// owner. No notices are sent in this state.
     Claimed { has_missed: bool },
 }
 
 impl NoticeStreams {
-    /// A notice that `is_implied` by a later one is left out rather than fill a stream.
+    /// Sends a notice to the session's subscribers. If a later notice implies this one
+    /// (`is_implied`), it is dropped when it would fill up a stream.
     fn send(
         &mut self,
         session: SessionKey,
@@ -81,7 +84,7 @@ impl NoticeStreams {
         }
     }
 
-    /// Whether a session has the most subscribers without `stream`.
+    /// Whether the session already has the maximum number of subscribers, not counting `stream`.
     fn is_crowded(&self, session: SessionKey, stream: u64) -> bool {
         let all = self.sessions.range((session, 0)..=(session, u64::MAX));
         let mut others = all.filter(|((_, other), subscribed)| {
@@ -102,7 +105,7 @@ impl NoticeStreams {
         }
     }
 
-    /// Removes a piece of a stream's subscriptions. Returns whether there may be more.
+    /// Removes a bounded number of a stream's subscriptions. Returns whether there may be more.
     fn unsubscribe(&mut self, stream: u64) -> bool {
         let own = (stream, SessionKey::default())..(stream + 1, SessionKey::default());
         let piece = self
@@ -188,20 +191,21 @@ fn lost(event: &GrantEvent) -> Option<(SessionKey, Epoch)> {
 pub struct NoticeSubscription {
     notices: Notices,
     stream: u64,
-    /// Kept here until the first session is added, so that a stream that wants no notices is never
-    /// ended for missing one.
+    /// The stream's sender. It is registered only when the first session is added, so that a stream
+    /// that wants no notices is never ended for missing one.
     sender: Mutex<Option<mpsc::Sender<Notice>>>,
 }
 
 impl NoticeSubscription {
-    /// Whether it gets this session's losses.
+    /// Whether the stream receives this session's losses.
     pub fn has(&self, session: &SessionId) -> bool {
         let streams = self.notices.streams();
         let subscribed = streams.sessions.get(&(session.into(), self.stream));
         matches!(subscribed, Some(Subscribed::Owned(id)) if id == session)
     }
 
-    /// Subscribes to the losses of a session that the stream's caller owns, unless too many streams have.
+    /// Subscribes to the losses of a session that the stream's caller owns, unless that session has
+    /// too many subscribers already.
     pub fn add(&self, session: SessionId) {
         let mut streams = self.register(&session);
         let key = SessionKey::from(&session);
@@ -218,15 +222,15 @@ impl NoticeSubscription {
         }
     }
 
-    /// Looks out for the losses of a session whose owner is not known yet, without sending any. If there is
-    /// one before [`Self::add`], that ends the stream.
+    /// Tracks the losses of a session whose owner is not known yet, without sending them. If a loss
+    /// happens before [`Self::add`], then `add` ends the stream.
     pub fn claim(&self, session: &SessionId) {
         let mut streams = self.register(session);
         let entry = streams.sessions.entry((session.into(), self.stream));
         entry.or_insert(Subscribed::Claimed { has_missed: false });
     }
 
-    /// Withdraws such a claim.
+    /// Undoes [`Self::claim`].
     pub fn withdraw(&self, session: &SessionId) {
         let mut streams = self.notices.streams();
         let key = SessionKey::from(session);
@@ -258,7 +262,7 @@ impl Drop for NoticeSubscription {
         if notices.streams().unsubscribe(stream) {
             std::thread::spawn(move || {
                 while notices.streams().unsubscribe(stream) {
-                    // Apply waits for this lock.
+                    // Pause between pieces, because applying an entry needs the same lock.
                     std::thread::sleep(Duration::from_millis(1));
                 }
             });

@@ -15,18 +15,21 @@ use tokio::sync::watch;
 use crate::bounds;
 use crate::pacer::{PAUSE_MAX, Pacer};
 
-/// From 7 to 14 MB without the names, and a few seconds of the busiest cluster.
+/// The ring's capacity. It takes 7 to 14 MB, not counting names, and holds a few seconds of events
+/// on the busiest cluster.
 fn events_max() -> usize {
     if bounds::are_tiny() { 8 } else { 100_000 }
 }
 
-/// The most events that a search looks at: applies wait while it holds the ring's lock.
+/// The most events that a search looks at. The search holds the ring's lock, which blocks applying
+/// entries.
 const SEARCHED_MAX: usize = 10_000;
 /// The most events in one batch.
 const BATCH_MAX: usize = 512;
-/// The most bytes of names in one batch: a connection that is not read holds a few batches.
+/// The most bytes of names in one batch. A client that does not read keeps a few batches in the
+/// node's memory.
 const BATCH_BYTES_MAX: usize = 64 << 10;
-/// A reader that is further behind takes turns with the others.
+/// A reader with more unread events than this must take turns with other such readers.
 const UNREAD_WITHOUT_TURN_MAX: usize = 64;
 /// If a node's readers together wake more often than this, each pauses between its reads. Many
 /// watches of a busy prefix would otherwise saturate the node.
@@ -35,28 +38,29 @@ const READ_INTERVAL: Duration = Duration::from_micros(50);
 /// What the ring keeps of a [`GrantEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchEvent {
-    /// Its place in the log.
+    /// The event's position in the log.
     pub cursor: Cursor,
     /// The cluster's time, in milliseconds since 1970.
     pub time_ms: u64,
     /// What happened.
     pub kind: GrantEventKind,
-    /// The scope that it happened to.
+    /// The scope that the event concerns.
     pub scope: Scope,
-    /// As [`GrantEvent::epoch`].
+    /// See [`GrantEvent::epoch`].
     pub epoch: Epoch,
-    /// The epoch of the grant that it ended, if any.
+    /// The epoch of the grant that the event ended, if any.
     pub ended: Option<Epoch>,
-    /// Why that grant ended.
+    /// Why the grant in `ended` ended.
     pub cause: Option<Cause>,
-    /// The attempt that replaced its holder.
+    /// The number of the task's attempt that replaced the ended grant's holder.
     pub replaced_by: Option<AttemptNumber>,
-    /// As [`GrantEvent::who`].
+    /// See [`GrantEvent::who`].
     pub who: Option<Arc<(Holder, SessionId)>>,
 }
 
 impl WatchEvent {
-    /// Consecutive events of one session share its names.
+    /// Converts an event. To save memory, consecutive events of one session share one copy of its
+    /// holder and id.
     pub fn new(event: GrantEvent, previous: Option<&Self>) -> Self {
         let previous = previous.and_then(|previous| previous.who.as_ref());
         Self {
@@ -81,7 +85,7 @@ impl WatchEvent {
 pub enum WatchFilter {
     /// Exactly this scope.
     Scope(Scope),
-    /// An empty prefix covers every scope.
+    /// Every scope with this prefix. The empty prefix covers all scopes.
     Prefix(String),
 }
 
@@ -111,7 +115,7 @@ pub struct Watches {
 
 #[derive(Debug, Default)]
 struct EventRing {
-    /// Sorted by cursor.
+    /// The events, sorted by cursor.
     events: VecDeque<WatchEvent>,
     /// The ring has every event after this cursor.
     before: Cursor,
@@ -130,7 +134,8 @@ impl Watches {
     pub fn publish(&self, index: u64, events: Vec<GrantEvent>) {
         let mut ring = self.ring();
         ring.applied = index;
-        // Reserved once: growing would leave the smaller buffers resident. Unused pages are not.
+        // Reserve the full capacity once: growing would leave the smaller buffers resident, whereas
+        // pages that are never used take no memory.
         let room = events_max() + 1 - ring.events.len();
         ring.events.reserve_exact(room);
         let latest = events.last().map(|event| event.cursor);
@@ -210,12 +215,13 @@ pub fn end_of(index: u64) -> Cursor {
     }
 }
 
-/// A reader stores only its cursor. A slow one continues in the ring, or finds its events dropped.
+/// One watch's position in the ring. A reader stores only its cursor, so a slow reader costs no
+/// memory: it either catches up from the ring, or finds that its events were dropped.
 #[derive(Debug)]
 pub struct WatchReader {
     watches: Watches,
     latest: watch::Receiver<Cursor>,
-    /// Which events it reads.
+    /// Which events the reader returns.
     pub filter: WatchFilter,
     after: Cursor,
 }
@@ -223,7 +229,7 @@ pub struct WatchReader {
 /// The result of one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchBatch {
-    /// In order; empty if no watched scope has changed.
+    /// The events, in order. Empty if no watched scope has changed.
     pub events: Vec<WatchEvent>,
     /// All events up to here have been read.
     pub cursor: Cursor,
@@ -247,7 +253,7 @@ impl WatchReader {
             .partition_point(|event| event.cursor <= self.after);
         let mut batch = WatchBatch {
             events: Vec::new(),
-            // This node may be behind the one that gave the cursor.
+            // Never move the cursor back: this node may be behind the node that issued it.
             cursor: end_of(ring.applied).max(self.after),
             more: false,
             ahead: self.after.index > ring.applied,
@@ -279,8 +285,9 @@ impl WatchReader {
         Ok(batch)
     }
 
-    /// Before a read of many events: waits until the other readers of many have had their turns. Thousands
-    /// of them at once would keep the node's heartbeats and keepalives waiting.
+    /// If this reader is far behind, waits until the other readers that are far behind have had
+    /// their turns. Thousands of large reads at once would delay the node's heartbeats and
+    /// keepalives.
     pub async fn take_turn(&self) {
         let turns = {
             let ring = self.watches.ring();
@@ -290,10 +297,11 @@ impl WatchReader {
             }
             Arc::clone(&ring.turns)
         };
-        // In a task, because a stream that nobody reads is not polled, and would never end its turn.
+        // Take the turn in a separate task: a stream that nobody reads is not polled, and would
+        // never end its turn.
         let turn = tokio::spawn(async move {
             let _turn = turns.lock().await;
-            // Meanwhile the previous reader runs, and the sockets are polled.
+            // Yield, so that the previous reader can run and the sockets are polled.
             tokio::task::yield_now().await;
         });
         drop(turn.await);

@@ -1,4 +1,5 @@
-//! The leader has a majority sign the history's root. A node signs only a root of its own tree.
+//! Checkpoints: the leader collects a majority's signatures for the history's root. A node signs
+//! only a root of its own tree.
 
 use std::time::Duration;
 
@@ -16,14 +17,15 @@ use super::shared::Signed;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Callers can hurry the next round, but not more often than this.
+/// The least pause between two rounds of signing, even if callers are waiting for one.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a peer has to apply the entries and sign.
 const SIGN_WITHIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a caller waits for the witnesses.
 const COSIGN_WITHIN: Duration = Duration::from_millis(1_500);
-/// A shorter failure is part of an election or a restart.
+/// Failures are reported only once they last this long. Shorter ones are normal during an election
+/// or a restart.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 const UNSIGNED: (&str, usize) = ("history_unsigned", 0);
 
@@ -35,7 +37,8 @@ impl Node {
         Some(format!("{}; {}", finding.problem, finding.action))
     }
 
-    /// On the leader: a checkpoint of at least this node's state, if a majority signs in time.
+    /// Returns a checkpoint that covers at least this leader's current state, or `None` if no
+    /// majority signs in time.
     pub async fn current_checkpoint(&self) -> Option<v1::HistoryCheckpointResponse> {
         let checkpoints = &self.history.checkpoints;
         let (size, sequence) = current(self)?;
@@ -77,7 +80,7 @@ fn current(node: &Node) -> Option<(u64, u64)> {
     ))
 }
 
-/// Never returns.
+/// On the leader, keeps the latest checkpoint current and signed. Never returns.
 pub(super) async fn run(node: &Node) {
     let checkpoints = &node.history.checkpoints;
     let mut succeeded = Instant::now();
@@ -202,7 +205,8 @@ fn checkpoint_of(node: &Node, edge: &Edge) -> Checkpoint {
 
 fn sign(node: &Node, checkpoint: &Checkpoint) -> Result<Vouched> {
     let state = node.state.read();
-    // A rotated key signs as late as it can, because witnesses must be given it first.
+    // Prefer the older key for as long as it signs, because witnesses must be configured with a new
+    // key first.
     let key = node.keys.signer(&state).or_else(|| node.keys.voter(&state));
     drop(state);
     let key = key.context("it has no signing key")?;

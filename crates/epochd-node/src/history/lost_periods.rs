@@ -1,5 +1,5 @@
-//! Learning of the periods that rollbacks erased, from a proof or from peers, and storing them.
-//! `rollbacks.rs` says why.
+//! Learns which periods of history were erased by rollbacks, from a proof or from peers, and stores
+//! them. `rollbacks.rs` explains why.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl Node {
         self.store_lost_periods().await;
     }
 
-    /// Returns all that are known now.
+    /// Adds `periods` to the known ones, and returns all known periods.
     fn add_lost_periods(&self, mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
         let mut known = self.history.rollbacks.known.lock();
         periods.extend_from_slice(&known);
@@ -34,7 +34,8 @@ impl Node {
         known.clone()
     }
 
-    /// Writes the file if it lacks a period. A failure is a finding until a later call succeeds.
+    /// Writes the file if it lacks a period. A failure shows as a finding in the status until a
+    /// later call succeeds.
     pub(super) async fn store_lost_periods(&self) {
         let rollbacks = &self.history.rollbacks;
         let mut stored = Arc::clone(&rollbacks.stored).lock_owned().await;
@@ -43,7 +44,8 @@ impl Node {
         if periods != *stored {
             let fs = Arc::clone(&rollbacks.fs);
             let path = rollbacks.path.clone();
-            // The write owns the lock, so that no second one begins if this call is cancelled.
+            // Move the lock into the write, so that no second write can begin if this call is
+            // cancelled.
             let writing = blocking(move || {
                 write_sealed(&*fs, &path, &encode(&periods))?;
                 *stored = periods;

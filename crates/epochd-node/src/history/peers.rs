@@ -1,4 +1,4 @@
-//! What nodes ask each other about the history: leaves that they lack, and signatures.
+//! The history's calls between nodes: fetching missing leaves, and signing checkpoints.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -23,7 +23,7 @@ use crate::signing::cosigning::Cosigner;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often the peers are asked again for leaves that none of them had.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// A reply takes less over the slowest link that carries appends.
+/// The time-out of one fetch. It is long enough for the slowest link that can carry Raft's appends.
 const FETCH_WITHIN: Duration = Duration::from_secs(30);
 
 /// Serves `PeerHistoryService`.
@@ -87,7 +87,8 @@ pub(super) async fn fetch(node: &Node) {
 enum Fetched {
     Some,
     None,
-    /// A peer has the leaves, so callers are still better off there.
+    /// A peer has the leaves, but this node cannot store them. Callers should still be sent to
+    /// another node.
     Unwritable,
 }
 
@@ -95,7 +96,7 @@ async fn fetch_some(node: &Node, lacking: &[Range<u64>]) -> Fetched {
     for numbers in lacking {
         let mut peers = Vec::from_iter(node.consensus.other_members());
         peers.retain(|(peer, _)| node.consensus.is_reachable(*peer));
-        // The leader has the most to do.
+        // Ask the leader last, because it has the most work.
         let leader = node.leader().ok();
         peers.sort_by_key(|(peer, _)| leader == Some(*peer));
         for (peer, member) in peers {

@@ -1,8 +1,9 @@
 //! The periods in which a known rollback of the cluster's disks has erased history.
 //!
-//! The log that is left has no hole, so without them it would name wrong holders with confidence. Only
-//! the leader sees the proof, but any node answers, also after a restart. So pings spread the periods,
-//! and each node stores them. They only grow, so they need no consensus, and work at every format.
+//! After a rollback, the remaining history shows no hole, so without these periods it would
+//! confidently name wrong holders. Only the leader sees the proof of a rollback, but any node
+//! answers history queries, even after a restart. So pings spread the periods, and each node stores
+//! them. The periods only grow, so they need no consensus, and work at every format.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -15,10 +16,12 @@ use epochd_store::recovery::StorePaths;
 use epochd_store::{FileSystem, RealFs, read_sealed};
 use parking_lot::Mutex;
 
-/// Exists only after a rollback. It is not in `history/`, whose files an operator may delete.
+/// The file of lost periods, which exists only after a rollback. It is not in `history/`, because
+/// an operator may delete the files there.
 pub(super) const FILE: &str = "rollbacks.json";
 const FILE_BYTES_MAX: usize = 4 << 10;
-/// Every answer to a ping carries them. Beyond this, the oldest are joined.
+/// The most periods that are kept, because every answer to a ping carries them all. Beyond this
+/// number, the oldest are merged.
 const PERIODS_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -26,7 +29,7 @@ pub(super) struct Rollbacks {
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) path: PathBuf,
     pub(super) known: Mutex<Vec<LostPeriod>>,
-    /// What the file has. Locked during a write.
+    /// The periods that the file contains. The lock is held during a write.
     pub(super) stored: Arc<tokio::sync::Mutex<Vec<LostPeriod>>>,
 }
 
@@ -68,7 +71,7 @@ fn read_periods(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<LostPeriod>>
     }
 }
 
-/// Sorted and disjoint. The result covers every given period.
+/// Merges `periods` into a sorted list of disjoint periods that covers all of them.
 pub(super) fn joined(mut periods: Vec<LostPeriod>) -> Vec<LostPeriod> {
     periods.sort_by_key(|period| period.since_ms);
     let mut joined: Vec<LostPeriod> = Vec::new();

@@ -20,13 +20,15 @@ use super::rollbacks::Rollbacks;
 use crate::bootstrap::BootstrapFile;
 use crate::config::HistorySettings;
 
-/// Threads that work on the history at once, besides its writer. A disk that hangs takes no more.
+/// The most threads that work on the history at once, besides its writer. A hanging disk cannot tie
+/// up more than these.
 const THREADS_MAX: usize = 6;
 
-/// How many of them serve clients.
+/// How many of the history's threads may run clients' searches.
 const SEARCHES_MAX: usize = 2;
 
-/// Far more than any working disk takes.
+/// The history's disk counts as hanging after this long, which is far more than a working disk
+/// takes.
 pub(super) const HANGS_AFTER: Duration = Duration::from_secs(15);
 
 /// A checkpoint with a majority's signatures.
@@ -40,7 +42,7 @@ pub(super) struct Signed {
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     pub(super) latest: watch::Sender<Signed>,
-    /// The latest note that each witness has cosigned, by its number.
+    /// The latest checkpoint that each witness has cosigned, keyed by the witness's number.
     pub(super) witnessed: watch::Sender<BTreeMap<usize, Signed>>,
     pub(super) wanted: Notify,
 }
@@ -48,12 +50,12 @@ pub(super) struct Checkpoints {
 /// This node's copy of the history of grants.
 #[derive(Debug)]
 pub struct NodeHistory {
-    /// Its files. Work that waits for the disk goes through [`Self::with_store`].
+    /// The history's files. Work that waits for the disk must use [`Self::with_store`].
     pub store: Arc<History>,
     /// A permit for each search that a client may run, so that threads remain for the node's own work.
     pub searches: Semaphore,
     pub(super) writer: Worker<Arc<History>>,
-    /// Taken while a flush that was waited for is running.
+    /// Held while a flush runs that [`Self::flush`] has started.
     flushing: Arc<Semaphore>,
     threads: Arc<Semaphore>,
     pub(super) origin: String,
@@ -61,9 +63,9 @@ pub struct NodeHistory {
     pub(super) settings: HistorySettings,
     pub(super) checkpoints: Checkpoints,
     pub(super) rollbacks: Rollbacks,
-    /// The lacking leaves that no peer gave at the last attempt.
+    /// The missing leaves that no peer could supply at the last try.
     pub(super) unavailable: ArcSwap<Vec<Range<u64>>>,
-    /// By kind, and a number for each of its sources, such as a witness.
+    /// The current findings, keyed by kind and by the number of their source, such as a witness.
     pub(super) findings: Mutex<BTreeMap<(&'static str, usize), HistoryFinding>>,
 }
 
@@ -102,7 +104,8 @@ impl NodeHistory {
         }
     }
 
-    /// Blocks until all leaves are durable. If the history's disk hangs, snapshots go on without that.
+    /// Blocks until all leaves are durable. If the history's disk hangs, this returns early, so
+    /// that snapshots can go on.
     pub(crate) fn flush(&self) {
         // A simulation has one thread, which cannot wait for itself.
         if let Worker::Simulated(_) = self.writer {
@@ -129,14 +132,15 @@ impl NodeHistory {
         let store = Arc::clone(&self.store);
         let permit = Arc::clone(&self.threads).acquire_owned().await;
         let working = blocking(move || {
-            // The thread owns the permit, so it stays taken if the caller gives up.
+            // The thread owns the permit, so that the permit is not released if the caller gives
+            // up.
             let _permit = permit;
             work(&store)
         });
         working.await?
     }
 
-    /// Whether leaves are lacking that a peer may still bring.
+    /// Whether this node lacks leaves that a peer may still supply.
     pub fn is_fetching(&self) -> bool {
         let lacking = self.store.report().lacking;
         let unavailable = self.unavailable.load();

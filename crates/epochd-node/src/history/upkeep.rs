@@ -12,18 +12,20 @@ use crate::monitoring::disk_space::Capacity;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A larger step of the clocks may be a mistake.
+/// A clock step larger than this may be a mistake, so pruning does not trust it at once.
 const JUMP_MS: u64 = 60_000;
-/// How long an operator has to correct that, or a thirtieth of a short age limit.
+/// How long pruning waits after a clock step, so that an operator can correct it. With a short age
+/// limit, it waits a thirtieth of that limit instead.
 const STEADY_MS_MAX: u64 = 3_600_000;
-/// What the history leaves free, or half of a smaller disk. A node stops if its Raft log has no room.
+/// The disk space that the history leaves free, or half of the disk if that is less. The reserve
+/// matters because a node stops if its Raft log has no room.
 const RESERVE_BYTES: u64 = 512 << 20;
-/// So 1 GiB is checked in about an hour.
+/// The rate at which segments are checked for damage: about 1 GiB an hour.
 const SCRUBBED_BYTES_PER_S: u64 = 256 << 10;
 const REPAIR_DISK: &str =
     "grants go on; check that node's disk, and the owner and mode of its folder `history`";
 
-/// Never returns.
+/// Prunes the history, and reports its problems as findings. Never returns.
 pub(super) async fn tend(node: &Node) {
     let history = &node.history;
     let mut is_low = false;
@@ -72,12 +74,13 @@ pub(super) async fn tend(node: &Node) {
     }
 }
 
-/// Pruning cannot be undone, so it goes only by a time that has kept pace with the boot clock.
+/// The time that pruning uses. Pruning cannot be undone, so it trusts the time only after that has
+/// advanced in step with the boot clock for a while.
 #[derive(Default)]
 struct SteadyTime {
-    /// When the machine booted, by the last reading.
+    /// When the machine booted, according to the last reading of the time.
     booted_ms: u64,
-    /// The boot time of the last jump, or of the first reading.
+    /// The boot clock's value at the last jump, or at the first reading.
     jumped_ms: u64,
 }
 
@@ -94,12 +97,13 @@ impl SteadyTime {
 fn is_low_on_space(data_dir: &Path, was_low: bool) -> bool {
     Capacity::of(&data_dir.join(History::FOLDER)).is_some_and(|disk| {
         let reserve = RESERVE_BYTES.min(disk.total_bytes / 2);
-        // The margin keeps a pruned segment from ending the condition.
+        // Once the disk is low, require a margin, so that pruning one segment does not clear the
+        // condition.
         disk.free_bytes < reserve + u64::from(was_low) * reserve / 4
     })
 }
 
-/// Reads all segments, again and again. Never returns.
+/// Reads all segments in a loop, to find damage. Never returns.
 pub(super) async fn scrub(node: &Node) {
     let mut next = 0;
     loop {

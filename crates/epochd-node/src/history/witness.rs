@@ -12,9 +12,10 @@ use crate::node::Node;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// A single failure may be a race with another leader's checkpoint.
+/// How many failures in a row are reported. A single failure may be just a race with another
+/// leader's checkpoint.
 const REPORT_AFTER_FAILURES: u32 = 3;
-/// Holds several post-quantum cosignatures.
+/// The size limit of a witness's answer. It has room for several post-quantum cosignatures.
 const ANSWER_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -28,11 +29,11 @@ struct Witness<'a> {
     node: &'a Node,
     url: &'a Url,
     client: Option<Client>,
-    /// The size that it has cosigned, as far as this node knows.
+    /// The tree size that the witness last cosigned, as far as this node knows.
     size: u64,
 }
 
-/// Never returns.
+/// Submits each new checkpoint to one witness, and reports lasting failures. Never returns.
 pub(super) async fn run(node: &Node, number: usize, url: &Url) {
     let checkpoints = &node.history.checkpoints;
     let mut witness = Witness {
@@ -63,13 +64,16 @@ pub(super) async fn run(node: &Node, number: usize, url: &Url) {
             }
         }
         failures = failure.as_ref().map_or(0, |_| failures.saturating_add(1));
-        // Every tenant sees findings, and the rest of the URL may hold a password.
+        // Name only the host: every tenant sees findings, and the rest of the URL may contain a
+        // password.
         let host = url.origin().ascii_serialization();
         let lasting = failure.filter(|_| failures >= REPORT_AFTER_FAILURES);
         let is_forked = lasting.as_ref().is_some_and(anyhow::Error::is::<Forked>);
-        // A deposed leader may merely lack its successor's entries.
+        // Confirm the leadership first, because a deposed leader may merely lack its successor's
+        // entries.
         if is_forked && !is_fork_recorded && node.reads.confirm().await.is_ok() {
-            // A witness does not say where the logs part.
+            // A witness does not say where the logs diverge, so mark the whole history as
+            // unreliable.
             node.record_lost_history(0).await;
             is_fork_recorded = true;
         }
@@ -83,7 +87,7 @@ pub(super) async fn run(node: &Node, number: usize, url: &Url) {
 }
 
 impl Witness<'_> {
-    /// Returns the lines of the cosignatures.
+    /// Has the witness cosign a checkpoint, and returns its signature lines.
     async fn cosign(&mut self, signed: &Signed) -> Result<String> {
         let (mut status, mut answer) = self.submit(signed).await?;
         if status == StatusCode::CONFLICT {
@@ -107,7 +111,8 @@ impl Witness<'_> {
         Ok(answer)
     }
 
-    /// Forgets the witness's size, so that the next attempt after a failure asks for it again.
+    /// Sends one request to the witness. It resets the remembered size, so that the next try after
+    /// a failure learns the size from the witness again.
     async fn submit(&mut self, signed: &Signed) -> Result<(StatusCode, String)> {
         let old = std::mem::take(&mut self.size);
         let size = signed.size;
@@ -156,10 +161,10 @@ impl Witness<'_> {
             .timeout(ANSWER_WITHIN)
             .redirect(redirect::Policy::none());
         if self.url.scheme() == "http" {
-            // Without this, it fails on a system that has no CAs.
+            // Load no CAs, or building the client would fail on a system that has none.
             builder = builder.tls_certs_only([]);
         }
-        // It reads the system's CAs.
+        // Building the client blocks, because it reads the system's CAs.
         let client = tokio::task::spawn_blocking(|| builder.build()).await??;
         Ok(self.client.insert(client).clone())
     }

@@ -7,10 +7,11 @@
 //!   offset, so that adding one does not touch every row. Only a gap between two ticks that is
 //!   longer than `gap_max` is taken for a pause.
 //! - **A key that has come due stays marked as ending, even if its proposal fails.** That proposal
-//!   may still commit. The mark lets the owner refuse a renewal that the commit would break. Only
-//!   [`Deadlines::set`] and removal clear it.
-//! - **One proposal is in flight at a time.** Each costs the leader a flush. If a slow disk got one
-//!   at every tick, its queue would grow without end, and no call would be answered in time.
+//!   may still commit. The mark lets the caller refuse a renewal that such a commit would not
+//!   honour. Only [`Deadlines::set`] and removal clear it.
+//! - **One proposal is in flight at a time.** Each proposal costs the leader a flush. If a slow
+//!   disk had to flush at every tick, its queue would grow without end, and no call would be
+//!   answered in time.
 //!
 //! A key is `set`, returned by `tick` once it is due, and then removed or retried by `settle`.
 
@@ -26,7 +27,7 @@ pub(crate) const DUE_MAX: usize = 1_024;
 struct KeyDeadline {
     /// The deadline, less the sum of all pauses.
     at: Duration,
-    /// Its end has been proposed, and cannot be withdrawn.
+    /// Whether the key's end has been proposed. A proposal cannot be withdrawn.
     ending: bool,
 }
 
@@ -36,7 +37,7 @@ pub(crate) struct Deadlines<K> {
     /// The keys that a tick may return: all but those with a proposal in flight.
     by_time: BTreeSet<(Duration, K)>,
     last_tick: Duration,
-    /// All pauses since the beginning. They are added to every deadline.
+    /// The sum of all pauses since [`Self::begin`]. It is added to every deadline.
     paused: Duration,
     /// Whether a tick has returned keys that are not settled yet.
     is_unsettled: bool,
@@ -88,8 +89,8 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         self.by_time.insert((at, key));
     }
 
-    /// Sets a deadline as it was at the beginning, so that all pauses since are added to it. One
-    /// that is later, or ending, stays.
+    /// Sets a deadline that was computed for the time of [`Self::begin`], so all pauses since then
+    /// are added to it. An existing deadline is kept if it is later or is already ending.
     pub(crate) fn load(&mut self, key: K, at: Duration) {
         let at = at + self.paused;
         if self
@@ -111,8 +112,9 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         }
     }
 
-    /// Returns the keys that are due at `now`, and marks them as ending, unless earlier ones are not
-    /// settled yet. Also returns the length of a pause, if there was one.
+    /// Returns the keys that are due at `now`, and marks them as ending. Returns no keys while
+    /// those of an earlier tick are unsettled. Also returns the length of a pause, if there was
+    /// one.
     ///
     /// A gap of more than `gap_max` since the last call means that this process was paused. Nobody
     /// could renew anything meanwhile, so the gap is first added to every deadline.

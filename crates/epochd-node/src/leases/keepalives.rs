@@ -6,8 +6,8 @@
 //!   a session that its successor is about to expire.
 //! - A majority has stored the renewal. Otherwise the next leader could count from an older one.
 //!
-//! The two run side by side. A keepalive that arrives meanwhile waits for the next batch. On an
-//! idle node a batch begins at once; under a steady load, [`Pacer`] spaces them by [`INTERVAL`].
+//! The two rounds run concurrently. A keepalive that arrives meanwhile waits for the next batch. On
+//! an idle node a batch begins at once; under a steady load, [`Pacer`] spaces them by [`INTERVAL`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,15 @@ use crate::node::Node;
 use crate::pacer::Pacer;
 use crate::reads::leadership_checks::{CheckError, CheckSender, LeadershipChecks, check};
 
-/// Under a steady load, keepalives that arrive within this time share a check.
+/// Under a steady load, keepalives that arrive within this time share one leadership check.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// This many cost more than their check, so waiting for more would save little.
+/// A batch of this size starts without a pause. Its keepalives already cost more than their
+/// leadership check, so waiting for more would save little.
 const FULL_BATCH: usize = 512;
-/// An update takes no more callers once it has this many renewals.
+/// No more callers are added to an update once it has this many renewals.
 const UPDATE_RENEWALS_MAX: usize = 16_384;
 /// Without keepalives the leader sends an empty update this often: well within [`SILENCE_MAX`].
-/// From the last one, its successor learns how long the cluster had no leader.
+/// From the time of the last update, the next leader learns how long the cluster had no leader.
 const IDLE: Duration = Duration::from_millis(200);
 const _: () = assert!(2 * IDLE.as_millis() <= SILENCE_MAX.as_millis());
 
@@ -80,14 +81,16 @@ pub(crate) async fn run(
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
             if queue.len() <= 1 {
-                // The pause has gathered no batch, so it only slows a lone caller down.
+                // The pause did not gather a batch, so it only slows a lone caller down. Reset the
+                // pacer.
                 pacer = Pacer::default();
             }
         }
     }
 }
 
-/// Runs both rounds for one batch. Without callers, nobody needs the leadership check.
+/// Runs the leadership check and the replication of renewals for one batch. The check is skipped if
+/// no caller waits.
 async fn confirm_batch(
     node: &Arc<Node>,
     serving: &watch::Receiver<Option<Leadership>>,
@@ -99,7 +102,8 @@ async fn confirm_batch(
     let replicating = async {
         let begun = clock::boot();
         let is_replicated = replicate_renewals(node, leadership, sent, renewed).await;
-        // A leader that keeps failing at this resigns.
+        // Report the result to consensus, because a leader that keeps failing to replicate renewals
+        // must resign.
         node.consensus.on_renewals(leadership, begun, is_replicated);
         is_replicated
     };

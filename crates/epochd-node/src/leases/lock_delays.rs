@@ -2,9 +2,9 @@
 //! holder has lost it, so that the holder's last writes can drain at a resource without a guard.
 //!
 //! **Invariant: the end that a node knows is never earlier than the true one.** Otherwise the next
-//! holder could start while the last one still writes. A node has three ways to know an end, and
-//! each errs late: it counts from when it applies the delay's beginning, a leader reports the time
-//! left, or it becomes leader without either and starts the delay over.
+//! holder could start while the last one still writes. A node can learn an end in three ways, and
+//! each errs on the late side: it counts from when it applies the delay's start; or a leader
+//! reports the time left; or it becomes leader without either, and starts the delay over.
 //!
 //! Every node tracks the ends, so that an election does not start each delay over. Only the leader
 //! proposes them. A delay is identified by its scope and the lost epoch, so that an old timer
@@ -31,13 +31,13 @@ pub(crate) struct LockDelays {
     until: BTreeMap<Scope, (Epoch, Duration)>,
     /// The last scope whose delay a leader has reported to this process.
     reported_to: Option<Scope>,
-    /// Whether `until` has had all delays at one time.
+    /// Whether `until` has been complete at some point, with an entry for every delay.
     is_whole: bool,
     /// `Some` while this node leads.
     leading: Option<DelayTimers>,
 }
 
-/// What only the leader has.
+/// The timers of lock delays, which only the leader has.
 #[derive(Debug)]
 struct DelayTimers {
     deadlines: Deadlines<DelayId>,
@@ -46,7 +46,7 @@ struct DelayTimers {
 }
 
 impl LockDelays {
-    /// Starts a leadership at `now`. Its delays follow by [`Self::load`].
+    /// Starts a leadership at `now`. The delays are then added by [`Self::load`].
     pub(crate) fn begin(&mut self, now: Duration) {
         self.end();
         let mut deadlines = Deadlines::default();
@@ -57,8 +57,8 @@ impl LockDelays {
         });
     }
 
-    /// Adds the state's next delays after the scope `after`, or learns that there are none. One
-    /// with an unknown start begins again.
+    /// Adds the next piece of the state's delays, those after the scope `after`. An empty piece
+    /// means that all are loaded. A delay whose start is unknown starts over.
     pub(crate) fn load(
         &mut self,
         after: &str,
@@ -115,7 +115,7 @@ impl LockDelays {
         }
     }
 
-    /// Follows the log, on every node.
+    /// Updates the delays for an applied event. Every node calls this, not only the leader.
     pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
         match event {
             StateEvent::DelayBegun {
@@ -155,12 +155,13 @@ impl LockDelays {
         until.map(|(scope, (epoch, until))| (scope, *epoch, *until))
     }
 
-    /// The scope after which this process still needs a leader's report of the delays.
+    /// The scope after which this process still needs the leader to report delays. `None` if it
+    /// needs no report.
     pub(crate) fn lacks_after(&self) -> Option<&str> {
         (!self.is_whole).then(|| self.reported_to.as_ref().map_or("", Scope::as_str))
     }
 
-    /// Records the next piece of that report.
+    /// Records the next piece of the leader's report of delays.
     pub(crate) fn fill(&mut self, after: &str, ends: Vec<(Scope, Epoch, Duration)>, is_last: bool) {
         if self.lacks_after() == Some(after) {
             self.reported_to = ends.last().map(|(scope, ..)| scope.clone());
@@ -169,25 +170,28 @@ impl LockDelays {
         }
     }
 
-    /// Records the ends of delays as the leader reports them. They may predate this process.
+    /// Records the ends of delays as the leader reports them. The delays may have begun before this
+    /// process started.
     pub(crate) fn record_ends(&mut self, ends: Vec<(Scope, Epoch, Duration)>) {
         for (scope, epoch, until) in ends {
             let (known_epoch, known_until) = self.until.entry(scope).or_insert((epoch, until));
-            // If the epochs differ, it is another delay, which the log will bring.
+            // If the epochs differ, the report is about another delay, which this node will learn
+            // of from the log.
             if *known_epoch == epoch {
-                // Neither is too early, so the earlier one is nearer the truth.
+                // Neither end is earlier than the true one, so the earlier of the two is more
+                // accurate.
                 *known_until = until.min(*known_until);
             }
         }
     }
 
-    /// This node has skipped a part of the log, and may have missed delays.
+    /// Marks the known delays as incomplete, because this node has skipped a part of the log.
     pub(crate) fn on_skip(&mut self) {
         self.reported_to = None;
         self.is_whole = false;
     }
 
-    /// The delays that are over.
+    /// Returns the delays that are over at `now`.
     pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> Vec<DelayId> {
         let Some(leading) = &mut self.leading else {
             return Vec::new();

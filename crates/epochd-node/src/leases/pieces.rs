@@ -1,9 +1,10 @@
-//! The bounds on one piece of work on all sessions, waits or lock delays.
+//! Limits on how much work is done at once when all sessions, waits or lock delays must be
+//! processed.
 //!
-//! **Invariant: neither a turn under a lock nor a message grows with the state.** There can be
-//! millions of rows, and keepalives need the same locks, threads and connections. One long step
-//! would hold them up until live workers lose their leases. The exception is a peer of an older
-//! release, which sends and receives all renewals in one message.
+//! **Invariant: neither the time under a lock nor a message's size grows with the state.** There
+//! can be millions of rows, and keepalives need the same locks, threads and connections. One long
+//! step would hold them up until live workers lose their leases. The exception is a peer of an
+//! older release, which sends and receives all renewals in one message.
 
 use std::time::Duration;
 
@@ -22,14 +23,15 @@ const FREED_IN_PLACE_MAX: usize = 10_000;
 /// The longest rest between two pieces.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// Frees a collection of about `rows` rows: a large one on another thread.
+/// Frees a collection of about `rows` rows. A large collection is freed on another thread.
 pub(crate) fn discard(collection: impl Send + 'static, rows: usize) {
     if rows > FREED_IN_PLACE_MAX {
         epochd_consensus::blocking(move || drop(collection));
     }
 }
 
-/// Leaves other work as much time as the last piece took. That piece began at `begun`.
+/// Sleeps for as long as the last piece of work took, up to [`REST_MAX`], so that other work can
+/// run. That piece began at `begun`.
 pub(crate) async fn rest(begun: Duration) {
     tokio::time::sleep(clock::boot().saturating_sub(begun).min(REST_MAX)).await;
 }

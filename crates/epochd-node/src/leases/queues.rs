@@ -10,7 +10,7 @@
 //! - **Once that release is due, [`Queues::claim`] fails.** Otherwise a caller that came back would
 //!   be handed a grant that is about to end.
 //!
-//! These timers are only in the leader's memory. The next leader starts those of waits over. It
+//! These timers are only in the leader's memory. The next leader restarts the timers of waits. It
 //! cannot tell which earlier grants were unclaimed, and so releases none of them.
 
 use std::collections::BTreeMap;
@@ -39,13 +39,13 @@ struct Callers {
 }
 
 impl Drop for Callers {
-    /// Any calls that are left have lost their leader.
+    /// Wakes the calls that are still attached, because they have lost their leader.
     fn drop(&mut self) {
         self.wake.notify_waiters();
     }
 }
 
-/// Waits under one leadership.
+/// The timers and attached calls of the waits, under one leadership.
 #[derive(Debug, Default)]
 pub struct Queues {
     leads: bool,
@@ -56,12 +56,14 @@ pub struct Queues {
     /// When each wait or unclaimed grant without an attached call is given up.
     pub(crate) abandoned: Deadlines<WaitId>,
     callers: BTreeMap<WaitId, Callers>,
-    /// The log index up to which a session knows all its grants, if it had unclaimed ones.
+    /// For each session that had unclaimed grants, the log index up to which it knows all its
+    /// grants.
     claimed: BTreeMap<SessionKey, u64>,
 }
 
 impl Queues {
-    /// Starts a leadership at `now`, after log index `index`. Its waits follow by [`Self::load`].
+    /// Starts a leadership at `now`, after log index `index`. The waits are then added by
+    /// [`Self::load`].
     pub(crate) fn begin(&mut self, index: u64, now: Duration) {
         self.end();
         self.leads = true;
@@ -70,8 +72,8 @@ impl Queues {
         self.abandoned.begin(now);
     }
 
-    /// Adds a wait, unless it is known. Its time-out starts over, and its caller must reattach to
-    /// this node.
+    /// Adds a wait from an earlier leadership or an event, unless it is known already. Its time-out
+    /// starts over, and its caller must attach to this node.
     pub(crate) fn load(&mut self, id: WaitId, wait: Wait, now: Duration) {
         if self.deadlines.get(&id).is_none() {
             self.start_timers(id, wait, now);
@@ -88,7 +90,8 @@ impl Queues {
         discard(std::mem::take(&mut self.callers), rows);
     }
 
-    /// Wakes a piece of the attached calls, those after `after`. Returns where to go on.
+    /// Wakes a bounded number of the attached calls, starting after `after`. Returns the id after
+    /// which to continue.
     pub(super) fn wake_after(&self, after: Option<WaitId>) -> Option<WaitId> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let later = self.callers.range((start, Bound::Unbounded));
@@ -108,7 +111,8 @@ impl Queues {
         }
     }
 
-    /// Follows the log: starts and stops the timers of waits, and wakes their calls at the end.
+    /// Starts and stops the timers of waits for an applied event, and wakes a wait's calls when it
+    /// ends.
     pub(crate) fn on_event(&mut self, index: u64, event: &StateEvent, now: Duration) {
         if !self.leads || index <= self.begun_at_index {
             return;
@@ -120,7 +124,8 @@ impl Queues {
                 wait,
                 ..
             } => {
-                // Its call may have attached first and set the deadline.
+                // `load` keeps an existing deadline, because the wait's call may have attached
+                // before this event.
                 self.load((*session, *request_id), *wait, now);
             }
             StateEvent::SessionEnded { session, .. } => {
@@ -158,7 +163,7 @@ impl Queues {
         Arc::clone(&callers.wake)
     }
 
-    /// Attaches a call to a wait, whose time-out can only come nearer.
+    /// Attaches a call to a wait, without extending the wait's time-out.
     pub(super) fn resume(&mut self, id: WaitId, wait: Wait, now: Duration) -> Arc<Notify> {
         let before = self.deadlines.get(&id);
         let wake = self.attach(id, wait, now);
@@ -170,7 +175,7 @@ impl Queues {
         wake
     }
 
-    /// Detaches a call. `answered` means that it delivers the wait's result to its caller.
+    /// Detaches a call. `answered` means that the call delivers the wait's result to its caller.
     pub(super) fn detach(&mut self, id: WaitId, answered: bool, now: Duration) {
         let Some(callers) = self.callers.get_mut(&id) else {
             return;

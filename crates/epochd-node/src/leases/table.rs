@@ -32,7 +32,7 @@ pub enum RenewError {
     NotLeader,
     /// The session's expiry has been proposed.
     Expiring,
-    /// Its progress mark has not moved within its stall limit.
+    /// The session's progress mark has not moved within its stall limit.
     Stalled,
 }
 
@@ -58,18 +58,19 @@ struct ProgressMark {
     is_stalled: bool,
 }
 
-/// Leases under one leadership.
+/// The deadlines of all sessions, under one leadership.
 #[derive(Debug, Default)]
 pub struct Leases {
     leadership: Option<Leadership>,
     begun: Duration,
     deadlines: Deadlines<SessionKey>,
-    /// For sessions with a stall limit that were renewed under this leadership.
+    /// The progress marks of the sessions that have a stall limit and were renewed under this
+    /// leadership.
     progress: BTreeMap<SessionKey, ProgressMark>,
 }
 
 impl Leases {
-    /// Starts a leadership at `now`. Its sessions follow by [`Self::load`].
+    /// Starts a leadership at `now`. The sessions are then added by [`Self::load`].
     pub(crate) fn begin(&mut self, leadership: Leadership, now: Duration) {
         self.end();
         self.leadership = Some(leadership);
@@ -79,9 +80,9 @@ impl Leases {
 
     /// Adds a session from before this leadership, with its last renewal if that is known.
     ///
-    /// It gets its full TTL plus a second, so that its holder can find this leader. But frequent
-    /// elections must not keep a dead holder's session alive, so it ends at most one and a half
-    /// TTLs after its last renewal. Both bounds honour every acknowledged keepalive.
+    /// The session gets its full TTL plus a second, so that its holder can find this leader. But
+    /// frequent elections must not keep a dead holder's session alive, so the lease ends at most
+    /// one and a half TTLs after its last renewal. Both bounds honour every acknowledged keepalive.
     pub(crate) fn load(&mut self, session: SessionKey, ttl: Ttl, renewed: Option<Duration>) {
         let begun = self.begun;
         let ttl = ttl_of(ttl);
@@ -106,14 +107,14 @@ impl Leases {
         Some(deadline.saturating_sub(now))
     }
 
-    /// Follows the log: a lease begins and ends with its session.
+    /// Starts or removes a lease when an applied event opens or ends its session.
     pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
         if self.leadership.is_none() {
             return;
         }
         match event {
-            // The session may predate this leadership, or be renewed already. A repeated Open is
-            // renewed by its caller, like a keepalive.
+            // Keep an existing deadline: the session may predate this leadership, or be renewed
+            // already. The handler of a repeated Open renews the lease itself, like a keepalive.
             StateEvent::SessionOpened { session, ttl, new }
                 if *new && self.deadlines.get(session).is_none() =>
             {
@@ -141,7 +142,8 @@ impl Leases {
         let old = match self.deadlines.get(&session) {
             Some((_, is_ending)) if is_ending => return Err(RenewError::Expiring),
             Some((old, _)) => old,
-            // The takeover has not reached this session, or its open event is still queued.
+            // The session has no deadline yet: the takeover has not reached it, or its open event
+            // is still queued.
             None => Duration::ZERO,
         };
         let is_stalled = self.track_progress(session, renewal);
@@ -155,7 +157,8 @@ impl Leases {
         Ok(())
     }
 
-    /// The session was opened, perhaps again by a restarted worker: its stall limit starts over.
+    /// Restarts the stall limit of a session that was just opened, or reopened by a restarted
+    /// worker.
     pub fn opened(&mut self, session: SessionKey, arrived: Duration) {
         if let Some(progress) = self.progress.get_mut(&session) {
             progress.moved = progress.moved.max(arrived);
@@ -336,10 +339,11 @@ mod tests {
         assert_eq!(renew(marked(13_100, Some(1))), Err(RenewError::Stalled));
         assert_eq!(renew(marked(13_200, Some(2))), Ok(()));
         assert_eq!(renew(marked(15_300, Some(2))), Err(RenewError::Stalled));
-        // Neither a keepalive without a mark nor the old mark after it is progress.
+        // Neither a keepalive without a mark, nor a later one with the old mark, counts as
+        // progress.
         assert_eq!(renew(marked(15_400, None)), Err(RenewError::Stalled));
         assert_eq!(renew(marked(15_500, Some(2))), Err(RenewError::Stalled));
-        // The last renewal counts: 13.2 s and its TTL.
+        // The lease runs from the last accepted renewal: 13.2 s plus the TTL.
         assert_eq!(expiry(&mut leases), Some(14_200));
     }
 

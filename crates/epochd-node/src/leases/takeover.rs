@@ -6,7 +6,7 @@
 //!
 //! There can be millions of rows, and holders need their keepalives answered meanwhile. So the
 //! leader builds a piece at a time, and serves after the first. That is safe because a timer that
-//! is built late only ends its row late, and loading never shortens a lease that a keepalive has
+//! is built late can only fire late, and loading never shortens a lease that a keepalive has
 //! renewed.
 
 use std::collections::BTreeMap;
@@ -31,9 +31,9 @@ enum Progress<K> {
 pub(crate) struct Takeover {
     leadership: Leadership,
     begun: Duration,
-    /// Sessions that were opened after this log index have their timers from their events.
+    /// Sessions that were opened after this log index get their timers from their events instead.
     index: u64,
-    /// `None` if the last renewals are unknown.
+    /// The recovered renewal times; `None` if they are unknown.
     recovered: Option<RecoveredRenewals>,
     sessions: Progress<SessionKey>,
     waits: Progress<WaitId>,
@@ -79,7 +79,7 @@ impl Takeover {
             if let Some(recovered) = self.recovered.take() {
                 self.recovered = recovered.fetch_next_pages(node).await;
             }
-            // With this lock, the timers stay those of the leadership that serves.
+            // Hold this lock, so that no other leadership can replace the timers meanwhile.
             let mut renewals = node.renewals();
             if node.serving() != Some(self.leadership) {
                 return;
@@ -95,7 +95,8 @@ impl Takeover {
             && matches!(self.delays, Progress::Done)
     }
 
-    /// The state's lock keeps what is loaded from ending before its timer exists.
+    /// Builds the next piece of timers. The caller holds the state's lock, so that no row can end
+    /// before its timer exists.
     fn load_piece(&mut self, node: &Node, renewals: &mut RenewalTable, state: &State) {
         let now = clock::boot();
         if let Progress::After(after) = self.sessions {
@@ -151,7 +152,7 @@ impl Takeover {
         let mut renewed = Vec::with_capacity(piece.len());
         for (key, session) in piece {
             if session.ending.is_some() {
-                // It is dead already, and only waits to be swept.
+                // This session has ended already, and only its grants and waits remain to be swept.
                 continue;
             }
             let last_renewal = recovered_times.get(&key).copied();
@@ -165,7 +166,8 @@ impl Takeover {
 }
 
 impl<K> Progress<K> {
-    /// `last` is the last row of the piece, if more may follow.
+    /// The progress after a piece. `last` is the piece's last row, or `None` if no more rows
+    /// follow.
     fn after_piece(last: Option<K>) -> Self {
         last.map_or(Self::Done, |last| Self::After(Some(last)))
     }

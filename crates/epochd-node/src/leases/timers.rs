@@ -1,11 +1,11 @@
 //! The task that drives the timers. It passes them the events of applied entries, and on the leader
 //! proposes the end of each session, wait and lock delay that is due.
 //!
-//! **Invariant: an end takes effect only under the leadership whose timer ran out.** Only that one
-//! knows which keepalives it has acknowledged, and which callers are attached. If a later
-//! leadership of this node could write the proposal, it might expire a session that was renewed in
-//! between. So ends bypass the proposer's queue, in a batch that names its leadership and is void
-//! under another.
+//! **Invariant: an end takes effect only under the leadership whose timer ran out.** Only that
+//! leadership knows which keepalives it has acknowledged, and which callers are attached. If a
+//! later leadership of this node could write the proposal, it might expire a session that was
+//! renewed in between. So ends bypass the proposer's queue, in a batch that names its leadership
+//! and is void under another.
 //!
 //! A timer never changes the state itself: a session lives until its expiry is applied.
 
@@ -25,16 +25,18 @@ use crate::node::Node;
 
 /// How often the leader looks for deadlines that have passed.
 const TICK: Duration = Duration::from_millis(50);
-/// While the node has no timers. Its other tasks wake at this interval too.
+/// The tick interval while the node has no timers. The node's other tasks wake at this interval
+/// too.
 const IDLE_TICK: Duration = Duration::from_millis(100);
-/// A longer gap between ticks means that the process was paused. Well below the silence after which
-/// a paused leader is deposed anyway.
+/// A longer gap between ticks means that the process was paused. This limit is well below the
+/// silence after which a paused leader is deposed anyway.
 const GAP_MAX: Duration = Duration::from_millis(250);
-/// How long the removal of an expired record waits for an ordinary log entry.
+/// How long an expired record may wait for an ordinary log entry to remove it, before the leader
+/// proposes a sweep.
 const REMOVAL_LATE_MS: u64 = 1_000;
 
-/// Never returns. Each event comes with its log index; `None` means that this node has skipped a
-/// part of the log.
+/// Feeds events to the timers, and proposes what is due. Never returns. Each event comes with its
+/// log index; `None` means that this node has skipped a part of the log.
 pub(crate) async fn run(
     node: Arc<Node>,
     mut events: mpsc::UnboundedReceiver<(u64, Option<StateEvent>)>,
@@ -74,7 +76,7 @@ fn on_event(node: &Node, index: u64, event: &StateEvent) {
 
 /// Spawns a proposal for each kind of timer that is due, and a sweep if one is needed.
 fn end_due(node: &Arc<Node>) {
-    // With this lock, no other leadership starts its timers meanwhile.
+    // Hold this lock, so that no other leadership starts its timers meanwhile.
     let _not_starting = node.renewals();
     let Some(leadership) = node.serving() else {
         return;
@@ -103,15 +105,16 @@ fn end_due(node: &Arc<Node>) {
     }
 }
 
-/// Every log entry removes expired records, so only an idle cluster needs a sweep for them.
+/// Whether the state has rows that a sweep must remove. Every log entry removes expired records, so
+/// only an idle cluster needs a sweep for those.
 fn needs_sweep(node: &Node) -> bool {
     let due_ms = node.state.read().record_removal_due_ms();
     let is_late = |due_ms: u64| node.known_ms() > Some(due_ms.saturating_add(REMOVAL_LATE_MS));
     due_ms.is_some_and(is_late) || node.state.read().needs_sweep()
 }
 
-/// Ends what ended sessions still own, a log entry at a time. One entry ends a bounded number of
-/// grants and waits, so a larger session is dead at once, and its rows go later.
+/// Ends the grants and waits of sessions that have ended, one log entry at a time. An entry ends
+/// only a bounded number of them, so a large session ends at once, but its rows are removed later.
 async fn sweep(node: &Node, leadership: Leadership) {
     while node.serving() == Some(leadership) && needs_sweep(node) {
         let begun = clock::boot();
@@ -124,7 +127,7 @@ async fn sweep(node: &Node, leadership: Leadership) {
 
 /// Timers of one kind that have run out.
 enum DueTimers {
-    /// Sessions without keepalives.
+    /// Sessions whose leases have run out.
     Sessions(Vec<SessionKey>),
     /// Waits that timed out.
     Waits(Vec<WaitId>),
@@ -160,7 +163,7 @@ impl DueTimers {
                 .iter()
                 .filter_map(|wait| give_up(node, wait, has_history))
                 .collect(),
-            // The epoch is the timer's own: the scope may be in a later delay by now.
+            // Use the timer's epoch, because the scope may be in a later delay by now.
             Self::LockDelays(delays) => {
                 let delays = delays.iter().cloned();
                 delays
@@ -187,8 +190,8 @@ fn end_wait(&(session, request_id): &WaitId) -> Command {
     })
 }
 
-/// Ends an abandoned wait, or releases the grant that it led to. `None` if the session has claimed
-/// that grant.
+/// Returns the command that ends an abandoned wait, or that releases the grant that the wait led
+/// to. Returns `None` if the session has claimed that grant.
 fn give_up(node: &Node, wait: &WaitId, has_history: bool) -> Option<Command> {
     let (session, request_id) = *wait;
     let Some(grant) = node.state.read().granted(session, request_id) else {

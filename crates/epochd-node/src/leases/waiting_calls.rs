@@ -14,7 +14,7 @@ use super::queues::WaitId;
 use crate::node::Node;
 
 impl Node {
-    /// Has every waiting call check its credential and its permission again.
+    /// Wakes every waiting call, so that it checks its credential and its permission again.
     pub fn wake_waiting_calls(self: &Arc<Self>) {
         let node = Arc::clone(self);
         tokio::spawn(async move {
@@ -37,7 +37,8 @@ pub struct Attached<'a> {
 }
 
 impl<'a> Attached<'a> {
-    /// Attaches a call to the wait `id`. With `keeps_deadline`, its time-out can only come nearer.
+    /// Attaches a call to the wait `id`. With `keeps_deadline`, the wait's time-out is not
+    /// extended.
     pub fn new(node: &'a Node, id: WaitId, wait: Wait, keeps_deadline: bool) -> Self {
         let wake = match keeps_deadline {
             true => node.queues().resume(id, wait, clock::boot()),
@@ -51,7 +52,8 @@ impl<'a> Attached<'a> {
         }
     }
 
-    /// Call this before checking whether the wait is over, and await it afterwards.
+    /// Returns a future that completes when the wait may have changed. Create it before checking
+    /// whether the wait is over, and await it afterwards.
     pub fn woken(&self) -> tokio::sync::futures::OwnedNotified {
         Arc::clone(&self.wake).notified_owned()
     }

@@ -18,7 +18,8 @@ impl Node {
         let peers_ahead_ms = self.consensus.peers_ahead_ms();
         let state = self.state.read();
         let real_ms = real_ms(&time);
-        // Even agreeing clocks differ, but by less than the quiet second, which covers that.
+        // Ignore a small lead. Even clocks that agree differ a little, and the quiet second after a
+        // start covers that.
         let ahead_ms = match real_ms.map_or(0, |real_ms| state.ahead_ms(real_ms)) {
             little if little <= clock::ms(QUIET) => 0,
             ahead_ms => ahead_ms,
@@ -55,7 +56,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     };
     loop {
         tick.tick().await;
-        // Peers may not have answered yet.
+        // Right after a start, peers may not have answered yet.
         if node.consensus.is_quiet() {
             continue;
         }

@@ -11,7 +11,8 @@ use crate::detached;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A fifth of a disk should be free, but no more than this: a large one may be shared and well used.
+/// A fifth of a disk should be free, but never more than this many bytes, because a large disk may
+/// be shared and normally quite full.
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// The size of a file system, and what this process may still use of it.
@@ -22,8 +23,8 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// Blocks. `None` if the path is missing, or its file system reports no size, as some mounts of
-    /// object stores do.
+    /// Measures the file system of `path`; this call blocks. Returns `None` if the path is missing,
+    /// or if the file system reports no size, as some mounts of object stores do.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let disk = rustix::fs::statvfs(path).ok()?;
         (disk.f_blocks > 0).then(|| Self {
@@ -53,7 +54,7 @@ pub(crate) async fn watch(node: &Node, disk: &'static str, folder: &Path) {
                 wanted_bytes: wanted_bytes(capacity.total_bytes, snapshot_bytes),
             })
         });
-        // A folder that cannot be measured fails its next write too, which is reported.
+        // Ignore a failure to measure: the folder's next write will fail too, and that is reported.
         if let Ok(Some(space)) = measuring.await {
             node.consensus.set_disk_space(space);
         }
@@ -61,8 +62,8 @@ pub(crate) async fn watch(node: &Node, disk: &'static str, folder: &Path) {
     }
 }
 
-/// A snapshot or a backup is written before an old one is deleted. With room for two, the warning
-/// comes while the next one still fits.
+/// How much free space a disk should have. A new snapshot or backup is written before the old one
+/// is deleted. Asking for room for two makes the warning come while the next one still fits.
 fn wanted_bytes(total_bytes: u64, snapshot_bytes: u64) -> u64 {
     let reserve = (total_bytes / 5).min(RESERVE_BYTES_MAX);
     reserve.max(snapshot_bytes.saturating_mul(2))

@@ -4,7 +4,8 @@ use epoch_core::Principal;
 use epoch_proto::{health, v1};
 use epochd_machine::{State, Token};
 
-/// Every caller gets the same numbers, and so the same verdict, but not other tenants' names.
+/// Summarises the tokens that expire soon. Every caller gets the same counts, and so the same
+/// health verdict, but does not see other tenants' names.
 pub(super) fn summary(
     state: &State,
     now_ms: u64,
@@ -26,7 +27,8 @@ pub(super) fn summary(
     })
 }
 
-/// An expired token is not due: one that was meant to lapse would degrade the cluster for good.
+/// The seconds that a token has left, if it is due for renewal. An expired token is not due, or a
+/// token that was meant to lapse would mark the cluster as degraded for good.
 fn left_s_if_due(token: &Token, now_ms: u64) -> Option<u64> {
     let expires_ms = token.expires_ms?.get();
     let left_s = expires_ms.checked_sub(now_ms)? / 1_000;
@@ -34,8 +36,8 @@ fn left_s_if_due(token: &Token, now_ms: u64) -> Option<u64> {
     health::is_due_for_renewal(left_s, lifetime_s).then_some(left_s)
 }
 
-/// Whether `new` was added in the second half of the life of `old`, and outlives it. An earlier token
-/// of the same principal is more likely another host's.
+/// Whether `new` replaces `old`: it was added in the second half of `old`'s life, and outlives it.
+/// A token of the same principal that was added earlier more likely belongs to another host.
 fn succeeds(new: &Token, old: &Token) -> bool {
     old.expires_ms.is_some_and(|end_ms| {
         new.created_ms >= old.created_ms.midpoint(end_ms.get()) && !new.has_expired(end_ms.get())

@@ -195,7 +195,7 @@ impl Metrics {
             (CALL_SECONDS, CALL_BUCKETS),
             ("epochd_batch_commands", BATCH_BUCKETS),
         ] {
-            // Only an empty list is refused, and these are constants.
+            // This fails only for an empty list of buckets, and the lists are non-empty constants.
             let with_buckets = builder.set_buckets_for_metric(Matcher::Full(name.into()), buckets);
             builder = with_buckets.unwrap_or_default();
         }
@@ -223,7 +223,7 @@ impl Metrics {
         }
     }
 
-    /// The reasons that have occurred.
+    /// The refusal counts, for each reason that has occurred.
     pub fn refusals(&self) -> impl Iterator<Item = Refusals> {
         let now_ms = clock::ms(clock::boot());
         let all = self.refusals.iter().map(move |counter| Refusals {
@@ -271,7 +271,8 @@ impl Metrics {
         }
     }
 
-    /// The same for the replicated state and its storage.
+    /// Sets the gauges for the replicated state and its storage. They too are read only for a
+    /// scrape.
     pub(crate) fn set_consensus(&self, consensus: &Consensus) {
         let (counts, applied) = {
             let state = consensus.state.read();
@@ -301,7 +302,8 @@ impl Metrics {
         self.disk_lost.set(u8::from(consensus.own_loss().is_some()));
     }
 
-    /// Registered here, because a node without scheduled backups has no series for their disk.
+    /// Sets a disk's gauges. They are registered on first use, so that a node without scheduled
+    /// backups has no series for a backup disk.
     fn set_disk_space(&self, space: &v1::DiskSpace) {
         const FREE: &str = "epochd_disk_free_bytes";
         const WANTED: &str = "epochd_disk_wanted_bytes";
@@ -314,7 +316,8 @@ impl Metrics {
         });
     }
 
-    /// Registered here, because a listener without TLS has no series.
+    /// Sets a TLS certificate's gauges. They are registered on first use, so that a listener
+    /// without TLS has no series.
     fn set_tls_certificate(&self, certificate: &v1::TlsCertificate) {
         const LEFT: &str = "epochd_tls_certificate_left_seconds";
         const LIFETIME: &str = "epochd_tls_certificate_lifetime_seconds";
@@ -346,24 +349,25 @@ impl Metrics {
     }
 }
 
-/// The refusals for one reason. The page reads them too, which a [`Counter`] does not allow.
+/// Counts the refusals for one reason. It keeps its own count, because the web page needs to read
+/// it and a [`Counter`] cannot be read.
 #[derive(Debug)]
 struct RefusalCounter {
     reason: Reason,
     exported: Counter,
     count: AtomicU64,
-    /// In milliseconds since boot.
+    /// When the latest refusal happened, in milliseconds since boot.
     latest_ms: AtomicU64,
 }
 
 /// How often this process has refused calls for one reason.
 #[derive(Debug, Clone, Copy)]
 pub struct Refusals {
-    /// Why they were refused.
+    /// Why the calls were refused.
     pub reason: Reason,
-    /// How many there were.
+    /// How many calls were refused.
     pub count: u64,
-    /// How long ago the latest was.
+    /// How long ago the latest refusal was.
     pub age_ms: u64,
 }
 

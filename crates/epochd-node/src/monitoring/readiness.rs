@@ -1,8 +1,8 @@
 //! Whether this node is ready: an acquire through it would succeed, and it is a voter that has
-//! caught up. So in a rolling restart, the next node may be stopped.
+//! caught up. In a rolling restart, the next node may be stopped once this one is ready.
 //!
-//! Invariant: a node judges only its own part. If it also demanded that its peers are up, one
-//! failure would take the survivors out of their load balancer.
+//! Invariant: a node judges only itself. If it also demanded that its peers are up, one failure
+//! would take the survivors out of their load balancer.
 
 use std::time::Duration;
 
@@ -28,20 +28,20 @@ pub enum Unready {
     NoLeader,
     #[error("no leader can be elected, because a majority of the voters is down or out of reach")]
     NoMajority,
-    /// This node cannot forward calls.
+    /// This node cannot reach the leader, so it cannot forward calls.
     #[error("the leader, node {0}, does not answer this node")]
     Unreachable(NodeId),
     #[error(
         "the leader, node {0}, cannot get its writes or renewals to a majority: check its network"
     )]
     Stuck(NodeId),
-    /// A certificate needs its issue time.
+    /// The time is unknown, and a certificate needs an issue time.
     #[error("the leader does not know the time: no majority of the clocks agrees")]
     TimeUnknown,
-    /// No epoch is issued until real time has caught up.
+    /// Replicated time is ahead of real time. No epoch is issued until real time has caught up.
     #[error("the cluster's time is far ahead of real time")]
     TimeAhead,
-    /// A grant without a certificate would be useless.
+    /// No reachable node can sign, and a grant without a certificate would be useless.
     #[error(
         "no node that can be reached has a key that signs certificates, or each of them is stalled: start \
          or mend those that have one, or wait until a new key is old enough (epochctl key list)"
@@ -64,7 +64,7 @@ pub enum Unready {
 }
 
 impl Unready {
-    /// Whether acquires through the node succeed all the same.
+    /// Whether acquires through the node still succeed, although it is not ready.
     pub fn forwards(self) -> bool {
         matches!(self, Self::Behind | Self::Unlinked(_) | Self::Learner(_))
     }
@@ -75,7 +75,8 @@ impl Unready {
             Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority | Self::Removed => {
                 Reason::NoLeader
             }
-            // No quorum can count on such a node. `NotReady` would make `/readyz` answer 412.
+            // `NoQuorum`, because no quorum can count on such a node. `NotReady` would make
+            // `/readyz` answer 412.
             Self::Behind | Self::Unlinked(_) | Self::Learner(_) => Reason::NoQuorum,
             Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,

@@ -6,14 +6,15 @@ use epoch_core::Principal;
 use epoch_proto::v1;
 use epochd_machine::{Format, RecordUsage, State, record_bytes_max};
 
-/// From here on, the status has a finding. The alert in alerts.yml has the same threshold.
+/// The status shows a finding once a limit is this full. The alert in alerts.yml has the same
+/// threshold.
 const NEAR_LIMIT_PERCENT: usize = 80;
-/// Keeps the status short, however many principals are at their limits.
+/// The most limits that the status lists, however many principals are near theirs.
 const REPORTED_MAX: usize = 8;
 
 /// One limit, and the records that count against it.
 struct RecordRoom<'a> {
-    /// As in [`v1::RecordUsage`].
+    /// Which kind of limit this is, as named in [`v1::RecordUsage`].
     of: &'static str,
     principal: Option<&'a Principal>,
     usage: RecordUsage,
@@ -21,8 +22,8 @@ struct RecordRoom<'a> {
 }
 
 impl RecordRoom<'_> {
-    /// 100 once no further record of the average size fits: a small limit refuses writes well before
-    /// its last byte.
+    /// How full the limit is, in percent. It is 100 as soon as no further record of the average
+    /// size fits, because a small limit refuses writes well before its last byte is used.
     fn percent_full(&self) -> usize {
         let RecordUsage { bytes, rows, .. } = self.usage;
         match bytes + bytes / rows.max(1) > self.bytes_max {
@@ -39,7 +40,8 @@ fn rooms(state: &State) -> impl Iterator<Item = RecordRoom<'_>> {
         usage: state.total_record_usage(),
         bytes_max: record_bytes_max(state.format()),
     };
-    // Once a cluster has permissions, nobody adds to the records without a principal.
+    // Ignore records without an owner once the cluster has permissions, because nobody can add to
+    // them then.
     let is_limited = |owner: &&Option<Principal>| {
         state.format() >= Format::FOURTH && (owner.is_some() || state.is_open())
     };
@@ -61,7 +63,8 @@ pub(super) fn fullest_ratio(state: &State) -> f64 {
     percent.unwrap_or(0) as f64 / 100.0
 }
 
-/// Every caller gets the same entries, and so the same verdict, but not other tenants' names.
+/// Lists the limits that are nearly full. Every caller gets the same entries, and so the same
+/// health verdict, but does not see other tenants' names.
 pub(super) fn near_limit(state: &State, caller: Option<&Principal>) -> Vec<v1::RecordUsage> {
     let near = rooms(state).filter(|room| room.percent_full() >= NEAR_LIMIT_PERCENT);
     let mut near = Vec::from_iter(near);

@@ -33,7 +33,7 @@ impl Node {
         let tasks_percent = self.state.read().remembered_tasks() * 100 / epochd_machine::TASKS_MAX;
         let records_near_limit = record_room::near_limit(&self.state.read(), caller);
         let expiring_tokens = expiring_tokens::summary(&self.state.read(), now_ms, caller);
-        // The evidence names a scope, which may be another tenant's.
+        // Only operators see the evidence, because it names a scope that may be another tenant's.
         let rollback =
             self.rollback()
                 .map(|evidence| match self.state.read().may_operate(caller) {
@@ -113,7 +113,8 @@ impl Node {
         nodes.collect()
     }
 
-    /// Voters and keys come from one state: a promotion endorses the key before the node votes.
+    /// The voters that have no key in the trust bundle. Voters and keys are read under one lock,
+    /// because a promotion endorses the key before the node votes.
     fn voters_without_keys(&self) -> Vec<NodeId> {
         let state = self.state.read();
         if state.bundle().is_none() {
@@ -132,8 +133,8 @@ impl Node {
         members.into_keys().collect()
     }
 
-    /// A removal first changes Raft's membership, and then the state. If the leader fails in between,
-    /// only an operator's repeat can finish it.
+    /// The nodes whose removal was interrupted. A removal first changes Raft's membership, and then
+    /// the state. If the leader fails in between, an operator must repeat the removal.
     fn half_removed(&self) -> Vec<NodeId> {
         let state = self.state.read();
         let members = state.members();
@@ -141,7 +142,7 @@ impl Node {
             .bundle()
             .into_iter()
             .flat_map(|signed| signed.bundle().nodes());
-        // A removed node never gets the last step of its own removal.
+        // Skip this node, because a removed node never receives the last step of its own removal.
         let others = trusted.filter(|node| *node != self.id);
         others
             .filter(|node| !members.contains_key(node) && !state.is_removed(*node))
@@ -149,7 +150,7 @@ impl Node {
     }
 
     fn tls_certificates(&self, node: NodeId) -> Vec<v1::TlsCertificate> {
-        // TLS goes by the host's clock, not by the cluster's time.
+        // TLS checks validity by the host's clock, not by the cluster's time.
         let now_s = clock::wall_ms() / 1_000;
         let reported = self.consensus.tls_certificates(node).into_iter();
         let status = |validity: TlsValidity| v1::TlsCertificate {

@@ -1,7 +1,7 @@
 //! OpenTelemetry traces. Each node has its own exporter: `epochd dev` runs three in one process.
 //!
-//! Spans are made here and in `epochd-api`, not taken from the log, so that no log line's fields
-//! can reach a collector. Without a collector, each function here costs one branch.
+//! Spans are made here and in `epochd-api`, not derived from log lines, so that no log line's
+//! fields can reach a collector. Without a collector, each function here costs one branch.
 
 mod exporter;
 
@@ -25,7 +25,8 @@ use crate::bootstrap::BootstrapFile;
 
 /// How long a stopping node spends on sending its last spans.
 const FLUSH_WITHIN: Duration = Duration::from_secs(1);
-/// The only header that is read or passed on. `tracestate` is a stranger's text of any length.
+/// The only trace header that is read or passed on. `tracestate` is ignored, because it is
+/// untrusted text of any length.
 const PARENT_HEADER: &str = "traceparent";
 
 /// A node's source of spans; `None` while traces are off.
@@ -33,7 +34,7 @@ const PARENT_HEADER: &str = "traceparent";
 pub struct Traces(Option<(SdkTracerProvider, SdkTracer)>);
 
 impl Traces {
-    /// Does not wait for the collector, which may be down.
+    /// Starts exporting spans. Does not wait for the collector, which may be down.
     pub(crate) async fn start(
         collector: Option<&Collector>,
         bootstrap: &BootstrapFile,
@@ -73,7 +74,7 @@ impl Traces {
         self.parent_named(header.to_str().ok()?)
     }
 
-    /// The same from that header's value.
+    /// The caller's span, from the value of a `traceparent` header.
     #[inline]
     pub fn parent_named(&self, traceparent: &str) -> Option<Context> {
         self.is_on()
@@ -96,7 +97,7 @@ impl Traces {
         Some(Context::current_with_span(span))
     }
 
-    /// Sends the remaining spans, if the collector takes them soon.
+    /// Sends the remaining spans, if the collector accepts them within a short time.
     pub async fn stop(&self) {
         if let Some((provider, _)) = self.0.clone() {
             let flush = move || provider.shutdown_with_timeout(FLUSH_WITHIN);

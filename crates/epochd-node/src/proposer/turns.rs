@@ -1,11 +1,13 @@
-//! The commands that wait for a log entry, and which of them the next one takes.
+//! The commands that wait for a log entry, and the choice of those that go into the next entry.
 //!
-//! Every caller waits for the entry in flight, and then for all of its own. So connections fill an entry in
-//! turn, and each has a bounded part of it. While a quiet connection writes, that part is small. This costs a
-//! busy connection rate, because an entry has a fixed cost.
+//! Every caller waits for the entry in flight, and then for the whole entry that has its command.
+//! To keep entries short and fair, connections fill an entry in turn, each up to a bounded share
+//! (its "part"). While a quiet connection is writing, the parts are small. That lowers a busy
+//! connection's throughput, because each entry has a fixed cost.
 //!
-//! Invariant: one connection's commands keep their order, and a command of the node itself overtakes none.
-//! Otherwise a write could fall behind the removal of its credential (`access/gate.rs`).
+//! Invariant: one connection's commands keep their order, and a command of the node itself
+//! overtakes no other command. Otherwise a write could fall behind the removal of its credential
+//! (`access/gate.rs`).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,38 +17,43 @@ use epoch_core::NodeId;
 use epochd_machine::{BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, EncodedCommand};
 use tokio::time::Instant;
 
-/// Beyond this many commands, a busy connection's are refused at once, rather than after their callers
-/// have given up. Beyond twice as many, all are.
+/// Once this many commands are queued, a busy connection's further commands are refused at once,
+/// rather than after their callers have given up. At twice this number, all commands are refused.
 const QUEUE_MAX: usize = 16_384;
 /// The commands of one batch [weigh](EncodedCommand::weight) at most this: offsets stay small, and applying
 /// one batch stays short.
 pub(super) const BATCH_WEIGHT_MAX: usize = 4_096;
 
-/// A connection's part of an entry, in scopes. More would hardly raise its rate.
+/// The most scopes that one connection normally adds to an entry. A larger share would hardly raise
+/// its throughput.
 const USUAL_PART: usize = 128;
-/// Its part beside a quiet connection. These take about as long as an entry's fixed cost. A connection
-/// with more waiting commands is busy.
+/// The most scopes that a busy connection may add to an entry while a quiet one writes. This many
+/// take about as long as an entry's fixed cost. A connection counts as busy if it has more commands
+/// waiting than this.
 const SMALL_PART: usize = 8;
-/// How long a connection stays busy, and how long parts stay small after a quiet one has written.
+/// How long a connection still counts as busy after its backlog is gone, and how long shares stay
+/// small after a quiet connection has written.
 const REMEMBERED_FOR: Duration = Duration::from_millis(250);
-/// A part grows with its connection's backlog, so that working that off takes about this many entries.
+/// A connection's share of an entry grows with its backlog, so that clearing the backlog takes
+/// about this many entries.
 const BACKLOG_ENTRIES: usize = 64;
-/// About what a command adds to its entry's time. On slow disks or links, each part grows by as many
-/// commands as take one commit's time.
+/// Roughly how many microseconds one command adds to its entry's time. On slow disks or links, each
+/// connection's share grows by the number of commands that take as long as one commit.
 const COMMAND_US: u128 = 100;
-/// This much of a measured commit may be the wait for a core, which a busy connection causes itself.
+/// This much of a measured commit time is not blamed on disks or links. It may be time spent
+/// waiting for a CPU, which a busy connection causes itself.
 const SCHEDULING: Duration = Duration::from_millis(3);
 
-/// Whose turn a command takes.
+/// Where a command comes from. Sources take turns to fill an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     /// The node's own commands, and changes of access. They follow all that was queued before them.
     Node,
     /// A client's connection.
     Connection {
-        /// The follower that has the connection; `None` for this node.
+        /// The follower that the client is connected to; `None` for this node.
         via: Option<NodeId>,
-        /// Its number there.
+        /// The connection's number on that node.
         id: u64,
     },
 }
@@ -59,34 +66,34 @@ pub(super) struct Queued<C> {
     pub(super) place: Place,
 }
 
-/// Where a command has waited.
+/// A queued command's source and order of arrival.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     source: Source,
-    /// Counts the commands of all sources.
+    /// The command's arrival number, counted over all sources.
     arrival: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Turns<C> {
-    /// No queue is empty.
+    /// The waiting commands of each source. Empty queues are removed.
     queues: BTreeMap<Source, VecDeque<Queued<C>>>,
-    /// The sources in `queues`, the next to take a turn first.
+    /// The sources in `queues`, in the order of their next turns.
     order: VecDeque<Source>,
     len: usize,
     arrivals: u64,
-    /// When each busy connection last had more than a small part waiting.
+    /// When each busy connection last had more than [`SMALL_PART`] commands waiting.
     busy: BTreeMap<Source, Instant>,
     /// When a quiet connection last had a command waiting.
     quiet_seen: Option<Instant>,
 }
 
-/// The most that an entry takes from one connection without a backlog.
+/// The most scopes that an entry takes from one connection that has no backlog.
 pub(super) fn usual_part(commit_time: Duration) -> usize {
     USUAL_PART.saturating_add(hidden_by(commit_time))
 }
 
-/// How many commands take no longer than the wait for disks and links.
+/// How many commands can be processed in the time that a commit spends waiting for disks and links.
 fn hidden_by(commit_time: Duration) -> usize {
     let waited = commit_time.saturating_sub(SCHEDULING);
     usize::try_from(waited.as_micros() / COMMAND_US).unwrap_or(0)
@@ -124,7 +131,7 @@ impl<C> Turns<C> {
         });
     }
 
-    /// Returns a batch that was void to the front of its queues.
+    /// Puts the commands of a batch that had no effect back at the front of their queues.
     pub(super) fn put_back(&mut self, batch: Vec<Queued<C>>) {
         for queued in batch.into_iter().rev() {
             self.grow(queued.place.source).push_front(queued);
@@ -162,7 +169,8 @@ impl<C> Turns<C> {
             let Some(next) = self.first_of(source) else {
                 continue;
             };
-            // A single command is always far below the bound.
+            // An empty batch always takes the command: a single command is far below the size
+            // limit.
             if next.command.size() > room && !batch.is_empty() {
                 turns.push_front((source, part_left));
                 break;
@@ -176,7 +184,7 @@ impl<C> Turns<C> {
             turns.push_back((source, part_left.saturating_sub(next.command.scope_count())));
             batch.extend(self.pop(source));
         }
-        // Those whose turn a full entry has cut short go first in the next.
+        // Sources whose turn was cut short by a full entry go first in the next entry.
         for (source, _) in turns.into_iter().rev() {
             if self.queues.contains_key(&source) {
                 self.order.push_front(source);
@@ -185,8 +193,8 @@ impl<C> Turns<C> {
         batch
     }
 
-    /// Each connection's part of the next entry. Beside quiet connections, a busy one gets about as much
-    /// as they do together.
+    /// Each connection's share of the next entry. While quiet connections write, a busy one gets
+    /// about as much as all of them together.
     fn part(&mut self, now: Instant, commit_time: Duration) -> usize {
         let is_recent = |at: Instant| now.duration_since(at) < REMEMBERED_FOR;
         self.busy.retain(|_, at| is_recent(*at));

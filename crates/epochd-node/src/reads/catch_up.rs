@@ -16,9 +16,10 @@ use super::leadership_checks::CheckError;
 use crate::monitoring::readiness::Unready;
 use crate::node::Node;
 
-/// How long the leader has to answer. A leader without a quorum falls silent much sooner.
+/// How long the leader has to answer. A leader without a quorum stops serving much sooner.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// A node that needs longer is far behind, and another one serves the caller sooner.
+/// How long a node waits to apply up to the read index. If it needs longer, it is far behind, and
+/// another node can serve the caller sooner.
 const APPLY_WITHIN: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -37,7 +38,7 @@ pub enum NotCurrent {
 }
 
 impl NotCurrent {
-    /// Either reason makes a client try another node.
+    /// The reason to give the client. Both possible reasons make a client try another node.
     pub fn reason(self) -> Reason {
         match self {
             Self::Unready(_) | Self::Behind(_) => Reason::NoLeader,
@@ -84,7 +85,7 @@ impl Node {
         let channel = consensus.channel(leader, &addresses.peer, Traffic::Calls);
         let mut client = ClusterServiceClient::new(channel.ok()?);
         let status = client.status(request).await.ok()?.into_inner();
-        // An older node answers even if it does not lead.
+        // Check who leads, because a node of an older version answers even if it is not the leader.
         (status.leader == Some(leader)).then_some(status.applied)
     }
 }

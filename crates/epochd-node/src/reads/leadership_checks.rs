@@ -7,7 +7,7 @@ use epochd_consensus::Consensus;
 use epochd_machine::Leadership;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Waiting callers at most.
+/// The most callers that may wait for a check.
 const QUEUE_MAX: usize = 65_536;
 
 /// Why leadership was not confirmed.
@@ -24,7 +24,8 @@ pub enum CheckError {
 
 pub(crate) type CheckSender = oneshot::Sender<Result<Leadership, CheckError>>;
 
-/// Queues callers for a leadership check. `T` is what each caller brings along.
+/// Queues callers for a leadership check. `T` is the data that each caller submits with its
+/// request.
 #[derive(Debug)]
 pub struct LeadershipChecks<T>(mpsc::Sender<(T, CheckSender)>);
 

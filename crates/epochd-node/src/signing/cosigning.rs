@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 pub struct Cosigner(pub Arc<Node>);
 
 impl Cosigner {
-    /// Checks the sender, which it returns, and that this node's state can be trusted.
+    /// Checks the request's sender, and that this node's state can be trusted. Returns the sender.
     pub(crate) fn open<T>(
         &self,
         request: &Request<T>,
@@ -130,8 +130,8 @@ fn sign(key: &SigningKey, kind: TextKind, payload: &str) -> Response<Vouched> {
     })
 }
 
-/// A peer's signature, if it is valid and by one of that peer's keys in the current bundle. One bad
-/// signature would void all the others.
+/// A peer's signature, if it is valid and by one of that peer's keys in the current bundle.
+/// Checking matters because one bad signature would invalidate the whole signed text.
 pub fn verified(
     node: &Node,
     peer: NodeId,
@@ -154,7 +154,8 @@ pub(crate) fn own_signature(node: &Node, next: &Bundle) -> Option<(KeyId, Signat
     Some((voter.id(), signature))
 }
 
-/// The requester chooses the times, so accept only what an honest node would send.
+/// Checks a certificate's issue and expiry times. The requester chooses them, so accept only what
+/// an honest node would send.
 fn check_times(node: &Node, claims: &Claims) -> Result<(), Status> {
     let validity = claims.validity();
     check_clock(node, validity.issued_at_s)?;
@@ -198,7 +199,7 @@ fn is_granted(state: &State, claims: &Claims) -> bool {
         && claims.confirmation() == grant.holder_key.map(Thumbprint::from_bytes)
 }
 
-/// Proposes an offer, on the leader.
+/// Proposes a node's offer of a new signing key. Call it on the leader.
 pub(crate) async fn propose_offer(node: &Node, offer: KeyOffer) -> anyhow::Result<()> {
     let command = Command::OfferKey(OfferKey {
         offer: Arc::new(offer),

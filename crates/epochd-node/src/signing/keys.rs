@@ -1,8 +1,8 @@
 //! The node's signing keys: generated here, readable by nobody else, and erased once they no longer
 //! sign.
 //!
-//! The trust bundle in the state lists every node's keys, and when each starts to sign. That is
-//! measured in replicated time, which never goes back. So once a key signs, its predecessor is
+//! The trust bundle in the state lists every node's keys, and when each starts to sign. That start
+//! is measured in replicated time, which never goes back. So once a key signs, its predecessor is
 //! never needed again.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,8 @@ use parking_lot::{Mutex, MutexGuard};
 const FOLDER: &str = "keys";
 const EXTENSION: &str = "p8";
 const KEY_BYTES_MAX: usize = 1 << 10;
-/// Generous: a node has the current key, the next one, and perhaps the previous one.
+/// The most key files in a folder. The limit is generous: a node has the current key, the next one,
+/// and perhaps the previous one.
 const KEYS_MAX: usize = 16;
 
 /// Why the signing keys cannot be used.
@@ -27,7 +28,8 @@ const KEYS_MAX: usize = 16;
 pub enum KeysError {
     #[error("{} cannot be read or written", .0.display())]
     Io(PathBuf, #[source] io::Error),
-    /// Such a file is never replaced automatically: certificates signed with it are in use.
+    /// A key file is malformed. It is never replaced automatically, because certificates signed
+    /// with that key are in use.
     #[error("{} is not a signing key: restore the file, or move it away to let the node continue \
              without that key", .0.display())]
     Malformed(PathBuf, #[source] SigningKeyError),
@@ -100,8 +102,8 @@ impl Keys {
         self.newest(state, |_key| true)
     }
 
-    /// The newest usable key that `fits`. Keys older than the one that should sign now are spent,
-    /// even if a restored folder has brought them back.
+    /// The newest usable key that `fits`. A key older than the one that should sign now is never
+    /// used, even if a restored folder has brought it back.
     fn newest(&self, state: &State, fits: impl Fn(&BundleKey) -> bool) -> Option<Arc<SigningKey>> {
         let own = self.lock();
         let bundle = state.bundle()?.bundle();
@@ -169,7 +171,8 @@ pub fn make_first_key(data_dir: &Path) -> Result<SigningKey, KeysError> {
     make(&data_dir.join(FOLDER))
 }
 
-/// The key of a waiting node, in that node's own folder. It is generated if there is none.
+/// Returns the key that a node keeps in `waiting_dir` until it joins a cluster. Generates the key
+/// if there is none.
 pub fn waiting_key(waiting_dir: &Path) -> Result<SigningKey, KeysError> {
     match files(waiting_dir)?.first() {
         Some(path) => read(path),

@@ -1,15 +1,15 @@
 //! Which keys really sign certificates.
 //!
-//! Once the root key has added a key for a node that lost its own, the state looks as after a rotation:
-//! the old key seems to sign until the new one is old enough. Only that node's report shows otherwise.
-//! Without it, an operator could retire or remove the last real signer.
+//! Once the root key has added a key for a node that lost its own, the state looks as it does after
+//! a rotation: the old key seems to sign until the new one is old enough. Only that node's report
+//! shows otherwise. Without it, an operator could retire or remove the last real signer.
 
 use epochd_machine::{KeyStatus, SigningKeyInfo};
 
 use crate::node::Node;
 
 impl Node {
-    /// The state's `keys`, with the lost ones as only verifying.
+    /// Returns the state's `keys`, with each key that its node has lost marked as only verifying.
     pub fn mark_lost_keys(&self, keys: &[SigningKeyInfo]) -> Vec<SigningKeyInfo> {
         let mut marked = keys.to_vec();
         for key in marked
@@ -21,8 +21,8 @@ impl Node {
         marked
     }
 
-    /// Whether `leaves` selects every real signer, while other keys only seem to sign. Takes the
-    /// state's lock.
+    /// Whether removing the keys that `leaves` selects would leave only lost keys, which seem to
+    /// sign but cannot. Takes the state's lock.
     pub fn would_leave_only_lost_keys(&self, leaves: impl Fn(&SigningKeyInfo) -> bool) -> bool {
         let keys = self.state.read().signing_keys();
         let signing = keys.iter().filter(|key| key.status == KeyStatus::Signing);
@@ -31,9 +31,11 @@ impl Node {
         !lost.is_empty() && !real.is_empty() && real.into_iter().all(leaves)
     }
 
-    /// `None` if only its node could tell, and that has not reported yet.
+    /// Whether a key that should sign has been lost by its node. `None` if only that node can tell,
+    /// and it has not reported yet.
     fn is_lost(&self, key: &SigningKeyInfo, all: &[SigningKeyInfo]) -> Option<bool> {
-        // Without a successor, the key may have begun to sign since the last report.
+        // Trust a node's report only if the key has a successor. Otherwise the key may simply have
+        // begun to sign since that report.
         let is_successor =
             |next: &SigningKeyInfo| next.node == key.node && next.status == KeyStatus::Aging;
         if key.status != KeyStatus::Signing || !all.iter().any(is_successor) {

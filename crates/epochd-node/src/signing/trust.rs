@@ -25,15 +25,15 @@ const INTERVAL: Duration = Duration::from_millis(300);
 /// How long peers have to sign.
 const SIGN_WITHIN: Duration = Duration::from_secs(2);
 
-/// Never returns.
+/// Maintains this node's keys and, on the leader, the trust bundle. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut tick = ticks(INTERVAL);
-    // Failures are retried, so each is logged only once.
+    // Failures are retried at every tick, so remember the last one and log it only once.
     let mut logged = None;
     let mut report = KeyReport::default();
     loop {
         tick.tick().await;
-        // Before the work below, which may wait for the disk.
+        // Report first, because the work below may wait for the disk.
         report.signs = node.keys.signer(&node.state.read()).is_some();
         node.metrics.key_signs.set(u8::from(report.signs));
         node.consensus.set_key_report(report);
@@ -72,7 +72,8 @@ async fn maintain_bundle(node: &Arc<Node>) -> Result<()> {
         let now_ms = node.known_ms();
         let next_key_ms = node.state.read().next_key_ms();
         if next_key_ms.is_some_and(|at| Some(at) <= now_ms) {
-            // A new key waits for replicated time, which only batches advance.
+            // Commit an empty batch: a new key starts to sign at a replicated time, and only
+            // batches advance that time.
             let _applied = node.commit(leadership, Vec::new()).await?;
         }
     }
@@ -200,7 +201,7 @@ async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
     Ok(())
 }
 
-/// A peer's verified signature of the bundle.
+/// Asks a peer to sign the next bundle, and verifies the signature.
 async fn ask_for_signature(
     node: &Node,
     peer: NodeId,

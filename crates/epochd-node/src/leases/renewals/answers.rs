@@ -21,30 +21,33 @@ use super::source::{RenewalSource, RenewalTimes, SILENCE_MAX};
 #[derive(Debug, Clone)]
 pub(super) struct RecoveryAnswer {
     pub(super) node: NodeId,
-    /// Whose renewals it has. `None` if it has no whole table: it then counts as restarted.
+    /// The source whose renewals the node has. `None` if it has no whole table, in which case it
+    /// counts as restarted.
     pub(super) source: Option<RenewalSource>,
-    /// When its process began. A node that is still filling gives the time of its answer.
+    /// When the node's process began. A node that is still receiving its table reports the time of
+    /// its answer instead.
     pub(super) begun: Duration,
     /// When the source was last known to be alive.
     pub(super) source_alive: Duration,
-    /// Which updates of the source it is sure to have.
+    /// Which of the source's updates the node is sure to have.
     pub(super) complete: Option<CompleteSpan>,
-    /// One page of its table, ordered by session.
+    /// One page of the node's table, ordered by session.
     pub(super) renewed: RenewalTimes,
     /// Whether another page follows.
     pub(super) has_more: bool,
 }
 
 impl RecoveryAnswer {
-    /// Whether it has the renewals of `last`. That leader may have sent them under a later
-    /// membership, which it never committed.
+    /// Whether the node has the renewals of `last`. A later membership of the same leader counts
+    /// too: that leader may have sent renewals under a membership that it never committed.
     pub(super) fn is_informed(&self, last: RenewalSource) -> bool {
         self.source
             .is_some_and(|source| source.leadership == last.leadership && source >= last)
     }
 }
 
-/// When each session counts as last renewed. One that is missing may have been renewed just now.
+/// Computes when each session counts as last renewed. A session that is missing from the result may
+/// have been renewed just now.
 ///
 /// `last` is the previous leadership that served, with the current membership. The result is empty
 /// unless the answers are a majority, and one of them has the renewals of `last`.
@@ -56,7 +59,8 @@ pub(super) fn last_renewed(
 ) -> BTreeMap<SessionKey, Duration> {
     let mut sources = answers.iter().filter_map(|answer| answer.source);
     if sources.any(|source| source.leadership > last.leadership) {
-        // A later leadership has served after all, and its renewals would be left out.
+        // A leadership after `last` has served, and the result would miss its renewals. Return
+        // nothing.
         return BTreeMap::new();
     }
     let informed = || answers.iter().filter(|answer| answer.is_informed(last));
@@ -81,7 +85,7 @@ pub(super) fn last_renewed(
     renewed
 }
 
-/// All answers together are no majority of the voters.
+/// The answers do not add up to a majority of the voters.
 struct TooFewAnswers;
 
 /// Forms a majority with as few restarted nodes as possible, earliest restart first. Returns the
@@ -110,8 +114,8 @@ fn latest_restart_in_majority(
 
 /// The latest time of a renewal that a `restart` may have erased; `None` if it erased none.
 ///
-/// A node whose span reaches beyond the restart still has what the restarted node forgot, except
-/// for updates from before that span.
+/// A node whose complete span reaches beyond the restart still has the renewals that the restarted
+/// node forgot, except for updates from before that span.
 fn forgotten_until(
     restart: Duration,
     spans: impl Iterator<Item = CompleteSpan>,

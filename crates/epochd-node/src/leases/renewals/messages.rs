@@ -67,8 +67,8 @@ pub(super) fn ago_ms(at: Duration, now: Duration) -> u64 {
     clock::ms(now.saturating_sub(at))
 }
 
-/// The boot time `ago_ms` before `now`. A time before this machine's boot becomes the boot: later
-/// is the safe side.
+/// The boot time `ago_ms` before `now`. A time before this machine booted is clamped to the boot,
+/// which is safe because it is later.
 pub(super) fn time_of_age(ago_ms: u64, now: Duration) -> Duration {
     now.saturating_sub(Duration::from_millis(ago_ms))
 }
@@ -122,7 +122,7 @@ pub(super) fn delay_message(
     DelayLeft {
         scope: scope.to_string(),
         epoch: epoch.get(),
-        // Rounded up: never earlier than the true end.
+        // Round up, so that the receiver's end is never earlier than the true one.
         left_ms: clock::ms(until.saturating_sub(now)) + 1,
     }
 }

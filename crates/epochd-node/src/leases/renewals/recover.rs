@@ -3,9 +3,9 @@
 //!
 //! **Invariant: a session's time is computed from all informed answers, or not at all.** An answer
 //! is informed if it has the last leader's renewals. A session's latest renewal may be in just one
-//! of them, so the others alone could expire it early. Large tables come in pages. These are read
-//! side by side, and only as far as all of them reach. If a page cannot be fetched, the recovery is
-//! given up, and the remaining sessions get a full TTL.
+//! of them, so the others alone could expire it early. Large tables come in pages. The answers'
+//! pages are read in step, and a session is computed only once every answer's pages cover it. If a
+//! page cannot be fetched, the recovery is given up, and the remaining sessions get a full TTL.
 //!
 //! Every wait here is bounded: a failed recovery only lets dead sessions live longer, but the
 //! cluster serves nobody until the first pages are in.
@@ -32,12 +32,12 @@ use super::sequence::CompleteSpan;
 use super::source::{RenewalSource, RenewalTimes};
 use crate::node::Node;
 
-/// How long a new leader that has a majority's answers waits for more, if some of those lack the
+/// How long a new leader waits for more answers if it has a majority's, but some of those lack the
 /// last leader's renewals.
 const STRAGGLERS_WITHIN: Duration = Duration::from_millis(300);
 
-/// How often one peer is asked. After an outage, the first call can fail on what is left of the old
-/// connection. Without a majority's answers, every dead session's TTL would restart.
+/// How many times one peer is asked. After an outage, the first call can fail on what is left of
+/// the old connection. Without a majority's answers, every dead session's TTL would restart.
 const TRIES_MAX: u8 = 3;
 
 /// One call to one peer.
@@ -47,14 +47,15 @@ struct Question {
     tries: u8,
 }
 
-/// A new leader's question to the voters: when was each session last renewed?
+/// A new leader's running query to the voters for the time at which each session was last renewed.
 pub(crate) struct RenewalRecovery {
     leadership: Leadership,
     asking: FuturesUnordered<JoinHandle<(Question, Result<RecoveryAnswer, Status>)>>,
 }
 
 impl RenewalRecovery {
-    /// Asks at once, so that the answers arrive while the leader commits its first batch.
+    /// Sends the query at once, so that the answers arrive while the leader commits its first
+    /// batch.
     pub(crate) fn begin(node: &Arc<Node>, leadership: Leadership) -> Self {
         let asking = FuturesUnordered::new();
         let recovery = Self { leadership, asking };
@@ -82,12 +83,14 @@ impl RenewalRecovery {
     }
 
     /// Waits for a majority's answers. Call this once the first batch is applied: only then does
-    /// the state show who led before. `None` if that is unknown, or if there is a later leadership.
+    /// the state show who led before. Returns `None` if the previous leader is unknown, or if there
+    /// is a later leadership.
     pub(crate) async fn finish(mut self, node: &Arc<Node>) -> Option<RecoveredRenewals> {
         let view = node.consensus.view_now();
         let earlier = node.state.read().led_before(self.leadership);
         let last_to_serve = node.renewals().last_to_serve(&earlier);
-        // Before any return: this also makes the own table refuse older leaders.
+        // Do this before any early return, because it also makes this node's own table refuse older
+        // leaders.
         let own = node
             .renewals()
             .answer_recovery(node.id, self.leadership, clock::boot())?;
@@ -107,7 +110,7 @@ impl RenewalRecovery {
         let _all_are_informed = timeout(STRAGGLERS_WITHIN, informed).await;
         for answer in &mut answers {
             if !answer.is_informed(last) {
-                // Its renewals are not used, so its further pages are not needed.
+                // This answer's renewals are not used, so its further pages are not needed.
                 answer.has_more = false;
             }
         }
@@ -120,7 +123,8 @@ impl RenewalRecovery {
         })
     }
 
-    /// Collects answers until those that count are a majority, or there are no more.
+    /// Collects answers until those that pass the given test are a majority, or until no more can
+    /// come.
     async fn gather(
         &mut self,
         node: &Arc<Node>,
@@ -160,7 +164,8 @@ async fn first_answer(
     let answer = lease_client(node, peer, address)?.recall(request).await?;
     let answer = answer.into_inner();
     let now = clock::boot();
-    // Counted from the request, so that network delay shrinks the span instead of widening it.
+    // Count from when the request was sent, so that network delay shrinks the span instead of
+    // widening it.
     let until = answer
         .complete_until_ago_ms
         .and_then(|ago_ms| asked.checked_sub(Duration::from_millis(ago_ms)));
@@ -178,11 +183,11 @@ async fn first_answer(
     })
 }
 
-/// A majority's answers. Their pages are read side by side, in the order of the sessions.
+/// A majority's answers. Their pages are read in step, in the order of the sessions.
 pub(crate) struct RecoveredRenewals {
-    /// Each with what is left of its current page.
+    /// The answers, each with the unread rest of its current page.
     answers: Vec<RecoveryAnswer>,
-    /// The last session that was taken.
+    /// The last session that [`Self::take`] has returned.
     taken: Option<SessionKey>,
     view: ClusterView,
     /// The previous leadership that served, with the current membership.
@@ -199,8 +204,9 @@ impl RecoveredRenewals {
             .min()
     }
 
-    /// The last renewals of the sessions up to `last`, which must be covered; `None` is the end. A
-    /// session that is missing may have been renewed just now.
+    /// Removes and returns the last renewals of the sessions up to `last`, or of all sessions if it
+    /// is `None`. The current pages must cover that range. A session that is missing from the
+    /// result may have been renewed just now.
     pub(crate) fn take(&mut self, last: Option<SessionKey>) -> BTreeMap<SessionKey, Duration> {
         let piece = |answer: &mut RecoveryAnswer| {
             let count = answer
@@ -219,8 +225,9 @@ impl RecoveredRenewals {
         last_renewed(&pieces, is_majority, self.last, self.answered_at)
     }
 
-    /// Fetches the next page of each answer that is used up. `None` if one cannot be had: the
-    /// others alone could show a renewal as earlier than it was.
+    /// Fetches the next page of each answer whose current page is used up. Returns `None` if a page
+    /// cannot be fetched, because the other answers alone could show a renewal as earlier than it
+    /// was.
     pub(crate) async fn fetch_next_pages(mut self, node: &Node) -> Option<Self> {
         for answer in &mut self.answers {
             let needs_page = answer.has_more && answer.renewed.is_empty();
@@ -241,7 +248,7 @@ impl RecoveredRenewals {
     }
 }
 
-/// A peer's page after the session `after`, and whether more follow.
+/// Fetches a peer's page of renewals after the session `after`, and whether more pages follow.
 async fn next_page(
     node: &Node,
     peer: NodeId,

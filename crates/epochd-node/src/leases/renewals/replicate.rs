@@ -1,12 +1,14 @@
-//! The leader's side: sends renewals to the voters, and brings up to date those that lack some.
+//! The leader's side of replication: sends renewals to the voters, and sends the whole table to
+//! voters that lack it.
 //!
 //! **Invariant: [`replicate_renewals`] succeeds only once a majority has stored the renewals.**
 //! Keepalives are acknowledged on that result. With fewer nodes, the next leader could ask a
 //! majority that has only an older renewal, and expire the session early.
 //!
-//! A peer that is new to this source needs the whole table, and a restarted one the lock delays.
-//! What does not fit one message follows in pieces, in the background, so no keepalive waits for
-//! it. The peer counts meanwhile, because it would answer a new leader as if it had just restarted.
+//! A peer that is new to this source needs the whole table, and a restarted peer also needs the
+//! lock delays. Whatever does not fit into one message follows in pieces, in the background, so
+//! that no keepalive waits for it. Meanwhile the peer already counts towards the majority. That is
+//! safe, because it would answer a new leader as if it had just restarted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +30,8 @@ use super::source::{RenewalSource, RenewalTimes};
 use crate::leases::pieces::piece_rows;
 use crate::node::Node;
 
-/// Lock delays in one message. Each has a name, so they are larger than renewals.
+/// The most lock delays in one message. It is lower than for renewals, because each delay carries a
+/// scope's name.
 fn delays_max() -> usize {
     piece_rows().div_ceil(4)
 }
@@ -64,7 +67,7 @@ pub(crate) async fn replicate_renewals(
             sequence: sequence_for(peer),
         };
         let send = update.send(Arc::clone(&renewed));
-        // Spawned, so that nodes outside the first majority get the update too.
+        // Spawn each send, so that slower nodes still get the update after a majority has answered.
         sending.push(tokio::spawn(timeout(ANSWER_WITHIN, send)));
     }
     let stored_by = &mut sent.stored_by;
@@ -110,7 +113,8 @@ impl PeerUpdate {
             async |mut client, one| client.note(one).await,
         );
         let mut response = match sending.await {
-            // A release without this service counts: it can be in no majority of a recovery either.
+            // A peer whose version lacks this service counts towards the majority. That is safe,
+            // because it cannot be part of a recovery's majority either.
             Err(status) if status.code() == Code::Unimplemented => return Ok(peer),
             response => response?,
         };
@@ -138,7 +142,7 @@ impl PeerUpdate {
     }
 
     /// The update for a peer that has nothing from this source: the whole table if it fits one
-    /// message, or else the announcement of pieces.
+    /// message, or else an announcement that the table follows in pieces.
     fn first_request(
         &self,
         renewed: &[(SessionKey, Duration)],
@@ -157,8 +161,9 @@ impl PeerUpdate {
                 },
             });
         }
-        // An older release needs the table in one message, so it stores nothing until this leader
-        // has all of it. It gets one piece of the lock delays; the others start over if it leads.
+        // A peer whose version does not accept pieces needs the table in one message, so it stores
+        // nothing until this leader has recovered all of it. That peer gets only the first piece of
+        // the lock delays; if it becomes leader, it restarts the other delays.
         if first_page.is_none() {
             return Err(Status::unavailable("the renewals are still being recalled"));
         }
@@ -200,8 +205,8 @@ impl PeerUpdate {
         }
     }
 
-    /// Renewals come first, then lock delays. `None` if the peer lacks nothing, or if this node
-    /// does not have what it lacks.
+    /// Builds the next piece that the peer lacks: renewals first, then lock delays. Returns `None`
+    /// if the peer lacks nothing, or if this node does not have the data either.
     fn next_piece(&self, lacks: &NoteResponse) -> Option<FillRequest> {
         let mut piece = FillRequest {
             envelope: Some(self.node.consensus.envelope(self.peer)),

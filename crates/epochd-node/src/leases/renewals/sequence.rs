@@ -1,15 +1,16 @@
 //! Numbers the leader's updates, so that a follower can tell which of them it has.
 //!
 //! **Invariant: a follower has every update that the leader began within its [`CompleteSpan`],**
-//! however messages are lost, delayed or reordered. A new leader lets such a follower stand in for
-//! a node that restarted within the span, and so forgot its renewals. If the span claimed too much,
-//! an acknowledged renewal could be overlooked, and its session expire early. Without spans, that
-//! restart would count as a renewal of every session, dead ones too.
+//! however messages are lost, delayed or reordered. A new leader uses such a follower's renewals in
+//! place of those that another node forgot by restarting within the span. If the span claimed too
+//! much, an acknowledged renewal could be overlooked, and its session expire early. Without spans,
+//! that restart would count as a renewal of every session, dead ones too.
 //!
-//! A skipped number shows a gap, so the span begins after the last gap. Its end is harder to know:
-//! the latest update may have been long on its way, with others sent since. But if the leader began
-//! update `n` after it had this follower's answer to `n - 1`, then all later updates began after
-//! `n - 1` arrived here. That arrival ends the span, and needs no clock but the follower's.
+//! A skipped number shows a gap, so the span begins after the last gap. The span's end is harder to
+//! know: the latest update may have been delayed, and others may have been sent since. But if the
+//! leader began update `n` after it had this follower's answer to `n - 1`, then all later updates
+//! began after `n - 1` arrived here. That arrival ends the span, and needs no clock but the
+//! follower's.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use epoch_core::NodeId;
 pub(crate) struct UpdateSequence {
     /// One more than that of the previous update.
     pub(crate) number: u64,
-    /// The leader had the receiver's answer to the previous update before it began this one.
+    /// Whether the leader had the receiver's answer to the previous update before it began this
+    /// update.
     pub(crate) after_answer: bool,
 }
 
@@ -29,7 +31,7 @@ pub(crate) struct UpdateSequence {
 #[derive(Debug, Default)]
 pub(crate) struct SentUpdates {
     number: u64,
-    /// The nodes whose answers to it have arrived.
+    /// The nodes whose answers to this update have arrived.
     pub(crate) stored_by: BTreeSet<NodeId>,
 }
 
@@ -49,14 +51,14 @@ impl SentUpdates {
 /// A node has every update that its source began between these times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CompleteSpan {
-    /// Never earlier than the true time. `None` means from the first update on.
+    /// The span's start, never earlier than the true time. `None` means from the first update on.
     pub(crate) from: Option<Duration>,
-    /// Never later than the true time.
+    /// The span's end, never later than the true time.
     pub(crate) until: Duration,
 }
 
 impl CompleteSpan {
-    /// What the source itself has.
+    /// The span of the source itself, which has all of its updates.
     pub(crate) const ALL: Self = Self {
         from: None,
         until: Duration::MAX,
@@ -70,7 +72,7 @@ pub(crate) struct ReceivedUpdates {
     latest: Option<UpdateArrival>,
     /// The latest gap, unless a whole update has closed it.
     gap: Option<SequenceGap>,
-    /// Updates after the latest began after this time.
+    /// The end of the complete span: any update after `latest` began after this time.
     until: Option<Duration>,
 }
 
@@ -84,12 +86,14 @@ struct UpdateArrival {
 struct SequenceGap {
     /// The highest number that was skipped.
     skipped: u64,
-    /// When a later update arrived. The skipped ones began before that.
+    /// When the gap was noticed, at the arrival of a later update. The skipped updates began before
+    /// that.
     noticed: Duration,
 }
 
 impl ReceivedUpdates {
-    /// Records an update that arrives at `now`. A `whole` one includes all before it.
+    /// Records an update that arrives at `now`. A `whole` update contains the renewals of all
+    /// earlier updates.
     pub(crate) fn record(&mut self, sequence: UpdateSequence, whole: bool, now: Duration) {
         let arrival = UpdateArrival {
             number: sequence.number,
@@ -103,8 +107,8 @@ impl ReceivedUpdates {
                     noticed: now,
                 });
             } else if sequence.after_answer {
-                // Not `now`: this update may have been delayed, and later ones acknowledged
-                // meanwhile.
+                // Use the previous arrival and not `now`: this update may have been delayed, and
+                // later ones may have been acknowledged meanwhile.
                 self.until = Some(latest.at);
             }
             self.latest = Some(arrival);
@@ -114,7 +118,8 @@ impl ReceivedUpdates {
         }
     }
 
-    /// `None` until an update has followed an answer of this node.
+    /// The span in which this node has every update. `None` until the leader has sent an update
+    /// after receiving an answer from this node.
     pub(crate) fn complete(&self) -> Option<CompleteSpan> {
         Some(CompleteSpan {
             from: self.gap.map(|gap| gap.noticed),

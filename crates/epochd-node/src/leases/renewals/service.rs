@@ -2,10 +2,11 @@
 //!
 //! **Invariant: a node stores nothing from a leader older than its vote on disk.** The table
 //! refuses deposed leaders too, but it forgets them in a restart. A late update could then make the
-//! node look as if it had never restarted, and hide that it has lost a later leader's renewals.
+//! node look as if it had never restarted, and hide the fact that it has lost a later leader's
+//! renewals.
 //!
-//! The table is also changed before the answer leaves, because the leader counts each answer toward
-//! the majority that lets it acknowledge keepalives.
+//! An update is stored in the table before the answer is sent, because the leader counts each
+//! answer toward the majority that lets it acknowledge keepalives.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -68,23 +69,23 @@ impl RenewalServer {
         let source = source.map(|source| source_of(&source));
         let source = source.filter(|source| source.leadership.node == from);
         let source = source.ok_or(SourceRefusal::NotTheCaller)?;
-        // A newer leader is accepted even before this node follows it. Following takes the quiet
-        // second after a start, and the leader may fail within it.
+        // A newer leader is accepted even before this node follows it. A node follows no leader
+        // during the quiet second after its start, and the leader may fail within that second.
         if self.0.consensus.view_now().voted > source.leadership {
             return Err(SourceRefusal::OlderThanVote.into());
         }
         Ok(source)
     }
 
-    /// Drops the sessions that have already ended: no later event would remove them. Hold the
-    /// table's lock from here until the others are in it.
+    /// Drops the sessions that have already ended, because no later event would remove them. Hold
+    /// the table's lock from this call until the remaining sessions are stored.
     fn without_ended(&self, mut renewed: RenewalTimes) -> RenewalTimes {
         let state = self.0.state.read();
         renewed.retain(|(session, _)| session.index > state.index() || state.has(*session));
         renewed
     }
 
-    /// What this node still lacks.
+    /// Builds the response that tells the leader what this node still lacks.
     fn response(&self, renewals: &RenewalTable, wants_whole: bool) -> NoteResponse {
         NoteResponse {
             wants_whole,
@@ -154,7 +155,8 @@ impl LeaseService for RenewalServer {
         let mut renewals = self.0.renewals();
         if let Some((at, ages)) = piece.filling.zip(piece.renewals.as_ref()) {
             let renewed = renewals_of(ages, now);
-            // Taken before ended sessions are dropped: the leader continues after this one.
+            // Take the last key before ended sessions are dropped, because the leader's next piece
+            // continues after it.
             let last = renewed.last().map(|(session, _)| *session);
             let last = last.filter(|_| !piece.is_last);
             renewals.fill(source, filling_of(at), &self.without_ended(renewed), last);
@@ -193,7 +195,7 @@ impl LeaseService for RenewalServer {
             begun_ago_ms: ago_ms(answer.begun, now),
             heard_ago_ms: ago_ms(answer.source_alive, now),
             renewals: Some(renewals_message(&answer.renewed, now)),
-            // Rounded up, because an earlier time is the safe side here.
+            // Round the age up, because for the span's end an earlier time is the safe side.
             complete_until_ago_ms: complete.map(|span| ago_ms(span.until, now) + 1),
             complete_from_ago_ms: complete
                 .and_then(|span| span.from)

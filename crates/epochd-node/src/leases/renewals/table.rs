@@ -25,12 +25,13 @@ use super::sequence::{CompleteSpan, ReceivedUpdates, UpdateSequence};
 use super::source::{RenewalSource, RenewalTimes, SILENCE_MAX};
 use crate::leases::pieces::{discard, piece_rows};
 
-/// When an update left and arrived. The clocks differ, so only intervals can be compared.
+/// When an update was sent and when it arrived. The two clocks differ, so only intervals can be
+/// compared.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Transit {
-    /// By the source's clock.
+    /// When the update was sent, by the source's clock.
     pub(super) sent: Duration,
-    /// By this node's clock.
+    /// When the update arrived, by this node's clock.
     pub(super) arrived: Duration,
 }
 
@@ -40,15 +41,16 @@ pub(super) enum UpdateResult {
     Stored,
     /// This node lacks the source's earlier updates, and needs the renewals of all sessions.
     WantsWhole,
-    /// There is a later leadership.
+    /// The update is refused, because this node knows of a later leadership.
     Superseded,
 }
 
-/// How far a node has received the renewals of all sessions.
+/// How much of the whole table a node has received in pieces.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Filling {
-    /// The number of the update that began the pieces. A piece that the leader read for an
-    /// earlier process of this node has another number, and may lack later renewals.
+    /// The number of the update that announced the pieces. It identifies stale pieces: one that the
+    /// leader read for an earlier process of this node has another number, and may lack later
+    /// renewals.
     pub(super) begun_by: u64,
     /// The last session received.
     pub(super) after: Option<SessionKey>,
@@ -56,14 +58,14 @@ pub(super) struct Filling {
 
 type RenewedBySession = BTreeMap<SessionKey, Duration>;
 
-/// What one node remembers. Times are by its own `CLOCK_BOOTTIME`.
+/// The renewal times that one node remembers, by its own `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone)]
 pub(crate) struct RenewalTable {
-    /// `None` if this process has stored nothing yet.
+    /// The source of the stored renewals. `None` if this process has stored nothing yet.
     source: Option<RenewalSource>,
     /// Updates from leaderships before this one are refused.
     promised: Option<Leadership>,
-    /// The first leadership of this process.
+    /// The first leadership that this process won.
     first_elected: Option<Leadership>,
     /// When this process began.
     begun: Duration,
@@ -72,12 +74,13 @@ pub(crate) struct RenewalTable {
     /// The latest update that was not delayed.
     timely: Option<Transit>,
     received: ReceivedUpdates,
-    /// The latest renewal of each session that has reached this node. Transit only makes it later.
+    /// The latest renewal of each session that has reached this node. Network delay can only make a
+    /// stored time later than the true one.
     renewed: RenewedBySession,
-    /// `Some` while it lacks sessions.
+    /// `Some` while the table is still being received in pieces.
     filling: Option<Filling>,
-    /// The previous leadership's table, until the current one is whole. A new leader sends updates
-    /// while it still reads the later pages of this.
+    /// The previous leadership's table, kept until the current table is whole. A new leader already
+    /// sends updates while it is still reading pages of the previous table.
     previous: Option<(RenewalSource, RenewedBySession)>,
 }
 
@@ -102,7 +105,7 @@ impl RenewalTable {
         self.source.map(|source| source.leadership)
     }
 
-    /// This node has won an election.
+    /// Records that this node has won an election.
     pub(crate) fn on_elected(&mut self, leadership: Leadership) {
         self.first_elected.get_or_insert(leadership);
     }
@@ -110,8 +113,8 @@ impl RenewalTable {
     /// The latest of the `earlier` leaderships that may have served. They are ordered latest first.
     ///
     /// The winner of a contested election can be deposed before it serves, and its first batch can
-    /// still commit later. This process can tell for its own leaderships: one that serves becomes
-    /// the source.
+    /// still commit later. For its own leaderships, this process knows which have served, because a
+    /// leadership that serves becomes the table's source.
     pub(super) fn last_to_serve(&self, earlier: &[Leadership]) -> Option<Leadership> {
         earlier.iter().copied().find(|&leadership| {
             let is_own = self
@@ -122,7 +125,8 @@ impl RenewalTable {
         })
     }
 
-    /// This node starts to serve. The last renewal of every session follows by [`Self::fill_own`].
+    /// Makes this node the table's source, when it starts to serve. Each session's last renewal is
+    /// then added by [`Self::fill_own`].
     pub(crate) fn lead(&mut self, source: RenewalSource) {
         // A leadership that has ended already must not replace what a later one has stored.
         if !self.is_superseded(source.leadership) {
@@ -142,14 +146,14 @@ impl RenewalTable {
         if self.leadership() != own || self.promised != own {
             return false;
         }
-        // The members may have changed.
+        // Update the source, because the membership may have changed.
         self.source = Some(source);
         self.source_alive = now;
         self.merge(renewed);
         true
     }
 
-    /// Stores a leader's update on a follower. A `whole` one has the renewals of all sessions.
+    /// Stores a leader's update on a follower. A `whole` update has the renewals of all sessions.
     pub(super) fn store_update(
         &mut self,
         source: RenewalSource,
@@ -177,7 +181,8 @@ impl RenewalTable {
         UpdateResult::Stored
     }
 
-    /// The update of this `number` announces that the renewals of all sessions follow in pieces.
+    /// Starts an empty table for `source`, whose update `number` has announced that the whole table
+    /// follows in pieces.
     pub(super) fn begin_pieces(&mut self, source: RenewalSource, number: u64) {
         if !self.is_superseded(source.leadership) && self.source < Some(source) {
             self.adopt(source);
@@ -188,8 +193,8 @@ impl RenewalTable {
         }
     }
 
-    /// Stores the piece that continues at `at`, if it is the one that this table waits for. It
-    /// reaches up to the session `last`; `None` is the end.
+    /// Stores the piece that continues at `at`, if that is the piece that this table is waiting
+    /// for. The piece reaches up to the session `last`, or to the end if that is `None`.
     pub(super) fn fill(
         &mut self,
         source: RenewalSource,
@@ -208,7 +213,7 @@ impl RenewalTable {
         }
     }
 
-    /// The leader's own next piece, from what it has recovered.
+    /// Stores the next piece of the renewals that this leader has recovered.
     pub(crate) fn fill_own(
         &mut self,
         leadership: Leadership,
@@ -227,7 +232,7 @@ impl RenewalTable {
         self.filling
     }
 
-    /// Whether it has the renewals of all sessions.
+    /// Whether the table has the renewals of all sessions.
     pub(crate) fn is_whole(&self) -> bool {
         self.filling.is_none()
     }
@@ -265,7 +270,7 @@ impl RenewalTable {
     fn track_source(&mut self, transit: Transit) {
         let timely = *self.timely.get_or_insert(transit);
         let Some(between_sends) = transit.sent.checked_sub(timely.sent) else {
-            // An older update that was overtaken.
+            // Ignore an older update that arrives after a newer one.
             return;
         };
         let between_arrivals = transit.arrived.saturating_sub(timely.arrived);
@@ -285,7 +290,8 @@ impl RenewalTable {
         }
     }
 
-    /// Follows the log. A new session counts as renewed when this node applies its open.
+    /// Adds and removes sessions for an applied event. A new session counts as renewed when this
+    /// node applies its Open.
     pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
         match event {
             StateEvent::SessionOpened { session, .. } => {
@@ -308,7 +314,8 @@ impl RenewalTable {
         Some(now.saturating_sub(*renewed))
     }
 
-    /// The renewals of all sessions at once, for a node of an older release that takes no pieces.
+    /// Returns the renewals of all sessions at once, for a peer whose version does not accept
+    /// pieces.
     pub(super) fn whole(&self) -> RenewalTimes {
         self.renewed.iter().map(|(key, at)| (*key, *at)).collect()
     }
@@ -349,7 +356,7 @@ impl RenewalTable {
         }
         self.promised = Some(leadership);
         if !self.is_whole() {
-            // As if this process had just begun.
+            // The table is incomplete, so answer as if this process had just started.
             return Some(RecoveryAnswer {
                 node,
                 source: None,

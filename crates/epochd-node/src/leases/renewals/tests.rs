@@ -103,7 +103,7 @@ fn the_latest_renewal_that_any_has_stored_counts_and_the_time_without_a_leader_d
     let mut other = stored_at(2_000);
     let answers = vec![from(1, &mut one), from(2, &mut other)];
     let renewed = last_renewed(&answers, of_three, FIRST, ms(5_000));
-    // 3 s since the last update, of which the leader may still have served half a second.
+    // The last update was 3 s ago. The leader may have served for the first half second of that.
     assert_eq!(renewed[&SESSION], ms(2_000 + 2_500));
 }
 
@@ -115,7 +115,7 @@ fn a_message_that_waited_does_not_shorten_the_time_without_a_leader() {
         let renewed = [(SESSION, ms(8_000))];
         renewals.store_update(FIRST, SEQUENCE, true, &renewed, transit(sent, arrives));
     }
-    // This one arrived while the process was stopped for 6 s.
+    // This update arrives after the process was stopped for 6 s.
     renewals.store_update(FIRST, SEQUENCE, false, &[], transit(2_100, 15_000));
     let recovered = from(2, &mut renewals);
     assert_eq!(recovered.source_alive, ms(9_120));
@@ -211,7 +211,7 @@ fn a_node_passes_over_its_own_leaderships_that_never_served() {
     assert_eq!(renewals.last_to_serve(&led), Some(first));
     assert_eq!(renewals.last_to_serve(&led[..2]), None);
     assert_eq!(after_restart(5), Some(first));
-    // It cannot know whether an earlier process or another node has served.
+    // A restarted process cannot know whether its predecessor or another node has served.
     assert_eq!(after_restart(7), Some(next(5)));
     let other = elected(stored_at(20), Leadership { term: 4, node: 1 });
     assert_eq!(other.last_to_serve(&led), Some(next(7)));

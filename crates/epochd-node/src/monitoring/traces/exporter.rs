@@ -26,19 +26,20 @@ pub struct Collector(String);
 /// Why a text is no collector's address.
 #[derive(Debug, thiserror::Error)]
 pub enum CollectorError {
-    /// It begins with `https://`.
+    /// The address begins with `https://`.
     #[error(
         "{0:?} needs TLS, and traces are sent in plaintext: run a collector on this \
          host, and let that one forward them"
     )]
     NeedsTls(String),
-    /// It is not `host:port`.
+    /// The address is not `host:port`.
     #[error(transparent)]
     Address(#[from] AddressError),
 }
 
 impl Collector {
-    /// Also takes the `http://host:port` that other programs' settings have.
+    /// Parses `host:port`. Also accepts `http://host:port`, the form that other programs' settings
+    /// use.
     pub fn parse(text: &str) -> Result<Self, CollectorError> {
         let text = text.trim();
         if text.starts_with("https://") {
@@ -99,7 +100,7 @@ impl Exporter {
 }
 
 impl SpanExporter for Exporter {
-    /// Blocks the SDK's thread, which has no other work.
+    /// Sends one batch. This blocks the SDK's thread, which has no other work.
     fn export(&self, batch: Vec<SpanData>) -> impl Future<Output = OTelSdkResult> + Send {
         let spans = batch.len() as u64;
         let sending = async { tokio::time::timeout(EXPORT_WITHIN, self.otlp.export(batch)).await };

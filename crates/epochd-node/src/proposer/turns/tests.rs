@@ -1,4 +1,5 @@
-//! Each command's caller is a name: its connection, and its number there.
+//! In these tests, a command's caller is just a name, made of its connection and its number on that
+//! connection.
 
 use epoch_core::Scope;
 use epochd_machine::commands::Revoke;
