@@ -21,9 +21,10 @@ pub(crate) use rpc::{keepalive_refusal, keepalive_stream_ended};
 
 /// A client of one cluster. Cheap to clone: clones share the connections and the known leader.
 ///
-/// It stays with the cluster that it reaches first, also after that is restored from a backup. No
-/// call goes to a node of another one. If the endpoints lead only there, as after a cluster was
-/// deleted and made anew, calls fail with `WRONG_CLUSTER`: connect a new client.
+/// A client stays with the first cluster that it reaches, even after that cluster is restored from
+/// a backup. It sends no call to a node of another cluster. If the endpoints lead only to another
+/// cluster, as after a cluster was deleted and created again, calls fail with `WRONG_CLUSTER`:
+/// connect a new client.
 ///
 /// Each call returns a node's answer, or an [`Error`] once a node refuses it or
 /// [`Options::deadline`] passes. A method's own "Errors" section lists only what is special to it.
@@ -43,11 +44,12 @@ impl Client {
     /// A client that tries `endpoints` in turn. It connects on first use.
     ///
     /// Call this within a tokio runtime, which then drives the connections. After that runtime has
-    /// shut down, the first call in another one reconnects. While it is merely idle (a
-    /// single-threaded runtime outside `block_on`), calls from other runtimes get no answer.
+    /// shut down, the first call in another runtime reconnects. While the first runtime is merely
+    /// idle (a single-threaded runtime outside `block_on`), calls from other runtimes get no
+    /// answer.
     ///
     /// # Errors
-    /// There is no endpoint, or one cannot be used.
+    /// Fails if there is no endpoint, or an endpoint cannot be used.
     pub fn connect(
         endpoints: impl IntoIterator<Item = Endpoint>,
         options: Options,
@@ -57,8 +59,8 @@ impl Client {
         Ok(Self::over(Arc::new(pool), options))
     }
 
-    /// A client over `pool`. The keepalive task has one of its own, so it does not keep the user's
-    /// client alive.
+    /// A client over `pool`. The keepalive task has its own `Client`, so that it does not keep the
+    /// user's client alive.
     pub(crate) fn over(pool: Arc<NodePool>, options: Options) -> Self {
         Self(Arc::new(SharedClient {
             transport: ClientTransport::new(pool, options),
@@ -94,7 +96,7 @@ impl Client {
     /// themselves. Use it before a time-out of your own that is too short for a slow name server.
     ///
     /// # Errors
-    /// No name server has answered within the deadline.
+    /// Fails if no name server answers within the deadline.
     pub async fn look_up_endpoints(&self) -> Result<(), Error> {
         self.transport().pool().look_up_endpoints().await
     }

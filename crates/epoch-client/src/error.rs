@@ -17,16 +17,17 @@ pub struct Error {
     /// Replaces the kind's default advice.
     next_step: Option<&'static str>,
     replaced_by: Option<AttemptNumber>,
-    /// Boxed, because it is rare, and every call's future has room for an error.
+    /// The details of a record write that was overtaken. They are boxed, because they are rare and
+    /// every call's future has room for an error.
     overtaken: Option<Box<Overtaken>>,
 }
 
-/// What the cluster says of a record write whose request id is too low.
+/// What the cluster reports about a record write whose request id is too low.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Overtaken {
     /// The highest id of the grant's writes.
     pub(crate) highest: u64,
-    /// A write above this id has never taken effect.
+    /// If the refused write's id is above this one, the write has never taken effect.
     pub(crate) forgotten: u64,
 }
 
@@ -135,7 +136,7 @@ impl Error {
         self.kind
     }
 
-    /// The reason of the refusal, or of the last attempt before the deadline.
+    /// The reason of the refusal, or of the last try before the deadline.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
         match self.kind {

@@ -22,9 +22,9 @@ pub struct Event {
     /// For a grant or a transfer, the new holder; otherwise the holder that lost the scope. `None`
     /// if a free scope was revoked.
     pub holder: Option<Holder>,
-    /// That holder's session.
+    /// The session of `holder`.
     pub session: Option<SessionHash>,
-    /// Its place in the log. A watch after this cursor starts with the next event.
+    /// The event's position in the log. A watch after this cursor starts with the next event.
     pub cursor: Cursor,
     /// The cluster's time, in milliseconds since 1970.
     pub time_ms: u64,
@@ -34,7 +34,7 @@ pub struct Event {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ending {
-    /// Such as `ttl`, `stall_limit` or `replaced`. A cluster below format 3 gives none.
+    /// The cause, such as `ttl`, `stall_limit` or `replaced`. A cluster below format 3 gives none.
     pub cause: Option<String>,
     /// For the cause `replaced`, the attempt that replaced the holder.
     pub replaced_by: Option<AttemptNumber>,
@@ -54,13 +54,13 @@ impl Ending {
 pub enum EventKind {
     /// A session was granted the scope.
     Granted,
-    /// Its holder released it, or closed its session.
+    /// The holder released the scope, or closed its session.
     Released,
-    /// Its session expired.
+    /// The holder's session expired.
     Expired,
     /// An operator ended the grant.
     Revoked,
-    /// Its holder transferred it to another session.
+    /// The holder transferred the grant to another session.
     Transferred,
 }
 
@@ -120,7 +120,8 @@ impl From<Event> for v1::Event {
             session: event.session.map(|session| session.to_string()),
             cursor: event.cursor.to_string(),
             time_ms: event.time_ms,
-            // A new field of `Event` would break programs that build or destructure one.
+            // `Event` lacks these fields, because adding one would break programs that build or
+            // destructure an `Event`.
             cause: None,
             replaced_by: None,
         }

@@ -15,14 +15,15 @@ pub use self::layer::{GatewayLayer, GatewayService};
 use crate::error::Error;
 use crate::session::Grant;
 
-/// What one call shows to the gateway.
+/// The credentials that one call presents to the gateway.
 struct Credentials {
     certificate: String,
     proof: Option<String>,
 }
 
 impl Credentials {
-    /// Fails for a lost grant: the gateway would admit it until a higher epoch arrives there.
+    /// Builds the credentials for one call. Fails for a lost grant, which the gateway would
+    /// otherwise admit until a higher epoch arrives there.
     fn new(grant: &Grant, key: Option<&HolderKey>, method: &str, url: &str) -> Result<Self, Error> {
         if let Some(loss) = grant.loss() {
             return Err(Error::grant_lost(grant.scope(), loss));
@@ -42,7 +43,8 @@ impl Credentials {
     }
 }
 
-/// The error for a gateway's refusal. If that says that the grant has ended, the grant is lost.
+/// Converts a gateway's refusal into an error. If the refusal says that the grant has ended, this
+/// also marks the grant as lost.
 fn refused(grant: &Grant, reason: &str, detail: &str, call: Option<&str>) -> Error {
     let call = call.map(|id| format!(" (call {id})")).unwrap_or_default();
     let message = format!("the gateway answered {reason}{call}: {detail}");
@@ -65,7 +67,7 @@ fn refused(grant: &Grant, reason: &str, detail: &str, call: Option<&str>) -> Err
 struct Replay<'a> {
     is_failure: bool,
     is_guessed: bool,
-    /// For a failure, the way to send the call again.
+    /// For a replayed failure, the gateway's advice on how to send the call again.
     detail: Option<&'a str>,
 }
 

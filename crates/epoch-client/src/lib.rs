@@ -71,8 +71,8 @@
 //!
 //! # Hold many scopes
 //!
-//! One session, and so one lease, covers them all. [`Session::acquire_many`] takes up to 64 scopes,
-//! all or none. Taking them one by one can deadlock with another session.
+//! One session, and so one lease, can cover many scopes. [`Session::acquire_many`] takes up to 64
+//! scopes, all or none. Taking them one by one can deadlock with another session.
 //!
 //! ```no_run
 //! use epoch_client::{Reason, Scope, Session};
@@ -315,9 +315,9 @@
 //!
 //! # Verify certificates, in a resource
 //!
-//! The operator gives a resource a pin (`epochctl key pin`). From it, the resource follows the
-//! cluster's trust bundles, so key rotations need no action. Verification shows whom the cluster
-//! granted the scope; writes must also pass a guard, which compares epochs.
+//! The operator gives a resource a pin (`epochctl key pin`). Starting from the pin, the resource
+//! follows the cluster's trust bundles, so key rotations need no action. Verification shows whom
+//! the cluster granted the scope; writes must also pass a guard, which compares epochs.
 //!
 //! ```no_run
 //! use std::time::{SystemTime, UNIX_EPOCH};
@@ -368,7 +368,7 @@
 //!
 //! # Source files
 //!
-//! Each row imports no row below it.
+//! In this table, no module imports from a row below its own.
 //!
 //! | Subject | Files |
 //! | --- | --- |
@@ -387,14 +387,14 @@
 //! | Gateways | `gateway.rs`, with the `tower` layer (`gateway/layer.rs`), barriers (`gateway/barrier.rs`) and MCP tool calls (`gateway/tool.rs`). |
 //! | Tests | `tests/` runs the client against scripted nodes (`tests/fake_node.rs`). |
 //!
-//! A new RPC is a row in `client/rpc.rs`. The word `batched` there batches one that `epoch-proto`
-//! lists as safe to repeat.
+//! To add an RPC, add a row in `client/rpc.rs`. The word `batched` in that row enables batching,
+//! which is only for RPCs that `epoch-proto` lists as safe to repeat.
 //!
 //! Architecture invariants:
 //!
-//! - A client stays with one cluster. A connection carries no call before its node has named it
-//!   (`transport/channel.rs`).
-//! - A lease ends here before it ends in the cluster (`session_state/lease.rs`).
+//! - A client stays with one cluster. A connection carries no call before its node has named that
+//!   cluster (`transport/channel.rs`).
+//! - A lease ends in the client before it ends in the cluster (`session_state/lease.rs`).
 
 mod client;
 mod clock;

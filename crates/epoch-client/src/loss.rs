@@ -17,7 +17,7 @@ pub enum Loss {
     /// Keepalives were denied for a TTL, because the client's token, certificate or permissions
     /// were removed.
     Denied,
-    /// This client closed it.
+    /// This client closed the session.
     Closed,
 }
 
@@ -38,13 +38,13 @@ impl fmt::Display for Loss {
 /// Why a grant is lost. Every loss is final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GrantLoss {
-    /// Its session is lost.
+    /// The grant's session is lost.
     Session(Loss),
-    /// The cluster ended it: it was revoked, or a higher epoch was granted.
+    /// The cluster ended the grant: it was revoked, or a higher epoch was granted.
     Superseded,
-    /// This client transferred it to another session, or may have.
+    /// This client transferred the grant to another session, or may have.
     Transferred,
-    /// This client released it.
+    /// This client released the grant.
     Released,
 }
 

@@ -1,7 +1,7 @@
 //! A session that keeps itself alive and signals its loss, and everything done in one.
 //!
-//! The files here call the cluster, and record the results in `session_state/`. Each row imports no
-//! row below it:
+//! The files here call the cluster, and record the results in `session_state/`. No file imports
+//! from a row below its own:
 //!
 //! | Layer | Files |
 //! | --- | --- |

@@ -87,7 +87,7 @@ impl SuspendableClock {
         let suspended = Arc::clone(&self.0);
         let clock = Clock::given(move || {
             let awake = u64::try_from(began.elapsed().as_millis()).unwrap();
-            // Not from zero: a machine has been up for a while.
+            // Do not start at zero: a real machine has been up for a while.
             1_000_000 + awake + suspended.load(Ordering::Relaxed)
         });
         Options {
@@ -137,14 +137,14 @@ async fn node_and_session() -> (FakeNode, Session) {
     (node, session)
 }
 
-/// The grant is of the scope `s`, at epoch 42.
+/// A node, a session, and its grant of the scope `s` at epoch 42.
 async fn node_and_grant() -> (FakeNode, Session, Grant) {
     let (node, session) = node_and_session().await;
     let grant = session.acquire(&scope("s")).await.unwrap();
     (node, session, grant)
 }
 
-/// Enough paused time for several keepalives and all background work.
+/// Lets enough paused time pass for several keepalives and all background work.
 async fn settle() {
     sleep(TTL * 2).await;
 }

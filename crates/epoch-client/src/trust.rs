@@ -36,14 +36,14 @@ const AGE_DEFAULT: Duration = Duration::from_secs(60);
 /// Verifies certificates under a pinned root key, and fetches trust bundles in the background.
 /// Cheap to clone: clones share the trust, and dropping the last one stops the fetches.
 ///
-/// It fetches at its start, then at least every half of the bundle's `max_age`, and when a
-/// certificate has an unknown key. While no node answers, it uses its last bundle until that
+/// The follower fetches at its start, then at least every half of the bundle's `max_age`, and when
+/// a certificate has an unknown key. While no node answers, it uses its last bundle until that
 /// expires; then it refuses everything. It skips a node that offers older bundles than it has seen.
 #[derive(Debug, Clone)]
 pub struct TrustFollower {
     shared: Arc<SharedFollower>,
     fetched: watch::Receiver<u64>,
-    /// The task ends with the last clone.
+    /// Stops the background task when the last clone is dropped.
     _guard: Arc<DropGuard>,
 }
 
@@ -110,7 +110,7 @@ impl TrustFollower {
     /// has expired, this first fetches the chain, at most once in [`TrustSettings::refetch_after`].
     ///
     /// # Errors
-    /// As for [`Verifier::verify`](epoch_core::Verifier::verify).
+    /// The same errors as [`Verifier::verify`](epoch_core::Verifier::verify).
     pub async fn verify(&self, token: &str, now_ms: u64) -> Result<Arc<Certificate>, VerifyError> {
         match self.verifier().verify(token, now_ms) {
             Err(error) if error.needs_newer_keys() => {}
@@ -200,12 +200,14 @@ impl SharedFollower {
     async fn fetch_from(&self, node: &RemoteNode) -> Result<bool, BundleFetchError> {
         let trust = self.verifier.trust();
         let current = trust.as_ref().and_then(Trust::bundle);
-        // Includes the newest known bundle, to detect a node with a different one of that number.
+        // Fetch the newest known bundle too, to detect a node that has a different bundle with that
+        // number.
         let after = current.map_or(0, |bundle| bundle.rank().sequence.saturating_sub(1));
         let mut chain = BundleChain::read_from(&self.client, node, after).await?;
         let mut adopted = self.verifier.adopt(&chain.bundles);
         if after > 0 && adopted.is_err() {
-            // The chain may be of a new incarnation, or the root key may have restarted it.
+            // Read from the start: the chain may belong to a new incarnation, or the root key may
+            // have restarted it.
             chain = BundleChain::read_from(&self.client, node, 0).await?;
             adopted = self.verifier.adopt(&chain.bundles);
         }

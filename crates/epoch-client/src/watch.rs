@@ -48,7 +48,7 @@ pub enum Watched {
 pub struct Watch {
     client: Client,
     watched: Watched,
-    /// Everything up to here has been received.
+    /// The cursor up to which everything has been received.
     after: Option<Cursor>,
     received: VecDeque<(Event, Ending)>,
     stream: Option<(Arc<RemoteNode>, OpenWatchStream)>,
@@ -92,14 +92,14 @@ impl Watch {
         Ok(self.next_with_ending().await?.0)
     }
 
-    /// As [`next`](Self::next), with the cause for which the epoch [`Event::ended`] has ended, such
+    /// Like [`next`](Self::next), but also returns why the epoch [`Event::ended`] has ended, such
     /// as `ttl` or `stall_limit`. A cluster below format 3 gives none.
     pub async fn next_with_cause(&mut self) -> Result<(Event, Option<String>), Error> {
         let (event, ending) = self.next_with_ending().await?;
         Ok((event, ending.cause))
     }
 
-    /// As [`next_with_cause`](Self::next_with_cause), with the cause's details.
+    /// Like [`next_with_cause`](Self::next_with_cause), with the cause's details.
     pub async fn next_with_ending(&mut self) -> Result<(Event, Ending), Error> {
         loop {
             if let Some(event) = self.received.pop_front() {
@@ -136,7 +136,7 @@ impl Watch {
         }
     }
 
-    /// Handles a failed attempt, and pauses before the next one. An error ends the call.
+    /// Handles a failed try, and pauses before the next one. An error ends the call.
     // Takes `&mut self` because a watch is not `Sync`, and this future must be `Send`.
     async fn failed(
         &mut self,
@@ -179,7 +179,8 @@ impl Watch {
         let (node, stream) = match &mut self.stream {
             Some(open) => open,
             None => {
-                // Stored in `self`, so that a caller who polls with short time-outs makes progress.
+                // The opening future is stored in `self`, so that a caller who polls with short
+                // time-outs makes progress.
                 let (node, opening) = self.opening.get_or_insert_with(|| {
                     let pool = self.client.transport().pool();
                     let next = self.compaction.next(pool.known());

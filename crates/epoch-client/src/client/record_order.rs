@@ -1,7 +1,8 @@
 //! The request ids that order a grant's record writes.
 //!
-//! An id is the time in microseconds, so processes that share a grant need not know of each other. If
-//! one has written with a higher id, the cluster refuses the write, and it is sent again with a new id.
+//! An id is the time in microseconds, so processes that share a grant need not coordinate. If
+//! another process has written with a higher id, the cluster refuses the write, and the client
+//! sends it again with a new id.
 //!
 //! Invariant: a write gets a new id only if its old one has never taken effect. The refusal shows that
 //! the old one never will. So a write takes effect once at most.
@@ -20,7 +21,7 @@ use crate::sync::lock;
 const REQUEST_ID_MAX: u64 = (1 << 53) - 1;
 
 impl Client {
-    /// Waits for the `turn`, and writes. A write that must wait fails once no write of the grant has
+    /// Waits for the `turn`, and then writes. A waiting write fails once no write of the grant has
     /// been answered for a whole deadline.
     pub(super) async fn write_in_order<T, F: Future<Output = Result<T, Error>>>(
         &self,
@@ -63,8 +64,8 @@ impl Client {
         }
     }
 
-    /// Calls `send` with an id above `last_id`, until no other write has overtaken it. Leaves the last
-    /// id that it has sent in `last_id`, also if it is cancelled.
+    /// Calls `send` with an id above `last_id`, and again while other writes overtake it. The last
+    /// id sent is left in `last_id`, even if the future is cancelled.
     async fn write_above<T, F: Future<Output = Result<T, Error>>>(
         &self,
         last_id: &mut u64,
@@ -101,12 +102,13 @@ impl Client {
                 return Err(Error::unavailable(error.reason(), why).with_next_step(next_step));
             }
             *last_id = overtaken.highest;
-            // Without a growing lead, a busy writer that is nearer to the leader would always win.
+            // Choose ids further ahead of the clock with each try. Otherwise a busy writer that is
+            // nearer to the leader would always win.
             lead = tried_for;
         }
     }
 
-    /// The time, but higher with each call, also if the clock steps back.
+    /// The current time in microseconds, but higher with each call, even if the clock steps back.
     fn write_time_us(&self) -> u64 {
         let now_us = self.transport().options.clock.wall_us();
         self.0.last_write_us.fetch_max(now_us, Ordering::Relaxed);

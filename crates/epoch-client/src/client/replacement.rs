@@ -1,6 +1,7 @@
 //! Whether a higher attempt of a task has begun.
 //!
-//! To its own calls, a replaced session looks like an expired one. Only its task tells them apart.
+//! In the answers to its own calls, a replaced session looks like an expired one. Only reading its
+//! task's state distinguishes the two.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use tokio::time::timeout;
 use super::Client;
 use crate::error::Error;
 
-/// How long an error may be delayed for its explanation: one leader election.
+/// How long an error may be delayed while the client looks up its cause: the length of one leader
+/// election.
 const EXPLAIN_WITHIN: Duration = Duration::from_secs(3);
 
 impl Client {

@@ -113,7 +113,7 @@ unary_rpcs! {
     /// could forget a later attempt.
     ///
     /// # Errors
-    /// It is refused while the task has sessions.
+    /// The call is refused while the task has sessions.
     clear_task(ClearTaskRequest) -> ClearTaskResponse = Once Tasks.clear;
 
     /// Acquires several scopes, all or none, without waiting. A repeat with the same request id is
@@ -156,7 +156,7 @@ unary_rpcs! {
     /// Reads consecutive leaves of the history, which the API calls entries.
     history_entries(HistoryEntriesRequest) -> HistoryEntriesResponse = Read History.entries;
 
-    /// Reads who the cluster takes this client for, and its permissions.
+    /// Reads the identity that the cluster has authenticated this client as, and its permissions.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, with the reason why its credential is invalid.
@@ -177,7 +177,7 @@ unary_rpcs! {
     bundle(BundleRequest) -> BundleResponse = Read Trust.bundle;
     /// Lists every node's signing keys and their states.
     keys(KeysRequest) -> KeysResponse = Read Trust.keys;
-    /// Has nodes generate new signing keys. Not retried once it may have taken effect, because a
+    /// Makes nodes generate new signing keys. Not retried once it may have taken effect, because a
     /// repeat would rotate again.
     rotate_keys(RotateRequest) -> RotateResponse = Once Trust.rotate;
     /// Removes a signing key from the bundle. Certificates signed by it stop verifying.
@@ -228,7 +228,7 @@ unary_rpcs! {
 
 impl Client {
     /// Opens a session that the caller must keep alive. A missing `open_id` is generated, so every
-    /// attempt opens the same session.
+    /// try opens the same session.
     ///
     /// # Errors
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if `open_id` is not a UUID, or is a
@@ -257,8 +257,8 @@ impl Client {
         Err(Box::pin(self.close_without_attempt(opened)).await)
     }
 
-    /// An older node drops the fields that it does not know. No retry could replace the session that
-    /// it has opened, so the caller must not get it.
+    /// Closes a session that was opened without its task and attempt, by an older node that drops
+    /// unknown fields. No later attempt could replace that session, so the caller must not get it.
     async fn close_without_attempt(&self, opened: v1::Session) -> Error {
         let session_id = opened.session_id;
         if let Err(error) = self.close(v1::CloseRequest { session_id }).await {
@@ -293,7 +293,7 @@ impl Client {
         let attempt = |left: Duration| {
             let mut attempt = request.clone();
             if !wait.is_zero() {
-                // At least 1 ms: a retry without a wait would end the wait.
+                // Wait at least 1 ms: a retry without a wait would cancel the queued wait.
                 attempt.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
             }
             attempt
@@ -334,15 +334,15 @@ impl Client {
         call!(self, effect, Epochs.revoke, request)
     }
 
-    /// Writes a scope's record. A missing `intent_id` and `request_id` are generated, so from format 5
-    /// on a late or duplicate attempt never undoes a later write. Concurrent calls take effect in any
-    /// order.
+    /// Writes a scope's record. A missing `intent_id` and `request_id` are generated, so from
+    /// format 5 on a late or duplicate try never undoes a later write. Concurrent calls take effect
+    /// in any order.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current, `REVISION_MISMATCH` if the record is
     /// not at the expected revision. `UNIMPLEMENTED` if an older node wrote it without its `ttl`.
-    /// `REQUEST_ID_TOO_OLD` if the given `request_id` is too low, or if an attempt got no answer and
-    /// so many writes have overtaken it that its outcome is unknown.
+    /// `REQUEST_ID_TOO_OLD` if the given `request_id` is too low, or if a try got no answer and so
+    /// many writes have overtaken it that its outcome is unknown.
     pub async fn record_put(
         &self,
         request: v1::PutRecordRequest,
@@ -351,7 +351,7 @@ impl Client {
             .await
     }
 
-    /// After the other writes that share the `turn`.
+    /// Like `record_put`, but runs after the other writes that share `turn`.
     pub(crate) async fn record_put_in_turn(
         &self,
         turn: &WriteTurn,
@@ -386,7 +386,7 @@ impl Client {
     /// Deletes a scope's record. A missing `intent_id` and `request_id` are generated.
     ///
     /// # Errors
-    /// As for [`Client::record_put`].
+    /// The same errors as [`Client::record_put`].
     pub async fn record_delete(
         &self,
         request: v1::DeleteRecordRequest,
@@ -395,7 +395,7 @@ impl Client {
             .await
     }
 
-    /// After the other writes that share the `turn`.
+    /// Like `record_delete`, but runs after the other writes that share `turn`.
     pub(crate) async fn record_delete_in_turn(
         &self,
         turn: &WriteTurn,
@@ -477,7 +477,7 @@ impl Client {
         call!(self, CallEffect::Repeatable, Cluster.remove_member, request, wait: MEMBERSHIP_WAIT)
     }
 
-    /// Records new addresses for a member, which takes them at its next start.
+    /// Records new addresses for a member, which uses them from its next start.
     ///
     /// # Errors
     /// `NOT_READY` if too few of the other nodes are reachable, or one runs an older version.
@@ -496,8 +496,8 @@ impl Client {
         self.backup_with(v1::BackupRequest { stale: false }).await
     }
 
-    /// Like [`backup`](Self::backup), with whatever the first node that answers has applied. It
-    /// needs no quorum, and may lack acknowledged writes.
+    /// Like [`backup`](Self::backup), but streams whatever state the first node that answers has
+    /// applied. It needs no quorum, and may lack acknowledged writes.
     pub async fn stale_backup(&self) -> Result<Backup, Error> {
         self.backup_with(v1::BackupRequest { stale: true }).await
     }
@@ -570,7 +570,8 @@ fn call_id() -> String {
     format!("{CALL_ID_PREFIX}{}", Uuid::new_v4())
 }
 
-/// Older nodes drop the fields that they do not know, and carry out the rest of the call.
+/// The error for an option that an older node has ignored. Such nodes drop unknown fields, and
+/// carry out the rest of the call.
 fn ignored_option(effect: &str) -> Error {
     Error::refused(Reason::Unimplemented, format!("an older node {effect}"))
         .with_next_step("upgrade every node, run `epochctl version raise --to 4`, and repeat this")

@@ -10,10 +10,11 @@ use tonic::{Extensions, Request, Response, Status};
 
 use crate::transport::channel::Channel;
 
-/// How long one call waits. The next one has the same request id, so it keeps the place.
+/// How long one call waits. The next call has the same request id, so it keeps the place in the
+/// queue.
 const CALL_MAX: Duration = Duration::from_secs(40);
 
-/// One attempt of an acquire, on one node.
+/// One try of an acquire, on one node.
 pub(super) async fn acquire(
     channel: Channel,
     request: Request<v1::AcquireRequest>,
@@ -32,7 +33,7 @@ pub(super) async fn acquire(
             return answer;
         }
         let left = wait_end.saturating_duration_since(Instant::now());
-        // At least 1 ms: a call without a wait would end the wait.
+        // Wait at least 1 ms: a call without a wait would cancel the queued wait.
         message.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
     }
 }

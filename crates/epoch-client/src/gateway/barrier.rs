@@ -12,15 +12,15 @@ use super::layer::{GatewayService, read_json};
 use super::not_understood;
 use crate::error::{Error, ErrorKind};
 
-/// The pause between attempts. The gateway does most of the waiting, unless its `wait` is zero.
+/// The pause between tries. The gateway does most of the waiting, unless its `wait` is zero.
 const PAUSE: Duration = Duration::from_millis(250);
 
 impl<S> GatewayService<S> {
     /// Raises the gateway's fence to the grant's epoch. On success, no call of an earlier holder is
     /// open, and none will be forwarded. Call it before you read what they have done.
     ///
-    /// It tries for up to `wait` while such a call is in flight, or the gateway or its ledger is
-    /// unreachable.
+    /// This retries for up to `wait` while an earlier holder's call is in flight, or the gateway or
+    /// its ledger is unreachable.
     ///
     /// # Errors
     /// Any other refusal, such as `CALL_IN_DOUBT`; or [`ErrorKind::Unavailable`] after `wait`.

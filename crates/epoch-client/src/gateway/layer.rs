@@ -27,16 +27,18 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// a gateway's origin, and turns the gateway's refusals into an [`Error`]. Requests to other origins
 /// pass unchanged. Once the grant is lost, requests to the gateway fail without being sent.
 ///
-/// It logs a warning for a replayed failure, and for a replay that rests on a guess.
+/// The layer logs a warning if the gateway replays a failure, or replays a call whose intent it has
+/// guessed.
 ///
-/// The layer and its services hold a clone of the grant, so end it with [`Grant::release`].
+/// The layer and its services hold a clone of the grant, so end the grant explicitly with
+/// [`Grant::release`].
 ///
 /// # Redirects
 ///
 /// A service above this layer may follow redirects: it never sees the certificate. A service below
-/// would copy the certificate to any origin, so the layer has the gateway hide `Location` from it.
-/// That cannot cover a proxy before the gateway that redirects by itself. If you have one, switch
-/// redirects off below the layer.
+/// would copy the certificate to any origin, so the layer asks the gateway to hide `Location` from
+/// it. That does not help against a proxy in front of the gateway that redirects by itself. If you
+/// have one, switch redirects off below the layer.
 #[derive(Debug, Clone)]
 pub struct GatewayLayer {
     origin: Origin,
@@ -140,7 +142,8 @@ where
             }
             if header("idempotent-replayed").is_some() {
                 let replay = Replay {
-                    // Not `epoch-outcome`, which is also on an error that the API itself has replayed.
+                    // Do not use `epoch-outcome` here: it is also set on an error that the API
+                    // itself has replayed.
                     is_failure: header("epoch-detail").is_some(),
                     is_guessed: header("epoch-guessed").is_some(),
                     detail: header("epoch-detail"),

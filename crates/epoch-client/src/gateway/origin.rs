@@ -7,8 +7,8 @@ use hyper::Uri;
 pub(super) struct Origin(String);
 
 impl Origin {
-    /// `None` unless the URL is absolute HTTP. A URL with a user name has none either, since
-    /// parsers disagree on where its host begins.
+    /// The URL's origin. `None` unless the URL is absolute HTTP, and `None` if it has a user name,
+    /// because parsers disagree on where the host then begins.
     pub(super) fn of(url: &Uri) -> Option<Self> {
         let scheme = url.scheme_str()?;
         let authority = url.authority()?.as_str();

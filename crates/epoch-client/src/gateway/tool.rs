@@ -7,7 +7,7 @@ use super::{Credentials, Replay, refused};
 use crate::error::Error;
 use crate::session::Grant;
 
-/// What a tool call's proof names in place of a URL, which stdio lacks.
+/// The placeholder URL that a tool call's proof names, because a call over stdio has no URL.
 const PROOF_URL: &str = "https://mcp.invalid/";
 
 impl Grant {
@@ -15,7 +15,7 @@ impl Grant {
     /// of possession if you give the holder's key. Send it only to a gateway, and do not log it.
     ///
     /// # Errors
-    /// The grant is lost.
+    /// Fails if the grant is lost.
     pub fn tool_meta(
         &self,
         tool: &str,
@@ -31,11 +31,11 @@ impl Grant {
     }
 
     /// Looks for a gateway's refusal in the `result` of a tool call under this grant. A tool's own
-    /// error is not one. It logs a warning for a replayed failure, and for a replay that rests on a
-    /// guess.
+    /// error is not a refusal. This logs a warning if the gateway replayed a failure, or replayed a
+    /// call whose intent it has guessed.
     ///
     /// # Errors
-    /// The refusal. After `EPOCH_SUPERSEDED` the grant is lost.
+    /// Returns the gateway's refusal. After `EPOCH_SUPERSEDED` the grant is lost.
     pub fn check_tool_result(&self, result: &Value) -> Result<(), Error> {
         let meta = |key: &str| result["_meta"][key].as_str();
         if result["_meta"]["epochd/replayed"] == true {

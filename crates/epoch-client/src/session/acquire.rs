@@ -1,7 +1,7 @@
 //! Acquiring scopes in a session.
 //!
-//! Invariant: the lease is checked again after the answer has arrived. If the process was paused in
-//! between, the answer could otherwise hand the user a grant that has already expired.
+//! Invariant: the lease is checked again after the answer has arrived. If the process was paused
+//! during the call, the answer could otherwise hand the user a grant that has already expired.
 
 use std::time::Duration;
 
@@ -42,8 +42,8 @@ impl Session {
     /// Acquires 1 to 64 scopes, all or none, without waiting. The grants are in the order of
     /// `scopes`.
     ///
-    /// As with [`Session::acquire`], after an unknown outcome the next call with the same scopes
-    /// reuses the request ids.
+    /// After an unknown outcome, the next call with the same scopes reuses the request ids, as with
+    /// [`Session::acquire`].
     pub async fn acquire_many(&self, scopes: &[Scope]) -> Result<Vec<Grant>, Error> {
         self.request_many(scopes).send().await
     }
@@ -80,8 +80,8 @@ impl<Of, In> Acquire<Of, In> {
         }
     }
 
-    /// If this session expires while it holds the scope, nobody is granted the scope for this long,
-    /// up to 24 h. For resources that cannot compare epochs.
+    /// Sets a lock delay, up to 24 h: if this session expires while it holds the scope, nobody is
+    /// granted the scope for that long. Use it for resources that cannot compare epochs.
     pub fn lock_delay(mut self, lock_delay: Duration) -> Self {
         self.options.lock_delay_ms = Some(duration::ceil_ms(lock_delay)).filter(|ms| *ms > 0);
         self
@@ -143,10 +143,11 @@ impl Acquire {
     ///
     /// If the future is dropped during a wait, the wait is cancelled in the background, and a grant
     /// that was made anyway is released. Unknown outcomes are handled as in [`Session::acquire`];
-    /// after one, the place in the queue is kept for 10 s.
+    /// after an unknown outcome, the place in the queue is kept for 10 s.
     ///
     /// # Errors
-    /// As for [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not become free in time.
+    /// The same errors as [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not become free in
+    /// time.
     pub async fn send(self) -> Result<Grant, Error> {
         let granted = self.call().await;
         self.session.explain_replacement(granted).await

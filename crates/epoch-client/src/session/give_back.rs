@@ -1,8 +1,8 @@
 //! Closing a session and releasing a grant in the cluster.
 //!
-//! Invariant: the loss is signalled here before the request is sent. The cluster may grant the
-//! scope to the next waiter before its answer arrives, and this holder must have been told to stop
-//! by then.
+//! Invariant: the client signals the loss locally before it sends the request. The cluster may
+//! grant the scope to the next waiter before its answer arrives, and this holder must have been
+//! signalled to stop by then.
 
 use epoch_proto::v1;
 
@@ -12,7 +12,7 @@ use crate::loss::{GrantLoss, Loss};
 use crate::session_state::grant::GrantKey;
 use crate::session_state::session::SharedSession;
 
-/// Ends the session here, then in the cluster.
+/// Ends the session locally, then in the cluster.
 pub(super) async fn close(client: &Client, session: &SharedSession) -> Result<bool, Error> {
     session.lose(Loss::Closed);
     let request = v1::CloseRequest {
@@ -23,8 +23,8 @@ pub(super) async fn close(client: &Client, session: &SharedSession) -> Result<bo
     Ok(closed)
 }
 
-/// Releases, in the cluster, a grant that was given up here. If it has been acquired or adopted
-/// again meanwhile, that handle is lost too.
+/// Releases, in the cluster, a grant that was given up locally. If the grant has been acquired or
+/// adopted again meanwhile, the new handle is lost too.
 pub(super) async fn release(
     client: &Client,
     session: &SharedSession,

@@ -109,7 +109,7 @@ impl Grant {
         self.shared().id.epoch
     }
 
-    /// The incarnation of the cluster that granted it.
+    /// The incarnation of the cluster that made the grant.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.shared().id.incarnation
@@ -129,7 +129,7 @@ impl Grant {
         self.shared().token()
     }
 
-    /// The session that holds it.
+    /// The session that holds the grant.
     #[must_use]
     pub fn session(&self) -> &Session {
         &self.handle.session
@@ -138,7 +138,8 @@ impl Grant {
     /// Waits until the grant is known to be lost: its session is lost, the cluster has ended it, or
     /// it was released.
     pub async fn lost(&self) {
-        // `loss` reads the clock, which may be ahead of the keepalive task.
+        // Check `loss` first: it reads the clock, and may see a lapse before the keepalive task
+        // does.
         if self.loss().is_none() {
             self.shared().lost.cancelled().await;
         }
@@ -186,7 +187,7 @@ impl Grant {
     /// caused the challenge. It does not replace [`certificate`](Self::certificate).
     ///
     /// # Errors
-    /// As [`certify`](Self::certify).
+    /// The same errors as [`certify`](Self::certify).
     pub async fn answer(&self, challenge: &str) -> Result<String, Error> {
         let session = self.session();
         let mut request = self.shared().certify_request(session.id().to_string());
@@ -195,8 +196,8 @@ impl Grant {
         Ok(response.certificate)
     }
 
-    /// Releases the scope; the grant is lost here at once. Returns whether it was still held. May
-    /// be called again after an error.
+    /// Releases the scope; the grant counts as lost in this process at once. Returns whether it was
+    /// still held. May be called again after an error.
     ///
     /// # Errors
     /// If the grant was lost in another way, this fails without a call.
@@ -215,8 +216,8 @@ impl Grant {
         self.handle.kept.store(true, Ordering::Relaxed);
     }
 
-    /// Loses the grant because a resource has refused it for good. Only the cluster can say that it
-    /// has ended there, so dropping it still releases it.
+    /// Marks the grant as lost because a resource has refused it permanently. The cluster has not
+    /// confirmed its end, so dropping the grant still releases it.
     pub(crate) fn superseded(&self) {
         let session = self.session().shared();
         let key = self.shared().key();
@@ -228,7 +229,7 @@ impl Grant {
     }
 
     /// Runs a call under this grant, unless the grant is lost, and stops it if the session is lost.
-    /// An answer that the grant is superseded loses it.
+    /// If the answer says that the grant is superseded, the grant is marked as lost.
     pub(super) async fn call<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,
@@ -241,8 +242,8 @@ impl Grant {
         result.inspect_err(|error| session.shared().call_failed(&self.shared().key(), error))
     }
 
-    /// Fails if the grant is lost by anything but `own`. The call that causes `own` may be
-    /// repeated.
+    /// Fails if the grant is lost for any cause but `own`, so that the call that causes `own` can
+    /// be repeated.
     pub(super) fn check_not_lost_except(&self, own: GrantLoss) -> Result<(), Error> {
         match self.loss() {
             Some(loss) if loss != own => Err(Error::grant_lost(self.scope(), loss)),
@@ -259,7 +260,8 @@ impl Drop for GrantHandle {
         let key = self.shared.key();
         let session = Arc::clone(self.session.shared());
         let needs_release = session.registry().handle_dropped(&key, self);
-        // If this handle's session is about to close, that frees the scope as well.
+        // Skip the release if this handle's session is about to close, which frees the scope as
+        // well.
         if needs_release && session.current_loss().is_none() && !self.session.closes_when_dropped()
         {
             let client = self.session.client().clone();
@@ -269,7 +271,7 @@ impl Drop for GrantHandle {
     }
 }
 
-/// The call has succeeded, so it has taken effect although its answer is unusable.
+/// The error for an unusable answer to a call that has succeeded, and so has taken effect.
 pub(super) fn malformed_grant(fault: WireError) -> Error {
     Error::malformed("a call for a grant", fault).with_outcome_unknown(true)
 }

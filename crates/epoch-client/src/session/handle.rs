@@ -39,7 +39,8 @@ struct SessionHandle {
     shared: Arc<SharedSession>,
     request_ids: RequestIds,
     attempt: Option<TaskAttempt>,
-    /// False for a resumed session, which another process may be using.
+    /// Whether dropping the handle closes the session. False for a resumed session, which another
+    /// process may be using.
     closes_on_drop: bool,
 }
 
@@ -73,7 +74,7 @@ impl Session {
         self.id().hash()
     }
 
-    /// The attempt that it was [opened for](Client::open_attempt).
+    /// The attempt that the session was [opened for](Client::open_attempt).
     #[must_use]
     pub fn attempt(&self) -> Option<&TaskAttempt> {
         self.handle.attempt.as_ref()
@@ -88,7 +89,7 @@ impl Session {
         }
     }
 
-    /// Its TTL.
+    /// The session's TTL.
     #[must_use]
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.shared().lease().ttl_ms())
@@ -107,7 +108,8 @@ impl Session {
 
     /// Waits until the session is lost or closed. From then on another session may hold its scopes.
     pub async fn lost(&self) {
-        // `loss` reads the clock, which may be ahead of the keepalive task.
+        // Check `loss` first: it reads the clock, and may see a lapse before the keepalive task
+        // does.
         if self.loss().is_none() {
             self.shared().lost.cancelled().await;
         }
@@ -141,9 +143,9 @@ impl Session {
         self.shared().is_stalled()
     }
 
-    /// The session's grants that have no [`Grant`](crate::Grant) here, as of the last keepalive:
-    /// those transferred to it, and those whose acquire was dropped or lost its answer.
-    /// [`Session::adopt`] takes them over.
+    /// The session's grants that have no [`Grant`](crate::Grant) handle in this process, as of the
+    /// last keepalive: those transferred to it, and those whose acquire was dropped or lost its
+    /// answer. [`Session::adopt`] takes them over.
     #[must_use]
     pub fn unclaimed(&self) -> Vec<Holding> {
         self.shared().registry().unclaimed()
@@ -196,11 +198,12 @@ impl Session {
             .await
     }
 
-    /// Closes the session. Its grants are lost here at once, and free in the cluster when this
-    /// returns. Returns whether the cluster still had the session.
+    /// Closes the session. Its grants count as lost in this process at once, and are free in the
+    /// cluster when this returns. Returns whether the cluster still had the session.
     ///
     /// # Errors
-    /// After an error the session is still lost here, and expires in the cluster.
+    /// After an error, the session still counts as lost in this process, and expires in the
+    /// cluster.
     pub async fn close(&self) -> Result<bool, Error> {
         give_back::close(self.client(), self.shared()).await
     }

@@ -18,7 +18,8 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::session_state::keepalive_handle::FirstKeepalive;
 
-/// A job that ends within this time needs no keepalive. A revoke in that time is noticed at its end.
+/// The delay of the first keepalive, so that a job that ends within this time needs none. A revoke
+/// during the delay is noticed when it ends.
 const FIRST_KEEPALIVE_AFTER_MS: u64 = 50;
 /// How often a session reports progress while it waits for its scope. A stall limit is at least 1 s.
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);
@@ -72,8 +73,8 @@ impl Acquire<Scope, NewSession> {
     /// session is [closed in the background](Client::finish_closes).
     ///
     /// # Errors
-    /// As for [`Client::open_attempt`] and [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not
-    /// become free in time.
+    /// The same errors as [`Client::open_attempt`] and [`Session::acquire`]. `WAIT_EXPIRED` if the
+    /// scope did not become free in time.
     pub async fn send(self) -> Result<Grant, Error> {
         self.open().await?.granted().await
     }
@@ -89,7 +90,7 @@ impl Acquire<Scope, NewSession> {
             metadata: self.options.metadata.clone(),
             signatures: self.options.signatures,
             seen: self.seen.clone(),
-            // Set when it is sent.
+            // This is set when the request is sent.
             first_sent_ms: 0,
         };
         let key = self.key();
@@ -116,8 +117,8 @@ impl Acquire<Scope, NewSession> {
             FirstKeepalive::AtOnce
         };
         if let Err(error) = session.clone().start(first_keepalive).await {
-            // A lapsed session is usually left to expire. This one may hold the scope, and nobody has
-            // worked under it. The task goes on if this future is dropped.
+            // Close this session, although a lapsed one is usually left to expire: it may hold the
+            // scope, and nobody has worked under it. The close continues if this future is dropped.
             let client = session.client().clone();
             let ttl_ms = session.shared().lease().ttl_ms();
             let close = async move { session.close().await };
@@ -138,7 +139,7 @@ impl Acquire<Scope, NewSession> {
 }
 
 impl PendingGrant {
-    /// The session, which is already renewed.
+    /// The session, which is already being renewed.
     #[must_use]
     pub fn session(&self) -> &Session {
         &self.acquire.session
@@ -148,7 +149,8 @@ impl PendingGrant {
     /// limit runs from the grant.
     ///
     /// # Errors
-    /// As for [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not become free in time.
+    /// The same errors as [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not become free in
+    /// time.
     pub async fn granted(self) -> Result<Grant, Error> {
         let session = self.session().clone();
         if let Some(grant) = self.granted {

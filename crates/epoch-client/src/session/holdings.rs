@@ -1,7 +1,7 @@
 //! Listing a session's grants and waits in the cluster, and reconciling the registry with them.
 //!
 //! Invariant: the expected grants are read before the first page is requested. A grant that is
-//! acquired later may be missing from the pages, and would otherwise be taken for lost.
+//! acquired later may be missing from the pages, and would otherwise be considered lost.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ pub(super) async fn list_grants(
                 metadata: granted.metadata,
             });
         }
-        // No grants follow the first wait.
+        // Stop at the first wait, because all grants are listed before the waits.
         Ok(page.waits.is_empty())
     });
     reading.await?;

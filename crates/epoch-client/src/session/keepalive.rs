@@ -9,8 +9,8 @@
 //! tasks of their own. Otherwise one silent node would delay every session's keepalive and loss
 //! signal.
 //!
-//! A session goes round three stages: *idle* until its keepalive is due, *ready* until a stream has
-//! room, and *in flight* until the answer. A time-out or a broken stream makes it ready again.
+//! A session cycles through three stages: *idle* until its keepalive is due, *ready* until a stream
+//! has room, and *in flight* until the answer. A time-out or a broken stream makes it ready again.
 //! After a node has failed, the task pauses, and probes the next node with a few keepalives before
 //! it sends the rest.
 
@@ -49,12 +49,12 @@ const PROBES: usize = 16;
 /// The pause for a session that was refused while others were served: its expiry is in progress, or
 /// the node has just lost the leadership.
 const RETRY_MS: u64 = 100;
-/// Answers and commands handled before the next keepalives go out.
+/// The most answers and commands that are handled before the next keepalives are sent.
 const EVENTS_MAX: usize = 1_024;
 
 pub(super) struct KeepaliveTask {
-    /// For refreshes and listings. It uses this task's connections, because the caller's runtime
-    /// may be blocked.
+    /// The client for refreshes and listings. It uses this task's connections, because the caller's
+    /// runtime may be blocked.
     client: Client,
     commands: mpsc::UnboundedReceiver<KeepaliveCommand<Arc<SharedSession>>>,
     clock: Clock,
@@ -64,7 +64,7 @@ pub(super) struct KeepaliveTask {
     streams: KeepaliveStreams,
     /// After a failure, nothing is sent before this time.
     resume_ms: u64,
-    /// Set from a failure until the next served keepalive.
+    /// The backoff, which is set from a failure until a keepalive is served again.
     pauses: Option<ExponentialBackoff>,
     /// The latest check of the certificates' signing keys.
     signer_check: JoinSet<SignerCheck>,
@@ -74,7 +74,8 @@ struct TrackedSession {
     shared: Arc<SharedSession>,
     pace: KeepalivePace,
     stage: KeepaliveStage,
-    /// False until a [`FirstKeepalive::AtOnce`] is sent.
+    /// Whether keepalives carry the digest of the grants. False until a [`FirstKeepalive::AtOnce`]
+    /// is sent.
     sends_digest: bool,
 }
 
@@ -139,7 +140,8 @@ impl KeepaliveTask {
         }
     }
 
-    /// Starts a check, unless there is no grant or the last one still runs.
+    /// Starts a check of the certificates' signing keys, unless there is no grant or the last check
+    /// is still running.
     fn check_signers(&mut self) {
         let sessions = self.sessions.values().map(|session| &session.shared);
         let holding = sessions.filter(|session| session.registry().has_live_grants());
@@ -181,7 +183,7 @@ impl KeepaliveTask {
                     return;
                 };
                 let stage = match session.stage {
-                    // Progress was made meanwhile.
+                    // The stalled session has reported progress since, so send a keepalive at once.
                     KeepaliveStage::Idle { stalled: true, .. } if !session.shared.is_stalled() => {
                         KeepaliveStage::Ready
                     }
@@ -256,7 +258,7 @@ impl KeepaliveTask {
         }
         let refusal = keepalive_refusal(answer);
         let reason = refusal.as_ref().and_then(epoch_proto::reason_of);
-        // Expiry is final, so it does not matter which request this answers.
+        // Expiry is final, so it does not matter which keepalive this answer belongs to.
         if reason == Some(Reason::SessionExpired) {
             session.shared.lose(Loss::Expired);
             self.streams.served(stream, now_ms);
@@ -273,7 +275,8 @@ impl KeepaliveTask {
                 session.shared.acknowledged(sent.sent_ms);
                 KeepaliveStage::idle(next_ms)
             }
-            // A late answer renews from its own send time. A newer keepalive is still awaited.
+            // A late answer renews the lease from the time when its own keepalive was sent. The
+            // session still awaits the answer to a newer keepalive.
             (None, _) => {
                 session.shared.renew(sent.sent_ms);
                 match session.stage {
@@ -339,8 +342,9 @@ impl KeepaliveTask {
         self.resend_all_of(stream);
     }
 
-    /// A new stream starts with a keepalive for every session. A stream carries loss notices only
-    /// for sessions that have used it, and a grant may have been lost between the two streams.
+    /// Makes all idle sessions ready, so that a new stream starts with a keepalive for each. A
+    /// stream carries loss notices only for sessions that have used it, and a grant may have been
+    /// lost between the two streams.
     fn ready_all_idle(&mut self) {
         self.make_ready(|stage| matches!(stage, KeepaliveStage::Idle { stalled: false, .. }));
     }
@@ -425,7 +429,8 @@ impl KeepaliveTask {
         if !self.schedule.has_ready() || now_ms < self.resume_ms {
             return;
         }
-        // A keepalive for each of so many sessions would use up the next stream too.
+        // Send only the keepalives that are due if there are so many sessions that one keepalive
+        // for each would use up the next stream too.
         let only_due = self.streams.is_used_up() && self.sessions.len() > PROXIED_REQUESTS_MAX / 2;
         if let Some(old) = self.streams.outdated() {
             self.drain(old);
@@ -463,7 +468,8 @@ impl KeepaliveTask {
     }
 }
 
-/// Without this task nothing renews the sessions or signals their lapse, so they are lost with it.
+/// Marks all sessions as lost, because without this task nothing renews them or signals their
+/// lapse.
 impl Drop for KeepaliveTask {
     fn drop(&mut self) {
         self.commands.close();

@@ -14,9 +14,9 @@ use crate::client::Client;
 use crate::session_state::keepalive_handle::KeepaliveHandle;
 use crate::session_state::session::SharedSession;
 
-/// Linux allows 15 bytes.
+/// The thread's name. Linux allows at most 15 bytes.
 const THREAD_NAME: &str = "epoch-keepalive";
-/// Users' log filters name it.
+/// The log target, which must not change because users' log filters name it.
 const LOG_TARGET: &str = "epoch_client::session::keepalive::handle";
 
 pub(super) fn start(client: &Client) -> KeepaliveHandle<Arc<SharedSession>> {
@@ -24,7 +24,8 @@ pub(super) fn start(client: &Client) -> KeepaliveHandle<Arc<SharedSession>> {
     let pool = client.transport().pool();
     let options = client.transport().options.clone();
     if options.connector.is_some() {
-        // A test's connections stay in the runtime that made them.
+        // With a test's in-memory connections, run the task in the current runtime, which owns
+        // them.
         tokio::spawn(KeepaliveTask::new(options, pool, commands).run());
         return handle;
     }
@@ -38,7 +39,8 @@ pub(super) fn start(client: &Client) -> KeepaliveHandle<Arc<SharedSession>> {
                 target: LOG_TARGET,
                 %error, "no runtime for keepalives: sessions are lost"
             );
-            // The task's drop signals the loss to the sessions that were already sent to it.
+            // Create and drop the task: its drop signals the loss to the sessions that were already
+            // sent to it.
             drop(KeepaliveTask::new(options, pool, commands));
         }
     };

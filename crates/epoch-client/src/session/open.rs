@@ -22,9 +22,9 @@ pub struct OpenOptions {
     /// How long the session lives without an acknowledged keepalive: from 1 s to 24 h, in whole
     /// milliseconds.
     pub ttl: Duration,
-    /// From 1 s to 24 h. The session is renewed only while [`Session::progress`] has been called
-    /// within this time, and ends at most one TTL later. Without a limit it is renewed for as long
-    /// as the process runs, even if its work is stuck.
+    /// The stall limit, from 1 s to 24 h. The session is renewed only while [`Session::progress`]
+    /// has been called within this time, and ends at most one TTL later. Without a limit it is
+    /// renewed for as long as the process runs, even if its work is stuck.
     pub stall_limit: Option<Duration>,
     /// The thumbprint of the holder's own public key. Certificates name it, and a gateway demands
     /// proof of possession, so a copied certificate is useless.
@@ -62,7 +62,8 @@ impl Client {
     /// or times out, a session that was opened anyway is closed in the background.
     ///
     /// # Errors
-    /// Opening took longer than the TTL, or the client is [shut down](Client::shutdown).
+    /// Fails if opening took longer than the TTL, or if the client is [shut
+    /// down](Client::shutdown).
     pub async fn open_session(&self, holder: &Holder, ttl: Duration) -> Result<Session, Error> {
         self.open_session_with(holder, OpenOptions::new(ttl)).await
     }
@@ -86,8 +87,8 @@ impl Client {
     /// let it expire.
     ///
     /// # Errors
-    /// As for [`Client::open_session`]. `REQUEST_ID_REUSED` if the live session with that id was
-    /// opened with other parameters.
+    /// The same errors as [`Client::open_session`]. `REQUEST_ID_REUSED` if the live session with
+    /// that id was opened with other parameters.
     pub async fn resume_session(
         &self,
         open_id: OpenId,
@@ -101,8 +102,9 @@ impl Client {
     /// this returns, even if they were still renewed. One attempt may have several sessions.
     ///
     /// # Errors
-    /// As for [`Client::open_session`]. `ATTEMPT_REPLACED`, with [`Error::replaced_by`], if a higher
-    /// attempt has begun. `INVALID_ARGUMENT` or `UNIMPLEMENTED` if the cluster is below format 4.
+    /// The same errors as [`Client::open_session`]. `ATTEMPT_REPLACED`, with
+    /// [`Error::replaced_by`], if a higher attempt has begun. `INVALID_ARGUMENT` or `UNIMPLEMENTED`
+    /// if the cluster is below format 4.
     pub async fn open_attempt(
         &self,
         holder: &Holder,
@@ -172,7 +174,7 @@ impl Session {
         if let Some(acquire) = &mut request.acquire {
             acquire.first_sent_ms = epoch_clock::unix_ms();
         }
-        // The lease counts from the first attempt, which may be the one that opens the session.
+        // The lease counts from the first try, which may be the one that opens the session.
         let sent_ms = client.transport().options.clock.now_ms();
         let opened = match resumed {
             None => open_or_undo(&client, request).await,
@@ -206,7 +208,8 @@ impl Session {
     }
 }
 
-/// Checks only that the API can express it. The cluster checks the bounds.
+/// Converts a duration to milliseconds, and checks only that the API can express it. The cluster
+/// checks the bounds.
 fn whole_ms(what: &str, time: Duration) -> Result<u64, Error> {
     u64::try_from(time.as_millis())
         .map_err(|_too_long| Error::usage(format!("the {what} is too long; give at most 24 h")))
@@ -238,8 +241,9 @@ impl Drop for UndoOpen<'_> {
             let client = self.client.clone();
             let ttl_ms = request.ttl.as_ref().and_then(duration::to_ms).unwrap_or(0);
             self.client.background_closes().spawn(ttl_ms, async move {
-                // Only an answer has the session's id. The same open id gives the same session.
-                // The request keeps its acquire, so that a late first copy cannot make a grant.
+                // Repeat the Open to learn the session's id: the same open id gives the same
+                // session. The request keeps its acquire, so that a late copy of the first Open
+                // cannot make a grant.
                 let session_id = client.open(request).await?.session_id;
                 client.close(v1::CloseRequest { session_id }).await
             });

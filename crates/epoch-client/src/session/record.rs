@@ -16,7 +16,7 @@ pub struct Record {
     pub value: Option<Vec<u8>>,
     /// The revision of the value or of its deletion; 0 if none is known.
     pub revision: u64,
-    /// The epoch of the grant that wrote or removed it.
+    /// The epoch of the grant that wrote or removed the value.
     pub epoch: Option<Epoch>,
 }
 
@@ -34,7 +34,7 @@ impl Client {
     }
 }
 
-/// The conditions of a write or a deletion, beside the grant.
+/// The conditions that a write or a deletion must meet, besides holding the grant.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RecordOptions {
     /// The revision that the record must be at, 0 for no record. `None` accepts any.
@@ -47,7 +47,7 @@ pub struct RecordOptions {
 /// The result of writing a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordWritten {
-    /// Its revision. Revisions rise with every change of the scope's record.
+    /// The record's new revision. Revisions rise with every change of the scope's record.
     pub revision: u64,
     /// The intent had taken effect before, with this revision; nothing was changed now.
     pub replayed: bool,
@@ -80,11 +80,12 @@ impl Grant {
         self.write_record(value.into(), None, options).await
     }
 
-    /// Writes a record that expires after `ttl`, from 1 s to 365 days. A grant that is held at that
-    /// time keeps it until the grant ends. A later write replaces the lifetime too.
+    /// Writes a record that expires after `ttl`, from 1 s to 365 days. If the scope is held at that
+    /// time, the record stays until that grant ends. A later write replaces the lifetime too.
     ///
     /// # Errors
-    /// As for [`Grant::put_record`]. `INVALID_ARGUMENT` if the cluster is not at format 4 yet.
+    /// The same errors as [`Grant::put_record`]. `INVALID_ARGUMENT` if the cluster is not at format
+    /// 4 yet.
     pub async fn put_record_with_ttl(
         &self,
         value: impl Into<Vec<u8>>,
@@ -122,7 +123,7 @@ impl Grant {
     /// Removes the scope's record.
     ///
     /// # Errors
-    /// As for [`Grant::put_record`].
+    /// The same errors as [`Grant::put_record`].
     pub async fn delete_record(&self, options: RecordOptions) -> Result<RecordDeleted, Error> {
         let request = v1::DeleteRecordRequest {
             scope: self.scope().as_str().to_owned(),

@@ -40,7 +40,7 @@ pub(super) fn schedule(session: &SharedSession, grant: &SharedGrant) {
 }
 
 fn schedule_at(session: &SharedSession, grant: &SharedGrant, at_ms: u64) {
-    // A statement of its own, so that the registry is unlocked before the task wakes.
+    // Keep this a separate statement, so that the registry is unlocked before the task wakes.
     let is_earliest = session.registry().schedule_refresh(&grant.key(), at_ms);
     if is_earliest {
         session.keepalives.wake(session.id);

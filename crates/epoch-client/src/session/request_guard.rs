@@ -19,7 +19,7 @@ use crate::sync::spawn_cleanup;
 pub(super) struct RequestIdGuard<'a> {
     session: &'a Session,
     key: &'a AcquireKey,
-    /// The id of the first scope. Those of the others follow it.
+    /// The request id for the first scope. The other scopes have the following ids.
     pub(super) first: u64,
     on_drop: RequestIdFate,
 }

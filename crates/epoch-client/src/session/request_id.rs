@@ -21,7 +21,7 @@ const PENDING_MAX: usize = 1_024;
 pub(super) const FIRST_REQUEST_ID: u64 = 1;
 
 /// Exactly what one request id stands for. The wait is not part of it, because it shrinks with
-/// every attempt.
+/// every try.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AcquireKey {
     pub(super) scopes: Vec<Scope>,
@@ -41,7 +41,8 @@ impl AcquireKey {
 #[derive(Debug)]
 pub(super) struct RequestIds {
     next: AtomicU64,
-    /// A key has several ids if it was acquired several times concurrently.
+    /// The request ids of acquires with unknown outcome. A key has several ids if it was acquired
+    /// several times concurrently.
     pending: Mutex<BTreeSet<(AcquireKey, u64)>>,
 }
 

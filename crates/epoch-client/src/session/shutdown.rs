@@ -12,9 +12,10 @@ use crate::loss::Loss;
 const CONCURRENT_CLOSES_MAX: usize = 64;
 
 impl Client {
-    /// Closes all of this client's sessions that are not lost yet. They are lost here at once, and
-    /// their grants are free in the cluster when this returns, within one deadline. It also waits for
-    /// the [closes in the background](Client::finish_closes), and reports their failure.
+    /// Closes all of this client's sessions that are not lost yet. They count as lost in this
+    /// process at once, and their grants are free in the cluster when this returns, within one
+    /// deadline. It also waits for the [closes in the background](Client::finish_closes), and
+    /// reports their failure.
     ///
     /// Afterwards [`Client::open_session`] fails with
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage), on all clones. Watches and calls without a
@@ -57,14 +58,15 @@ impl Client {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Waits for the closes that now run in the background, for at most two deadlines. They are those
-    /// of dropped sessions, and of opens that were dropped or got no answer.
+    /// Waits for the closes that now run in the background, for at most two deadlines. These close
+    /// dropped sessions, and the sessions of opens that were dropped or got no answer.
     ///
     /// A [`hold`](Client::hold) without an answer may have taken its scope. Await this before you try
     /// again, or give the next one a wait.
     ///
     /// # Errors
-    /// A close has failed, now or earlier, and its session's TTL has not passed since. That session expires.
+    /// Fails if a close has failed, now or earlier, and its session's TTL has not passed since.
+    /// That session will expire.
     pub async fn finish_closes(&self) -> Result<(), Error> {
         self.background_closes().finished().await
     }

@@ -21,7 +21,7 @@ use crate::session_state::session::SharedSession;
 /// How often a client with grants reads the newest bundle: less often than it renews a 10 s lease.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One client's checks.
+/// The state of one client's checks of signing keys.
 #[derive(Debug, Default)]
 pub(super) struct SignerCheck {
     /// The number of the newest bundle at the last check.
@@ -29,8 +29,8 @@ pub(super) struct SignerCheck {
 }
 
 impl SignerCheck {
-    /// Refreshes each certificate that a key outside the newest bundle has signed. What fails is
-    /// left to the next check.
+    /// Refreshes each certificate that was signed by a key outside the newest bundle. A refresh
+    /// that fails is left to the next check.
     pub(super) async fn run(mut self, client: Client, sessions: Vec<Weak<SharedSession>>) -> Self {
         let mut signers = match self.newest_keys(&client).await {
             Ok(Some(keys)) => Signers::new(keys),
@@ -56,9 +56,11 @@ impl SignerCheck {
         self
     }
 
-    /// Usually one call, whose answer has one bundle.
+    /// Reads the keys of the newest bundle. That usually takes one call, whose answer has one
+    /// bundle.
     async fn newest_keys(&mut self, client: &Client) -> Result<Option<BTreeSet<KeyId>>, Error> {
-        // The first answer may only give the number: of a long chain, or of a restored cluster's.
+        // Allow a second call: for a long chain or a restored cluster, the first answer may give
+        // only the newest bundle's number.
         for _ in 0..2 {
             let after = self.sequence.checked_sub(1).unwrap_or(u64::MAX);
             let page = client.bundle(v1::BundleRequest { after }).await?;
@@ -79,7 +81,8 @@ impl SignerCheck {
 /// The keys of a bundle.
 struct Signers {
     keys: BTreeSet<KeyId>,
-    /// By JWT header. A key always writes the same one, so few are parsed for many grants.
+    /// For each JWT header, whether its key has left the bundle. A key always writes the same
+    /// header, so few headers are parsed for many grants.
     has_left: BTreeMap<String, bool>,
 }
 
@@ -89,7 +92,8 @@ impl Signers {
         Self { keys, has_left }
     }
 
-    /// One such key spoils a quorum certificate. An unreadable certificate is left alone.
+    /// Whether any key that signed the certificate has left the bundle, which invalidates even a
+    /// quorum certificate. False for an unreadable certificate.
     fn one_has_left(&mut self, certificate: &str) -> bool {
         let parts = certificate.split(',');
         parts

@@ -1,7 +1,8 @@
 //! Transferring a grant to another session, and adopting one.
 //!
-//! Invariant: a grant stays live after its transfer only if the cluster is known to have refused
-//! it. After a time-out or a dropped future, the other session may hold the scope.
+//! Invariant: after a transfer is sent, the grant stays live only if the cluster is known to have
+//! refused the transfer. After a time-out or a dropped future, the other session may hold the
+//! scope.
 
 use epoch_core::{Epoch, Scope, SessionHash};
 use epoch_proto::v1;
@@ -18,7 +19,8 @@ impl Grant {
     /// ahead of the scope's queue. Stop all work under this grant first. Returns the new epoch; the
     /// other session takes the grant over with [`Session::adopt`].
     ///
-    /// Unless the cluster refuses, the grant is lost here, even if the future is dropped.
+    /// Unless the cluster refuses, the grant counts as lost in this process, even if the future is
+    /// dropped.
     ///
     /// # Errors
     /// May be called again after an error. If the grant was lost in another way, this fails without

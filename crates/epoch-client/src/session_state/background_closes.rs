@@ -1,7 +1,7 @@
 //! The closes that a client runs for dropped sessions and abandoned opens.
 //!
-//! Invariant: a wait for them succeeds only if none has failed within its session's TTL. Such a session
-//! may still hold a scope.
+//! Invariant: waiting for these closes succeeds only if none has failed within its session's TTL. A
+//! session whose close has failed may still hold a scope.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -44,7 +44,8 @@ impl BackgroundCloses {
         let end = CancellationToken::new();
         {
             let mut ends = lock(&self.ends);
-            // Every close has a deadline, so the oldest bounds the queue.
+            // Drop the finished closes at the front. Every close has a deadline, so this bounds the
+            // queue.
             while ends.front().is_some_and(CancellationToken::is_cancelled) {
                 ends.pop_front();
             }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// The longest token that is parsed, in bytes. Verifiers read no longer one.
+/// The longest token that is parsed, in bytes. Verifiers accept no longer token.
 const TOKEN_BYTES_MAX: usize = 8 * 1024;
-/// After a failed refresh, the next attempt waits an eighth of the certificate's remaining
-/// lifetime, within these bounds.
+/// After a failed refresh, the next try waits an eighth of the certificate's remaining lifetime,
+/// within these bounds.
 const RETRY_PART: u64 = 8;
 const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 600_000;

@@ -63,11 +63,11 @@ pub(crate) struct SharedGrant {
     pub(crate) write_turn: WriteTurn,
 }
 
-/// What the record writes of one grant share.
+/// The state by which the record writes of one grant take turns.
 #[derive(Debug, Default)]
 pub(crate) struct WriteTurn {
-    /// The last one's request id. A write holds the lock until its answer, so the writes take effect in
-    /// the order of their calls, and none overtakes another's retry.
+    /// The request id of the last write. A write holds this lock until it is answered, so the
+    /// writes take effect in the order of their calls, and none overtakes another's retry.
     pub(crate) last_id: tokio::sync::Mutex<u64>,
     pub(crate) answered_at: Mutex<Option<tokio::time::Instant>>,
 }
@@ -107,7 +107,7 @@ impl SharedGrant {
         self.loss.get().copied()
     }
 
-    /// Ends the grant here, permanently. The first cause is kept.
+    /// Marks the grant as lost, permanently. The first cause is kept.
     pub(crate) fn lose(&self, loss: GrantLoss) {
         if self.loss.set(loss).is_ok() {
             tracing::debug!(
@@ -122,7 +122,7 @@ impl SharedGrant {
         Arc::clone(&lock(&self.certificate).token)
     }
 
-    /// `None` if the certificate cannot be read.
+    /// The lifetime of the current certificate, or `None` if the certificate cannot be read.
     pub(crate) fn certificate_lifetime(&self) -> Option<CertificateLifetime> {
         let certificate = lock(&self.certificate).clone();
         CertificateLifetime::of(&certificate.token, certificate.requested_ms)

@@ -9,11 +9,11 @@ pub struct Holding {
     pub scope: Scope,
     /// The grant's epoch.
     pub epoch: Epoch,
-    /// The request id of its acquire; `None` if it was transferred to the session.
+    /// The request id of the grant's acquire; `None` if the grant was transferred to the session.
     pub request_id: Option<RequestId>,
     /// The grant's position in the log.
     pub position: Position,
-    /// The text that others see with it.
+    /// The text that others see with the grant.
     pub metadata: String,
 }
 
@@ -22,8 +22,8 @@ pub struct Holding {
 pub struct Waiting {
     /// The scope.
     pub scope: Scope,
-    /// The request id of its acquire.
+    /// The request id of the waiting acquire.
     pub request_id: RequestId,
-    /// How many waits are ahead of it; 0 means that it is next.
+    /// How many waits are ahead of this one; 0 means that it is next.
     pub ahead: u32,
 }

@@ -20,9 +20,10 @@ pub(crate) struct KeepaliveHandle<S> {
 /// When a session's first keepalive is sent. From then on its stream carries its loss notices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FirstKeepalive {
-    /// Without a digest, because an acquire may be in flight.
+    /// Send it at once, and without a digest, because an acquire may be in flight.
     AtOnce,
-    /// For a session that was opened with its grant. The digest reveals a loss before this time.
+    /// Send it at `due_ms`, for a session that was opened with its grant. The digest reveals a loss
+    /// that happened before then.
     WithDigest { due_ms: u64 },
 }
 
@@ -36,7 +37,7 @@ pub(crate) enum KeepaliveCommand<S> {
 impl<S> KeepaliveHandle<S> {
     /// A handle, and the receiver to give to the task.
     pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<KeepaliveCommand<S>>) {
-        // Bounded by the number of sessions: a few commands for each.
+        // The queue is bounded in practice by the number of sessions, with a few commands for each.
         let (commands, receiver) = mpsc::unbounded_channel();
         let denied = Arc::default();
         (Self { commands, denied }, receiver)

@@ -1,8 +1,8 @@
 //! How long a session may be relied on, and when to renew it: arithmetic over the lease clock.
 //!
-//! Invariant: the lease ends here before it ends in the cluster. Otherwise the cluster could grant
-//! a scope to a successor while this holder still works. A guard would refuse its late writes, but
-//! an unguarded resource would not.
+//! Invariant: the lease ends in the client before it ends in the cluster. Otherwise the cluster
+//! could grant a scope to a successor while this holder still works. A guard would refuse its late
+//! writes, but an unguarded resource would not.
 //!
 //! The client counts the TTL from when it *sent* the last acknowledged keepalive. The cluster
 //! counts from the arrival, which is never earlier. So the two clocks need not agree, and no
@@ -13,12 +13,13 @@
 const MARGIN_PART: u64 = 50;
 const MARGIN_MS_MIN: u64 = 20;
 const MARGIN_MS_MAX: u64 = 500;
-/// A keepalive is awaited until the next one is due.
+/// How many keepalives are sent per TTL. A keepalive's answer is awaited until the next one is due.
 const KEEPALIVES_PER_TTL: u64 = 4;
-/// After a failure, keepalives follow each other faster. A load balancer picks a node for each by
-/// itself, and may pick a frozen one several times in a row.
+/// How many keepalives are sent per TTL after a failure. They are more frequent, because a load
+/// balancer picks a node for each, and may pick a frozen node several times in a row.
 const RETRIES_PER_TTL: u64 = 16;
-/// A working node answers within this time, even if the keepalive has just missed a leadership check.
+/// The shortest wait for an answer after a failure. A working node answers within this time, even
+/// if the keepalive has just missed a leadership check.
 const RETRY_MS_MIN: u64 = 250;
 /// Keepalives are due at multiples of this, so that those of many sessions are sent together.
 const SLOT_MS: u64 = 100;
@@ -46,7 +47,7 @@ impl LocalLease {
         self.ttl_ms / KEEPALIVES_PER_TTL
     }
 
-    /// As [`attempt_ms`](Self::attempt_ms), from a failure until a node serves again.
+    /// Replaces [`attempt_ms`](Self::attempt_ms) from a failure until a node serves again.
     pub(crate) fn retry_ms(&self) -> u64 {
         (self.ttl_ms / RETRIES_PER_TTL).max(RETRY_MS_MIN)
     }

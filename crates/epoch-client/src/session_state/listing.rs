@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 
 use super::grant::GrantKey;
 
-/// After each futile listing, 1, 2, 4 and up to this many digest mismatches are ignored.
+/// The most digest mismatches that are ignored after a futile listing. The number doubles from 1
+/// with each such listing.
 const SKIPS_MAX: u32 = 64;
 
 /// Decides when to list the session's grants: once for each new digest mismatch, and with
@@ -69,7 +70,8 @@ impl ListingState {
     /// After a listing was applied, backs off if it has explained nothing.
     pub(super) fn applied(&mut self, changes: u64) {
         self.changes_at_listing = changes;
-        // Any change since that keepalive explains the mismatch.
+        // If the digest has changed since the mismatching keepalive, that explains the mismatch.
+        // Otherwise the listing was futile.
         if self.changes_at_mismatch == changes {
             self.skips_left = 2_u32.saturating_pow(self.futile_count).min(SKIPS_MAX);
             self.futile_count = self.futile_count.saturating_add(1);

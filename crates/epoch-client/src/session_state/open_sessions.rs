@@ -16,7 +16,7 @@ use crate::sync::lock;
 /// The sessions of a client that still have a handle, and the task that keeps them alive.
 #[derive(Debug)]
 pub(crate) struct OpenSessions {
-    /// `None` after a shutdown.
+    /// The sessions by id, or `None` after a shutdown.
     by_id: Mutex<Option<BTreeMap<SessionId, Arc<SharedSession>>>>,
     keepalives: Mutex<Option<KeepaliveHandle<Arc<SharedSession>>>>,
 }

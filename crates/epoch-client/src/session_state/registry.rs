@@ -30,7 +30,8 @@ use super::listing::ListingState;
 use crate::event::EventKind;
 use crate::loss::{GrantLoss, Loss};
 
-/// A loss notice rarely overtakes the answer to its acquire, so few are remembered.
+/// The most loss notices that are remembered for unknown grants. A notice rarely overtakes the
+/// answer to its acquire, so few suffice.
 const LOST_EARLY_MAX: usize = 64;
 
 /// The user's handle of a grant. The registry only hands it back and compares its address, so it
@@ -40,12 +41,12 @@ type AnyHandle = dyn Any + Send + Sync;
 /// The grants of a session.
 #[derive(Debug, Default)]
 pub(crate) struct GrantRegistry {
-    /// A session has at most one grant of a scope at a time.
+    /// The live grants by scope. A session has at most one grant of a scope at a time.
     live: BTreeMap<Scope, LiveGrant>,
     /// Grants that the cluster counts as the session's, but that have no handle here. They are part
     /// of the digest, so that it matches the cluster's and reveals the next change.
     detached: BTreeMap<GrantKey, DetachedGrant>,
-    /// Covers `live` and `detached`.
+    /// The digest of the grants in `live` and `detached`.
     digest: GrantsDigest,
     /// How often the digest has changed. The digest alone cannot show an acquire and its release.
     changes: u64,
@@ -59,7 +60,7 @@ pub(crate) struct GrantRegistry {
 
 #[derive(Debug)]
 enum DetachedGrant {
-    /// Given up here, but the cluster is not known to have ended it.
+    /// The client has given the grant up, but the cluster is not known to have ended it.
     GivenUp,
     Unclaimed(Holding),
 }
@@ -189,7 +190,7 @@ impl GrantRegistry {
         self.lost_early.push_back(key);
     }
 
-    /// Loses a grant here. The cluster may still count it as the session's.
+    /// Marks a grant as lost locally. The cluster may still count it as the session's.
     pub(crate) fn give_up(&mut self, key: &GrantKey, loss: GrantLoss) {
         if !self.is_live(key) {
             return;
@@ -236,7 +237,8 @@ impl GrantRegistry {
     }
 
     /// Applies a listing that was requested when [`keys`](Self::keys) returned `expected`. Grants
-    /// acquired since then are not lost by it, and grants that ended since do not come back.
+    /// acquired since then are not marked as lost, and grants that ended since then do not come
+    /// back.
     pub(crate) fn reconcile(&mut self, expected: &[GrantKey], holdings: Vec<Holding>) {
         let keyed = |holding: Holding| {
             let key = GrantKey {

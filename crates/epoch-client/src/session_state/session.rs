@@ -120,7 +120,7 @@ impl SharedSession {
         self.stalled.load(Ordering::Relaxed)
     }
 
-    /// Ends the session here, permanently. The first cause is kept.
+    /// Marks the session as lost, permanently. The first cause is kept.
     pub(crate) fn lose(&self, loss: Loss) {
         if self.loss.set(loss).is_ok() {
             tracing::debug!(
@@ -136,7 +136,7 @@ impl SharedSession {
         self.closed_in_cluster.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the session was closed here, but the cluster has not confirmed that.
+    /// Whether the session was closed locally, but the cluster has not confirmed that.
     pub(crate) fn needs_close(&self) -> bool {
         self.loss.get() == Some(&Loss::Closed) && !self.closed_in_cluster.load(Ordering::Relaxed)
     }
@@ -174,7 +174,7 @@ impl SharedSession {
         self.loss.get().copied()
     }
 
-    /// Applies what the failure of a call in a grant implies for the grant and the session.
+    /// Updates the grant and the session after a call under the grant has failed.
     pub(crate) fn call_failed(&self, key: &GrantKey, error: &Error) {
         match error.reason() {
             Some(Reason::EpochSuperseded) => self.registry().end(key, GrantLoss::Superseded),

@@ -86,7 +86,7 @@ async fn a_call_leaves_a_silent_leader_once_another_node_names_a_new_one() {
     old.script().leader = Some(old.endpoint.clone());
     follower.script().leader = Some(old.endpoint.clone());
     old.reply::<AcquireRequest>(&[Serve, Silence]);
-    // The attempt would last as long as the call.
+    // With this time-out, one try would last as long as the whole call.
     let options = Options {
         attempt_timeout: DEADLINE_DEFAULT,
         ..SuspendableClock::default().options()
@@ -202,7 +202,7 @@ async fn a_revoke_without_an_epoch_goes_on_to_the_next_node_if_it_was_not_sent()
 
 #[tokio::test]
 async fn a_closed_port_is_skipped_and_leaves_no_unknown_outcome() {
-    // Bound without listening, so that no other test gets the port.
+    // Bind the port without listening, so that connections are refused and no other test gets it.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let closed: Endpoint = socket.local_addr().unwrap().to_string().parse().unwrap();

@@ -88,7 +88,7 @@ async fn a_hint_to_an_address_that_drops_packets_delays_no_call_and_is_followed_
 async fn an_endpoint_of_another_cluster_is_skipped_and_never_sees_the_token() {
     let [mut own, mut other, mut spare] = nodes();
     other.script().cluster = Some(cluster_name(11, 1));
-    // In plaintext, a token goes only to this host.
+    // Use loopback addresses, because in plaintext the client sends a token only to this host.
     for (node, port) in [&mut own, &mut other, &mut spare].into_iter().zip(1..) {
         node.endpoint = format!("127.0.0.1:{port}").parse().unwrap();
     }
@@ -101,7 +101,7 @@ async fn an_endpoint_of_another_cluster_is_skipped_and_never_sees_the_token() {
     }
     let calls = [&other, &spare].map(FakeNode::count::<AcquireRequest>);
     assert_eq!(calls, [0, 1]);
-    // The silent leader had the client ask both for its successor.
+    // When the leader was silent, the client asked both other nodes for its successor.
     let sent = |node: &FakeNode, header| {
         let checks = &node.script().health_checks;
         checks.iter().any(|headers| headers.contains_key(header))
@@ -116,7 +116,7 @@ async fn a_new_cluster_at_the_same_address_gets_no_call_and_the_error_says_so() 
     let client = client(&[&node]);
     let session = open(&client).await;
     node.received::<KeepAliveRequest>(1).await;
-    // Its successor is an older node, which would ignore the header of a call.
+    // The node is replaced by an older one, which would ignore a call's cluster header.
     node.script().cluster = None;
     serve(&node, &[&first(1)]);
     node.hang_up().await;

@@ -63,7 +63,8 @@ type TimedRequest = (Instant, Box<dyn Any + Send>);
 /// A node's state, which tests change.
 #[derive(Debug, Default)]
 pub(super) struct NodeScript {
-    /// By request type: one reply for each call, and the last for all later calls.
+    /// The scripted replies by request type: one reply for each call, and the last for all later
+    /// calls.
     replies: BTreeMap<TypeId, Vec<FakeReply>>,
     requests: BTreeMap<TypeId, Vec<TimedRequest>>,
     /// Overrides the replies to the keepalives of these sessions.
@@ -71,11 +72,11 @@ pub(super) struct NodeScript {
     pub(super) leader: Option<Endpoint>,
     /// Whether connections in memory are refused.
     pub(super) down: bool,
-    /// Whether attempts to connect get no answer.
+    /// Whether requests to connect get no answer.
     pub(super) drops_packets: bool,
     /// Whether a stream of batched calls gets no answer. Otherwise it is refused, as by an older node.
     pub(super) swallows_batches: bool,
-    /// What its health check names; nothing for an older node.
+    /// The cluster that the node's health check names. `None` for an older node.
     pub(super) cluster: Option<ClusterName>,
     /// The headers of each health check.
     pub(super) health_checks: Vec<HeaderMap>,
@@ -108,7 +109,7 @@ pub(super) struct NodeScript {
     /// Whether a keepalive that repeats `served_mark` is refused as stalled.
     pub(super) wants_progress: bool,
     pub(super) served_mark: Option<u64>,
-    /// One list for each watch. Further watches are silent.
+    /// The steps for each successive watch. Further watches are silent.
     pub(super) watches: Vec<Vec<WatchStep>>,
     /// Trust bundles with their sequence numbers.
     pub(super) bundles: Vec<(u64, String)>,

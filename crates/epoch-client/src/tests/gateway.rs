@@ -17,7 +17,7 @@ type Answer = io::Result<Response<String>>;
 type Http = GatewayService<BoxCloneService<Request<String>, Response<String>, io::Error>>;
 type Sent = Arc<Mutex<Vec<Request<String>>>>;
 
-/// `answer` gets the request's number, from 1.
+/// An HTTP client that answers with `answer`, which gets the request's number, from 1.
 fn scripted(
     grant: &Grant,
     answer: impl Fn(usize) -> Answer + Clone + Send + 'static,

@@ -171,7 +171,7 @@ async fn queued_record_writes_fail_together_but_only_if_none_is_answered() {
 
     node.reply::<PutRecordRequest>(&[Silence; 100]);
     let failures = write(9).await.into_iter().map(Result::unwrap_err);
-    // The second may get its turn at the very end.
+    // The second write may get its turn just before the deadline.
     let sent = failures.filter(Error::outcome_unknown).count();
     assert!((1..=2).contains(&sent), "{sent}");
 }

@@ -70,7 +70,7 @@ async fn round_trips_of_up_to_a_third_of_the_ttl_lose_nothing() {
             for round_trip_ms in round_trips {
                 let nodes: [FakeNode; 3] = nodes();
                 for node in &nodes {
-                    // An open that takes longer than an attempt never succeeds.
+                    // An open whose round trip exceeds the time-out of one try never succeeds.
                     node.reply::<OpenRequest>(&[Late(round_trip_ms.min(1_900))]);
                     node.reply::<KeepAliveRequest>(&[Late(round_trip_ms)]);
                 }
@@ -195,11 +195,11 @@ async fn after_a_suspend_waiters_are_woken_within_a_tick() {
 #[tokio::test(start_paused = true)]
 async fn an_answer_from_before_a_suspend_does_not_revive_the_session() {
     let (node, clock, session) = suspendable().await;
-    // The first is sent at once, and the next ones in their slots.
+    // The first keepalive is sent at once, and the next ones in their slots.
     node.reply::<KeepAliveRequest>(&[Serve, Serve, Late(20), Serve]);
     node.received::<KeepAliveRequest>(3).await;
-    // Longer than the rest of the lease, but not than the lease that the third answer would give.
-    // That answer arrives before anyone has read the clock.
+    // Suspend for longer than the rest of the lease, but not longer than the lease that the third
+    // answer would give. That answer arrives before anyone has read the clock.
     clock.suspend(TTL * 3 / 4);
     sleep(TTL).await;
     assert_eq!(session.loss(), Some(Loss::Lapsed));
@@ -232,7 +232,7 @@ async fn without_progress_the_session_ends_as_stalled() {
     let error = session.acquire(&scope("s")).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::SessionLost(Loss::Stalled));
     assert_eq!(error.reason(), Some(Reason::SessionExpired));
-    // Only the first one was served.
+    // Only the first keepalive was served.
     let sent = keepalive_times(&node, &session);
     assert!(sent.len() >= 3 && Instant::now() <= sent[0] + TTL);
 }

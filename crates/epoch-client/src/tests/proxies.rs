@@ -27,7 +27,8 @@ async fn behind_nginx_a_stream_is_replaced_before_it_has_sent_a_mebibyte() {
     assert!(sessions.iter().all(|session| session.loss().is_none()));
     let streams = node.script().stream_requests.clone();
     assert_eq!(streams[..2], [8_192; 2], "{streams:?}");
-    // One at the start, and four in a TTL: a new stream has not made all sessions send again.
+    // Each session sends one keepalive at the start, and four per TTL. So a new stream has not made
+    // all sessions send again.
     assert!(streams.iter().sum::<usize>() <= SESSIONS * 5, "{streams:?}");
 }
 

@@ -188,7 +188,7 @@ async fn grants_that_come_and_go_during_listings_cause_no_backoff() {
     node.script().always_differs = true;
     for epoch in 45..50 {
         let gate = pause_listing(&node).await;
-        // This leaves the digest as it was.
+        // An acquire and its release leave the digest as it was.
         let d = acquire(&node, &session, "d", epoch).await;
         d.release().await.unwrap();
         end(&node, "d");

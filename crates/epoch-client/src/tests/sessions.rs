@@ -109,7 +109,7 @@ async fn an_unanswered_shutdown_loses_all_sessions_at_once_and_ends_within_one_d
     let node = FakeNode::start();
     node.reply::<CloseRequest>(&[Silence]);
     let client = client(&[&node]);
-    // More than are closed concurrently.
+    // Open more sessions than are closed concurrently.
     let sessions = open_many(&client, 200, DAY).await;
     // A timer has steps of a millisecond.
     let deadline = DEADLINE_DEFAULT + Duration::from_millis(1);

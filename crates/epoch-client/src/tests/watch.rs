@@ -60,7 +60,7 @@ async fn an_answer_without_events_moves_the_cursor_forward_only() {
     let [first, ahead, behind] = ["5.0", "7.0", "6.0"].map(|cursor| Events(&[], cursor));
     let [node] = nodes_with([&[&[first, ahead, behind, End], &[EVENT]]]);
     let client = client(&[&node]);
-    // In a task, which shows that these futures are `Send`.
+    // Spawning a task shows that these futures are `Send`.
     let task = tokio::spawn(async move {
         let watched = Watched::Prefix("a".to_owned());
         let mut watch = client.watch(watched, None).await.unwrap();

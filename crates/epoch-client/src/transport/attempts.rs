@@ -1,7 +1,7 @@
-//! The failed attempts of one call: whether another may follow, and the error if none does.
+//! The failed tries of one call: whether another try may follow, and the call's error if none does.
 //!
-//! Invariant: once an attempt may have taken effect, every error of the call says that the outcome
-//! is unknown. Otherwise a caller would take a new request id, and repeat the effect.
+//! Invariant: once a try may have taken effect, every error of the call says that the outcome is
+//! unknown. Otherwise a caller would take a new request id, and repeat the effect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,18 +21,18 @@ use crate::error::{Error, ErrorKind};
 /// Whether a call is safe to send twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CallEffect {
-    /// It changes nothing.
+    /// The call changes nothing.
     Read,
-    /// It changes something, and the cluster recognises a repeat.
+    /// The call changes something, and the cluster recognises a repeat.
     Repeatable,
-    /// It changes something, and a repeat would change more.
+    /// The call changes something, and a repeat would change more.
     Once,
 }
 
-/// The failed attempts of one call.
+/// The failed tries of one call.
 pub(super) struct Attempts {
     effect: CallEffect,
-    /// Whether one of them may have taken effect.
+    /// Whether one of the tries may have taken effect.
     unknown: bool,
     /// The last failure at each endpoint where no node of the client's cluster answered.
     failures: BTreeMap<Endpoint, Status>,
@@ -50,7 +50,7 @@ impl Attempts {
         }
     }
 
-    /// Counts a failed attempt; an error ends the call.
+    /// Counts a failed try; an error ends the call.
     pub(super) fn failed(
         &mut self,
         at: &Endpoint,
@@ -62,7 +62,8 @@ impl Attempts {
         let retry = match outcome {
             AttemptOutcome::Refused | AttemptOutcome::Failed => false,
             AttemptOutcome::NotDone => true,
-            // The first attempt may have succeeded, and a second one would take effect as well.
+            // Do not retry such a call: the first try may have succeeded, and a second one would
+            // take effect as well.
             AttemptOutcome::Unknown => self.effect != CallEffect::Once,
         };
         if !retry {
@@ -83,8 +84,8 @@ impl Attempts {
         Ok(())
     }
 
-    /// Counts an attempt that got no answer. One that was cut short before it was sent says nothing
-    /// new about its endpoint.
+    /// Counts a try that got no answer. One that was cut short before it was sent says nothing new
+    /// about its endpoint.
     pub(super) fn abandoned(
         &mut self,
         at: &Endpoint,
@@ -104,7 +105,8 @@ impl Attempts {
         self.refusal.is_none() && transport.pool().endpoints().all(tried)
     }
 
-    /// Reports that no node has answered, if so. Ends the call if a retry cannot help.
+    /// If no node has answered, reports that to `Client::unreachable`. Returns an error if a retry
+    /// cannot help.
     pub(super) fn report_if_unreachable(&self, transport: &ClientTransport) -> Result<(), Error> {
         if self.reached_nobody(transport) {
             let unreachable = self.unreachable(transport);
@@ -175,7 +177,8 @@ impl Attempts {
     }
 }
 
-/// A refusal's text without the node's next step: the call has retried, and its error has its own.
+/// A refusal's text without the node's advice. The call has already retried, and its error gives
+/// its own next step.
 fn without_advice(refusal: &Status) -> String {
     let text = describe(refusal);
     let reason = epoch_proto::reason_of(refusal);

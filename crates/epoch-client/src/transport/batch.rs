@@ -1,7 +1,7 @@
 //! Sending a busy client's calls together, on one stream.
 //!
-//! Only a call's first attempt is batched. So whatever happens to a stream, at the node or at a
-//! proxy, the retries do not depend on it.
+//! Only a call's first try is batched. So whatever happens to a stream, at the node or at a proxy,
+//! the retries do not depend on it.
 
 mod load;
 mod stream;
@@ -35,30 +35,31 @@ pub(super) struct Batcher {
 
 #[derive(Debug, Default)]
 struct BatchState {
-    /// To the task that sends, while there is one.
+    /// The queue to the sending task, while that task exists.
     queue: Option<mpsc::UnboundedSender<Queued>>,
     wants_new_stream: bool,
 }
 
-/// An attempt that may be batched.
+/// A try that may be batched.
 #[derive(Debug)]
 pub(super) struct BatchedAttempt {
     pub(super) batcher: Arc<Batcher>,
     pub(super) deadline: Instant,
-    /// For an attempt whose own time-out includes a wait, because a batched call never waits.
+    /// When to give up, if the try's own time-out includes a wait. A batched call never waits, so
+    /// it needs a shorter limit.
     pub(super) given_up: Option<Instant>,
     pub(super) sent: SentMark,
 }
 
-/// The two ways in which an attempt can reach its node.
+/// The two ways in which a try can reach its node.
 #[derive(Debug)]
 pub(crate) struct AttemptPath {
     pub(super) channel: Channel,
-    /// `None` for a retry.
+    /// The batched path, or `None` for a retry.
     pub(super) batched: Option<BatchedAttempt>,
 }
 
-/// Sends one attempt of an RPC that is never batched.
+/// Sends one try of an RPC that is never batched.
 pub(crate) fn unbatched<Req, Fut>(
     path: AttemptPath,
     request: Request<Req>,
@@ -67,7 +68,7 @@ pub(crate) fn unbatched<Req, Fut>(
     alone(path.channel, request)
 }
 
-/// Sends one attempt in a batch if it can, and otherwise `alone`.
+/// Sends one try in a batch if possible, and otherwise by calling `alone`.
 pub(crate) async fn batched<Req, Res, Fut>(
     path: AttemptPath,
     request: Request<Req>,
@@ -161,7 +162,8 @@ impl Batcher {
         let mut stream: Option<CallStream> = None;
         loop {
             let Ok(Some(first)) = timeout(IDLE_AFTER, queue.recv()).await else {
-                // Under the lock, so that no call is queued between the check and the end.
+                // Check under the lock, so that no call is queued between the check and the task's
+                // end.
                 let mut state = lock(&self.state);
                 if state.queue.take_if(|_| queue.is_empty()).is_some() {
                     return;
@@ -182,7 +184,8 @@ impl Batcher {
 async fn gather(first: Queued, queue: &mut mpsc::UnboundedReceiver<Queued>) -> Vec<Queued> {
     let mut bytes = first.0.encoded_len();
     let mut calls = vec![first];
-    // The other half is for the last call, and for ids and lengths.
+    // Fill only half of the message: the other half is room for the last call, and for ids and
+    // lengths.
     while bytes < MESSAGE_BYTES_MAX / 2 {
         if queue.is_empty() {
             yield_now().await;

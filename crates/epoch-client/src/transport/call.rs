@@ -1,7 +1,7 @@
-//! One call: attempts on one node after another, within one deadline.
+//! One call: tries on one node after another, within one deadline.
 //!
-//! An attempt that has timed out is not cancelled, and its answer still counts. So a cluster that is
-//! slower than the attempt time-out still serves the call.
+//! A try that has timed out is not cancelled, and its answer still counts. So a cluster that is
+//! slower than the time-out of one try still serves the call.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -38,9 +38,9 @@ impl ClientTransport {
             .await
     }
 
-    /// Like [`call`](Self::call), for a request that a node may hold for up to `wait`. Each attempt
-    /// builds its request from what is left of the wait. The deadline and the attempt time-out
-    /// count on top of the wait.
+    /// Like [`call`](Self::call), for a request that a node may hold for up to `wait`. Each try
+    /// builds its request from what is left of the wait. The deadline and the try time-out count on
+    /// top of the wait.
     pub(crate) async fn call_waiting<Req, Res, Fut>(
         &self,
         effect: CallEffect,
@@ -88,7 +88,8 @@ impl ClientTransport {
                 biased;
                 answer = &mut running => AttemptEnd::Answer(Arc::clone(&node), answer),
                 (earlier, answer) = final_answer(&mut overdue) => {
-                    // The retry may succeed after this refusal, so its answer goes first.
+                    // A retry that is still running may succeed despite this refusal, so wait for
+                    // its answer and prefer it.
                     if answer.is_err()
                         && effect != CallEffect::Read
                         && sent.is_set()
@@ -101,7 +102,8 @@ impl ClientTransport {
                     }
                 }
                 () = timed_out => AttemptEnd::TimedOut,
-                // Silence is normal during a wait, so such a call does not ask by itself.
+                // Silence is normal during a wait, so a waiting call does not itself ask the other
+                // nodes for the leader.
                 () = pool.deposed(&node, wait.is_zero()), if effect != CallEffect::Once => {
                     AttemptEnd::Deposed
                 }
@@ -148,7 +150,7 @@ enum AttemptEnd<T> {
     Deposed,
 }
 
-/// The first answer to an overdue attempt that ends the call. Attempts that fail otherwise are dropped.
+/// The first answer to an overdue try that ends the call. Tries that fail otherwise are dropped.
 async fn final_answer<T>(
     overdue: &mut Vec<(
         Arc<RemoteNode>,

@@ -1,5 +1,5 @@
-//! The way of calls to one node: a connection that is opened on demand, and carries no call before
-//! the node has named the client's own cluster.
+//! The channel to one node: a connection that is opened on demand, and carries no call before the
+//! node has named the client's own cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,7 @@ use super::status::within;
 use super::token::Token;
 use crate::sync::lock;
 
-/// How many connections to a silent load balancer are begun within one attempt's time-out.
+/// How many connections to a silent load balancer are started within the time-out of one try.
 const CONNECTIONS_PER_ATTEMPT: u32 = 4;
 
 /// What the channels to one node share.
@@ -31,10 +31,11 @@ const CONNECTIONS_PER_ATTEMPT: u32 = 4;
 pub(super) struct ChannelTarget {
     pub(super) dialer: Dialer,
     pub(super) source: AddressSource,
-    /// The client's only endpoint may be a load balancer, which picks a node for each connection.
+    /// Whether this is the client's only endpoint. If so, it may be a load balancer, which picks a
+    /// node for each connection.
     pub(super) is_sole_endpoint: bool,
     pub(super) home: Arc<HomeCluster>,
-    /// Drives the connections.
+    /// The runtime that drives the connections.
     pub(super) runtime: Handle,
 }
 
@@ -69,7 +70,7 @@ struct SharedChannel {
     latest: Mutex<Option<Opening>>,
 }
 
-/// The result of an attempt to open a connection, once it has one.
+/// The result of a try to open a connection, once it has one.
 type Opening = watch::Receiver<Option<Result<GreetedConnection, Status>>>;
 
 #[derive(Debug, Clone)]
@@ -77,7 +78,8 @@ struct GreetedConnection {
     connection: Connection,
     /// The client's cluster at the greeting. When that changes, the node is asked again.
     home: Option<ClusterName>,
-    /// Names that cluster in each call, because a load balancer may choose a node for each.
+    /// The header that names the client's cluster in each call, because a load balancer may choose
+    /// a node for each call.
     header: Option<HeaderValue>,
     /// The node could not name its cluster yet, so it is asked again before the next call.
     is_provisional: bool,
@@ -125,7 +127,8 @@ impl SharedChannel {
         mut request: Request<Body>,
         sent: Option<SentMark>,
     ) -> Result<Response<Incoming>, Status> {
-        // A proxy closes a connection after so many calls. The call that finds out is sent again.
+        // A proxy closes a connection after a certain number of calls. The call that finds it
+        // closed is sent again, once.
         let mut may_resend = true;
         loop {
             let mut greeted = match self.open_connection() {
@@ -155,7 +158,7 @@ impl SharedChannel {
         }
     }
 
-    /// The connection if it can be used now, or else the attempt to wait for.
+    /// The connection if it can be used now, or else the try to wait for.
     fn open_connection(&self) -> Result<GreetedConnection, Opening> {
         let mut latest = lock(&self.latest);
         let mut to_greet_again = None;
@@ -173,7 +176,7 @@ impl SharedChannel {
         }
         let (result, opening) = watch::channel(None);
         let target = Arc::clone(&self.target);
-        // A task of its own, so that a slow connection outlasts the attempt that began it.
+        // Connect in a separate task, so that a slow connect outlasts the try that started it.
         self.target.runtime.spawn(async move {
             tokio::select! {
                 biased;
@@ -192,8 +195,9 @@ async fn opened(mut opening: Opening) -> Result<GreetedConnection, Status> {
 }
 
 impl ChannelTarget {
-    /// A frozen node passes a load balancer's port check. So a silent connection only has a head
-    /// start, and the first result counts.
+    /// Opens a connection. Behind a load balancer, a frozen node passes the port check. So if a
+    /// connection stays silent, further ones are started after a head start, and the first result
+    /// counts.
     async fn open_any(
         self: Arc<Self>,
         mut connection: Option<Connection>,

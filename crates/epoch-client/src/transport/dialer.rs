@@ -60,7 +60,8 @@ impl Dialer {
 
     /// A new connection, which lives in the current runtime.
     pub(super) async fn dial(&self) -> Result<Connection, Status> {
-        // The time-out is the node's. The lookup has the host's own, which is longer.
+        // Look the name up outside the node's time-out. The lookup has the host's own time-out,
+        // which is longer.
         let addresses = match self.options.connector {
             Some(_) => Vec::new(),
             None => self
@@ -100,14 +101,14 @@ impl Dialer {
     ) -> Result<SendRequest<Body>, Cause> {
         let handshake = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            // Answers to abandoned calls count as the node's errors. By default, 1,024 of them
-            // would close the connection under all other calls.
+            // hyper counts answers to abandoned calls as errors of the node. With the default
+            // limit, 1,024 of them would close the connection under all other calls.
             .max_local_error_reset_streams(None)
             .keep_alive_interval(self.options.ping_interval)
             .keep_alive_timeout(self.options.ping_timeout)
             .handshake(TokioIo::new(Box::new(stream)));
         let (sender, driver) = Box::pin(handshake).await?;
-        // Its error reaches the calls too.
+        // The driver's result can be ignored, because its error reaches the calls too.
         tokio::spawn(driver);
         Ok(sender)
     }
@@ -133,7 +134,7 @@ impl Connection {
         self.sender.is_closed()
     }
 
-    /// The error gives the request back if nothing of it was sent.
+    /// Sends a request. The error returns the request if no part of it was sent.
     pub(super) fn send(
         &mut self,
         mut request: Request<Body>,
@@ -142,7 +143,7 @@ impl Connection {
         if let Some(path) = request.uri().path_and_query() {
             uri.path_and_query = Some(path.clone());
         }
-        // It has a scheme, an authority and a path, so it is valid.
+        // The URI has a scheme, an authority and a path, so it is valid.
         *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
         let agent = const { HeaderValue::from_static(AGENT) };
         request.headers_mut().insert(USER_AGENT, agent);

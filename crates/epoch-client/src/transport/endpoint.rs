@@ -38,7 +38,7 @@ impl Endpoint {
         &self.authority
     }
 
-    /// Whether it was given with `https://`.
+    /// Whether the endpoint was given with `https://`.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         self.scheme == EndpointScheme::Tls

@@ -1,7 +1,8 @@
 //! Asking a node which cluster it belongs to, and the one cluster that a client stays with.
 //!
-//! An address does not name a cluster: a tunnel, a reused port or a loopback address in a leader
-//! hint can lead to another one, which would grant the scopes that this client's cluster holds.
+//! An address does not identify a cluster. A tunnel, a reused port or a loopback address in a
+//! leader hint can lead to another cluster, which would grant scopes that are held in this client's
+//! cluster.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -25,11 +26,11 @@ use super::retry::{AttemptOutcome, classify};
 use super::status::describe;
 use crate::sync::lock;
 
-/// Any answer names the cluster and its leader. This call needs no permission, and no work from the
-/// cluster.
+/// The path of the health check, whose every answer names the cluster and its leader. The call
+/// needs no permission, and no work from the cluster.
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
-/// Who has given the client a node's address.
+/// Where the client got a node's address from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AddressSource {
     Configured,
@@ -40,9 +41,10 @@ pub(super) enum AddressSource {
 #[derive(Debug)]
 pub(super) enum Greeting {
     Named(ClusterName),
-    /// It may say later: an older node has no trust bundle yet, or a proxy has no node.
+    /// The node may name its cluster later: an older node has no trust bundle yet, or a proxy has
+    /// no node behind it.
     NotYet(Status),
-    /// It is no node, or a gateway refuses calls without a token.
+    /// The peer is not a node, or a gateway refuses calls without a token.
     Nameless,
 }
 
@@ -58,7 +60,7 @@ impl HomeCluster {
     /// Decides whether calls may go to a node. Returns the home cluster from then on.
     ///
     /// Only a configured address can choose the cluster, or move the client on to a restore of it.
-    /// At a hinted address, a restore may be somebody's trial beside the live cluster.
+    /// A restored cluster at a hinted address may be someone's test copy beside the live cluster.
     pub(super) fn admit(
         &self,
         greeting: &Greeting,
@@ -148,7 +150,7 @@ impl StdError for FailedGreeting {
     }
 }
 
-/// For the greeting's own calls.
+/// Lets the greeting make its own calls on a bare connection.
 impl Service<http::Request<Body>> for Connection {
     type Response = http::Response<Incoming>;
     type Error = Status;

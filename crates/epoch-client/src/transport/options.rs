@@ -25,10 +25,11 @@ pub struct Options {
     pub ping_interval: Duration,
     /// How long a ping's answer may take before the connection counts as broken.
     pub ping_timeout: Duration,
-    /// For `https://` endpoints; the default trusts the system's CAs. If set, endpoints without a
-    /// scheme use `https://`.
+    /// The TLS settings for `https://` endpoints; the default trusts the system's CAs. If set,
+    /// endpoints without a scheme use `https://`.
     pub tls: Option<Tls>,
-    /// Identifies this client. It is sent in plaintext only to this host.
+    /// The bearer token that identifies this client. In plaintext, it is sent only to the local
+    /// host.
     pub token: Option<Token>,
     /// The lease clock.
     #[doc(hidden)]

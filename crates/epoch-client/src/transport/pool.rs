@@ -1,4 +1,4 @@
-//! The nodes that a client knows, and which one gets the next attempt.
+//! The nodes that a client knows, and which one gets the next try.
 
 mod deposed;
 mod hint;
@@ -34,11 +34,11 @@ const LONG_CALLS_PER_CONNECTION_MAX: usize = 100;
 #[derive(Debug)]
 pub(crate) struct RemoteNode {
     pub(crate) endpoint: Endpoint,
-    /// For calls that are answered at once.
+    /// The channel for calls that are answered at once.
     pub(crate) channel: Channel,
     pub(super) batcher: Arc<Batcher>,
     target: Arc<ChannelTarget>,
-    /// Each long call holds a clone of its connection's `Arc`.
+    /// The channels for long calls. Each long call holds a clone of its channel's `Arc`.
     long_call_channels: Mutex<Vec<Arc<Channel>>>,
 }
 
@@ -62,7 +62,7 @@ impl RemoteNode {
     }
 }
 
-/// What all nodes of a pool are made with.
+/// The settings and shared state from which all nodes of a pool are built.
 #[derive(Debug)]
 struct NodeConnector {
     options: Options,
@@ -100,7 +100,7 @@ pub(crate) struct NodePool {
     route: Arc<Route>,
     /// Whether a lookup has ever found an endpoint's address.
     has_address: AtomicBool,
-    /// Held by the call that asks the nodes for a silent leader's successor.
+    /// A lock held by the one call that asks the other nodes for a silent leader's successor.
     asking: tokio::sync::Mutex<()>,
     /// Closed when the runtime that drives the connections shuts down.
     runtime: oneshot::Sender<()>,
@@ -117,7 +117,7 @@ struct Route {
 struct NodeChoice {
     /// The index of the configured node to try while no leader is known.
     next: usize,
-    /// At most one node is remembered beside the configured ones.
+    /// The leader, if known. It is the only node that is remembered besides the configured ones.
     leader: Option<Arc<RemoteNode>>,
     avoided: Option<(Endpoint, Instant)>,
     check: Option<HintCheck>,
@@ -210,7 +210,7 @@ impl NodePool {
         self.runtime.is_closed()
     }
 
-    /// The node for the next attempt: the leader, if it is known.
+    /// The node for the next try: the leader, if it is known.
     pub(crate) fn pick(&self) -> Arc<RemoteNode> {
         let route = lock(&self.route.choice);
         let leader = route.leader.as_ref();
@@ -238,11 +238,12 @@ impl NodePool {
     /// Records that `node` cannot serve now, and moves to the leader it names or to the next node.
     fn unserved(&self, node: &RemoteNode, metadata: &MetadataMap) {
         self.answered(node, metadata);
-        // After the hint: a leader that has lost its quorum still names itself.
+        // Skip the node after following its hint, because a leader that has lost its quorum still
+        // names itself.
         self.skip(&mut lock(&self.route.choice), node);
     }
 
-    /// Classifies a failed attempt on `node`, and chooses the node for the next one.
+    /// Classifies a failed try on `node`, and chooses the node for the next one.
     pub(crate) fn failed(&self, node: &RemoteNode, status: &Status) -> AttemptOutcome {
         let outcome = classify(status);
         match (epoch_proto::reason_of(status), outcome) {

@@ -1,4 +1,4 @@
-//! Which failures are worth another attempt. Both matches are exhaustive, so a new reason needs a
+//! Which failures are worth another try. Both matches are exhaustive, so a new reason needs a
 //! decision here.
 
 use std::error::Error;
@@ -8,22 +8,22 @@ use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 use epoch_core::Reason;
 use tonic::{Code, ConnectError, Status};
 
-/// The first pause between attempts. With jitter, up to twice this.
+/// The first pause between tries. With jitter, up to twice this.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The longest pause before jitter, which at most doubles it. It bounds how late a client notices
 /// the end of an election.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// What a failed attempt says about the request, and about another attempt.
+/// What a failed try says about the request, and about whether to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttemptOutcome {
-    /// It was refused, and a retry would be too.
+    /// The request was refused, and a retry would be too.
     Refused,
-    /// It had no effect. Another node, or the same one later, may accept it.
+    /// The request had no effect. Another node, or the same one later, may accept it.
     NotDone,
-    /// It may have taken effect, or still may. A retry finds out.
+    /// The request may have taken effect, or still may. A retry finds out.
     Unknown,
-    /// It may have taken effect, and a retry is not known to help.
+    /// The request may have taken effect, and a retry is not known to help.
     Failed,
 }
 
@@ -43,7 +43,7 @@ fn of_reason(reason: Reason) -> AttemptOutcome {
         Reason::NoLeader | Reason::Overloaded | Reason::RateLimited | Reason::WatchLimit => {
             AttemptOutcome::NotDone
         }
-        // Another endpoint may lead to the right one.
+        // Another endpoint may lead to the right cluster.
         Reason::WrongCluster => AttemptOutcome::NotDone,
         // The grant may exist and lack only its certificate.
         Reason::NoQuorum | Reason::ClockUntrusted => AttemptOutcome::Unknown,
@@ -89,7 +89,8 @@ fn of_reason(reason: Reason) -> AttemptOutcome {
     }
 }
 
-/// For a reason that only newer nodes know. The transient ones have the code `Unavailable`.
+/// Classifies a refusal whose reason only newer nodes know. Transient reasons have the code
+/// `Unavailable`.
 fn of_newer_reason(code: Code) -> AttemptOutcome {
     match code {
         Code::Unavailable => AttemptOutcome::Unknown,
@@ -97,7 +98,8 @@ fn of_newer_reason(code: Code) -> AttemptOutcome {
     }
 }
 
-/// A status without a reason comes from the transport, or from a proxy or load balancer.
+/// Classifies a status without a reason, which comes from the transport, or from a proxy or load
+/// balancer.
 fn of_code(code: Code) -> AttemptOutcome {
     match code {
         // A connection that breaks shows as any of these: tonic maps HTTP/2's REFUSED_STREAM to
@@ -129,13 +131,13 @@ pub(super) fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'st
     std::iter::successors(status.source(), |error| (*error).source())
 }
 
-/// The pauses between the attempts of a call. The caller's deadline ends them. They grow slowly,
+/// The pauses between the tries of a call. The caller's deadline ends them. They grow slowly,
 /// because an election takes under a second and the call should go on soon after it.
 pub(crate) fn call_pauses() -> ExponentialBackoff {
     endless(PAUSE_MIN, PAUSE_MAX).with_factor(1.05).build()
 }
 
-/// The pauses between the attempts to open a stream.
+/// The pauses between the tries to open a stream.
 pub(crate) fn backoff() -> ExponentialBackoff {
     backoff_between(PAUSE_MIN, PAUSE_MAX)
 }
@@ -145,7 +147,7 @@ pub(crate) fn backoff_between(min: Duration, max: Duration) -> ExponentialBackof
     endless(min, max).build()
 }
 
-/// With jitter, so that clients spread out.
+/// A backoff that never ends. It has jitter, so that clients spread out.
 fn endless(min: Duration, max: Duration) -> ExponentialBuilder {
     ExponentialBuilder::default()
         .with_min_delay(min)

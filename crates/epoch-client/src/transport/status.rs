@@ -13,7 +13,7 @@ use crate::error::{Error, Overtaken};
 /// The metadata key under which every answer names the leader.
 pub(crate) const LEADER_KEY: &str = "epochd-leader";
 
-/// Runs a single attempt with a time limit.
+/// Runs a single try with a time limit.
 pub(crate) async fn within<T>(
     limit: Duration,
     attempt: impl Future<Output = Result<T, Status>>,
@@ -44,7 +44,7 @@ pub(crate) fn to_error(status: &Status) -> Error {
         // tonic's code for a message above the server's size limit.
         (None, Code::OutOfRange) => Error::refused(Reason::TooLarge, text),
         (None, code) if epoch_proto::is_refusal(status) => Error::protocol(code, text),
-        // For example a node's peer port, or another gRPC server.
+        // The endpoint may be a node's peer port, for example, or another gRPC server.
         (None, code) if classify(status) == AttemptOutcome::Refused => {
             Error::protocol(code, format!("not a client listener? {text}"))
         }

@@ -18,7 +18,7 @@ pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream>
     Ok(stream)
 }
 
-/// An address that drops packets delays the others only by its head start.
+/// Races the addresses, so that one that drops packets delays the others only by its head start.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut untried = addresses.into_iter();
     let mut trying = JoinSet::new();

@@ -23,7 +23,7 @@ pub struct Tls {
     current: Arc<Mutex<LoadedTls>>,
 }
 
-/// The last usable texts, and what was built from them.
+/// The last usable PEM texts, and the TLS configuration that was built from them.
 #[derive(Clone)]
 struct LoadedTls {
     texts: PemSet<Vec<u8>>,
@@ -37,8 +37,9 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// `ca`: the CAs that sign the nodes' certificates, as PEM; `None` for the system's CAs.
-    /// `certificate`: the client's certificate chain and its private key, both as PEM.
+    /// Builds the settings from PEM texts. `ca` has the CAs that sign the nodes' certificates;
+    /// `None` means the system's CAs. `certificate` is the client's certificate chain and its
+    /// private key.
     ///
     /// These settings never change. For certificates that are renewed, use [`Tls::from_files`].
     ///
@@ -57,7 +58,7 @@ impl Tls {
     /// old certificate, the last usable ones stay in use.
     ///
     /// # Errors
-    /// A file cannot be read now, or as for [`Tls::new`].
+    /// Fails if a file cannot be read now, or for the same reasons as [`Tls::new`].
     pub fn from_files(
         ca: Option<&Path>,
         certificate: Option<(&Path, &Path)>,
@@ -206,7 +207,7 @@ fn source_of(error: &Cause) -> Option<&Cause> {
 fn next_step_after(error: &rustls::Error) -> &'static str {
     use rustls::Error as Tls;
     match error {
-        // `BadSignature`: another CA of the same name.
+        // `BadSignature` means that another CA of the same name has signed the certificate.
         Tls::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {

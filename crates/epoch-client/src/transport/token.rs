@@ -34,10 +34,10 @@ pub struct TokenError;
 /// Why a file gives no token.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenFileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("it cannot be read")]
     Io(#[from] io::Error),
-    /// Its content is not a token.
+    /// The file's content is not a token.
     #[error(transparent)]
     Malformed(#[from] TokenError),
 }
@@ -56,11 +56,11 @@ impl Token {
     pub fn from_file(path: impl Into<PathBuf>) -> Result<Self, TokenFileError> {
         let path = path.into();
         let first = read(&path)?;
-        // A pipe has been read to its end, and opening it again could block.
+        // Read a pipe only once: it has been read to its end, and opening it again could block.
         if !path.is_file() {
             return Ok(Self(TokenSource::Text(first)));
         }
-        // The process may change its directory.
+        // Make the path absolute, because the process may change its directory.
         let path = path::absolute(path)?;
         let last = Mutex::new(first);
         Ok(Self(TokenSource::File(Arc::new(TokenFile { path, last }))))
@@ -100,7 +100,7 @@ fn header(text: &str) -> Result<HeaderValue, TokenError> {
     }
     let value = format!("Bearer {text}").parse();
     let mut value: HeaderValue = value.map_err(|_not_ascii| TokenError)?;
-    // Kept out of HTTP/2's header tables, and of what libraries print.
+    // This keeps the token out of HTTP/2's header tables, and out of what libraries print.
     value.set_sensitive(true);
     Ok(value)
 }

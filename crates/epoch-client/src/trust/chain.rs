@@ -32,9 +32,9 @@ pub(super) enum ChainError {
 
 #[derive(Debug, Default)]
 pub(super) struct BundleChain {
-    /// Oldest first.
+    /// The bundles, oldest first.
     pub(super) bundles: Vec<SignedBundle>,
-    /// From the last page.
+    /// The operator's statements, from the last page.
     pub(super) statements: Vec<String>,
 }
 
@@ -54,7 +54,7 @@ impl Client {
 }
 
 impl BundleChain {
-    /// Reads one node's chain, with a single attempt for each page.
+    /// Reads one node's chain, with a single try for each page.
     pub(super) async fn read_from(
         client: &Client,
         node: &RemoteNode,

@@ -14,17 +14,17 @@ pub enum TrustFileError {
     /// The file cannot be read.
     #[error("cannot read the stored trust {}: {error}; check its owner and permissions", .path.display())]
     Unreadable {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
         /// The operating system's error.
         error: io::Error,
     },
-    /// Its content is not what was stored.
+    /// The file's content is not what was stored.
     #[error("{}: {error}", .path.display())]
     Content {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the content.
         error: StoredTrustError,
     },
 }
@@ -32,7 +32,7 @@ pub enum TrustFileError {
 /// Loads the stored trust. Without a file, trust starts from the pin.
 pub(super) fn load(pin: Pin, path: &Path) -> Result<Trust, TrustFileError> {
     let mut content = Vec::new();
-    // One byte above the limit, so that a longer file is refused and not truncated.
+    // Read one byte more than the limit, so that a longer file is refused and not truncated.
     let limit = u64::try_from(TRUST_BYTES_MAX + 1).unwrap_or(u64::MAX);
     let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content));
     let path = path.to_owned();
@@ -47,7 +47,8 @@ pub(super) fn load(pin: Pin, path: &Path) -> Result<Trust, TrustFileError> {
 
 /// Replaces the file atomically and durably. Symbolic links to it, its mode and its owner stay.
 pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
-    // The last link may lead to no file yet. Linux follows at most 40.
+    // Follow the links one by one, because the last may lead to a file that does not exist yet.
+    // Linux follows at most 40.
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let links = std::iter::successors(Some(path.to_owned()), follow);
     let path = &links.take(41).last().unwrap_or_default();
@@ -59,7 +60,7 @@ pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
     let mut file = NamedTempFile::new_in(folder)?;
     file.write_all(trust.to_json().as_bytes())?;
     if let Ok(old) = fs::metadata(path) {
-        // Only root can give a file away. Storing the trust matters more than who owns it.
+        // Ignore errors: only root can change a file's owner, and storing the trust matters more.
         drop(fchown(&file, Some(old.uid()), Some(old.gid())));
         file.as_file().set_permissions(old.permissions())?;
     }

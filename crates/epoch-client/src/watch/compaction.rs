@@ -7,7 +7,7 @@ use tonic::Status;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::pool::RemoteNode;
 
-/// How often an unresponsive node is tried before the other nodes' answers are enough. With the
+/// How often an unresponsive node is tried before the other nodes' answers alone decide. With the
 /// pauses, that takes about half a second for a node that is down.
 const TRIES_MAX: usize = 5;
 
@@ -17,9 +17,9 @@ const TRIES_MAX: usize = 5;
 #[derive(Debug, Default)]
 pub(super) struct CompactionCheck {
     refusal: Option<Status>,
-    /// The nodes that need no further attempt.
+    /// The nodes that need no further try.
     settled: Vec<Endpoint>,
-    /// One entry for each attempt that a node did not answer or could not serve.
+    /// One entry for each try that a node did not answer or could not serve.
     unserved: Vec<Endpoint>,
 }
 
@@ -29,7 +29,7 @@ impl CompactionCheck {
         self.refusal = Some(status);
     }
 
-    /// Records an attempt on `node` that failed for another reason.
+    /// Records a try on `node` that failed for another reason.
     pub(super) fn unserved(&mut self, node: &RemoteNode) {
         if self.refusal.is_some() {
             self.unserved.push(node.endpoint.clone());
@@ -39,7 +39,7 @@ impl CompactionCheck {
         }
     }
 
-    /// During a pass, the unsettled node with the fewest attempts.
+    /// During a pass, the unsettled node with the fewest tries.
     pub(super) fn next(&self, known: Vec<Arc<RemoteNode>>) -> Option<Arc<RemoteNode>> {
         self.refusal.as_ref()?;
         let left = known

@@ -1,7 +1,8 @@
 //! When the keepalive task next looks at each session.
 //!
 //! Invariant: between two turns of the task, each session has one wake-up time, no later than the
-//! end of its lease. A session without one would lapse without waking those who wait for its loss.
+//! end of its lease. A session without a wake-up time would lapse without waking the tasks that
+//! wait for its loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ pub(super) enum KeepaliveStage {
         /// The last keepalive was refused as stalled.
         stalled: bool,
     },
-    /// Due, and sent as soon as a stream has room.
+    /// The keepalive is due, and is sent as soon as a stream has room.
     Ready,
     InFlight(SentKeepalive),
 }
@@ -50,7 +51,8 @@ impl KeepaliveStage {
     }
 }
 
-/// All sessions by wake-up time, and those that are ready to send by the end of their lease.
+/// Two queues: all sessions, ordered by wake-up time, and the sessions that are ready to send,
+/// ordered by the end of their lease.
 #[derive(Debug, Default)]
 pub(super) struct KeepaliveSchedule {
     slots: BTreeMap<SessionId, ScheduleSlot>,
@@ -61,7 +63,7 @@ pub(super) struct KeepaliveSchedule {
 #[derive(Debug)]
 struct ScheduleSlot {
     wake_ms: u64,
-    /// Set while the session is ready to send.
+    /// The end of the session's lease. It is set only while the session is ready to send.
     lease_end_ms: Option<u64>,
 }
 

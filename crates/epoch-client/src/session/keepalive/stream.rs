@@ -2,7 +2,7 @@
 //!
 //! Invariant: each stream remembers when its unanswered keepalives were sent, and is still read
 //! after it was replaced. So a late answer renews the lease from the right time. Without that, a
-//! cluster that is slower than the attempt time-out would renew no lease here.
+//! cluster that is slower than the time-out of one try would renew no lease here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const AGE_MS_MAX: u64 = 30_000;
 /// The most requests of a stream through a proxy. nginx ends a stream after 1 MiB of requests, and
 /// one takes less than 128 bytes.
 pub(super) const PROXIED_REQUESTS_MAX: usize = 8_192;
-/// Answers queued for the task. More wait in the connection.
+/// The most answers that are queued for the task. Further answers wait in the connection.
 const ANSWERS_MAX: usize = 1_024;
 /// How many old streams are still read. That covers the retries in three quarters of a TTL, so any
 /// answer in time counts.
@@ -45,10 +45,10 @@ pub(super) struct KeepaliveStreams {
     is_proxied: Arc<AtomicBool>,
     next_number: u64,
     current: Option<KeepaliveStream>,
-    /// The oldest first.
+    /// The replaced streams that are still read, oldest first.
     draining: VecDeque<KeepaliveStream>,
     sender: mpsc::Sender<(u64, StreamEvent)>,
-    /// Each with the number of its stream.
+    /// The events of all streams, each with the number of its stream.
     pub(super) events: mpsc::Receiver<(u64, StreamEvent)>,
 }
 
@@ -57,7 +57,8 @@ struct KeepaliveStream {
     node: Arc<RemoteNode>,
     opened_ms: u64,
     sent: usize,
-    /// `None` once the stream is draining. Bounded by the sessions: each has one request in flight.
+    /// The sender of the stream's requests, or `None` once the stream is draining. The queue is
+    /// bounded by the number of sessions, since each has one request in flight.
     requests: Option<mpsc::UnboundedSender<KeepAliveRequest>>,
     /// Each session's unanswered request. There is at most one, so an answer always belongs to it:
     /// after a time-out, a session uses another stream.
@@ -144,8 +145,9 @@ impl KeepaliveStreams {
         }
     }
 
-    /// Whether the stream in use is at a proxy's limit, and can be replaced. While many streams are
-    /// draining, it first gets its answers: replacing it would drop one of them.
+    /// Whether the stream in use is at a proxy's limit, and can be replaced. While the list of
+    /// draining streams is full, the stream is replaced only after it has all its answers, because
+    /// replacing it would drop a draining stream.
     pub(super) fn is_used_up(&self) -> bool {
         let can_drain = self.draining.len() < DRAINING_MAX;
         self.is_proxied.load(Ordering::Relaxed)
@@ -154,7 +156,7 @@ impl KeepaliveStreams {
             })
     }
 
-    /// The stream in use, and when it is too old.
+    /// The number of the stream in use, and the time at which it becomes too old.
     pub(super) fn expiry(&self) -> Option<(u64, u64)> {
         let current = self.current.as_ref()?;
         Some((current.number, current.opened_ms.saturating_add(AGE_MS_MAX)))
@@ -200,7 +202,7 @@ impl KeepaliveStreams {
     /// The stream in use, if it is used up or does not lead to the leader.
     pub(super) fn outdated(&self) -> Option<u64> {
         let current = self.current.as_ref()?;
-        // A forwarded keepalive costs one more hop.
+        // Prefer the leader, because a forwarded keepalive costs one more hop.
         let elsewhere = || self.pool.pick().endpoint != current.node.endpoint;
         (self.is_used_up() || elsewhere()).then_some(current.number)
     }
@@ -209,7 +211,8 @@ impl KeepaliveStreams {
     /// that is dropped to make room.
     pub(super) fn drain(&mut self, number: u64) -> Option<u64> {
         let mut stream = self.current.take_if(|stream| stream.number == number)?;
-        // The node answers what it has, and ends the stream.
+        // Close the request side. The node then answers the requests that it has, and ends the
+        // stream.
         stream.requests = None;
         self.draining.push_back(stream);
         if self.draining.len() <= DRAINING_MAX {
@@ -261,7 +264,7 @@ async fn read_answers(
     let mut service = SessionServiceClient::new(node.channel.clone());
     let response = service.keep_alive(requests).await?;
     pool.answered(node, response.metadata());
-    // A node sends no such header.
+    // Only a proxy sends the `server` header.
     is_proxied.store(
         response.metadata().contains_key("server"),
         Ordering::Relaxed,

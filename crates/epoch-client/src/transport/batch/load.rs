@@ -16,7 +16,7 @@ const SINGLE_CALLS: usize = 3;
 pub(super) const IDLE_AFTER: Duration = Duration::from_millis(250);
 /// How long calls are sent alone after a stream has answered none of its calls.
 const SINGLY_FOR: Duration = Duration::from_secs(5);
-/// A working node answers a full window within this time.
+/// The time within which a working node answers a full window of calls.
 const BACKLOG_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]

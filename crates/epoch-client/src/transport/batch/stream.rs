@@ -19,20 +19,22 @@ use crate::transport::channel::{CallIdentity, Channel};
 use crate::transport::retry::{AttemptOutcome, classify};
 use crate::transport::status::{LEADER_KEY, describe};
 
-/// nginx ends a stream after 1 MiB of requests. One more message fits after this.
+/// The most bytes sent on one stream. nginx ends a stream after 1 MiB of requests, and one more
+/// message still fits after this limit.
 const BYTES_MAX: usize = 896 << 10;
-/// A proxy that reloads waits for its streams, and some limit a whole call to 15 s.
+/// How long a stream is used. A proxy that reloads waits for its streams, and some proxies limit a
+/// whole call to 15 s.
 const AGE_MAX: Duration = Duration::from_secs(10);
-/// How often a replaced stream looks whether anyone still waits for it.
+/// How often a replaced stream checks whether any caller still waits for it.
 const ABANDONED_POLL: Duration = Duration::from_secs(1);
-/// What gRPC puts before each message.
+/// The size of the header that gRPC puts before each message.
 const FRAME_BYTES: usize = 5;
 
 pub(super) type Queued = (BatchedCall, Caller);
 
 type Caller = oneshot::Sender<Result<Response<Vec<u8>>, Status>>;
 
-/// The callers by id, or what they get now that the stream has ended.
+/// The waiting callers by id, or the status that they get once the stream has ended.
 type Unanswered = Arc<Mutex<Result<BTreeMap<u64, Caller>, Status>>>;
 
 /// The sending side. After it is dropped, its calls are still answered.
@@ -46,7 +48,7 @@ pub(super) struct CallStream {
 }
 
 impl CallStream {
-    /// Calls may be sent at once, so a new stream costs no round trip.
+    /// Opens a stream. Calls may be sent on it at once, so a new stream costs no round trip.
     pub(super) fn open(channel: Channel, load: Arc<BatchLoad>, identity: CallIdentity) -> Self {
         let (messages, unsent) = mpsc::unbounded_channel();
         let unanswered = Arc::new(Mutex::new(Ok(BTreeMap::new())));
@@ -123,9 +125,9 @@ async fn receive(
     let status = end.err().unwrap_or_else(ended);
     let status = match classify(&status) {
         AttemptOutcome::NotDone | AttemptOutcome::Unknown => status,
-        // An older node, or a proxy that does not route this service.
+        // The refusal comes from an older node, or from a proxy that does not route this service.
         AttemptOutcome::Refused if !has_answered => Status::unimplemented(status.message()),
-        // No call's own answer, so it must not end any.
+        // The stream's status is not the answer to any call, so make it retryable.
         AttemptOutcome::Refused | AttemptOutcome::Failed => Status::unavailable(describe(&status)),
     };
     let left = std::mem::replace(&mut *lock(&unanswered), Err(status.clone()));
@@ -148,7 +150,7 @@ fn hand_out(batch: AnswerBatch, unanswered: &Unanswered) {
             continue;
         };
         let mut result = answer.into_result().map(Response::new);
-        // One caller follows the hint for all.
+        // Give the leader hint to one caller only, which follows it for all.
         if let Some(leader) = leader.take() {
             let metadata = result
                 .as_mut()

@@ -1,7 +1,7 @@
 //! Noticing that the leader was replaced while a call waits for it.
 //!
 //! A leader whose machine has vanished resets no connection. Without asking the other nodes, a call
-//! would wait out its attempt long after they have elected a new one.
+//! would wait for its try to time out, long after they have elected a new one.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,17 +12,18 @@ use super::{NodePool, RemoteNode};
 use crate::sync::lock;
 use crate::transport::greeting::check_health;
 
-/// No election ends this soon after the leader's last answer.
+/// How long the leader may be silent before the other nodes are asked. No election ends sooner than
+/// this after its last answer.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
 /// The pause between rounds of asking the other nodes.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
-/// Another node may have vanished too.
+/// The time-out for asking one node, which may have vanished too.
 const ASK_WITHIN: Duration = Duration::from_millis(500);
 
 impl NodePool {
-    /// Returns if `node` is taken for the leader now, and another node is later. With `asks`, the
-    /// other nodes are asked for the leader, also if none is known now. Otherwise only other calls can
-    /// find it.
+    /// Resolves once `node`, which is currently considered the leader, has been replaced by another
+    /// node. If `asks` is true, this polls the other nodes for the leader, even if no leader is
+    /// known now. Otherwise it relies on other calls to find the new leader.
     pub(crate) async fn deposed(&self, node: &RemoteNode, asks: bool) {
         let may_lead = {
             let choice = lock(&self.route.choice);
@@ -48,7 +49,8 @@ impl NodePool {
         }
     }
 
-    /// Follows the other nodes' hints. One waiting call asks for all.
+    /// Polls all nodes but `silent`, and follows their leader hints. Only one waiting call polls at
+    /// a time, on behalf of all.
     async fn ask_all_but(&self, silent: &RemoteNode) -> Infallible {
         let _asking = self.asking.lock().await;
         loop {

@@ -1,8 +1,8 @@
 //! Following leader hints, off the path of calls.
 //!
-//! A hint names the address that a node advertises. From this client, that address may lead nowhere,
-//! or to another cluster. So calls go there only after it has answered a check in the background.
-//! Until then they go to the configured nodes, which forward them.
+//! A hint names the address that a node advertises. From this client, that address may lead
+//! nowhere, or to another cluster. So calls go there only after that address has answered a check
+//! in the background. Until then they go to the configured nodes, which forward them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::transport::status::{LEADER_KEY, describe, within};
 /// How long leader hints to an unresponsive node are ignored. Followers keep naming a dead leader
 /// until they have elected the next one, about a second later.
 pub(super) const AVOID_FOR: Duration = Duration::from_secs(1);
-/// That time doubles with each failed check, up to this.
+/// The limit for `AVOID_FOR`, which doubles with each failed check.
 const AVOID_FOR_MAX: Duration = Duration::from_secs(32);
 
 /// The latest hint that was not followed at once.
@@ -29,14 +29,15 @@ pub(super) struct HintCheck {
     endpoint: Endpoint,
     /// Cancelled when the check has ended.
     ended: CancellationToken,
-    /// When it ended in failure.
+    /// When the check failed, if it did.
     failed: Option<Instant>,
-    /// How long the hint is ignored after that.
+    /// How long the hint is ignored after a failed check.
     pause: Duration,
 }
 
 impl NodeChoice {
-    /// Whether a hint says nothing new. Nearly every answer ends here, so this parses nothing.
+    /// Whether a leader hint says nothing new. That holds for nearly every answer, so this parses
+    /// nothing.
     fn ignores(&self, hint: &str) -> bool {
         let names = |endpoint: &Endpoint| endpoint.authority() == hint;
         let is_avoided =
@@ -85,7 +86,8 @@ impl NodePool {
         let connect = || self.connector.node(endpoint, AddressSource::LeaderHint);
         match known.cloned().map_or_else(connect, Ok) {
             Ok(hinted) => {
-                // To connect, to greet, and for the check itself.
+                // Allow one time-out each for connecting, for the greeting, and for the check
+                // itself.
                 let limit = self.connector.options.attempt_timeout * 3;
                 let route = Arc::clone(&self.route);
                 let ended = check.ended.clone().drop_guard();

@@ -1,7 +1,7 @@
 //! The first lookup of the endpoints' names.
 //!
 //! A silent name server costs 5 s, which no node is to blame for. So the lookup comes before the
-//! first attempt's time-out and the first lease begin. All names are looked up at once, so that a
+//! first try's time-out and the first lease begin. All names are looked up at once, so that a
 //! failover later needs no name server.
 
 use std::sync::atomic::Ordering;
@@ -13,7 +13,8 @@ use super::NodePool;
 use crate::error::Error;
 
 impl NodePool {
-    /// Waits until one endpoint has an address. If all lookups fail, the attempts say why.
+    /// Waits until one endpoint has an address. If all lookups fail, this still succeeds, and the
+    /// call's tries report the cause.
     pub(crate) async fn look_up_endpoints(&self) -> Result<(), Error> {
         let options = &self.connector.options;
         if self.has_address.load(Ordering::Relaxed) || options.connector.is_some() {
@@ -32,7 +33,7 @@ impl NodePool {
             }
         };
         let deadline = options.deadline;
-        // Boxed, because this future is part of every call's.
+        // Box this future, because it would otherwise enlarge every call's future.
         Box::pin(timeout(deadline, first_address))
             .await
             .map_err(|_elapsed| {

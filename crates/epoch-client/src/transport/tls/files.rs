@@ -6,7 +6,7 @@ use std::path::{self, Path, PathBuf};
 
 use crate::error::Error;
 
-/// More than any certificate chain or set of CAs takes.
+/// The largest PEM file, which is more than any certificate chain or set of CAs needs.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// One value for each PEM text that a client may have.
@@ -39,8 +39,8 @@ impl PemSet<PathBuf> {
         })
     }
 
-    /// `texts`, each replaced by what its file holds now. A text stays if its file is unreadable, or
-    /// is a pipe: that has been read to its end, and opening it again could block.
+    /// Returns `texts`, each replaced by its file's current content. A text is kept if its file is
+    /// unreadable or is a pipe. A pipe has been read to its end, and opening it again could block.
     pub(super) fn read_again(&self, mut texts: PemSet<Vec<u8>>) -> PemSet<Vec<u8>> {
         let mut files = Vec::from_iter(self.ca.as_ref().zip(texts.ca.as_mut()));
         if let Some((paths, pair)) = self.certificate.as_ref().zip(texts.certificate.as_mut()) {
