@@ -1,9 +1,9 @@
-//! Where the members are, while their addresses change.
+//! Finds the members while their addresses change.
 //!
-//! The membership *records* each member's addresses. A process keeps those that it started with, and
-//! announces them in its pings. Its peers call it wherever it answers, so recording new addresses
-//! cuts nobody off. A *move* goes the other way: an operator gives a stopped node new addresses, and
-//! the leader records them once the node answers there.
+//! The membership *records* each member's addresses. A process keeps using the addresses that it
+//! started with, and announces them in its pings. Its peers call it wherever it answers, so
+//! recording new addresses cuts nobody off. A *move* happens in the opposite order: an operator
+//! gives a stopped node new addresses, and the leader records them once the node answers there.
 //!
 //! Invariant: no address is trusted. A connection accepts only the certificate of the node that was
 //! dialled, and a node accepts only envelopes with its own id. So a wrong address reaches nobody. That
@@ -40,19 +40,20 @@ impl Consensus {
         while asking.next().await == Some(false) {}
     }
 
-    /// The addresses that this process is to listen on. The first call fixes them.
+    /// The addresses that this process must listen on. They are fixed by the first call.
     pub fn take_own_addresses(&self) -> Addresses {
         self.peers.directory.lock().take_own()
     }
 
-    /// The addresses with which this node or a reachable peer runs. Older nodes announce none.
+    /// The addresses that this node or a reachable peer is actually using. `None` for an older
+    /// node, which announces none.
     pub fn addresses_in_use(&self, node: NodeId) -> Option<Addresses> {
         let is_current = node == self.identity.me || self.is_reachable(node);
         let directory = self.peers.directory.lock();
         directory.in_use(node).filter(|_| is_current).cloned()
     }
 
-    /// A member's recorded addresses, if it runs with others.
+    /// A member's recorded addresses, if they differ from those that it is using.
     pub fn unused_record(&self, node: NodeId) -> Option<Addresses> {
         let in_use = self.addresses_in_use(node)?;
         let directory = self.peers.directory.lock();
@@ -60,12 +61,13 @@ impl Consensus {
         (*recorded != in_use).then(|| recorded.clone())
     }
 
-    /// Whether a peer, by its last message, is too old to follow a change of addresses.
+    /// Whether a peer's last message shows that its version cannot follow a change of addresses.
     pub fn ignores_moves(&self, peer: NodeId) -> bool {
         self.peers.directory.lock().is_older(peer)
     }
 
-    /// The moves that the leader may record: each node is reached at its new peer address.
+    /// The moves that the leader may record, because each moved node has been reached at its new
+    /// peer address.
     pub fn proven_moves(&self) -> BTreeMap<NodeId, Addresses> {
         let me = self.identity.me;
         let is_alone = self.view_now().voters.has_majority(|voter| voter == me);
@@ -77,7 +79,7 @@ impl Consensus {
     /// Looks for unreachable peers at their other addresses. Never returns.
     pub(crate) async fn search_peers(&self) {
         let mut searches = FuturesUnordered::new();
-        // Each address is tried on its own: one that drops packets must not delay the others.
+        // Try each address independently, so that one that drops packets does not delay the others.
         let mut running = Vec::new();
         loop {
             tokio::select! {
@@ -98,7 +100,8 @@ impl Consensus {
         }
     }
 
-    /// A peer that answers is sought only at the address that it announces.
+    /// The peers and addresses to try. For a peer that answers, only the address that it announces
+    /// is tried.
     fn places_to_search(&self) -> Vec<(NodeId, String)> {
         let mut places = Vec::new();
         for (peer, member) in self.other_members() {
@@ -113,7 +116,8 @@ impl Consensus {
         places
     }
 
-    /// Uses a connection of its own, so that a failure disturbs neither traffic nor elections.
+    /// Tries to reach `peer` at `address`. It uses a separate connection, so that a failure
+    /// disturbs neither traffic nor elections.
     async fn search(&self, peer: NodeId, address: &str) {
         let dialer = &*self.peers.dialer;
         let Ok(channel) = connect(dialer, peer, address, Traffic::Peer, Attempts::default()) else {
@@ -126,7 +130,8 @@ impl Consensus {
         }
     }
 
-    /// Returns whether the peer has answered. Unlike a regular ping, this outlasts a slow connect.
+    /// Exchanges address news with a peer in one ping, and returns whether the peer answered.
+    /// Unlike a regular ping, this one waits long enough for a slow connect.
     async fn exchange_news(&self, peer: NodeId, channel: Channel) -> bool {
         let mut client = PeerServiceClient::new(channel);
         let ping = Box::pin(client.ping(self.ping_request(peer, None)));

@@ -27,8 +27,8 @@ pub(crate) fn read_both() -> Reading {
     }
 }
 
-/// Time since boot, including suspend. Leases use it: `Instant` stops during suspend, so a lease
-/// measured by it would last longer than its holder believes.
+/// Time since boot, including suspend. Leases use this clock, because `Instant` stops during
+/// suspend, so a lease measured by it would last longer than its holder believes.
 pub fn boot() -> Duration {
     os::simulated().map_or_else(epoch_clock::boot, |machine| machine.boot)
 }
@@ -44,7 +44,7 @@ pub fn wall_ms() -> u64 {
     ms(wall())
 }
 
-/// In microseconds.
+/// Converts a duration to microseconds.
 pub fn us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
@@ -52,8 +52,8 @@ pub fn us(time: Duration) -> u64 {
 /// Ticks at once, and then at each multiple of `period` on the boot clock. Missed ticks are
 /// skipped.
 ///
-/// All periodic timers of a node thus fire together: a wake-up costs an idle node more than the
-/// timers' work.
+/// All periodic timers of a node thus fire together. That matters because a wake-up costs an idle
+/// node more than the timers' work.
 pub fn ticks(period: Duration) -> Interval {
     let now = Instant::now();
     let last = now.checked_sub(since_tick(period)).unwrap_or(now);
@@ -62,7 +62,7 @@ pub fn ticks(period: Duration) -> Interval {
     ticks
 }
 
-/// Sleeps until the next of those [`ticks`].
+/// Sleeps until the next multiple of `period` on the boot clock, like [`ticks`].
 pub fn next_tick(period: Duration) -> Sleep {
     tokio::time::sleep(period - since_tick(period))
 }

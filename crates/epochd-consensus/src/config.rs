@@ -21,9 +21,10 @@ pub struct Bootstrap {
     pub incarnation: Incarnation,
     /// This node.
     pub node: NodeId,
-    /// The first voters, or the members when this node joined; it is among them.
+    /// The first voters, or the members at the time when this node joined. Includes this node.
     pub nodes: BTreeMap<NodeId, Addresses>,
-    /// Whether this node may write the first entry of the cluster's log. One that joined may not.
+    /// Whether this node may write the first entry of the cluster's log. A node that joined later
+    /// may not.
     pub may_begin: bool,
 }
 
@@ -47,15 +48,15 @@ impl Storage {
 pub struct Config {
     /// Who this node is.
     pub bootstrap: Bootstrap,
-    /// Its data folder, which the caller has locked.
+    /// The node's data folder, which the caller has locked.
     pub paths: StorePaths,
-    /// When the caller got that lock, by the boot clock. The quiet second counts from there.
+    /// When the caller got the folder's lock, by the boot clock. The quiet second counts from then.
     pub begun: Duration,
     /// Heartbeats and elections.
     pub timing: Timing,
     /// Sizes of the log and snapshots.
     pub storage: Storage,
-    /// The node around it.
+    /// The callbacks into the node that runs this consensus.
     pub host: Arc<dyn Host>,
     /// Connects to the peers.
     pub dialer: Arc<dyn Dialer>,

@@ -35,10 +35,10 @@ pub const GROUP: u32 = 0;
 /// Why a batch was not applied, as far as this node knows.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
-    /// The batch certainly took no effect.
+    /// This node does not lead. The batch certainly took no effect.
     #[error("this node does not lead")]
     NotLeader,
-    /// The batch may still take effect.
+    /// The batch may have taken effect, or may still do so.
     #[error("the outcome is unknown")]
     Unknown,
 }
@@ -58,9 +58,10 @@ pub struct Consensus {
     /// See [`Figures::checkpoint`](crate::Figures::checkpoint).
     pub(crate) cached_index: watch::Sender<Option<u64>>,
     pub(crate) identity: NodeIdentity,
-    /// Each running write holds this shared. A leader transfer holds it exclusively.
+    /// Each running write holds this lock for reading. A leader transfer holds it for writing, to
+    /// hold new writes back.
     pub(crate) writes: Arc<RwLock<()>>,
-    /// Locked while it is written.
+    /// The file `addresses.json`, locked while it is being written.
     pub(crate) address_file: Arc<tokio::sync::Mutex<AddressFile>>,
     pub(crate) inbox: SnapshotInbox,
     /// A permit for each heartbeat that waits for openraft's core.
@@ -123,7 +124,7 @@ impl Consensus {
         let format = self.state.read().format();
         let proposal = Proposal(batch.encode(format).into());
         crate::os::preempt().await;
-        // Its first poll hands the proposal to openraft's own task.
+        // The first poll of this future hands the proposal to openraft's own task.
         let writing = self.raft.client_write(proposal);
         let Ok(Ok(response)) = timeout(self.stretch(OUTCOME_WITHIN), writing).await else {
             // The outcome is unknown even after an error from openraft: the entry may have been
@@ -162,7 +163,8 @@ impl Consensus {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not stop cleanly");
         }
-        // `epochd move` may be next, and must see the records that it is to override.
+        // Store the addresses now: `epochd move` may run next, and must see the records that it is
+        // to override.
         self.store_addresses().await;
     }
 }

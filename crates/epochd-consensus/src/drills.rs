@@ -1,11 +1,11 @@
-//! Faults that drills inject into a running process. Both are zero otherwise.
+//! Faults that drills inject into a running process. Outside a drill, both values are zero.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// Added to the wall clock.
+/// An offset that is added to the wall clock.
 pub static CLOCK_OFFSET_MS: AtomicI64 = AtomicI64::new(0);
-/// Added to each flush of the log.
+/// A delay that is added to each flush of the log.
 pub static FLUSH_DELAY_MS: AtomicI64 = AtomicI64::new(0);
 
 /// Blocks for [`FLUSH_DELAY_MS`].

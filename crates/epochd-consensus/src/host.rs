@@ -13,18 +13,19 @@ use crate::Attempts;
 /// The node's callbacks. Only `saving` may block: the others run inside the apply loop or the log's
 /// thread.
 pub trait Host: Debug + Send + Sync {
-    /// The entry at `index` was applied. `is_replay` if the log had it when this process started.
-    /// The state is locked meanwhile.
+    /// Called after the entry at `index` is applied, while the state is still locked. `is_replay`
+    /// is true if the entry was already in the log when this process started.
     fn applied(&self, index: u64, events: Vec<StateEvent>, is_replay: bool);
 
-    /// The state now continues from a snapshot at `index`: the events up to there are not known.
+    /// Called when the state continues from a snapshot at `index`. The events up to that index are
+    /// not known.
     fn skipped_to(&self, index: u64, state: &State);
 
-    /// A background thread is about to store a state. The host must now flush what it has derived
-    /// from events, because a restart replays only the entries after that state.
+    /// Called when a background thread is about to store a state. The host must now flush what it
+    /// has derived from events, because a restart replays only the entries after that state.
     fn saving(&self);
 
-    /// Entries were flushed to the log.
+    /// Called after entries were flushed to the log, with the time that took.
     fn flushed(&self, took: Duration);
 
     /// Ends the process, because continuing would violate a guarantee.
@@ -34,10 +35,10 @@ pub trait Host: Debug + Send + Sync {
 /// Connects to other nodes. The listener at the other end names this node as the
 /// [`Sender`](crate::Sender) of each request.
 pub trait Dialer: Debug + Send + Sync {
-    /// A channel that connects on first use, and accepts only `node` at the other end. It
-    /// connects through `attempts`.
+    /// Returns a channel that connects on first use, and accepts only `node` at the other end. The
+    /// channel must record its tries to connect in the last argument.
     fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel;
 
-    /// If a call failed because one side did not accept the other's identity, the reason.
+    /// Returns the reason if a call failed because one side did not accept the other's identity.
     fn refusal(&self, status: &Status) -> Option<String>;
 }

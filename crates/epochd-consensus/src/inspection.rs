@@ -24,9 +24,9 @@ fn entry_id(id: LogId) -> EntryId {
 /// An entry that a simulated node has applied.
 #[derive(Debug)]
 pub struct AppliedEntry {
-    /// Its id.
+    /// The entry's id.
     pub id: EntryId,
-    /// Its encoded batch, unless it is one of openraft's own.
+    /// The entry's encoded batch; `None` for openraft's own entries.
     pub batch: Option<Bytes>,
 }
 
@@ -51,20 +51,20 @@ impl AppliedEntry {
 /// One node at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Inspection {
-    /// Its own leadership.
+    /// The node's own leadership, if it leads.
     pub leading: Option<Leadership>,
-    /// The last entry on its disk, in the log or in a snapshot.
+    /// The last entry on the node's disk, in the log or in a snapshot.
     pub stored: Option<EntryId>,
-    /// Whether a write of its log is running.
+    /// Whether a write of the node's log is running.
     pub is_flushing: bool,
-    /// Whether it is receiving or installing a snapshot.
+    /// Whether the node is receiving or installing a snapshot.
     pub is_installing: bool,
-    /// Whether its voters are being changed.
+    /// Whether the node is in a joint configuration, in the middle of a change of voters.
     pub is_joint: bool,
 }
 
 impl Consensus {
-    /// This node as of now.
+    /// Inspects this node's current state.
     pub fn inspect(&self) -> Inspection {
         let log = &self.peers.log;
         let leading = self.leading();

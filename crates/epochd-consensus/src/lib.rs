@@ -2,11 +2,12 @@
 //!
 //! [`Consensus::start`] recovers a data folder. A batch then goes down through [`Consensus::write`]
 //! into the log and to the peers. Once it is committed, it is applied to the [`SharedState`], and
-//! its outcomes return from that same call. The node around it is a [`Host`] and a [`Dialer`].
+//! its outcomes return from that same call. The surrounding node supplies a [`Host`] and a
+//! [`Dialer`].
 //!
 //! openraft replicates the log, but its timers are off. Elections, heartbeats and leader leases are
-//! this crate's, because epochd must survive two things that openraft does not expect: a disk that
-//! is silently rolled back, and a flush that takes seconds.
+//! implemented in this crate, because epochd must survive two things that openraft does not expect:
+//! a disk that is silently rolled back, and a flush that takes seconds.
 //!
 //! # Terms
 //!
@@ -53,7 +54,7 @@
 //!
 //! # Architecture invariants
 //!
-//! Each named file begins with the reason.
+//! The file named after each invariant begins with the reason for it.
 //!
 //! - The protocol is pure: messages and the time go in, and decisions come out (`protocol.rs`).
 //! - A node leads only by winning an election in this process (`types.rs`).
@@ -126,7 +127,7 @@ pub use types::{Addresses, Member};
 pub use view::{ClusterView, ViewChanges};
 pub use wire::{WireError, fuzz_peer_message};
 
-/// Data folders on which no node runs.
+/// Access to the data folder of a node that is not running.
 pub mod offline {
     pub use crate::addresses::file::{AddressFileError, StoredAddresses};
     pub use crate::storage::folder_owner::{OwnerError, check_owner, has_been_served};

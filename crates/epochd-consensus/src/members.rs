@@ -41,7 +41,7 @@ pub struct ReplicationProgress {
 }
 
 impl Consensus {
-    /// `None` unless this node leads.
+    /// The followers' replication progress, or `None` unless this node leads.
     pub fn progress(&self) -> Option<ReplicationProgress> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -65,8 +65,8 @@ impl Consensus {
         self.change(ChangeMembers::AddNodes(nodes)).await
     }
 
-    /// Records new addresses of members, unless `planned_on` is outdated. `addresses.rs` says why a
-    /// wrong one is safe.
+    /// Records new addresses of members, unless `planned_on` is outdated. `addresses.rs` explains
+    /// why a wrong address is safe.
     pub async fn set_addresses(
         &self,
         planned_on: &ClusterView,
@@ -105,7 +105,8 @@ impl Consensus {
         if self.view_now().voters.sets().len() < 2 {
             return Ok(());
         }
-        // An empty change moves on to the new voters alone.
+        // An empty change makes openraft leave the joint configuration, keeping only the new
+        // voters.
         let change = ChangeMembers::AddVoterIds(BTreeSet::new());
         self.change(change).await
     }
@@ -122,7 +123,8 @@ impl Consensus {
         assert!(futures::FutureExt::now_or_never(changing).is_none());
     }
 
-    /// Runs to completion even if the returned future is dropped.
+    /// Proposes a membership change. The change runs to completion even if the returned future is
+    /// dropped.
     async fn change(&self, change: ChangeMembers<NodeId, Addresses>) -> Result<(), ChangeError> {
         if !self
             .leading()

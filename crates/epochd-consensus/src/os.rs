@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// What a simulated process finds on its machine at this moment.
+/// The clocks, disk and randomness that a simulated process sees at this moment.
 #[derive(Debug, Clone, Copy)]
 #[cfg_attr(
     not(feature = "test-util"),
@@ -26,11 +26,11 @@ pub struct Simulated {
     pub wall: Duration,
     /// How long a flush takes.
     pub flush: Duration,
-    /// Whether no flush ends.
+    /// Whether the disk hangs, so that no flush completes.
     pub disk_hangs: bool,
     /// How long a thread is preempted just before it proposes.
     pub stall: Duration,
-    /// What the process draws as its id.
+    /// The random number that the process gets as its id.
     pub random: u64,
 }
 
@@ -41,7 +41,7 @@ thread_local! {
 
 #[cfg(feature = "test-util")]
 impl Simulated {
-    /// Replaces the real machine on this thread.
+    /// Makes this thread use the simulated machine instead of the real one.
     pub fn enter(self) {
         SIMULATED.set(Some(self));
     }
@@ -79,7 +79,7 @@ pub(crate) fn flushing<T: Send + 'static>(
     }
 }
 
-/// A crash during this wait loses the write.
+/// In a simulation, waits for as long as a flush takes. A crash during this wait loses the write.
 async fn wait_for_flush() {
     if let Some(machine) = simulated() {
         tokio::time::sleep(machine.flush).await;
@@ -89,7 +89,8 @@ async fn wait_for_flush() {
     }
 }
 
-/// A real thread can be preempted anywhere. A simulated one is preempted here.
+/// In a simulation, stalls as if the thread were preempted. A real thread can be preempted
+/// anywhere; a simulated one only here.
 pub(crate) async fn preempt() {
     if let Some(machine) = simulated().filter(|machine| !machine.stall.is_zero()) {
         tokio::time::sleep(machine.stall).await;
@@ -103,8 +104,8 @@ pub(crate) fn spawn_helper(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Drops a value whose drop blocks. Without a thread for that, and in a simulation, it is dropped
-/// here.
+/// Drops a value on another thread, because its drop blocks. In a simulation, or if no thread can
+/// be started, the value is dropped on this thread.
 pub(crate) fn drop_in_background(value: impl Send + 'static) {
     if simulated().is_none() {
         let _detached = thread::Builder::new().spawn(move || drop(value));
@@ -116,14 +117,14 @@ type Job<T> = Box<dyn FnOnce(&mut T) + Send>;
 /// A thread that owns a `T`, and runs jobs on it in order. It ends with its last handle.
 #[derive(Debug)]
 pub enum Worker<T> {
-    /// A real one.
+    /// A real thread.
     Thread(mpsc::Sender<Job<T>>),
-    /// A task in its place.
+    /// A task that stands in for the thread in a simulation.
     Simulated(UnboundedSender<Job<T>>),
 }
 
 impl<T: Send + 'static> Worker<T> {
-    /// `prepare` runs first on a real thread.
+    /// Starts the worker. `prepare` runs first on a real thread, and is skipped in a simulation.
     pub fn start(mut owned: T, prepare: fn()) -> Self {
         if simulated().is_some() {
             let (jobs, mut queue) = unbounded_channel::<Job<T>>();
@@ -143,7 +144,7 @@ impl<T: Send + 'static> Worker<T> {
         Self::Thread(jobs)
     }
 
-    /// Queues a job. It is dropped if the thread has ended.
+    /// Queues a job. The job is dropped if the thread has ended.
     pub fn send(&self, job: impl FnOnce(&mut T) + Send + 'static) {
         match self {
             Self::Thread(jobs) => drop(jobs.send(Box::new(job))),

@@ -6,7 +6,8 @@ use epochd_machine::{Batch, Command, EntryId, Leadership, State, commands::EndWa
 /// Plants a bug. Without the calling crate's feature `planted-bugs`, the faulty code is left out.
 ///
 /// - `plant!(Bug => statement)` runs the statement if the bug is chosen.
-/// - `plant!(Bug, sound => faulty)` is one of the two expressions.
+/// - `plant!(Bug, sound => faulty)` evaluates to `faulty` if the bug is chosen, and to `sound`
+///   otherwise.
 #[macro_export]
 macro_rules! plant {
     ($bug:ident => $faulty:expr) => {

@@ -1,6 +1,6 @@
 //! What differs between Linux and macOS.
 
-/// Lets the scheduler prefer every other thread to the calling one. Unlike resting, that costs
+/// Lets the scheduler prefer every other thread to the calling one. Unlike sleeping, that costs
 /// nothing on an idle machine.
 pub(crate) fn lower_priority() {
     const NICENESS: i32 = 10;

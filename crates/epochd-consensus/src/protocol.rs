@@ -55,11 +55,11 @@ use crate::wire::decode;
 pub(crate) struct Protocol {
     me: NodeId,
     timing: Timing,
-    /// As of the last [`Self::advance`].
+    /// The current time, as set by the last [`Self::advance`].
     now: Reading,
     quiet_until: Duration,
     clocks: Clocks,
-    /// As last logged.
+    /// The clocks' agreement, as it was last logged.
     agreement: ClockAgreement,
     pub(crate) voters: Voters,
     pub(crate) disk: OwnDisk,
@@ -84,9 +84,10 @@ pub(crate) struct Protocol {
     voted: Option<Leadership>,
     /// This node's campaigns since it last had a leader.
     campaigns: u32,
-    /// The last call of [`Self::campaign`].
+    /// When [`Self::campaign`] was last called.
     timer_checked: Option<Duration>,
-    /// When this node began to defer to voters that know the time. Matters only while it does not.
+    /// When this node began to defer to voters that know the time. It matters only while this node
+    /// does not know the time itself.
     defers_since: Duration,
     /// How long this node leads without knowing the time before it yields. Doubles with each yield,
     /// so that peers that cannot win do not keep the cluster without a leader.
@@ -99,7 +100,8 @@ struct PeerStatus {
     /// When this node sent the ping.
     sent: Duration,
     arrived: Duration,
-    /// Its log has more than the first entry. An older node reports a mere vote the same way.
+    /// Whether the peer's log has more than the first entry. An older node also reports true if it
+    /// has merely voted.
     has_later_entries: bool,
     has_leader: bool,
     knows_time: bool,
@@ -146,8 +148,8 @@ pub(crate) enum Forbidden {
 }
 
 impl Protocol {
-    /// The quiet second counts from `begun`, the start of the process, so it overlaps with
-    /// recovery.
+    /// Creates the protocol of a new process. The quiet second counts from `begun`, the start of
+    /// the process, so it overlaps with recovery.
     pub(crate) fn new(rollback: RollbackDetector, timing: Timing, begun: Duration) -> Self {
         let me = rollback.me();
         Self {
@@ -179,7 +181,8 @@ impl Protocol {
         }
     }
 
-    /// Nothing is sent to or by a lost node, nor in the quiet second.
+    /// Checks that Raft messages may be sent to `peer`. Nothing is sent to or by a lost node, nor
+    /// during the quiet second.
     pub(crate) fn check_may_send(&self, peer: NodeId) -> Result<(), Forbidden> {
         if self.is_quiet() {
             Err(Forbidden::Quiet)
@@ -226,8 +229,9 @@ impl Protocol {
         self.links.record(answer);
     }
 
-    /// Whether to ping `peer` at this tick. An idle cluster skips every second ping: both nodes
-    /// have a leader and the same idle log, and the last ping was answered.
+    /// Whether to ping `peer` at this tick. Every second ping is skipped while the cluster is idle,
+    /// that is, while both nodes have a leader and the same idle log, and the last ping was
+    /// answered.
     pub(crate) fn is_ping_due(&mut self, peer: NodeId) -> bool {
         let is_idle = self.has_leader() && self.disk.flushes.is_idle(self.now.boot);
         let is_settled = |status: &PeerStatus| {
@@ -239,7 +243,7 @@ impl Protocol {
         !(is_idle && self.peers.get(&peer).is_some_and(is_settled))
     }
 
-    /// A ping that was sent at `sent` found the peer down: its port is closed, or it is in its
+    /// Records that a ping sent at `sent` found the peer down: its port is closed, or it is in its
     /// quiet second. Either way it does not lead, and will not campaign soon.
     pub(crate) fn on_down(&mut self, peer: NodeId, sent: Duration) {
         self.found_down.insert(peer, sent);
@@ -273,7 +277,7 @@ impl Protocol {
         self.is_quorum(|voter| self.is_reachable(voter))
     }
 
-    /// The last log id on a peer's disk, by its last answer.
+    /// The last log id on a peer's disk, according to its last answer.
     pub(crate) fn last_log_id_of(&self, peer: NodeId) -> Option<LogId> {
         self.peers.get(&peer)?.last_log_id
     }
@@ -307,7 +311,7 @@ impl Protocol {
         self.now.boot.saturating_sub(at)
     }
 
-    /// The time since which a peer's answer is still valid.
+    /// The earliest arrival time at which a peer's answer is still valid.
     fn valid_since(&self) -> Duration {
         self.now.boot.saturating_sub(ANSWER_VALID_FOR)
     }

@@ -40,7 +40,7 @@ impl SharedProtocol {
         ProtocolNow { protocol, verdicts }
     }
 
-    /// Waits until rollback detection has a new verdict.
+    /// Waits until rollback detection has found a process verified or lost.
     pub(crate) async fn verdict(&self) {
         self.0.verdicts.notified().await;
     }

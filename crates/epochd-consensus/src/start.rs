@@ -2,8 +2,8 @@
 //!
 //! Invariant: openraft starts only on a folder that belongs to this node, whose state reaches its
 //! log, and whose formats this version can read. The position on disk is recorded before openraft
-//! can change it. Peers compare that position with what this node has acknowledged, and a later one
-//! could hide a rollback.
+//! can change it. Peers compare that position with what this node has acknowledged, and a position
+//! recorded later could hide a rollback.
 
 use std::sync::Arc;
 
@@ -45,8 +45,8 @@ use crate::types::{self, ProcessId};
 use crate::wire::WireError;
 use crate::{Bootstrap, Config, Consensus, GROUP, SharedState, Storage, clock};
 
-/// Entries in one append at most. Each append costs a flush, so a follower with a slow disk needs
-/// many to catch up. The log limits their bytes.
+/// The most entries in one append. Each append costs a flush, so a follower with a slow disk needs
+/// large appends to catch up. The log limits their size in bytes.
 const APPEND_ENTRIES_MAX: u64 = 8_192;
 
 /// Named tasks that never return. The node runs them until it stops.
@@ -92,13 +92,14 @@ impl From<FormatCheckError> for StartError {
 }
 
 impl Consensus {
-    /// Recovers the data folder and starts Raft. It takes part once the returned tasks run.
+    /// Recovers the data folder and starts Raft. The node takes part in Raft once the returned
+    /// tasks run.
     ///
     /// If no stored state reaches the log, first fetches a peer's snapshot, however long that
     /// takes.
     ///
     /// # Errors
-    /// The folder is damaged, belongs to another node, or has a newer format.
+    /// Fails if the folder is damaged, belongs to another node, or has a newer format.
     pub async fn start(config: Config) -> Result<(Self, Tasks), StartError> {
         let bootstrap = &config.bootstrap;
         let host = &config.host;
@@ -276,8 +277,8 @@ async fn recover_or_fetch(
 fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, StartError> {
     let config = openraft::Config {
         cluster_name: config.bootstrap.cluster_id.to_string(),
-        // With ticks off, these only limit openraft's calls. It demands that each exceeds the one
-        // before.
+        // With ticks off, these three values only set the time-outs of openraft's calls. openraft
+        // requires each to exceed the one before.
         enable_tick: false,
         heartbeat_interval: clock::ms(CALL_WITHIN),
         election_timeout_min: clock::ms(CALL_WITHIN) + 1,

@@ -13,16 +13,17 @@ use epochd_machine::{Format, Leadership, Readable};
 use crate::timing::FLUSH_HANGS_AFTER;
 use crate::{CannotLead, Consensus, KeyReport, StoredSnapshot, TimeEstimate, clock};
 
-/// All crates of the workspace have one version.
+/// This binary's version. All crates of the workspace have the same version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What the metrics show of consensus.
+/// The figures about consensus that the metrics show.
 #[derive(Debug, Clone, Copy)]
 pub struct Figures {
     /// The log index of the newest snapshot.
     pub snapshot: Option<u64>,
-    /// The log index of the state cache. Until this process saves it, the index it started at.
-    /// Metrics, log lines and the data folder call the state cache the checkpoint.
+    /// The log index of the state cache. Until this process first saves the cache, it is the index
+    /// that the process started from. Metrics, log lines and the data folder call the state cache
+    /// the checkpoint.
     pub checkpoint: Option<u64>,
     /// The index up to which the log is purged.
     pub purged: Option<u64>,
@@ -63,7 +64,7 @@ impl Consensus {
         self.protocol().stretch(time_out)
     }
 
-    /// What a commit costs at least, for the network and the disk.
+    /// The least time that a commit spends on the network and the disk.
     pub fn least_commit_time(&self) -> Duration {
         self.protocol().least_commit_time()
     }
@@ -137,7 +138,7 @@ impl Consensus {
     /// Whether `peer` could lead now, judged by an answer that arrived at `since` or later.
     ///
     /// # Errors
-    /// Why it could not.
+    /// Returns the reason why the peer could not lead.
     pub fn could_lead(&self, peer: NodeId, since: Duration) -> Result<(), CannotLead> {
         self.protocol().could_lead(peer, since)
     }
@@ -147,7 +148,7 @@ impl Consensus {
         self.peers.reports.lock().keys = keys;
     }
 
-    /// This node's report on its keys, or a peer's by its last answer.
+    /// This node's report on its keys, or the one in a peer's last answer.
     pub fn key_report(&self, node: NodeId) -> Option<KeyReport> {
         let reports = self.peers.reports.lock();
         if node == self.identity.me {
@@ -183,7 +184,7 @@ impl Consensus {
     /// Whether this node, or a reachable peer, follows the leader so closely that a quorum could rely
     /// on it without waiting.
     pub fn is_caught_up(&self, node: NodeId) -> bool {
-        // A peer's own report comes first: only that peer knows what it has applied.
+        // Prefer a peer's own report, because only that peer knows what it has applied.
         let reported = self.peers.reports.lock().caught_up(node);
         let follows = reported.unwrap_or_else(|| self.protocol().is_caught_up(node));
         let is_reachable = node == self.identity.me || self.is_reachable(node);
@@ -197,17 +198,19 @@ impl Consensus {
         voters
     }
 
-    /// A running voter with which this process has yet to get contact in both directions.
+    /// Returns a running voter with which this process has not had contact in both directions yet,
+    /// if there is one.
     pub fn awaited_link(&self) -> Option<NodeId> {
         self.protocol().awaited_link()
     }
 
-    /// Whether a peer has told this node that it was removed. Its own log ends before that entry.
+    /// Whether a peer has told this node that it was removed. A removed node cannot learn this from
+    /// its own log, which ends before the removal.
     pub fn was_removed(&self) -> bool {
         self.peers.outages.show_removal()
     }
 
-    /// Sets the room on its disks that this node reports.
+    /// Sets the free space that this node reports for one of its disks.
     pub fn set_disk_space(&self, space: DiskSpace) {
         let disks = &mut self.peers.reports.lock().disks;
         match disks.iter_mut().find(|known| known.disk == space.disk) {
@@ -216,7 +219,7 @@ impl Consensus {
         }
     }
 
-    /// The room on the disks of this node, or of a reachable peer.
+    /// The free space on the disks of this node, or of a reachable peer.
     pub fn disk_space(&self, node: NodeId) -> Vec<DiskSpace> {
         let is_reachable = self.is_reachable(node);
         let reports = self.peers.reports.lock();
@@ -237,7 +240,7 @@ impl Consensus {
         self.peers.reports.lock().tls_certificates = in_use;
     }
 
-    /// The TLS certificates of this node's listeners, or of a peer's by its last answer.
+    /// The TLS certificates of this node's listeners, or those in a peer's last answer.
     pub fn tls_certificates(&self, node: NodeId) -> Vec<TlsValidity> {
         let reports = self.peers.reports.lock();
         match reports.last_answer(node) {
@@ -247,7 +250,7 @@ impl Consensus {
         }
     }
 
-    /// Sets the faults of its history that this node reports.
+    /// Sets the problems with its history that this node reports.
     pub fn set_history_findings(&self, findings: Vec<HistoryFinding>) {
         self.peers.reports.lock().history_findings = findings;
     }
@@ -277,7 +280,7 @@ impl Consensus {
             .collect()
     }
 
-    /// The version of this node's binary, or of a peer's by its last answer.
+    /// The version of this node's binary, or the version in a peer's last answer.
     pub fn version_of(&self, node: NodeId) -> Option<String> {
         match node == self.identity.me {
             true => Some(VERSION.to_owned()),
@@ -285,7 +288,8 @@ impl Consensus {
         }
     }
 
-    /// The formats that a node can read, if it has reported them recently. It need not be a member.
+    /// The formats that a node can read, if it has reported them recently. The node need not be a
+    /// member.
     pub fn readable_by(&self, node: NodeId) -> Option<Readable> {
         match node == self.identity.me {
             true => Some(epochd_store::readable()),
@@ -293,9 +297,9 @@ impl Consensus {
         }
     }
 
-    /// Those of `nodes` that cannot read `format`, with what they can read, or `None` if they have
-    /// not reported that recently. The leader checks this before it raises the format or adds a
-    /// member.
+    /// Returns the `nodes` that cannot read `format`, each with the formats that it can read, or
+    /// with `None` if it has not reported them recently. The leader checks this before it raises
+    /// the format or adds a member.
     pub fn cannot_read(
         &self,
         format: Format,
@@ -349,7 +353,8 @@ impl Consensus {
         } else if self.is_stalled(node) {
             "stalled"
         } else if self.is_caught_up(node) {
-            // This report can be newer than that of an empty disk.
+            // The report that the node is caught up can be newer than its report of an empty disk,
+            // so it comes first.
             "up"
         } else if disk == Some(Disk::Empty) {
             "empty"
@@ -368,7 +373,7 @@ impl Consensus {
         }
     }
 
-    /// The figures as of now.
+    /// The current values of the figures.
     pub fn figures(&self) -> Figures {
         Figures {
             snapshot: self.snapshots.last_log_id().map(|id| id.index),

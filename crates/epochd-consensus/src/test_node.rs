@@ -220,7 +220,7 @@ impl TestNode {
         snapshots.write(&state, &applied, &mut || ()).unwrap();
     }
 
-    /// Flips a bit in the middle of its snapshot.
+    /// Flips a bit in the middle of the node's snapshot.
     pub(crate) fn damage_snapshot(&self) {
         let folder = self.folder.path().join("snapshots");
         let file = std::fs::read_dir(folder).unwrap().next().unwrap().unwrap();

@@ -15,7 +15,8 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-// Safety after a rolled-back disk. The model in `epochd-machine` shows what fails without each.
+// Time-outs for safety after a rolled-back disk. The model in `epochd-machine` shows what fails
+// without each of them.
 
 /// For this long after its start or a wall-clock jump, a process does not grant, campaign, vote or
 /// acknowledge appends.
@@ -27,7 +28,8 @@ pub const SILENCE_AFTER: Duration = ms(900);
 /// the last one arrived. An early voter may have been rolled back since, while the old leader still
 /// had a quorum through the voters that had not voted yet.
 pub(crate) const VOTES_APART_MAX: Duration = ms(80);
-/// A vote counts for this long after it was requested. One that took longer is requested again.
+/// A vote counts for this long after it was requested. A vote that took longer to arrive is
+/// requested again.
 pub(crate) const VOTE_COUNTS_FOR: Duration = ms(500);
 
 const _: () = assert!(
@@ -41,14 +43,17 @@ const _: () = assert!(
 
 // Slow links and disks.
 
-/// The longest round trip between voters. A peer's clock is only known to within half of it.
+/// The longest supported round trip between voters. A peer's clock can be read only to within half
+/// a round trip.
 pub(crate) const ROUND_TRIP_MAX: Duration = ms(ROUND_TRIP_MS_MAX);
 /// A stretched time-out grows by the time of this many commits, each a round trip and a flush. That
-/// covers the longest sequence that one waits for: a leader transfer.
+/// is enough for the longest operation with such a time-out, a leader transfer.
 pub(crate) const COMMITS_ALLOWED: u32 = 6;
-/// Caps the commit time in that sum, so that a disk that hangs does not stop all timers.
+/// Caps the commit time by which time-outs are stretched, so that a disk that hangs does not stop
+/// all timers.
 pub(crate) const COMMIT_TIME_MAX: Duration = ms(4_000);
-/// Once the log has been idle this long, only probes count: the disk may have recovered.
+/// Once the log has been idle this long, its old flush times are ignored and only probes count,
+/// because the disk may have recovered.
 pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
 /// A fast disk is probed at the first tick after this time without a flush, so every 5 s.
 pub(crate) const PROBE_DISK_AFTER: Duration = ms(4_000);
@@ -59,11 +64,12 @@ pub(crate) const FLUSH_HANGS_AFTER: Duration = ms(epoch_proto::health::FLUSH_HAN
 /// The flush time that is assumed for an older node, which reports none. It is high, so that only a
 /// leader whose flush takes several seconds resigns in favour of such a node.
 pub(crate) const FLUSH_ASSUMED: Duration = ms(1_000);
-/// A voter's disk is slow if its flush takes this many times as long as that of a majority without
-/// it, plus [`SLOW_DISK_MARGIN`] and a round trip. Such a voter does not campaign, and resigns as
-/// leader.
+/// A voter's disk is slow if its flush takes longer than this factor times the flush of a majority
+/// without that voter, plus [`SLOW_DISK_MARGIN`] and a round trip. Such a voter does not campaign,
+/// and resigns as leader.
 pub(crate) const SLOW_DISK_FACTOR: u32 = 4;
-/// Keeps differences between fast disks from moving the leadership.
+/// A margin in the test for a slow disk, so that differences between fast disks do not move the
+/// leadership.
 pub(crate) const SLOW_DISK_MARGIN: Duration = ms(500);
 
 // Clocks.
@@ -74,8 +80,9 @@ pub(crate) const CLOCKS_APART_MAX: Duration = ms(CLOCKS_APART_MS_MAX);
 pub(crate) const READING_VALID_FOR: Duration = ms(5_000);
 /// The wall clock has jumped if it moves by more than this against the boot clock.
 pub(crate) const JUMP_MIN: Duration = ms(500);
-/// A node that does not know the time defers to one that does for this long before it campaigns. As
-/// a leader it stays at least this long, so that the other node can catch up with its log.
+/// A node that does not know the time defers to one that does for this long before it campaigns. If
+/// it becomes leader, it stays at least this long, so that the other node can catch up with its
+/// log.
 pub(crate) const DEFER_FOR: Duration = ms(3_000);
 
 const _: () = assert!(
@@ -88,26 +95,27 @@ const _: () = assert!(
 pub(crate) const PING_INTERVAL: Duration = ms(100);
 /// A log is idle after this time without a write. By then, pings have spread its position.
 pub(crate) const LOG_IDLE_AFTER: Duration = ms(1_000);
-/// An idle cluster skips a ping if the last one was sent less than this long ago: every second one.
+/// An idle cluster skips a ping if the last one was sent less than this long ago, so it skips every
+/// second ping.
 pub(crate) const IDLE_PING_AFTER: Duration = ms(150);
-/// A slower ping counts as failed. Above [`ROUND_TRIP_MAX`], so that the status can name a far
-/// peer.
+/// A ping that takes longer counts as failed. This is above [`ROUND_TRIP_MAX`], so that the status
+/// can report a peer that is too far away.
 pub(crate) const PING_WITHIN: Duration = ms(900);
 /// A longer gap between two checks of the election timer means that this process was paused.
 pub(crate) const PAUSE_MIN: Duration = ms(250);
 /// How long a peer's answer to a ping stays valid.
 pub(crate) const ANSWER_VALID_FOR: Duration = ms(500);
 /// A verified process counts as ended after this many handshakes to it went unanswered. There are
-/// two in each [`PING_INTERVAL`]: a ping, and the answer to the next process's ping.
+/// two handshakes in each [`PING_INTERVAL`]: a ping, and the answer to the next process's ping.
 pub(crate) const ENDED_AFTER_HANDSHAKES: u32 = 8;
 /// A follower reports a live leader for this long after accepting a message from it. A leader that
 /// is found down is replaced after this time.
 pub(crate) const LEADER_LIVE_FOR: Duration = ms(300);
 /// Callers are directed to a leader for this long after its last accepted message.
 pub(crate) const LEADER_NAMED_FOR: Duration = ms(1_000);
-/// Another voter may have received the leader's last message up to a heartbeat later, so its lease
-/// ends later. A candidate waits at most this long for that, because it retries a refused vote
-/// request anyway.
+/// How long a candidate waits for the other voters' leases to end. A voter may have received the
+/// leader's last message up to a heartbeat later, so its lease ends later. Waiting longer is
+/// needless, because a refused vote request is retried anyway.
 pub(crate) const LEASES_APART: Duration = ms(60);
 /// The time between one voter's campaign and the next one's, on top of two commits: the candidate's
 /// flush, and the voters'.
@@ -127,9 +135,9 @@ const _: () = assert!(
 /// The settings for heartbeats and elections, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Between heartbeats.
+    /// The time between two heartbeats.
     pub heartbeat_ms: u64,
-    /// How long an election may take before the next one begins. Stretched.
+    /// How long an election may take before the next one begins. Slow disks and links extend it.
     pub election_min_ms: u64,
     /// The leader's lease at its followers, on top of a round trip.
     pub election_max_ms: u64,
@@ -142,7 +150,7 @@ impl Timing {
     pub const ELECTION_MS: u64 = 300;
 
     /// # Errors
-    /// Why these times do not fit together.
+    /// Fails, with an explanation, if the times do not fit together.
     pub fn new(heartbeat_ms: u64, election_ms: u64) -> Result<Self, String> {
         if !(10..=200).contains(&heartbeat_ms) {
             return Err(format!(
@@ -192,30 +200,33 @@ impl Default for Timing {
 
 /// How long the leader waits for the statuses of possible successors, on top of a round trip.
 pub(crate) const STATUS_WITHIN: Duration = ms(300);
-/// How long the successor has to catch up while writes continue. Stretched.
+/// How long the successor has to catch up while writes continue. Slow disks and links extend it.
 pub(crate) const CATCH_UP_WITHIN: Duration = ms(2_000);
-/// How long writes are held back at most. Stretched.
+/// The longest time for which a leader transfer holds writes back. Slow disks and links extend it.
 pub(crate) const HOLD_BACK_MAX: Duration = ms(1_000);
-/// The successor campaigns within this time, or leaves it to an ordinary election. Stretched, and
-/// well below the election time-out.
+/// The successor campaigns within this time, or else an ordinary election follows. It is well below
+/// the election time-out. Slow disks and links extend it.
 pub(crate) const CAMPAIGN_WITHIN: Duration = ms(200);
 
 // Replication.
 
 /// A proposal or leadership check that takes longer has an unknown outcome. On a deposed leader
-/// they can hang forever. Stretched.
+/// they can hang forever. Slow disks and links extend this time.
 pub const OUTCOME_WITHIN: Duration = ms(5_000);
-/// openraft gives up an append or a request for a vote after this time. It has no other timer here.
+/// openraft gives up an append or a request for a vote after this time. It is the only timer of
+/// openraft's that is in use.
 pub(crate) const CALL_WITHIN: Duration = ms(30_000);
 /// A leader is stuck if its entries or lease renewals reach no majority for this long, although its
-/// heartbeats do. After it resigns, it does not campaign for as long. Stretched. The time until it
-/// resigns doubles with each failed leadership in a row, because a slow link looks the same.
+/// heartbeats do. After resigning, it does not campaign for the same time. Slow disks and links
+/// extend this time. The time until it resigns doubles with each failed leadership in a row,
+/// because a slow link looks the same.
 pub(crate) const STUCK_AFTER: Duration = ms(3_000);
 /// The apply loop yields to other tasks after this time.
 pub(crate) const APPLY_SLICE: Duration = ms(2);
 /// How often a read checks whether the state has reached the commit index. It rarely has to wait.
 pub(crate) const APPLIED_POLL: Duration = ms(1);
-/// How long a new commit index waits for the next entries, which carry it anyway.
+/// How long the announcement of a new commit index is delayed, in case new entries follow and carry
+/// it anyway.
 pub(crate) const COMMIT_NOTICE_AFTER: Duration = ms(3);
 /// The pause before a failed append or snapshot chunk is sent again.
 pub(crate) const RESEND_AFTER: Duration = ms(60);
@@ -234,11 +245,14 @@ pub(crate) const FETCH_PAUSE_MAX: Duration = ms(5_000);
 // Catching up.
 
 /// A node has caught up once it reaches a commit index within this time of its announcement, plus
-/// [`CAUGHT_UP_COMMITS`]. An older peer's position is known only from pings, and so is late.
+/// the time of [`CAUGHT_UP_COMMITS`] commits. This allows for an older peer, whose position is
+/// known only from pings, and therefore late.
 pub(crate) const CAUGHT_UP_WITHIN: Duration = ms(400);
-/// An entry waits for the running append, for its own, and for the one that announces its commit.
+/// How many commit times a caught-up follower may lag by. An entry waits for the running append,
+/// for its own append, and for the append that announces its commit.
 pub(crate) const CAUGHT_UP_COMMITS: u32 = 3;
-/// A node is behind again once it lacks a commit index for this long. Stretched.
+/// A node counts as behind again once it has failed to reach a commit index for this long. Slow
+/// disks and links extend this time.
 pub(crate) const BEHIND_AFTER: Duration = ms(2_000);
 /// After a pause or a partition, old heartbeats arrive first. So commit indexes count again only
 /// once they have kept arriving for this long.
@@ -261,31 +275,32 @@ pub(crate) struct Keepalive {
     pub(crate) timeout: Duration,
 }
 
-/// For a TCP connection to one address, after the DNS lookup.
+/// The time-out of a TCP connection to one address, not counting the DNS lookup.
 pub const CONNECT_WITHIN: Duration = ms(500);
-/// An attempt to connect counts as failed after this time, although it goes on: a name server may
-/// be silent.
+/// A try to connect counts as failed after this time, although it keeps running. It may be waiting
+/// for a name server that does not answer.
 pub(crate) const CONNECT_HANGS_AFTER: Duration = ms(1_000);
-/// The result of an attempt to connect counts for this long. After that, the peer may have closed
-/// the connection. A channel that fails is tried again within this time.
+/// The result of a try to connect counts for this long. After that, the peer may have closed the
+/// connection. A channel that fails is tried again within this time.
 pub(crate) const ATTEMPT_COUNTS_FOR: Duration = UPKEEP_INTERVAL;
-/// For the TLS handshake: one round trip, and a moment for the signatures.
+/// The time-out of the TLS handshake, which takes one round trip and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
-/// HTTP/2 keepalives. A partition breaks a connection silently, and these detect it. An idle node's
-/// own messages are more frequent, so it sends none.
+/// HTTP/2 keepalives. A partition breaks a connection silently, and these detect it. Even an idle
+/// node sends other messages more often than this, so it normally sends no keepalives.
 pub(crate) const KEEPALIVE: Keepalive = Keepalive {
     interval: ms(250),
     timeout: ms(1_000),
 };
-/// The same behind bulk data or thousands of simultaneous waits, where an answer takes longer.
+/// The HTTP/2 keepalives of connections that carry bulk data or thousands of waits, where an answer
+/// takes longer.
 pub(crate) const BULK_KEEPALIVE: Keepalive = Keepalive {
     interval: ms(500),
     timeout: ms(2_000),
 };
-/// Shorter outages of a peer are not logged: nodes start one after another, and a busy one misses a
-/// ping.
+/// An outage of a peer is logged only once it has lasted this long. Short ones are normal: nodes
+/// start one after another, and a busy node can miss a ping.
 pub(crate) const OUTAGE_LOGGED_AFTER: Duration = ms(1_000);
-/// A lasting outage is logged again, so that the tail of the log shows it.
+/// How often a lasting outage is logged again, so that the tail of the log shows it.
 pub(crate) const OUTAGE_LOGGED_EVERY: Duration = ms(60_000);
 
 const _: () = assert!(
@@ -299,9 +314,11 @@ const _: () = assert!(
 /// How often the log's growth and the followers' progress are checked, and the log's mark is
 /// synced.
 pub(crate) const UPKEEP_INTERVAL: Duration = ms(1_000);
-/// How often a peer is sought at its other addresses, and changes of addresses are stored.
+/// How often an unreachable peer is tried at its other addresses, and how often changes of
+/// addresses are stored.
 pub(crate) const SEARCH_INTERVAL: Duration = ms(200);
-/// How long one such attempt may take. Each of two silent name servers costs 5 s.
+/// How long one try at another address may take. It allows for two name servers that do not answer,
+/// at 5 s each.
 pub(crate) const SEARCH_WITHIN: Duration = ms(13_000);
 
 /// How often changes to `peers.json` are written. What a crash forgets matters only if a peer's

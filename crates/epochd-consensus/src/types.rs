@@ -19,7 +19,7 @@ pub(crate) type StoredMembership = openraft::StoredMembership<NodeId, Addresses>
 pub(crate) type RaftSnapshotMeta = openraft::SnapshotMeta<NodeId, Addresses>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<NodeId, Addresses>;
 
-/// A node that does not exist, and ranks below every real leader of a term.
+/// The id of a node that does not exist. It ranks below every real leader of a term.
 pub(crate) const NOBODY: NodeId = 0;
 
 /// Where a node can be reached, each as `host:port`. The node also listens on these, unless its
@@ -27,15 +27,15 @@ pub(crate) const NOBODY: NodeId = 0;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Addresses {
-    /// gRPC, JSON, JWKS and health for clients.
+    /// The address for clients: gRPC, JSON, JWKS and health checks.
     pub client: String,
-    /// For the other nodes.
+    /// The address for the other nodes.
     pub peer: String,
-    /// Metrics and the page.
+    /// The address for metrics and the web page.
     pub admin: String,
 }
 
-/// As command lines take them.
+/// Formats the addresses in the form that command lines accept.
 impl fmt::Display for Addresses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{},{},{}", self.client, self.peer, self.admin)
@@ -45,9 +45,9 @@ impl fmt::Display for Addresses {
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Where it can be reached.
+    /// Where the member can be reached.
     pub addresses: Addresses,
-    /// False for a learner.
+    /// Whether the member votes. False for a learner.
     pub voter: bool,
 }
 
@@ -79,9 +79,10 @@ impl ProcessId {
 /// grows, and only a higher vote may truncate it. So an honest node's position never falls below
 /// one that it has acknowledged.
 ///
-/// Whether the vote is committed is ignored: a restarted leader reads its own as uncommitted.
+/// The position ignores whether the vote is committed, because a restarted leader reads its own
+/// vote as uncommitted.
 ///
-/// `wire/forms.rs` serializes it.
+/// Its serialized form is in `wire/forms.rs`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DiskPosition {
     pub(crate) vote: Option<LeaderId>,

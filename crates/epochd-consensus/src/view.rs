@@ -41,13 +41,15 @@ pub struct ClusterView {
 }
 
 impl Consensus {
-    /// Waits until the view has the log's members. Right after the start, it has the bootstrap file's.
+    /// Waits until the view has the log's members. Right after the start, the view has the members
+    /// of the bootstrap file instead.
     pub async fn view_loaded(&self) {
-        // openraft reports its first metrics before it takes a request. If it has failed, so does the node.
+        // openraft publishes its first metrics before it handles a request, so any request will do.
+        // Ignore an error: if openraft has failed, the node fails too.
         drop(self.raft.with_raft_state(|_state| ()).await);
     }
 
-    /// The view as of now.
+    /// The current view of the cluster.
     pub fn view_now(&self) -> ClusterView {
         let metrics = self.raft.metrics();
         let metrics = &metrics.borrow();
@@ -105,20 +107,21 @@ impl Consensus {
     }
 
     fn named_leader(&self, metrics: &RaftMetrics) -> Option<NodeId> {
-        // openraft does not update its metrics during a flush, so the protocol's knowledge comes
-        // first.
+        // Prefer the protocol's knowledge, because openraft does not update its metrics during a
+        // flush.
         let followed = self.protocol().named_leader();
         followed.or(own_leadership(metrics).map(|own| own.node))
     }
 }
 
 /// Signals that the vote, the leader or the members in the [`ClusterView`] may have changed.
-/// Entries do not cause a signal. One may come just before the view shows the change, so also poll.
+/// Entries do not cause a signal. A signal may come just before the view shows the change, so
+/// callers must also poll.
 #[derive(Debug)]
 pub struct ViewChanges(watch::Receiver<RaftServerMetrics<NodeId, Addresses>>);
 
 impl ViewChanges {
-    /// Returns at once if something has changed since the last call.
+    /// Waits for a change. Returns at once if something has changed since the last call.
     pub async fn wait(&mut self) {
         if self.0.changed().await.is_err() {
             // openraft has stopped. Its last metrics say so, and they never change again.

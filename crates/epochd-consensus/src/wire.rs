@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 /// A value that is sent or stored.
 pub(crate) trait Wire {
-    /// What is encoded in its place.
+    /// The type that is encoded in place of this one.
     type Form: Serialize + DeserializeOwned;
 
     fn to_form(&self) -> Self::Form;
@@ -46,7 +46,7 @@ pub(crate) fn decode<T: Wire>(bytes: &[u8]) -> Result<T, WireError> {
 /// For fuzzing: whether the bytes are one of the peers' messages.
 ///
 /// # Panics
-/// A message that was accepted does not survive being encoded and decoded again.
+/// Panics if an accepted message does not survive being encoded and decoded again.
 #[doc(hidden)]
 #[must_use]
 pub fn fuzz_peer_message(input: &[u8]) -> bool {

@@ -33,7 +33,8 @@ impl From<&StoredMembership> for Roster {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) addresses: Addresses,
-    /// The log index at which they were first seen changed; 0 if they never were.
+    /// The log index at which these addresses were first seen to have changed; 0 if they never
+    /// changed.
     pub(super) since: u64,
 }
 
@@ -41,7 +42,7 @@ pub(super) struct Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Move {
     pub(super) addresses: Addresses,
-    /// It overrides the records up to this log index.
+    /// The move overrides the records up to this log index.
     pub(super) after: u64,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Adds those of `nodes` that have no record.
+    /// Adds a record for each of `nodes` that has none.
     pub(super) fn introduce(&mut self, nodes: &BTreeMap<NodeId, Addresses>) {
         for (node, addresses) in nodes {
             self.records.entry(*node).or_insert_with(|| Record {
@@ -75,7 +76,8 @@ impl AddressBook {
         self.moved(node).or(self.recorded(node))
     }
 
-    /// Takes in a committed membership. It may be older than the records, as in a replay.
+    /// Updates the book from a committed membership. The membership may be older than the records,
+    /// as it is during a replay.
     pub(super) fn on_committed(&mut self, roster: &Roster, me: NodeId) {
         self.introduce(&roster.nodes);
         for (node, addresses) in &roster.nodes {
@@ -87,7 +89,8 @@ impl AddressBook {
                 self.on_record(*node, record);
             }
         }
-        // Ids only rise, so a higher one may be of a member that was added later.
+        // Keep nodes above the roster's highest id: ids only rise, so such a node may have been
+        // added later.
         let highest = roster.nodes.keys().next_back();
         let stays =
             |node: &NodeId| *node == me || roster.nodes.contains_key(node) || Some(node) > highest;
@@ -98,8 +101,8 @@ impl AddressBook {
         }
     }
 
-    /// Takes in a record of a known node, unless it is outdated. It ends a move that it fulfils or
-    /// supersedes.
+    /// Stores a known node's record, unless it is outdated. A record that fulfils or supersedes the
+    /// node's move ends that move.
     pub(super) fn on_record(&mut self, node: NodeId, record: Record) {
         let known = self.records.get_mut(&node);
         let Some(known) = known.filter(|known| record.since >= known.since && **known != record)
@@ -114,13 +117,14 @@ impl AddressBook {
         *known = record;
     }
 
-    /// Drops the moves of a book that is older than the stored state, whose membership is at `index`.
-    /// Such a move may have been recorded and undone since, and the state would not show that.
+    /// Drops the moves that predate the stored state's membership, which is at `index`. Such a move
+    /// may have been recorded and undone since, and the state would not show that.
     pub(super) fn drop_moves_before(&mut self, index: u64) {
         self.moves.retain(|_, pending| pending.after >= index);
     }
 
-    /// A node's addresses by the later of its record and `logged`, which may be uncommitted.
+    /// A node's addresses, from its record or from the membership `logged`, whichever is later.
+    /// `logged` may be uncommitted.
     pub(super) fn newest<'a>(&'a self, node: NodeId, logged: &'a Roster) -> Option<&'a Addresses> {
         let record = self.records.get(&node)?;
         let later = logged.nodes.get(&node);
@@ -128,7 +132,7 @@ impl AddressBook {
         Some(later.unwrap_or(&record.addresses))
     }
 
-    /// Notes a move. `logged` is the last membership in this node's log.
+    /// Adds a move to the book. `logged` is the last membership in this node's log.
     pub(super) fn plan_move(&mut self, node: NodeId, addresses: Addresses, logged: &Roster) {
         if [self.recorded(node), self.newest(node, logged)] == [Some(&addresses); 2] {
             self.moves.remove(&node);

@@ -1,7 +1,8 @@
 //! A running node's address book, with what each peer announces and where it has answered. No I/O.
 //!
-//! Invariant: traffic stays at an address that has answered until another one does, or until neither
-//! the peer nor the book names it. So a mistyped record or move interrupts no working connection.
+//! Invariant: once a peer has answered at an address, traffic stays there until the peer answers at
+//! another address, or until neither the peer nor the book names that address any more. So a
+//! mistyped record or move interrupts no working connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::book::{AddressBook, Roster};
 use super::news::News;
 use crate::Addresses;
 
-/// No other lock is taken while this one is held.
+/// The directory behind a lock. No other lock may be taken while this one is held.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedDirectory(Arc<Mutex<Directory>>);
 
@@ -38,7 +39,7 @@ pub(crate) struct Directory {
     pub(super) book: AddressBook,
     /// The membership that was applied last.
     applied: Roster,
-    /// This node's own move, as the process found it.
+    /// This node's own pending move, as it was on disk when the process started.
     given: Option<Addresses>,
     /// The addresses of this process, once it has chosen them.
     own: Option<Addresses>,
@@ -49,7 +50,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Takes in the membership of the state that this process starts from.
+    /// Updates the book from the membership of the state that this process starts from.
     pub(crate) fn on_recovered(&mut self, roster: Roster) {
         self.book.drop_moves_before(roster.index);
         self.on_applied(roster);
@@ -71,7 +72,8 @@ impl Directory {
         for (node, record) in news.iter().flat_map(|news| &news.records) {
             if self.book.records.get(node) != Some(record) {
                 self.book.on_record(*node, record.clone());
-                // A snapshot may have skipped both that change and its reversal.
+                // Apply the last membership again: a snapshot may have skipped both a change of
+                // addresses and its reversal.
                 self.book.on_committed(&self.applied, self.me);
             }
         }
@@ -89,7 +91,8 @@ impl Directory {
         }
     }
 
-    /// A ping was answered. A late answer does not undo a search.
+    /// Records that a ping to `address` was answered. A late answer does not replace an address
+    /// that a search has found since.
     pub(crate) fn on_answer(&mut self, peer: NodeId, address: &str) {
         if self.working(peer).is_none() {
             self.on_found(peer, address);
@@ -133,7 +136,7 @@ impl Directory {
         all.into_iter().flatten().map(|addresses| &addresses.peer)
     }
 
-    /// The candidates of all peers.
+    /// The candidate addresses of all peers.
     pub(crate) fn all_candidates(&self) -> Vec<(NodeId, String)> {
         let peers = self.book.records.keys().filter(|node| **node != self.me);
         let of = |&peer| self.candidates(peer).map(move |at| (peer, at.clone()));
@@ -153,14 +156,14 @@ impl Directory {
         self.book.moved(node).or(recorded)
     }
 
-    /// The peer address to call, for a peer that has `logged` in this node's log.
+    /// The peer address at which to call `peer`. `logged` is its address in this node's log.
     pub(crate) fn route(&self, peer: NodeId, logged: &str) -> String {
         let changed = || Some(&self.changed(peer)?.peer);
         let known = self.working(peer).or_else(changed);
         known.map_or(logged, String::as_str).to_owned()
     }
 
-    /// Where a member that has `logged` in this node's log is now.
+    /// A member's most likely current addresses. `logged` are its addresses in this node's log.
     pub(crate) fn locate(&self, node: NodeId, logged: &Addresses) -> Addresses {
         let likeliest = self.in_use(node).or(self.changed(node)).unwrap_or(logged);
         if node == self.me {
@@ -173,8 +176,8 @@ impl Directory {
         }
     }
 
-    /// The nodes that run with an unrecorded move, and have been reached at its peer address. This
-    /// node needs no such proof if it `is_alone`.
+    /// The nodes that are using an unrecorded move, and have been reached at its peer address. If
+    /// this node is a majority by itself (`is_alone`), its own move needs no such proof.
     pub(super) fn proven_moves(&self, is_alone: bool) -> BTreeMap<NodeId, Addresses> {
         let proven = self.book.records.iter().filter_map(|(node, record)| {
             let in_use = self.in_use(*node)?;

@@ -1,5 +1,6 @@
-//! `addresses.json`: the address book on disk. It exists once the book differs from the bootstrap
-//! file, which never changes, because the log's first entry is made from it.
+//! `addresses.json`: the address book on disk. The file exists only once the book differs from the
+//! bootstrap file. The bootstrap file itself never changes, because the log's first entry is made
+//! from it.
 //!
 //! No acknowledgement waits for this file. A node gets the records back from its log and its peers,
 //! so only an unrecorded move depends on it.
@@ -23,7 +24,7 @@ use crate::{Addresses, Bootstrap, Consensus, WireError, clock};
 
 const FILE_NAME: &str = "addresses.json";
 const FORMAT: u32 = 1;
-/// A member takes at most 2 KB.
+/// The size limit of the file. One member takes at most 2 KB.
 const BYTES_MAX: usize = 1 << 20;
 const IF_DAMAGED: &str = ", or remove it. To change addresses, use `epochd move`";
 
@@ -51,7 +52,7 @@ struct Contents {
 /// For fuzzing: whether the bytes are the JSON in `addresses.json`.
 ///
 /// # Panics
-/// If the book is not stored again as it was read.
+/// Panics if the book does not survive being stored again.
 #[doc(hidden)]
 #[must_use]
 pub fn fuzz_address_file(input: &[u8]) -> bool {
@@ -60,7 +61,7 @@ pub fn fuzz_address_file(input: &[u8]) -> bool {
     };
     let again = serde_json::to_vec(&contents).and_then(|json| serde_json::from_slice(&json));
     assert!(again.is_ok_and(|again: Contents| again.book == contents.book));
-    // What a starting node does with it.
+    // Use the book as a starting node would.
     let directory = SharedDirectory::new(1, contents.book);
     let mut directory = directory.lock();
     directory.on_recovered(Roster::default());
@@ -108,7 +109,7 @@ impl AddressFile {
         SharedDirectory::new(me, self.contents.book.clone())
     }
 
-    /// Blocks.
+    /// Writes the file durably. This call blocks.
     fn write(&self) -> io::Result<()> {
         let json = serde_json::to_string_pretty(&self.contents)?;
         write_sealed(&*self.fs, &self.path, &json)
@@ -127,17 +128,17 @@ impl Consensus {
             file.contents.book = directory.book.clone();
         }
         let path = file.path.clone();
-        // The write keeps the lock even if this task is cancelled.
+        // The lock moves into the write, so it stays held even if this task is cancelled.
         let written = crate::os::flushing(move || file.write()).await;
         if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            // The log is on the same disk.
+            // Stop the process: the log is on the same disk, so it cannot be trusted either.
             let path = path.display();
             self.host
                 .stop(&format!("{path} cannot be written: {error}"));
         }
     }
 
-    /// Never returns.
+    /// Writes the address book whenever it has changed. Never returns.
     pub(crate) async fn keep_addresses_stored(&self) {
         loop {
             clock::next_tick(SEARCH_INTERVAL).await;
@@ -154,7 +155,8 @@ pub struct StoredAddresses {
 }
 
 impl StoredAddresses {
-    /// Reads them from a data folder. `newest` describes the state at the end of its log.
+    /// Reads the addresses from a data folder. `newest` describes the state at the end of the
+    /// folder's log.
     pub fn read(
         folder: &Path,
         bootstrap: &Bootstrap,
@@ -163,7 +165,7 @@ impl StoredAddresses {
         Self::read_on(RealFs::shared(), folder, bootstrap, newest)
     }
 
-    /// As [`read`](Self::read), on any file system.
+    /// Like [`read`](Self::read), on any file system.
     pub fn read_on(
         fs: Arc<dyn FileSystem>,
         folder: &Path,
@@ -192,7 +194,7 @@ impl StoredAddresses {
         !self.logged.nodes.is_empty() && !self.logged.nodes.contains_key(&node)
     }
 
-    /// Durably notes moves, and returns the file's path. The caller holds the folder's lock.
+    /// Stores moves durably, and returns the file's path. The caller holds the folder's lock.
     pub fn store_moves(
         mut self,
         moves: BTreeMap<NodeId, Addresses>,

@@ -9,7 +9,7 @@ use epoch_proto::raft::{AddressNews, AddressRecord, NodeAddresses};
 use super::book::Record;
 use crate::{Addresses, Consensus};
 
-/// The fields are those of [`AddressNews`].
+/// The parsed form of [`AddressNews`], with the same fields.
 #[derive(Debug)]
 pub(super) struct News {
     pub(super) in_use: Option<Addresses>,
@@ -65,7 +65,8 @@ impl Consensus {
         self.peers.directory.lock().news_for(peer).into_message()
     }
 
-    /// A lost peer is ignored: its records may be of a log that the cluster does not have.
+    /// Records the address news in a peer's ping. A lost peer is ignored, because its records may
+    /// come from a log that the cluster does not have.
     pub(crate) fn record_address_news(&self, peer: NodeId, message: Option<&AddressNews>) {
         if !self.is_lost(peer) {
             let news = message.map(News::of);

@@ -21,7 +21,8 @@ use crate::types::{LogId, Vote};
 pub(crate) struct AppendSender {
     /// The vote and the last log id of the last append that the peer has accepted.
     accepted: Option<(Vote, Option<LogId>)>,
-    /// An empty append that is held back. The next append replaces it.
+    /// An empty append that only announces a commit, and is being held back. The next append
+    /// replaces it.
     notice: Option<AbortOnDropHandle<()>>,
 }
 
@@ -45,7 +46,7 @@ impl AppendSender {
                 .log
                 .wait_until_flushed(request.leader_commit)
                 .await;
-            // If it fails, the next heartbeat has the same commit index.
+            // Ignore a failure: the next heartbeat carries the same commit index.
             drop(link.append(request).await);
         })));
         Ok(AppendEntriesResponse::Success)

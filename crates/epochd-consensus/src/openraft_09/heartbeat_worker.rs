@@ -5,10 +5,10 @@
 //! look like a dead node, and cause elections. So the leader sends its own, without waiting for the
 //! previous answer, and a follower answers them without its core.
 //!
-//! Invariant: a follower bypasses its core only where the core would accept too. Its latest vote
-//! and the vote on its disk both name that leader, and its disk has the entry that the heartbeat
-//! refers to. Otherwise it could confirm a leader after voting for the next one, and that leader
-//! would serve stale reads.
+//! Invariant: a follower bypasses its core only if the core would accept the heartbeat too: its
+//! latest vote and the vote on its disk both name that leader, and its disk has the entry that the
+//! heartbeat refers to. Otherwise it could confirm a leader after voting for the next one, and that
+//! leader would serve stale reads.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ use crate::type_config::{AppendRequest, heartbeat};
 use crate::types::{self, LeaderId, NOBODY, Vote};
 use crate::{ClusterView, Consensus, clock};
 
-/// At most this many heartbeats wait for a follower's core. More add nothing: each supersedes the
-/// earlier ones.
+/// At most this many heartbeats wait for a follower's core. More would add nothing, because each
+/// supersedes the earlier ones.
 pub(crate) const WAITING_HEARTBEATS_MAX: usize = 8;
 
 impl Consensus {
@@ -82,7 +82,8 @@ impl Consensus {
         true
     }
 
-    /// Sends one heartbeat to each chosen member. They continue if the result is dropped.
+    /// Sends one heartbeat to each chosen member. The heartbeats are still sent if the result is
+    /// dropped.
     fn send_round(
         &self,
         leadership: Leadership,
@@ -94,8 +95,9 @@ impl Consensus {
         let members = view.members.iter();
         let members = members.filter(|(node, _)| **node != self.identity.me && is_chosen(**node));
         let sending = members.map(|(node, member)| {
-            // A restarted follower applies nothing until an append names an entry that it has. For
-            // an earlier leader's entry it could not bypass its core, so none is named.
+            // A restarted follower applies nothing until an append names an entry that it has. Name
+            // only an entry of this leadership: for an earlier leader's entry, the follower could
+            // not bypass its core.
             let last = matched.as_ref().and_then(|all| *all.get(node)?);
             let last = last.filter(|last| last.leader_id == *vote.leader_id());
             let link = PeerLink::new(self.peers.clone(), *node, member.addresses.peer.clone());
@@ -104,7 +106,8 @@ impl Consensus {
                 // `append` records the acknowledgement itself.
                 let answer = timeout(SILENCE_AFTER, link.append(heartbeat(vote, last))).await;
                 if let Ok(Ok(AppendEntriesResponse::HigherVote(higher))) = answer {
-                    // Adopt its term, so that this node's next campaign outranks that vote.
+                    // Adopt the higher vote's term, so that this node's next campaign outranks that
+                    // vote.
                     drop(inject_vote(&raft, LeaderId::new(higher.leader_id().term, NOBODY)).await);
                 }
             })
@@ -112,8 +115,8 @@ impl Consensus {
         sending.collect()
     }
 
-    /// Whether a heartbeat is accepted without waiting for openraft's core. If it has a new vote or
-    /// commit index, the core gets it in the background.
+    /// Whether a heartbeat can be accepted without waiting for openraft's core. If the heartbeat
+    /// has a new vote or commit index, it is also passed to the core in the background.
     pub(crate) fn accept_without_core(&self, append: &AppendRequest) -> bool {
         let log = &self.peers.log;
         let leader = *append.vote.leader_id();

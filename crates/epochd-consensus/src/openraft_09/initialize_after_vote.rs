@@ -3,8 +3,9 @@
 //! Invariant: that entry has the same log id and contents on every node. So several nodes may write
 //! it at once, and their logs still match.
 //!
-//! openraft refuses that once this node has voted. If the first candidate then fails before it has
-//! sent the entry, its voters could never campaign. So they get the entry as if from a leader.
+//! openraft refuses to initialize the log once this node has voted. If the first candidate then
+//! fails before it has sent the entry, its voters could never campaign. So this module hands them
+//! the entry as if a leader had sent it.
 
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
@@ -33,7 +34,8 @@ impl Consensus {
             let answer = self.raft.append_entries(request).await;
             answer.is_ok_and(|response| response.is_success())
         };
-        // Otherwise another node was first, and its entries arrive by replication.
+        // If nothing was written, another node was first, and its entries will arrive by
+        // replication.
         if written {
             tracing::info!("cluster initialized");
         }

@@ -8,8 +8,8 @@
 //! leader's lease at the followers, and the successor counts only voters that report no leader. It
 //! still needs a quorum of votes, so a failed transfer costs time, but never a committed entry.
 //!
-//! A leader that has a slow disk, or cannot replicate, transfers the leadership by itself, and
-//! waits for no write.
+//! A leader that has a slow disk, or cannot replicate, starts a transfer by itself, without waiting
+//! for running writes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -100,7 +100,8 @@ impl Consensus {
                 return Ok(me);
             }
         }
-        // The last answers may be half a second old, and a peer may have died since.
+        // Ask for fresh statuses: the last answers may be half a second old, and a peer may have
+        // died since.
         let asked = clock::boot();
         members.remove(&me);
         let within = STATUS_WITHIN + self.protocol().round_trip();
@@ -148,8 +149,8 @@ impl Consensus {
 
     async fn hand_over_now(&self, to: NodeId) -> Result<NodeId, HandOverError> {
         let leadership = self.leading().ok_or(HandOverError::NotLeader)?;
-        // `Behind` and `Busy` claim that this node remains the leader. A concurrent transfer may
-        // have deposed it.
+        // `Behind` and `Busy` imply that this node is still the leader, so check that no concurrent
+        // transfer has deposed it.
         let unless_deposed = |error| match self.leading() == Some(leadership) {
             true => error,
             false => HandOverError::NotLeader,
@@ -171,7 +172,7 @@ impl Consensus {
         elected.map_err(|why| HandOverError::NotTaken(to, why.to_string()))
     }
 
-    /// Ends `leadership`, has `successor` campaign, and returns the next leader.
+    /// Ends `leadership`, asks `successor` to campaign, and returns the next leader.
     async fn step_down_for(
         &self,
         leadership: Leadership,
@@ -188,8 +189,8 @@ impl Consensus {
         leader.ok_or(TakeOverError::NoLeader)
     }
 
-    /// Ends a leadership that another voter should have: this node's disk is slow, it cannot
-    /// replicate, or it has removed itself. Never returns.
+    /// Resigns whenever another voter should lead instead: if this node's disk is slow, if it
+    /// cannot replicate, or if it has removed itself. Never returns.
     pub(crate) async fn resign_when_due(&self) {
         let node = self.identity.me;
         let mut tick = clock::ticks(self.timing.heartbeat());
@@ -274,8 +275,8 @@ impl Consensus {
         Err(Status::not_found("it is not a member"))
     }
 
-    /// Handles that announcement on a follower. The successor campaigns as soon as a quorum reports
-    /// that it has no leader.
+    /// Handles, on a follower, a leader's announcement that it has stepped down in favour of `to`.
+    /// The successor campaigns as soon as a quorum reports that it has no leader.
     pub(crate) async fn take_over(&self, ended: Leadership, to: NodeId) -> Result<(), Status> {
         if !self.protocol().on_resignation(ended) {
             return Err(Status::failed_precondition("there is a later leadership"));
@@ -318,14 +319,14 @@ impl Consensus {
 #[derive(Debug, Clone, Copy)]
 struct SuccessorCandidate {
     node: NodeId,
-    /// The last log index that it is known to have.
+    /// The last log index that the voter is known to have.
     matched: Option<u64>,
-    /// Whether it is not caught up.
+    /// Whether the voter is behind, that is, not caught up.
     lags: bool,
-    /// Its failed leaderships in a row. A node that cannot replicate may be a good follower, and
-    /// would be chosen again and again.
+    /// How many of the voter's leaderships in a row have failed. Without this count, a node that
+    /// follows well but cannot replicate as leader would be chosen again and again.
     failures: u32,
-    /// Whether it is writing a snapshot or the state cache, which keeps its disk busy.
+    /// Whether the voter is writing a snapshot or the state cache, which keeps its disk busy.
     is_saving: bool,
 }
 

@@ -1,17 +1,19 @@
 //! Bounds what a new leader sends to find out how far a follower's log matches.
 //!
 //! openraft bisects the log, and each step sends a fixed number of entries, however large they are.
-//! With large ones, a new leader would resend 100s of MiB that the follower has, and commit nothing
-//! for seconds. A step's first append already has the answer. So its second one fails without being
-//! sent, and openraft goes on to the next step.
+//! With large entries, a new leader would resend hundreds of MiB that the follower already has, and
+//! commit nothing for seconds. The answer to a step's first append is all that the search needs. So
+//! this module fails the step's second append without sending it, and openraft goes on to the next
+//! step.
 //!
-//! The first append can still have a MiB, which takes a second over 10 Mbit/s. So it goes without
-//! the entries that the follower reports. By Raft's log matching, a follower that accepts the last
-//! of them as the previous entry has them all. If it does not, the whole append follows.
+//! The first append can still carry a MiB, which takes a second at 10 Mbit/s. So it is sent without
+//! the entries that the follower's pings report having. By Raft's log matching, a follower that
+//! accepts the last of those as the previous entry has them all. If the follower rejects it, the
+//! whole append is sent.
 //!
-//! Invariant: an append is only ever failed or shortened, never acknowledged, on the strength of a
-//! ping, and no two are failed in a row. So a wrong report from the follower can neither commit an
-//! entry nor stop replication.
+//! Invariant: a ping's report can make an append fail or be shortened, but never count as
+//! acknowledged, and no two appends are failed in a row. So a wrong report from the follower can
+//! neither commit an entry nor stop replication.
 
 use crate::type_config::{AppendRequest, last_log_id};
 use crate::types::LogId;
@@ -26,12 +28,13 @@ pub(crate) struct ProbeCutShort;
 /// Tracks the appends to one follower.
 #[derive(Debug, Default)]
 pub(crate) struct LogProbe {
-    /// Where the last append ended, unless it was cut.
+    /// The last log id of the previous append; `None` if that append was failed without being sent.
     sent_up_to: Option<LogId>,
 }
 
 impl LogProbe {
-    /// Call this before each append. `reported` is the follower's last log id, by its pings.
+    /// Decides whether to fail an append without sending it. Call this before each append.
+    /// `reported` is the follower's last log id, according to its pings.
     pub(crate) fn check(
         &mut self,
         request: &AppendRequest,
@@ -51,7 +54,8 @@ impl LogProbe {
     }
 }
 
-/// `request` without the entries that a log ending at `reported` probably has. `None` if it has none.
+/// Returns `request` without the entries that a log ending at `reported` probably has already.
+/// Returns `None` if there are no such entries.
 pub(crate) fn shortened(request: &AppendRequest, reported: Option<LogId>) -> Option<AppendRequest> {
     let reported = reported?;
     let known = request

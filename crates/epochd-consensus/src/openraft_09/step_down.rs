@@ -1,11 +1,11 @@
 //! Ends a leadership, at the leader or at a follower.
 //!
-//! openraft has no call for this, but ends a leadership when it sees a higher vote. So it is given
-//! a vote for [`NOBODY`] in the next term.
+//! openraft has no call for this, but ends a leadership when it sees a higher vote. So this module
+//! gives openraft a vote for [`NOBODY`] in the next term.
 //!
 //! Invariant: that vote ranks below every real candidate of its term, and changes no log entry. A
-//! higher one would make this node refuse or depose the next leader. It elects nobody, so it needs
-//! no flush.
+//! higher vote would make this node refuse or depose the next leader. The vote elects nobody, so it
+//! needs no flush.
 
 use epoch_core::NodeId;
 use epochd_machine::Leadership;
@@ -47,9 +47,9 @@ async fn end_leadership(raft: &Raft, leadership: Leadership) -> Result<bool, Raf
     inject_vote(raft, LeaderId::new(next_term, NOBODY)).await
 }
 
-/// Makes openraft adopt a vote for `id`, unless it has a higher one. The vote comes in an append,
-/// because vote requests are refused during the leader's lease. The append follows an entry that is
-/// in no log, so nothing is appended or truncated.
+/// Makes openraft adopt a vote for `id`, unless it has a higher one. The vote is delivered in an
+/// append, because vote requests are refused during the leader's lease. The append follows an entry
+/// that is in no log, so nothing is appended or truncated.
 pub(super) async fn inject_vote(raft: &Raft, id: LeaderId) -> Result<bool, RaftError<NodeId>> {
     let request = AppendEntriesRequest {
         vote: Vote::new(id.term, id.node_id),

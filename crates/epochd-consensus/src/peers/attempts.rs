@@ -3,8 +3,9 @@
 //! A firewall, a dead name server or a lack of file descriptors can block new connections while old
 //! ones work. `network.rs` uses these records to move traffic to a connection that is still open.
 //!
-//! Invariant: a channel gets only a recent result. An old error would fail a call to a peer that is
-//! back, and the peer may have closed an old connection.
+//! Invariant: a channel is given the result of a try to connect only while that result is recent.
+//! An old error would fail a call to a peer that is back, and the peer may have closed an old
+//! connection.
 
 use std::io;
 use std::sync::Arc;
@@ -16,18 +17,18 @@ use tokio::time::Instant;
 use crate::clock;
 use crate::timing::{ATTEMPT_COUNTS_FOR, CONNECT_HANGS_AFTER};
 
-/// The attempts to connect of one channel.
+/// One channel's tries to connect.
 #[derive(Debug, Clone, Default)]
 pub struct Attempts(Arc<Mutex<Outcomes>>);
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Outcomes {
-    /// When the last attempt began.
+    /// When the last try began.
     begun: Option<Duration>,
     is_running: bool,
-    /// Whether one has failed or hung since the last success.
+    /// Whether a try has failed or hung since the last success.
     has_failed: bool,
-    /// When the last one succeeded.
+    /// When a try last succeeded.
     opened: Option<Duration>,
 }
 
@@ -45,15 +46,15 @@ impl Attempts {
         self.0.lock()
     }
 
-    /// Connects for a channel, and records how it goes.
+    /// Connects on behalf of a channel, and records the result.
     ///
-    /// A channel stops polling this once its calls are cancelled, and goes on at the next call,
-    /// which may be hours later. So an attempt runs in a task of its own, and an old result is not
-    /// used. Until its result is taken, it counts as running: the traffic then takes a detour, and
-    /// `reconnect` finishes it.
+    /// A channel stops polling this future once its calls are cancelled, and resumes at the next
+    /// call, which may be hours later. So each try runs in its own task, and an old result is
+    /// discarded. A try counts as running until the channel takes its result. Meanwhile the traffic
+    /// takes a detour, and `reconnect` polls the channel to finish the try.
     ///
     /// # Errors
-    /// That of `connect`.
+    /// Returns the error of `connect`.
     pub async fn run<T, F>(self, connect: impl Fn() -> F) -> io::Result<T>
     where
         T: Send + 'static,
@@ -91,8 +92,8 @@ impl Attempts {
         }
     }
 
-    /// Whether this channel cannot connect, while `other` has a connection from before its last
-    /// attempt. If `other` has connected since, this channel probably can too.
+    /// Whether this channel cannot connect, while `other` has a connection that was opened before
+    /// this channel's last try. If `other` has connected since, this channel probably can too.
     pub(crate) fn fails_while_connected(&self, other: &Self) -> bool {
         let own = *self.outcomes();
         if !own.has_failed && !own.is_running {

@@ -54,10 +54,12 @@ impl PeerClient {
         if let Some(shortened) = log_probe::shortened(&request, reported) {
             let answer = self.appends.send(&self.link, shortened).await?;
             if answer.is_success() {
-                // Even without entries: a leader whose search takes many round trips is not stuck.
+                // Count an answer as progress even without entries: a leader whose search of the
+                // log takes many round trips is not stuck.
                 self.link.peers.progress.record(self.link.target);
             }
-            // openraft would take a conflict for one at its own, earlier previous entry.
+            // Do not pass a conflict on: openraft would attribute it to the previous entry of its
+            // own, unshortened append.
             if !matches!(answer, AppendEntriesResponse::Conflict) {
                 return Ok(answer);
             }
@@ -99,8 +101,8 @@ fn rpc_error(error: PeerCallError) -> RPCError<NodeId, Addresses, RaftError<Node
         PeerCallError::Codec(_) | PeerCallError::Snapshot(_) | PeerCallError::Cancelled => {
             RPCError::Network(NetworkError::new(&error))
         }
-        // openraft retries a network error at once: thousands of times a second if the peer is
-        // down.
+        // Report `Unreachable`, so that openraft backs off. It retries a network error at once,
+        // thousands of times a second if the peer is down.
         _ => RPCError::Unreachable(Unreachable::new(&error)),
     }
 }
@@ -113,7 +115,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
     ) -> RpcResult<AppendResponse> {
         let reported = self.link.protocol().last_log_id_of(self.link.target);
         let checked = self.probe.check(&request, reported);
-        // After this kind of error, openraft does not pause.
+        // Report a network error, because openraft continues without a pause after those.
         checked.map_err(|cut| NetworkError::new(&cut))?;
         let answer = self.send_missing(request, reported).await;
         answer.map_err(|error| {

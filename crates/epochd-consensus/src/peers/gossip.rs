@@ -24,7 +24,7 @@ use crate::state::hashes::{HASHES_PER_PING_MAX, StateHashes};
 use crate::types::{DiskPosition, ProcessId};
 use crate::wire::{WireError, decode, encode};
 
-/// Positions read from one message at most: as many as a cluster can have members.
+/// The most disk positions that are read from one message: as many as a cluster can have members.
 const POSITIONS_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
 
 /// Builds this node's introductions, and records those of its peers.
@@ -97,8 +97,8 @@ impl Gossip {
         .collect()
     }
 
-    /// Records the introduction of a process of `peer`. A malformed one is rejected whole. Stops
-    /// this process if the hashes show that its state has diverged.
+    /// Records the introduction of a process of `peer`. A malformed introduction is rejected whole.
+    /// Stops this process if the hashes show that its state has diverged.
     pub(crate) fn record(
         &self,
         peer: NodeId,

@@ -71,7 +71,8 @@ fn client_on(channel: Channel) -> PeerServiceClient<Channel> {
 pub(crate) struct PeerLink {
     pub(crate) peers: Peers,
     pub(crate) target: NodeId,
-    /// As of this link's creation. openraft keeps a link while its peer moves.
+    /// The peer's address when this link was created. It may be outdated, because openraft keeps a
+    /// link while its peer moves.
     address: String,
 }
 
@@ -135,7 +136,8 @@ impl PeerLink {
         may_lead.then_some(leadership).ok_or(Forbidden::Silent)
     }
 
-    /// A vote from the peer, as openraft may see it.
+    /// Converts a vote from the peer into the form that openraft may see: one that resumes no
+    /// leadership of this node.
     pub(crate) fn sanitize_vote(&self, vote: Vote) -> Vote {
         without_own_leadership(vote, self.peers.identity.me)
     }
@@ -161,7 +163,8 @@ impl PeerLink {
             .acknowledged(self.target, *request.vote.leader_id());
         let append = |route: Route, envelope: Envelope| async move {
             let mut client = client_on(route.channel);
-            // The streams belong on the heartbeats' own connection.
+            // Use a unary call for large messages and detours: the open streams must stay on the
+            // heartbeats' own connection, and stay fast.
             if envelope.body.len() > SMALL_MESSAGE_BYTES_MAX || route.is_detour {
                 return Ok(Box::pin(client.append(envelope)).await?.into_inner());
             }
@@ -180,8 +183,8 @@ impl PeerLink {
             self.protocol().give_up(leadership);
             return Ok(AppendEntriesResponse::HigherVote(self.sanitize_vote(vote)));
         }
-        // The peer may have been rolled back, and have finished its quiet second, since this
-        // leadership ended.
+        // Check the leadership again: if it has ended, the peer may have been rolled back and
+        // finished its quiet second since, so its answer must not count.
         plant!(SilentLeaderCounts, drop(self.check_may_lead(&request.vote)?) => ());
         self.protocol()
             .on_acknowledged(leadership, self.target, sent);

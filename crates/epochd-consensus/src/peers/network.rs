@@ -45,8 +45,8 @@ pub(crate) fn connect(
     // The dialer adds TLS.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(PEER_WINDOW_BYTES)
-        // Late answers to cancelled calls count as errors of the peer. By default 1,024 of them
-        // close the connection, and with it all other forwarded calls.
+        // Disable the limit on reset streams. Late answers to cancelled calls count towards it, and
+        // by default 1,024 of them close the connection, along with all other forwarded calls.
         .http2_max_local_error_reset_streams(None)
         .http2_keep_alive_interval(interval)
         .keep_alive_timeout(timeout)
@@ -80,7 +80,7 @@ impl Traffic {
 
 #[derive(Debug)]
 pub(crate) struct PeerChannel {
-    /// The address that it was made for.
+    /// The address that the channel connects to.
     address: String,
     channel: Channel,
     attempts: Attempts,
@@ -91,7 +91,8 @@ type Channels = BTreeMap<(NodeId, Traffic), PeerChannel>;
 /// The channel to use in place of `own`, if that cannot connect.
 fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a Channel> {
     plant!(StuckLeaderStays => return None);
-    // These two have the shortest keepalives, so they detect a broken connection first.
+    // Prefer these two kinds: they have the shortest keepalives, so they detect a broken connection
+    // first.
     let kinds = [Traffic::Peer, Traffic::Calls].into_iter();
     let mut others = kinds.filter_map(|traffic| all.get(&(node, traffic)));
     let shared = others.find(|other| {
@@ -100,12 +101,13 @@ fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a 
     Some(&shared.channel)
 }
 
-/// The way that one kind of traffic takes to a peer now.
+/// The channel that one kind of traffic currently uses to reach a peer.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) channel: Channel,
     pub(crate) address: String,
-    /// The channel is another kind's. A stream that was opened on it would stay there.
+    /// Whether the channel belongs to another kind of traffic. Do not open a stream on a detour,
+    /// because it would stay there.
     pub(crate) is_detour: bool,
 }
 
@@ -177,7 +179,7 @@ impl Peers {
 mod tests {
     use super::*;
 
-    /// The channels to node 2, after one attempt to connect each, in this order.
+    /// Returns the channels to node 2 after each has tried once to connect, in the given order.
     async fn tried(outcomes: &[(Traffic, Result<(), ()>)]) -> Channels {
         let mut all = Channels::new();
         for (traffic, outcome) in outcomes {

@@ -45,7 +45,7 @@ pub(crate) fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'st
     std::iter::successors(status.source(), |error| (*error).source())
 }
 
-/// The errors above the root cause only say "transport error".
+/// The text of the innermost error. The errors that wrap it only say "transport error".
 fn root_cause(status: &Status) -> String {
     let root = sources(status).last();
     root.map_or_else(|| status.message().to_owned(), ToString::to_string)
@@ -78,7 +78,7 @@ impl Outages {
         Self { me, of_peers }
     }
 
-    /// Whether a peer refuses this node as removed.
+    /// Whether a peer refuses this node because it was removed from the cluster.
     pub(crate) fn show_removal(&self) -> bool {
         self.of_peers
             .lock()

@@ -28,7 +28,8 @@ impl Consensus {
         loop {
             tick.tick().await;
             self.refresh_protocol();
-            // Peers learn of a change at once, so that their status agrees with this node's readiness.
+            // Ping at once after a change, so that the peers' status agrees with this node's
+            // readiness.
             let has_changed = self.check_catch_up();
             for (peer, member) in self.other_members() {
                 if !has_changed && !self.protocol().is_ping_due(peer) {
@@ -40,14 +41,15 @@ impl Consensus {
         }
     }
 
-    /// Judges who is caught up. Returns whether that has changed for this node.
+    /// Updates which nodes are caught up. Returns whether that has changed for this node.
     fn check_catch_up(&self) -> bool {
-        // Not from the state, whose lock a long apply holds.
+        // Read the applied index from the metrics, because a long apply holds the state's lock.
         let applied = self.raft.metrics().borrow().last_applied;
         let mut protocol = self.protocol();
         let before = protocol.is_caught_up(self.identity.me);
         protocol.check_catch_up(applied);
-        // The wait for the links must end even if nobody asks for this node's readiness.
+        // Call this for its side effect: the wait for links to the other voters must end even if
+        // nobody asks for this node's readiness.
         protocol.awaited_link();
         protocol.is_caught_up(self.identity.me) != before
     }

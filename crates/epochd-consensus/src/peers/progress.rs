@@ -17,9 +17,9 @@ pub(crate) struct Progress(Arc<Mutex<BTreeMap<NodeId, FollowerProgress>>>);
 
 #[derive(Debug, Default)]
 struct FollowerProgress {
-    /// When it last accepted entries or a snapshot chunk.
+    /// When the follower last accepted entries or a snapshot chunk.
     at: Option<Duration>,
-    /// The last send error since then.
+    /// The last send error since the follower last made progress.
     error: Option<String>,
 }
 

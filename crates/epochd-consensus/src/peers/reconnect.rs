@@ -12,7 +12,7 @@ use crate::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN, UPKEEP_INTERVAL};
 use crate::{Consensus, clock};
 
 impl Consensus {
-    /// Retries once a second. Never returns.
+    /// Once a second, makes each failing channel try to connect. Never returns.
     pub(crate) async fn reconnect(&self) {
         loop {
             clock::next_tick(UPKEEP_INTERVAL).await;
@@ -26,7 +26,7 @@ impl Consensus {
     async fn try_to_connect(&self, peer: NodeId, channel: Channel) {
         let mut client = PeerServiceClient::new(channel);
         let ping = client.ping(self.ping_request(peer, None));
-        // The channel records whether it has connected.
+        // Ignore the result: the channel itself records whether it has connected.
         drop(timeout(CONNECT_WITHIN + HANDSHAKE_WITHIN, ping).await);
     }
 

@@ -1,8 +1,8 @@
 //! The status reports that pings carry: this node's own, and each peer's latest.
 //!
-//! Whether a node may lead or vote depends on none of them; that part of a ping goes to the
-//! protocol. A peer's reports of stalls, saving and formats expire, because it may have crashed or
-//! been downgraded since.
+//! These reports never decide whether a node may lead or vote; the part of a ping that does goes to
+//! the protocol. A peer's reports of stalls, saving and formats expire, because it may have crashed
+//! or been downgraded since.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) struct KnownReports {
     pub(crate) keys: KeyReport,
     /// The validity of the TLS certificates of this node's listeners.
     pub(crate) tls_certificates: Vec<TlsValidity>,
-    /// The room on this node's disks.
+    /// The free space on this node's disks.
     pub(crate) disks: Vec<DiskSpace>,
     /// What is wrong with this node's history.
     pub(crate) history_findings: Vec<HistoryFinding>,
@@ -48,9 +48,9 @@ pub(crate) struct KnownReports {
 /// What a node reports about its own signing keys.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct KeyReport {
-    /// Whether it has a key that signs certificates now.
+    /// Whether the node has a key that signs certificates now.
     pub signs: bool,
-    /// Whether it fails to store or erase a key.
+    /// Whether the node is failing to store or erase a key.
     pub is_unwritable: bool,
 }
 
@@ -82,7 +82,8 @@ impl KnownReports {
         message: &Introduction,
         readable: Readable,
     ) {
-        // A peer's pings and its answers use different connections, and overtake each other.
+        // Ignore an older introduction: a peer's pings and its answers use different connections,
+        // and can overtake each other.
         let known = self.recent(peer);
         if known.is_some_and(|known| known.process == process && known.mark > message.mark) {
             return;
@@ -128,7 +129,8 @@ impl KnownReports {
     /// Whether a peer has last reported itself as caught up. An older node reports nothing.
     pub(crate) fn caught_up(&self, peer: NodeId) -> Option<bool> {
         let introduced = self.introductions.get(&peer)?;
-        // A restarted peer answers before it is verified.
+        // Count the report only if it is from the peer's current process. A restarted peer answers
+        // pings before it is verified.
         let answer = self.last_answer(peer);
         let is_current = answer.is_some_and(|answer| answer.process == introduced.process.0);
         Some(introduced.caught_up? && is_current)

@@ -43,7 +43,7 @@ type RpcResponse<T> = Result<Response<T>, Status>;
 pub struct PeerServer(Consensus);
 
 impl Consensus {
-    /// A removed node is refused, whatever its certificate.
+    /// Refuses a node that was removed from the cluster, even if its certificate is valid.
     pub fn check_not_removed(&self, sender: NodeId) -> Result<(), Status> {
         if self.state.read().is_removed(sender) {
             let why = format!("node {sender} {WAS_REMOVED}: leave it off");
@@ -67,7 +67,8 @@ impl Consensus {
         let call = Arc::new(call);
         let requests = requests.take_until(self.stopped.clone().cancelled_owned());
         let admitted = requests.map(move |request| {
-            // The listener checks this only when the stream begins.
+            // Check for removal at each message, because the listener checks only when the stream
+            // begins.
             sender.map_or(Ok(()), |sender| this.check_not_removed(sender))?;
             request
         });
@@ -120,7 +121,7 @@ impl PeerServer {
         }
     }
 
-    /// The same for the envelope of a snapshot.
+    /// Decodes a snapshot's envelope, and checks it like [`Self::admit`].
     fn admit_snapshot(&self, envelope: &Envelope) -> Result<(Vote, RaftSnapshotMeta), Status> {
         let (vote, meta): (Vote, RaftSnapshotMeta) = decode(&envelope.body)?;
         Ok((self.admit(envelope, vote, meta.last_log_id)?, meta))
@@ -148,7 +149,7 @@ impl PeerServer {
         }
     }
 
-    /// Handles one append. `call` has the sender of its connection.
+    /// Handles one append. `call` identifies the connection's sender.
     async fn handle_append(
         &self,
         call: &Request<()>,
@@ -157,7 +158,8 @@ impl PeerServer {
         let checked = self.check_may_receive(call, envelope);
         let envelope = plant!(NoQuietAcknowledgements, checked? => envelope);
         let mut append: AppendRequest = decode(&envelope.body)?;
-        // A leader may send entries before its own flush. What it has committed is on its disk.
+        // Record only what is surely on the leader's disk: its committed entries. A leader may send
+        // later entries before its own flush.
         let flushed = last_log_id(&append).min(append.leader_commit);
         let flushed = plant!(UnflushedAsLost, flushed => last_log_id(&append));
         append.vote = self.admit(envelope, append.vote, flushed)?;
@@ -291,7 +293,7 @@ impl PeerService for PeerServer {
         let newest = snapshots.newest();
         let Some(stored) = newest.filter(|stored| stored.meta().last_log_id.is_some_and(reaches))
         else {
-            // A new snapshot may reach that far.
+            // Request a new snapshot, which may reach that index by the peer's next try.
             snapshots.request_new();
             let why = format!("this node has no snapshot that reaches index {at_least}");
             return Err(Status::not_found(why));

@@ -21,7 +21,7 @@ use crate::timing::{FETCH_PAUSE_MAX, FETCH_PAUSE_MIN};
 use crate::types::RaftSnapshotMeta;
 use crate::wire::{self, WireError, decode};
 
-/// Unchanged failures are logged again after this many rounds: about every half minute.
+/// How many rounds pass before an unchanged failure is logged again: about half a minute.
 const ROUNDS_BETWEEN_REPORTS: u32 = 6;
 
 /// Why a peer's snapshot was not fetched.

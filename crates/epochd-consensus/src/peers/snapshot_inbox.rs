@@ -1,8 +1,8 @@
 //! The snapshot that this node is receiving in chunks.
 //!
 //! Invariant: there is at most one, because each holds a file and a whole state in memory. A
-//! partial one is kept so that its transfer can resume. It is discarded when another one begins, or
-//! the node catches up from the log.
+//! partial snapshot is kept so that its transfer can resume. It is discarded when another transfer
+//! begins, or when the node catches up from the log.
 
 use std::sync::Arc;
 
@@ -30,6 +30,6 @@ pub(super) struct PartialSnapshot {
     /// The offset of the next chunk.
     pub(super) received: u64,
     pub(super) incoming: IncomingSnapshot,
-    /// The task that discards it once the log has overtaken it.
+    /// The task that discards this snapshot once the node has applied as much from the log.
     pub(super) _discarding: AbortOnDropHandle<()>,
 }

@@ -29,7 +29,8 @@ impl Consensus {
         (vote, meta): (Vote, RaftSnapshotMeta),
         chunk: SnapshotChunk,
     ) -> Result<SnapshotProgress, Status> {
-        // Held until the snapshot is installed, so that a resent last chunk gets that answer.
+        // Hold the lock until the snapshot is installed, so that a resent last chunk waits for the
+        // install's answer.
         let mut inbox = self.inbox.0.lock().await;
         let (own_vote, applied) = {
             let metrics = self.raft.metrics();
@@ -177,10 +178,10 @@ pub(crate) enum ReceiveError {
     /// This node's own disk failed.
     #[error("{}", error_chain(.0))]
     Disk(SnapshotError),
-    /// This version cannot read its format.
+    /// This version cannot read the snapshot's format.
     #[error(transparent)]
     Format(Unreadable),
-    /// It did not arrive, or arrived damaged.
+    /// The snapshot did not arrive, or arrived damaged.
     #[error("{}", .0.message())]
     Transfer(#[from] Status),
 }

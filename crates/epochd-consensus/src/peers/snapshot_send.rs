@@ -119,7 +119,7 @@ impl PeerLink {
         })
     }
 
-    /// Sends the snapshot in one streaming call, for a peer of the first release.
+    /// Sends the snapshot in one streaming call, for a peer whose version does not accept chunks.
     async fn stream_snapshot(
         &self,
         vote: Vote,
@@ -145,7 +145,7 @@ impl PeerLink {
         });
         let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let answer = self.client(Traffic::Bulk)?.install_snapshot(stream).await;
-        // A read error explains more than the broken stream that it causes.
+        // Prefer the read error, which explains more than the broken stream that it causes.
         if let Ok(Err(error @ (PeerCallError::Snapshot(_) | PeerCallError::Forbidden(_)))) =
             reading.await
         {
@@ -175,7 +175,7 @@ async fn blocking<T: Send + 'static>(
 pub(crate) fn stream_parts(head: Envelope, stored: StoredSnapshot) -> SnapshotParts {
     let (parts, receiver) = tokio::sync::mpsc::channel(4);
     tokio::spawn(async move {
-        // False once the peer has gone away.
+        // `send` returns false once the peer has gone away.
         let send = async |part| {
             parts
                 .send(Ok(SnapshotPart { part: Some(part) }))

@@ -15,7 +15,7 @@ use crate::{Consensus, clock};
 struct Lag {
     /// The follower's matched index.
     matched: Option<u64>,
-    /// Since when it has been behind or unreachable at that index.
+    /// Since when the follower has been behind or unreachable at that index.
     since: Duration,
 }
 

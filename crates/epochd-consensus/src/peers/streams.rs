@@ -13,7 +13,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
 
-/// Enough for the heartbeats that are in flight during the longest round trip, and an append.
+/// The most idle streams that are kept for one peer: enough for the heartbeats in flight during the
+/// longest round trip, plus an append.
 const IDLE_MAX: usize = 6;
 
 /// The open streams of one method, to all peers.
@@ -26,7 +27,7 @@ struct StreamPool<Req, Res> {
     /// The streams on which no reply is outstanding.
     #[expect(clippy::vec_box, reason = "each call moves one out and back")]
     idle: Vec<Box<OpenStream<Req, Res>>>,
-    /// The peer lacks the streaming method.
+    /// Whether the peer's version lacks the streaming method.
     lacks_streaming: bool,
 }
 
@@ -53,7 +54,8 @@ impl<Req: Clone, Res> PeerStreams<Req, Res> {
     {
         let (idle, lacks_streaming) =
             self.with_pool(peer, |pool| (pool.idle.pop(), pool.lacks_streaming));
-        // The stream may have broken long ago, so its failure says nothing about the peer.
+        // If a reused stream fails, open a new one: it may have broken long ago, so its failure
+        // says nothing about the peer.
         if let Some(stream) = idle
             && stream.requests.send(request.clone()).is_ok()
             && let Ok(reply) = self.reply(peer, stream).await
@@ -62,7 +64,8 @@ impl<Req: Clone, Res> PeerStreams<Req, Res> {
         }
         if !lacks_streaming {
             let (requests, unsent) = mpsc::unbounded_channel();
-            // It goes out with the headers, so a new stream costs no round trip.
+            // Queue the request first. It then goes out with the headers, so a new stream costs no
+            // extra round trip.
             drop(requests.send(request.clone()));
             match Box::pin(open(client.clone(), unsent.into())).await {
                 Err(status) if status.code() == Code::Unimplemented => {}
@@ -75,7 +78,7 @@ impl<Req: Clone, Res> PeerStreams<Req, Res> {
             }
         }
         let reply = Box::pin(single(client, request)).await;
-        // A peer that is down may come back upgraded.
+        // If the peer is down, try streaming again next time, because it may come back upgraded.
         let is_down = reply
             .as_ref()
             .is_err_and(|status| status.code() == Code::Unavailable);
@@ -104,7 +107,7 @@ impl<Req: Clone, Res> PeerStreams<Req, Res> {
         work: impl FnOnce(&mut StreamPool<Req, Res>) -> T,
     ) -> T {
         let mut peers = self.0.lock();
-        // The old process of a node that has moved may still answer.
+        // Drop the streams to a node's old address, where its old process may still answer.
         peers.retain(|id, pool| *id != node || pool.address == address);
         work(peers.entry(node).or_insert_with(|| StreamPool {
             address: address.to_owned(),

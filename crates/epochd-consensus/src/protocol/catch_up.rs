@@ -23,7 +23,8 @@ use crate::types::{LeaderId, LogId};
 pub(super) struct CatchUp {
     /// The highest commit index, with the time of the last announcement.
     latest: Option<Commit>,
-    /// Earlier announcements may have waited in a socket's buffer.
+    /// Announcements count only from this time on. Earlier ones may have waited in a socket's
+    /// buffer.
     counts_from: Duration,
     rounds: BTreeMap<NodeId, CatchUpRound>,
 }
@@ -41,7 +42,7 @@ struct CatchUpRound {
 }
 
 impl Protocol {
-    /// `leader`, which may be this node, announces its commit index.
+    /// Records the commit index that `leader`, which may be this node, has announced.
     pub(crate) fn on_commit(&mut self, leader: &LeaderId, committed: Option<LogId>) {
         // Until a leader has committed an entry of its own, its commit index can be far too low.
         let Some(id) = committed.filter(|id| id.leader_id == *leader) else {
@@ -53,12 +54,13 @@ impl Protocol {
             self.catch_up.rounds.clear();
             self.catch_up.counts_from = announced + OLD_COMMITS_ARRIVE_WITHIN;
         }
-        // Heartbeats overtake large appends.
+        // Keep the highest commit index, because a heartbeat can overtake an earlier, large append.
         let id = earlier.map_or(id, |earlier| earlier.id.max(id));
         self.catch_up.latest = Some(Commit { id, announced });
     }
 
-    /// Judges this node by what it has `applied`, and its peers by what they have stored.
+    /// Updates who is caught up. This node is judged by what it has `applied`, and its peers by
+    /// what they have stored.
     pub(crate) fn check_catch_up(&mut self, applied: Option<LogId>) {
         let latest = self.current_commit();
         let Some(latest) = latest.filter(|commit| commit.announced >= self.catch_up.counts_from)
@@ -86,11 +88,13 @@ impl Protocol {
         }
     }
 
-    /// The result of the last check, while a leader keeps announcing its commit index.
+    /// Whether `node` was caught up at the last check. False once no leader is announcing a commit
+    /// index.
     pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
         match self.peers.get(&node) {
             Some(status) if status.quiet => false,
-            // The oldest nodes report neither flushes nor their log, and cannot be judged.
+            // A peer whose version reports neither flush times nor its log cannot be judged, so it
+            // counts as caught up.
             Some(status) if status.flush.is_none() => true,
             _ => {
                 let round = self.catch_up.rounds.get(&node);

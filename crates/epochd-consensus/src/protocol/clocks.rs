@@ -23,7 +23,7 @@ const SLEW_PPM: i128 = 1_000;
 /// How this node's clock compares with the other voters', from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClockAgreement {
-    /// It agrees with a majority of the voters.
+    /// This node's clock agrees with a majority of the voters.
     #[default]
     Agrees,
     /// No agreeing majority is known.
@@ -37,8 +37,9 @@ pub enum ClockAgreement {
 pub struct TimeEstimate {
     /// How this clock compares with the others.
     pub agreement: ClockAgreement,
-    /// Real time by the agreeing majority, or extrapolated by the boot clock from the last
-    /// agreement. `None` if there was no agreement since the process started or its clock jumped.
+    /// Real time according to the agreeing majority, or extrapolated by the boot clock from the
+    /// last agreement. `None` if there was no agreement since the process started or its clock
+    /// jumped.
     pub known: Option<Duration>,
     /// The best guess, also when the time is not known.
     pub likely: Duration,
@@ -70,7 +71,7 @@ fn extrapolated(earlier: Reading, boot: Duration) -> Duration {
 }
 
 fn micros(time: Duration) -> i128 {
-    // 2^64 seconds in microseconds stay far below 2^127.
+    // The conversion cannot fail: 2^64 seconds in microseconds are far below 2^127.
     i128::try_from(time.as_micros()).unwrap_or(i128::MAX)
 }
 
@@ -96,7 +97,8 @@ impl Clocks {
             return true;
         }
         let slewed = micros(now.boot.saturating_sub(at)) * SLEW_PPM / 1_000_000;
-        // Between two calls in quick succession the allowance rounds to zero: let it accumulate.
+        // Update the offset only if some slewing is allowed. Between two quick calls the allowance
+        // rounds to zero, so let it accumulate.
         if slewed > 0 {
             self.offset = Some((before + moved.clamp(-slewed, slewed), now.boot));
         }
@@ -178,8 +180,8 @@ impl Clocks {
         walls.sort_unstable();
         let voters = voters.len() + usize::from(!voters.contains(&self.me));
         let agreement = agreement(&walls, voters / 2 + 1, now.wall);
-        // The lower median. It belongs to the agreeing majority if there is one, so a clock that is
-        // far ahead or far behind cannot move the time.
+        // Take the lower median. If a majority agrees, the median is one of its clocks, so a clock
+        // that is far ahead or far behind cannot move the time.
         let median = walls.get((walls.len() - 1) / 2).copied();
         (agreement, median.unwrap_or(now.wall))
     }
@@ -284,7 +286,7 @@ mod tests {
         let voters = VOTERS.into();
         clocks.record(2, ms(NOW_MS), ms(1_000), ms(1_000));
         clocks.time(at(1_000, NOW_MS), &voters);
-        // Now its own clock is wrong, and the peer no longer answers.
+        // Now the node's own clock is wrong, and the peer no longer answers.
         let alone = clocks.time(at(8_000, 5), &voters);
         assert_eq!(alone.agreement, ClockAgreement::Disagrees);
         assert_eq!(alone.known, Some(ms(NOW_MS + 7_000)));
@@ -296,7 +298,8 @@ mod tests {
         assert!(!clocks.has_jumped(at(0, NOW_MS)));
         let voters = [1].into();
         clocks.time(at(0, NOW_MS), &voters);
-        // Slewed by 450 ppm and read every 10 ms: a whole second after 40 minutes.
+        // The clock is slewed by 450 ppm and read every 10 ms, which adds up to a whole second
+        // after 40 minutes.
         for step in 1..=240_000 {
             let slewed_ms = step * 10 * 450 / 1_000_000;
             assert!(!clocks.has_jumped(at(step * 10, NOW_MS + step * 10 + slewed_ms)));

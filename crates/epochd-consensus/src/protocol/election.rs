@@ -21,42 +21,44 @@ use crate::timing::{
     STATUS_POLL_INTERVAL, TURN,
 };
 
-/// For so many of its own turns, a node leaves the log's first entry to the voters before it.
+/// How many of its own turns a node lets pass, so that the voters before it can write the log's
+/// first entry.
 pub(super) const FIRST_ENTRY_DEFERRED_TURNS: u32 = 3;
 
 /// From when this node's election timer counts, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ElectionTimer {
-    /// This process has had no leader yet. Counts from the end of its quiet second.
+    /// This process has had no leader yet. The timer counts from the end of its quiet second.
     Initial,
-    /// Counts from the leader's last message.
+    /// The timer counts from the leader's last message.
     SinceLeaderMessage(Duration),
-    /// This node has campaigned or voted, or a leader has stepped down.
+    /// The timer counts from when this node campaigned or voted, or a leader stepped down.
     SinceElection(Duration),
 }
 
 /// The time-out of the latest election.
 ///
-/// It shrinks when slow flushes are forgotten, on all voters at about the same moment. If their
-/// turns shrank with it, they would campaign together and spoil each other's elections, round after
-/// round.
+/// The time-out shrinks when slow flushes are forgotten, which happens on all voters at about the
+/// same moment. If their turns shrank with it, they would campaign together and spoil each other's
+/// elections, round after round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
     begun: Duration,
     /// The last check at which the time-out had not expired. The turns begin no earlier.
     last_running: Duration,
-    /// The longest commit time while it ran.
+    /// The longest commit time that was seen while the time-out ran.
     commit_time: Duration,
 }
 
-/// What this node does about the leadership now.
+/// Whether this node should campaign now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Campaign {
-    /// Nothing: its turn has not come, or it could not win.
+    /// Do nothing: this node's turn has not come, or it could not win.
     Wait,
-    /// It is this node's turn, but the last pings may be too old to show that the others are ready.
+    /// Poll the peers: it is this node's turn, but the last pings may be too old to show that the
+    /// others are ready.
     PollPeers,
-    /// It campaigns.
+    /// Start a campaign.
     Begin,
 }
 
@@ -73,8 +75,9 @@ impl Protocol {
         if now < turn {
             (Campaign::Wait, PING_INTERVAL.min(turn - now))
         } else if self.disk.flushes.is_running() {
-            // The running write may be a vote for another candidate. A campaign would also queue
-            // behind it, and might depose a leader that is elected meanwhile.
+            // Wait for the running write, which may be a vote for another candidate. A campaign
+            // would also queue behind that write, and might depose a leader that is elected
+            // meanwhile.
             (Campaign::Wait, STATUS_POLL_INTERVAL)
         } else if self.may_campaign() {
             self.on_campaign();
@@ -91,8 +94,8 @@ impl Protocol {
         self.campaigns = self.campaigns.saturating_add(1);
     }
 
-    /// This node has voted for another. Its own campaign would depose that candidate before the
-    /// first heartbeat arrives, so it skips its turn.
+    /// Records that this node has voted for `candidate`. The node then skips its own turn, because
+    /// its campaign would depose that candidate before the first heartbeat arrives.
     pub(crate) fn on_vote_granted(&mut self, candidate: Leadership) {
         if self.voted.max(self.followed) < Some(candidate) {
             self.voted = Some(candidate);
@@ -164,10 +167,10 @@ impl Protocol {
         is_free && can_store_a_vote && status.last_log_id <= self.disk.last_log_id
     }
 
-    /// Whether this node should write the log's first entry. No peer may have a later entry. Each
-    /// reachable voter must have an empty log and a higher id. That second rule lapses after a few
-    /// turns, because a voter with a lower id may be unable to campaign. If two nodes write the
-    /// entry at once, that is safe but costs an election.
+    /// Whether this node should write the log's first entry. It requires that no peer has a later
+    /// entry, and that each reachable voter has an empty log and a higher id. The second condition
+    /// lapses after a few turns, because a voter with a lower id may be unable to campaign. If two
+    /// nodes write the entry at once, that is safe but costs an election.
     pub(crate) fn may_initialize(&self) -> bool {
         let mut voters = self.reachable_voters();
         let is_first =

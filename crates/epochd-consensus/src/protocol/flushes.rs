@@ -21,22 +21,23 @@ use crate::types::LogId;
 /// them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Flushes {
-    /// Writes that are queued or running.
+    /// How many writes are queued or running.
     unfinished: usize,
     /// When the running write began, or else when the last one ended.
     since: Duration,
-    /// The log's flushes, for time-outs.
+    /// The times of the log's flushes. Time-outs are based on these.
     log_samples: Samples,
-    /// Flushes and probes, for operators. They are never forgotten, only replaced.
+    /// The times of both flushes and probes, which are shown to operators. They never expire; newer
+    /// samples replace them.
     all_samples: Samples,
-    /// When the newest of those ended.
+    /// When the newest flush or probe ended.
     last_measured: Duration,
     /// When the running probe began, unless a flush has ended since.
     probe_begun: Option<Duration>,
 }
 
 impl Flushes {
-    /// A write was queued for the log's thread.
+    /// Records that a write was queued for the log's thread.
     pub(crate) fn on_queued(&mut self, now: Duration) {
         if !self.is_running() {
             self.log_samples = self.recent(now);
@@ -45,7 +46,7 @@ impl Flushes {
         self.unfinished += 1;
     }
 
-    /// The running write was a single flush. Returns how long that took.
+    /// Records that the running write has completed a single flush, and returns how long that took.
     pub(crate) fn on_flushed(&mut self, now: Duration) -> Duration {
         let took = now.saturating_sub(self.since);
         self.log_samples = self.log_samples.with(took);
@@ -53,7 +54,7 @@ impl Flushes {
         took
     }
 
-    /// Whether the caller must probe the disk now. A slow one is probed at every tick, so that its
+    /// Whether the caller must probe the disk now. A slow disk is probed at every tick, so that its
     /// recovery shows soon.
     pub(crate) fn begin_probe_if_due(&mut self, now: Duration) -> bool {
         let is_slow = self.all_samples.pessimistic() > Duration::from_millis(FLUSH_MS_MAX);
@@ -76,7 +77,7 @@ impl Flushes {
         self.probe_begun = None;
     }
 
-    /// A write has ended, with or without a flush.
+    /// Records that a write has ended, with or without a flush.
     pub(crate) fn on_done(&mut self, now: Duration) {
         self.unfinished = self.unfinished.saturating_sub(1);
         self.since = now;
@@ -95,14 +96,15 @@ impl Flushes {
         self.time_with_probes_from(FLUSH_SHOWN_AFTER, now)
     }
 
-    /// Probes count only if they take `least` or longer.
+    /// Like [`Self::time`], but probes count only if they take `least` or longer.
     pub(super) fn time_with_probes_from(&self, least: Duration, now: Duration) -> Duration {
         let ended = self.cap_completed(self.recent(now).pessimistic());
         let probed = self.usual_time(now).filter(|time| *time >= least);
         ended.max(self.running(now).max(probed).unwrap_or_default())
     }
 
-    /// For operators. A single long flush or probe counts until a faster one has ended.
+    /// The flush time that is shown to operators. A single long flush or probe counts only until a
+    /// faster one has ended.
     pub(crate) fn usual_time(&self, now: Duration) -> Option<Duration> {
         let last = self
             .all_samples
@@ -116,7 +118,7 @@ impl Flushes {
     }
 
     /// Caps the time of a completed flush just below that of a hang, so that one long flush does
-    /// not keep the node out of elections. Two in a row are not capped.
+    /// not keep the node out of elections. After two long flushes in a row, the time is not capped.
     fn cap_completed(&self, took: Duration) -> Duration {
         let last = self.all_samples.newest();
         let before = self.all_samples.second_newest();
@@ -130,7 +132,8 @@ impl Flushes {
         self.is_running().then(|| now.saturating_sub(self.since))
     }
 
-    /// The log's flushes, unless it has been idle for so long that the disk may have recovered.
+    /// The times of the log's recent flushes. Empty if the log has been idle for so long that the
+    /// disk may have recovered.
     pub(super) fn recent(&self, now: Duration) -> Samples {
         match self.is_running() || now < self.since + FLUSH_COUNTS_FOR {
             true => self.log_samples,

@@ -17,7 +17,7 @@ use super::election::ElectionTimer;
 use crate::timing::{LEADER_LIVE_FOR, LEADER_NAMED_FOR};
 
 impl Protocol {
-    /// A message of `leadership` has arrived, and this node has no higher vote.
+    /// Records a message from `leadership`. Call it only if this node has no higher vote.
     pub(crate) fn on_leader_message(&mut self, leadership: Leadership) {
         if self.resigned >= Some(leadership) || self.followed > Some(leadership) {
             return;
@@ -29,8 +29,8 @@ impl Protocol {
         self.defers_since = self.now.boot;
     }
 
-    /// A leader has announced that it stepped down: its messages no longer count, and its successor
-    /// campaigns. Returns false if this node knows a later leadership.
+    /// Handles a leader's announcement that it has stepped down. Its messages no longer count, and
+    /// its successor campaigns. Returns false if this node knows a later leadership.
     pub(crate) fn on_resignation(&mut self, ended: Leadership) -> bool {
         let is_current = self.followed.max(self.voted) <= Some(ended);
         if is_current {
@@ -45,8 +45,8 @@ impl Protocol {
         self.leads() || self.leader_message_within(LEADER_LIVE_FOR)
     }
 
-    /// The leader that this node follows, while callers may still be directed to it. A lost node
-    /// follows none, though it may have accepted a message before it learned of its loss.
+    /// The leader that this node follows, while callers may still be directed to it. `None` on a
+    /// lost node, even though it may have accepted a message before it learned of its loss.
     pub(crate) fn named_leader(&self) -> Option<NodeId> {
         let is_lost = self.rollback.own_loss().is_some();
         let is_named = !is_lost && self.leader_message_within(LEADER_NAMED_FOR);
@@ -60,8 +60,8 @@ impl Protocol {
         self.leads() || !is_leader && self.leader_message_within(self.lease())
     }
 
-    /// The length of the lease. It includes a round trip, by which a lost packet delays a
-    /// heartbeat.
+    /// The length of the lease. It includes a round trip, because a lost packet delays a heartbeat
+    /// by that much.
     pub(super) fn lease(&self) -> Duration {
         match self.is_leader_down() {
             true => LEADER_LIVE_FOR,

@@ -29,7 +29,8 @@ use crate::timing::SILENCE_AFTER;
 #[derive(Debug)]
 pub(super) struct OwnLeadership {
     leadership: Leadership,
-    /// When the oldest of its votes was requested. The votes count as its first acknowledgements.
+    /// When the oldest of the winning votes was requested. The votes count as the leadership's
+    /// first acknowledgements.
     begun: Duration,
     /// For each voter, the send time of the latest message that it has acknowledged.
     acknowledged: BTreeMap<NodeId, Duration>,
@@ -37,7 +38,8 @@ pub(super) struct OwnLeadership {
 }
 
 impl Protocol {
-    /// This node has won an election, with votes that it requested at `begun` or later.
+    /// Records that this node has won an election, with votes that it requested at `begun` or
+    /// later.
     pub(super) fn begin_leading(&mut self, leadership: Leadership, begun: Duration) {
         self.leading = Some(OwnLeadership {
             leadership,
@@ -50,7 +52,8 @@ impl Protocol {
         self.campaigns = 0;
     }
 
-    /// Whether this node has won `leadership`, or a later one. It may have ended.
+    /// Whether this node has won `leadership`, or a later one. That leadership may have ended
+    /// since.
     pub(crate) fn has_won(&self, leadership: Leadership) -> bool {
         self.leading.as_ref().map(|own| own.leadership) >= Some(leadership)
     }
@@ -122,7 +125,7 @@ impl Protocol {
         }
     }
 
-    /// A voter has acknowledged a message sent under `leadership` at `sent`.
+    /// Records that a voter has acknowledged a message sent under `leadership` at `sent`.
     pub(crate) fn on_acknowledged(
         &mut self,
         leadership: Leadership,

@@ -1,8 +1,8 @@
 //! Which voters do not reach each other.
 //!
-//! Replication uses only the leader's links. A broken link between two followers shows nowhere until
-//! the leader stops, and then they may elect nobody. So each answer to a ping names the voters that
-//! its sender does not reach.
+//! Replication uses only the leader's links. A broken link between two followers goes unnoticed
+//! until the leader stops, and then they may be unable to elect a new one. So each answer to a ping
+//! names the voters that its sender does not reach.
 //!
 //! Invariant: a process waits for its links only once, after its start. Otherwise one node's firewall
 //! could take all followers out of their load balancer.
@@ -17,9 +17,10 @@ use crate::timing::LINK_DOWN_AFTER;
 
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// From each peer's last answer; `None` for an older node.
+    /// The voters that each peer does not reach, from its last answer; `None` for an older node.
     reported: BTreeMap<NodeId, Option<Unreached>>,
-    /// Whether this process has been a caught-up voter with all its links.
+    /// Whether this process has at some time been a caught-up voter with links to all other running
+    /// voters.
     were_complete: bool,
 }
 
@@ -38,13 +39,15 @@ impl Protocol {
         }
     }
 
-    /// The same of a peer. `None` if it does not answer, or is an older node.
+    /// The voters that `peer` does not reach. `None` if the peer does not answer, or is an older
+    /// node.
     pub(crate) fn unreached_by(&self, peer: NodeId) -> Option<&[NodeId]> {
         let reported = self.links.reported.get(&peer)?.as_ref()?;
         self.reaches(peer).then_some(&reported.voters)
     }
 
-    /// A running voter with which this process still waits for contact in both directions.
+    /// Returns a running voter with which this process has not had contact in both directions yet,
+    /// if there is one.
     pub(crate) fn awaited_link(&mut self) -> Option<NodeId> {
         self.links.were_complete |= self.leads();
         if self.links.were_complete {

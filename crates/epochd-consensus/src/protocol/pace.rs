@@ -4,7 +4,8 @@
 //! cap. With fixed time-outs, each election on slow disks would expire before its votes are
 //! flushed, and the cluster would never have a leader.
 //!
-//! A disk counts as slow only beside a much faster quorum. If all disks are slow, the leader stays.
+//! A disk counts as slow only if a quorum has much faster disks. If all disks are slow, the leader
+//! stays.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ impl Protocol {
         all.max().unwrap_or_default()
     }
 
-    /// What a commit costs at least: a round trip to the nearest voter, and the usual flush.
+    /// The least time that a commit takes: a round trip to the nearest voter, plus the usual flush.
     pub(crate) fn least_commit_time(&self) -> Duration {
         let round_trips = self
             .reachable_voters()
@@ -64,15 +65,15 @@ impl Protocol {
         time_out.saturating_add(self.commit_time().saturating_mul(COMMITS_ALLOWED))
     }
 
-    /// The flush time of the fastest majority that this node reaches without `absent`.
+    /// The flush time of the fastest majority that this node can form without the voter `absent`.
     pub(crate) fn flush_without(&self, absent: NodeId) -> Option<Duration> {
         self.flush_of_majority(|voter, status| {
             (voter != absent && !status.quiet).then(|| status.flush.unwrap_or(FLUSH_ASSUMED))
         })
     }
 
-    /// The flush time of the fastest majority, among this node and the reachable voters that
-    /// `flush_of` counts.
+    /// The flush time of the fastest majority, among this node and the reachable voters for which
+    /// `flush_of` gives a time.
     fn flush_of_majority(
         &self,
         flush_of: impl Fn(NodeId, &PeerStatus) -> Option<Duration>,
@@ -95,12 +96,12 @@ impl Protocol {
         answer.is_some_and(|status| status.flush < Some(FLUSH_HANGS_AFTER))
     }
 
-    /// Whether another voter would do much better as leader: it reaches a majority without this
-    /// node, and their disks are much faster.
+    /// Whether this node's disk is so slow that another voter should lead. That is the case if the
+    /// other voter reaches a majority without this node, and that majority's disks are much faster.
     pub(crate) fn has_slow_disk(&self) -> bool {
-        // A probe counts only once it hangs, because nodes probe at different times. If all disks
-        // stall, the others have noticed by then, and this leader stays: none of them could be
-        // elected.
+        // Count a probe only once it hangs, because nodes probe at different times. If all disks
+        // stall, the other nodes have noticed their own stall by then. None of them could be
+        // elected, so this leader stays.
         let flushes = &self.disk.flushes;
         let own = flushes.time_with_probes_from(FLUSH_HANGS_AFTER, self.now.boot);
         let faster_than =

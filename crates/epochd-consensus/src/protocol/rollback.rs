@@ -11,7 +11,7 @@
 //! 2. Each process draws a random id, and its pings carry a [`Handshake`] with the position that
 //!    its disk had at its start.
 //! 3. A new process is *verified* if that position is at least the recorded one. Otherwise the node
-//!    is lost, for good. `peer.rs` has this verdict.
+//!    is lost, for good. `peer.rs` makes this decision.
 //!
 //! A loss goes undetected if no running node has recorded the missing entries. With correct clocks,
 //! the quiet second and the time in each epoch then still keep epochs from repeating.
@@ -32,7 +32,7 @@ use crate::types::{DiskPosition, LeaderId, LogId, ProcessId};
 
 /// The version of `peers.json`.
 pub(crate) const FORMAT: u32 = 1;
-/// Bounds the node ids remembered, so that invented ones cannot fill the memory and the file.
+/// The most node ids that are remembered, so that invented ids cannot fill the memory and the file.
 const PEERS_MAX: usize = 1_024;
 
 /// Why a peer's message is ignored.
@@ -52,7 +52,8 @@ pub(crate) struct Handshake {
     /// A sequence number. By echoing it, the receiver proves that it was alive after this handshake
     /// was made.
     pub(crate) mark: u64,
-    /// The latest mark that the sender has received from the receiver, and from which process.
+    /// The latest mark that the sender has received from the receiver, with the process that issued
+    /// it.
     pub(crate) echoed: Option<(ProcessId, u64)>,
 }
 
@@ -227,12 +228,14 @@ impl RollbackDetector {
         reached.collect()
     }
 
-    /// Records a position that a verified peer reports, its own or another node's. It counts only
-    /// if `process` is verified here too: a later process may rightly have started with less.
+    /// Records a position that a verified peer reports, either its own or another node's. The
+    /// position counts only if `process` is verified here too: a later process may rightly have
+    /// started with less.
     ///
-    /// Under this node's own leadership only acknowledgements count. [`Self::acknowledged`] reads
-    /// that position as "the peer has this leader's entries up to here", and a conflict at or below
-    /// it marks the peer lost for good. So it must come from the peer's own answer to an append.
+    /// A reported position under this node's own leadership is ignored; there, only
+    /// acknowledgements count. [`Self::acknowledged`] reads that position as "the peer has this
+    /// leader's entries up to here", and a conflict at or below it marks the peer lost for good. So
+    /// it must come from the peer's own answer to an append.
     pub(crate) fn record_gossip(
         &mut self,
         node: NodeId,
@@ -290,7 +293,8 @@ impl RollbackDetector {
         record.map(|record| record.position)
     }
 
-    /// `peer` reports that this node has lost what it had acknowledged.
+    /// Records that this node is lost, because `peer` reports that this node lacks what it had
+    /// acknowledged.
     pub(crate) fn mark_self_lost(&mut self, peer: NodeId, remembered: &DiskPosition) {
         if self.remembered.own_loss.is_some() {
             return;
@@ -311,17 +315,18 @@ impl RollbackDetector {
         self.on_verdict();
     }
 
-    /// Why this node itself is lost, if it is. It then does not vote, lead or acknowledge.
+    /// Why this node itself is lost, if it is. A lost node does not vote, lead or acknowledge.
     pub(crate) fn own_loss(&self) -> Option<&str> {
         self.remembered.own_loss.as_deref()
     }
 
-    /// What to store, if it has changed since the last call.
+    /// The contents to write to `peers.json`, if they have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> Option<Remembered> {
         std::mem::take(&mut self.changed).then(|| self.remembered.clone())
     }
 
-    /// Whether a process was judged since the last call. That should be stored at once.
+    /// Whether a process was found verified or lost since the last call. Such a verdict should be
+    /// stored at once.
     pub(crate) fn take_verdict(&mut self) -> bool {
         std::mem::take(&mut self.has_verdict)
     }
@@ -331,8 +336,9 @@ impl RollbackDetector {
         self.has_verdict = true;
     }
 
-    /// The peer's record, if messages of `process` count. Delayed ones of an earlier process do
-    /// not: the verdict on the current one did not take them into account.
+    /// Returns the peer's record if `process` is its verified process. Delayed messages of an
+    /// earlier process do not count, because the verdict on the current process did not take them
+    /// into account.
     fn verified(
         &mut self,
         peer: NodeId,

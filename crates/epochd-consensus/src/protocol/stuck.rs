@@ -7,7 +7,7 @@
 //!
 //! Invariant: a stuck leader resigns, but only if another voter could lead a quorum without it. It
 //! then delays its own campaign, because it has the longest log and would win again. Time spent
-//! waiting for slow disks, or for a voter that is catching up, does not count.
+//! waiting for slow disks, or for a voter that is catching up, does not count towards being stuck.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use super::Protocol;
 use crate::timing::{DOUBLINGS_MAX, FLUSH_HANGS_AFTER, STUCK_AFTER};
 use crate::types::{self, LogId};
 
-/// A leadership that has lasted this many times its time-out resets the count of failures.
+/// The count of failures is reset once a leadership has lasted this many times the time-out for
+/// being stuck.
 const PROVEN_AFTER: u32 = 10;
 
 /// What a stuck leader fails to replicate.
@@ -48,9 +49,9 @@ pub(super) struct StuckDetector {
     /// When the leadership first committed an entry of its own.
     committed_since: Option<Duration>,
     is_stuck: bool,
-    /// Leaderships in a row that were stuck, or have committed nothing.
+    /// How many leaderships in a row were stuck, or committed nothing.
     failures: u32,
-    /// Until then this node does not campaign, if another voter could lead.
+    /// This node does not campaign before this time, provided that another voter could lead.
     defers_until: Duration,
 }
 
@@ -64,7 +65,7 @@ impl StuckDetector {
 }
 
 impl Protocol {
-    /// A round of lease renewals that was sent at `sent` has reached a majority, or has failed to.
+    /// Records whether the round of lease renewals that was sent at `sent` has reached a majority.
     pub(crate) fn on_renewals(
         &mut self,
         leadership: Leadership,
@@ -92,7 +93,7 @@ impl Protocol {
         raft_committed: Option<LogId>,
         progress: &BTreeMap<NodeId, Duration>,
     ) -> Option<Unreplicated> {
-        // After the leadership has ended, nothing would clear `is_stuck` again.
+        // Do not mark an ended leadership as stuck: nothing would clear `is_stuck` again.
         if !self.may_lead(leadership) {
             return None;
         }
@@ -116,8 +117,8 @@ impl Protocol {
             .filter(|_| self.has_possible_successor())
     }
 
-    /// The entry that was awaited so far, until it is committed. After that, the log's last entry,
-    /// if that is uncommitted.
+    /// The entry whose commit the leader waits for. The same entry is kept until it is committed.
+    /// The next one is the log's last entry, if that is uncommitted.
     fn awaited_entry(
         &self,
         raft_committed: Option<LogId>,
@@ -136,7 +137,8 @@ impl Protocol {
         Some(awaited)
     }
 
-    /// What has reached no majority for `time` or longer.
+    /// Returns whether entries or renewals have failed to reach a majority for `time` or longer,
+    /// and which.
     fn unreplicated_for(&self, time: Duration) -> Option<Unreplicated> {
         if let Some(awaited) = self.stuck.awaited
             && self.since(awaited.since) >= time
@@ -184,7 +186,8 @@ impl Protocol {
         })
     }
 
-    /// This node's leadership has ended. It has failed if it was stuck, or has committed nothing.
+    /// Records that this node's leadership has ended. It counts as failed if it was stuck, or
+    /// committed nothing.
     pub(super) fn record_leadership_end(&mut self) {
         let was_stuck = std::mem::take(&mut self.stuck.is_stuck);
         if was_stuck || self.stuck.committed_since.is_none() {
@@ -200,8 +203,8 @@ impl Protocol {
         self.stuck.failures
     }
 
-    /// Whether this node leads and is stuck, or leaves the next election to others after such a
-    /// leadership.
+    /// Whether this node leads and is stuck, or leaves the next election to others because its last
+    /// leadership failed.
     pub(crate) fn is_stuck(&self) -> bool {
         let defers = self.now.boot < self.stuck.defers_until && self.has_possible_successor();
         self.stuck.is_stuck || defers

@@ -38,7 +38,7 @@ fn started(me: NodeId) -> Protocol {
     protocol
 }
 
-/// One that has run for a while, and has had no message from a peer.
+/// A voter that has run for a while, and has had no message from a peer.
 fn voter(me: NodeId) -> Protocol {
     let mut protocol = started(me);
     protocol.wait(QUIET + DEFER_FOR);

@@ -1,8 +1,8 @@
 //! The quiet second, and this node's estimate of the time.
 //!
 //! Invariant: for [`QUIET`] after its start or a jump of its wall clock, a process does not lead,
-//! campaign, vote or acknowledge. Either event may be a rollback, which the node cannot detect by
-//! itself.
+//! campaign, vote or acknowledge. Either event may mean that the machine was rolled back, which the
+//! node cannot detect by itself.
 //!
 //! Within that second, a leader that this node had helped to depose falls silent (`leading.rs`),
 //! and every agreeing clock passes the time of any batch that the node has lost. Without the wait,
@@ -18,7 +18,7 @@ use crate::clock::Reading;
 use crate::timing::{CLOCKS_APART_MAX, DEFER_FOR, QUIET, ROUND_TRIP_MAX};
 
 impl Protocol {
-    /// Sets the time of all later calls. A jump of the wall clock restarts the quiet second.
+    /// Sets the time that all later calls use. A jump of the wall clock restarts the quiet second.
     pub(crate) fn advance(&mut self, now: Reading) {
         self.now = now;
         if self.clocks.has_jumped(now) {

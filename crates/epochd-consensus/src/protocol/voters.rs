@@ -1,8 +1,8 @@
 //! The voters, and what counts as their majority.
 //!
-//! Invariant: during a membership change, a quorum needs a majority of the old voters and one of
-//! the new, as in openraft's elections and commits. With a majority of their union, two quorums
-//! might not overlap.
+//! Invariant: during a membership change, a quorum needs a majority of the old voters and a
+//! majority of the new voters, as in openraft's elections and commits. With a majority of their
+//! union, two quorums might not overlap.
 
 use std::collections::BTreeSet;
 

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a candidate wins only with a quorum of votes that are all *fresh* at the same moment.
 //! A vote is fresh if it was requested within [`VOTE_COUNTS_FOR`], and at most [`VOTES_APART_MAX`]
-//! before the last of the other votes first arrived. The voter behind an older one may have been
-//! rolled back, finished its quiet second and voted again. Two leaders could then issue the same
-//! epoch.
+//! before the last of the other votes first arrived. The voter that granted an older vote may have
+//! been rolled back, finished its quiet second and voted again. Two leaders could then issue the
+//! same epoch.
 //!
 //! A voter answers only after its flush, so on a slow disk its vote is stale when it arrives. The
 //! candidate therefore repeats the request (`peers/client.rs`), and the second answer needs no
@@ -29,14 +29,14 @@ pub(super) struct OwnCampaign {
 
 #[derive(Debug, Clone, Copy)]
 struct GrantedVote {
-    /// By then, the voter had stopped acknowledging the old leader.
+    /// When the vote first arrived. By then, the voter had stopped acknowledging the old leader.
     first_arrived: Duration,
     /// The send time of the latest granted request. The voter still had the vote after that.
     last_requested: Duration,
 }
 
 impl Protocol {
-    /// A voter has granted the request for its vote that was sent at `sent`.
+    /// Records that a voter has granted the vote request that was sent at `sent`.
     pub(crate) fn on_vote(&mut self, leadership: Leadership, voter: NodeId, sent: Duration) {
         let latest = self.campaign.as_ref().map(|campaign| campaign.leadership);
         if latest > Some(leadership) || self.has_won(leadership) {

@@ -11,13 +11,14 @@ use crate::type_config::LogEntry;
 use crate::types::{AppliedMeta, StoredMembership, leadership};
 
 /// How many leaderships are remembered. A new leader uses them to find the last one that served,
-/// and with it the sessions' renewal times. If that one is not among them, sessions get a full TTL.
+/// and with it the sessions' renewal times. If that leadership is not among them, sessions get a
+/// full TTL.
 const RECENT_LEADERSHIPS_MAX: usize = 8;
 
 const _: () = assert!(epochd_machine::BATCH_DECODED_BYTES_MAX == epochd_store::ENTRY_BYTES_MAX);
 
-/// What a batch did. It is void if it was appended under another leadership than the one that
-/// stamped it.
+/// The result of applying a batch. The batch has no effect if it was appended under a different
+/// leadership from the one that it names.
 type BatchResult = Result<epochd_machine::Applied, ForeignLeadership>;
 
 /// The state, and the log position that it reflects.

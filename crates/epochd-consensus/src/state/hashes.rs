@@ -18,9 +18,10 @@ use crate::protocol::voters::Voters;
 /// The state is hashed at every multiple of this index: often enough to find a divergence within
 /// seconds under load, rarely enough to cost nothing.
 const INTERVAL: u64 = 1_024;
-/// Hashes kept for each node. A node that lags further is not compared until it has caught up.
+/// How many hashes are kept for each node. A node that lags further is not compared until it has
+/// caught up.
 const KEPT: usize = 64;
-/// Hashes in one ping: more than the busiest cluster produces between two pings.
+/// The most hashes in one ping. It is more than the busiest cluster produces between two pings.
 pub(crate) const HASHES_PER_PING_MAX: usize = 8;
 
 /// This node's state differs from that of a majority of the voters.
@@ -38,7 +39,8 @@ pub(crate) struct Divergence {
     holders: Vec<NodeId>,
 }
 
-/// Written by the apply loop; compared on every ping.
+/// The recent state hashes of this node and its peers. The apply loop adds to them, and every ping
+/// compares them.
 #[derive(Debug, Clone)]
 pub(crate) struct StateHashes(Arc<Mutex<HashTables>>);
 
@@ -65,14 +67,14 @@ impl StateHashes {
         self.0.lock()
     }
 
-    /// Called after each applied entry.
+    /// Hashes the state if `index` is a multiple of [`INTERVAL`]. Call it after each applied entry.
     pub(crate) fn applied(&self, index: u64, hash: impl FnOnce() -> StateHash) {
         if index.is_multiple_of(INTERVAL) {
             keep(&mut self.lock().own, index, hash());
         }
     }
 
-    /// A snapshot has replaced the state: findings about the old state no longer apply.
+    /// Forgets this node's hashes and findings, after a snapshot has replaced the state.
     pub(crate) fn clear(&self) {
         let mut tables = self.lock();
         tables.own.clear();
@@ -219,7 +221,8 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_the_voters_with_one_hash_outvotes_a_node() {
-        // The peers with their hashes, and the peer whose report decides it.
+        // Each case has the voters, the peers with their hashes, and the peer whose report proves
+        // the divergence.
         for (voters, reports, deciding) in [
             (voters(3), &[(2, 5), (3, 5)][..], None),
             (voters(5), &[(2, 6), (3, 6), (4, 6)], Some(4)),
@@ -229,7 +232,7 @@ mod tests {
                 &[(2, 6), (3, 6), (4, 6), (5, 6)],
                 Some(5),
             ),
-            // Learners do not count, but a learner is outvoted too.
+            // Learners' hashes do not count, but a learner can be outvoted itself.
             (voters(3), &[(4, 6), (5, 6), (6, 6)], None),
             (Voters::from([2, 3, 4]), &[(2, 6), (3, 6)], Some(3)),
         ] {

@@ -27,7 +27,7 @@ use crate::type_config::{ApplyResult, LogEntry, TypeConfig};
 use crate::types::{LogId, RaftSnapshotMeta, StorageError, StoredMembership};
 use crate::{Host, clock, plant};
 
-/// Owned by openraft's apply task.
+/// The state machine that openraft's apply task owns.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     pub(crate) state: SharedState,
@@ -105,7 +105,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut results = Vec::with_capacity(entries.len());
         let mut begun = clock::boot();
         for entry in &entries {
-            // A node that catches up gets thousands at once.
+            // Yield from time to time, because a node that catches up gets thousands of entries at
+            // once.
             if !results.is_empty() && clock::boot() >= begun + APPLY_SLICE {
                 tokio::task::yield_now().await;
                 begun = clock::boot();

@@ -61,8 +61,8 @@ impl SharedState {
         self.read().replicated.applied.last_log_id
     }
 
-    /// Replaces the state with a snapshot's, and returns the old one. No reader sees the new one
-    /// before `announce` has.
+    /// Replaces the state with a snapshot's, and returns the old one. `announce` is called with the
+    /// new state before any reader can see it.
     pub(crate) fn install(
         &self,
         mut state: State,
@@ -128,8 +128,8 @@ impl StateRead<'_> {
         self.replicated.applied.index().unwrap_or(0)
     }
 
-    /// The members as of that index. Unlike those of the [view](crate::ClusterView), they are
-    /// committed.
+    /// The members as of the last applied index. Unlike the members in the
+    /// [view](crate::ClusterView), these are committed.
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let membership = &self.replicated.applied.membership;
         let members = membership.nodes().map(|(id, addresses)| {

@@ -59,15 +59,15 @@ impl BackgroundWriter {
         !self.off.load(Ordering::Acquire)
     }
 
-    /// Freezes the state and queues `work` on it. `work` must call its last argument between
-    /// stretches of work. If the node stops, no result is sent.
+    /// Freezes the state and queues `work` on it. `work` must call its last argument regularly,
+    /// which lets the thread rest. If the node stops, no result is sent.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         state: &SharedState,
         work: impl FnOnce(FrozenState, &mut StateCache, &mut dyn FnMut()) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (done, result) = oneshot::channel();
-        // Held while freezing, so that jobs are queued in the order of their states.
+        // Hold the lock while freezing, so that jobs are queued in the order of their states.
         let jobs = self.jobs.lock();
         let frozen = state.freeze();
         let reports = self.reports.clone();

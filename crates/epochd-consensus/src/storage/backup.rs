@@ -1,7 +1,7 @@
 //! Online backups: a snapshot of a running node.
 //!
-//! Invariant: a backup has every entry that the node had applied at the call. A lost node gives
-//! none, because its state may lack acknowledged grants.
+//! Invariant: a backup has every entry that the node had applied at the call. A lost node refuses
+//! to make a backup, because its state may lack acknowledged grants.
 
 use crate::Consensus;
 use crate::storage::stored_snapshot::StoredSnapshot;
@@ -30,7 +30,8 @@ impl Consensus {
             return Err(BackupError::Lost(why));
         }
         let mut metrics = self.raft.metrics();
-        // openraft's metrics may not show the last applied entry yet.
+        // Read the index from the state, because openraft's metrics may not show the last applied
+        // entry yet.
         let wanted = self.state.applied().last_log_id;
         let wanted = wanted.ok_or(BackupError::Empty)?;
         loop {

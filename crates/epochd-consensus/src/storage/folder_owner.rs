@@ -82,7 +82,8 @@ fn has_remains(folder: &Path) -> bool {
     folder.join(PEERS_FILE).exists() || is_filled("snapshots") || is_filled("checkpoint")
 }
 
-/// A check in two steps: before the log is opened, which creates its folder, and after.
+/// Checks a folder's owner in two steps: before the log is opened (which creates the log's folder),
+/// and after.
 #[derive(Debug)]
 pub(crate) struct OwnerCheck {
     fs: Arc<dyn FileSystem>,
@@ -156,7 +157,8 @@ mod tests {
         test_node::bootstrap(node, ClusterId(Uuid::from_u128(cluster)))
     }
 
-    /// A start whose log is empty, or has a vote or entries.
+    /// Runs the checks of a start. `log_is_new` says whether the log is empty, or has a vote or
+    /// entries.
     fn start(folder: &Path, bootstrap: &Bootstrap, log_is_new: bool) -> Result<(), OwnerError> {
         let check = OwnerCheck::begin(RealFs::shared(), folder, bootstrap)?;
         std::fs::create_dir_all(folder.join("log")).unwrap();
@@ -179,7 +181,7 @@ mod tests {
     fn a_missing_log_is_not_recreated() {
         let folder = tempfile::tempdir().unwrap();
         start(folder.path(), &bootstrap(1, 5), true).unwrap();
-        // Emptied, with only an unfinished segment, or removed.
+        // The log's folder is emptied, or has only an unfinished segment, or is removed.
         let log = folder.path().join("log");
         std::fs::remove_file(log.join("log-00000000000000000001")).unwrap();
         let refused =

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use epochd_store::{FileSystem, read_sealed};
 use serde::de::DeserializeOwned;
 
-/// Why such a file cannot be used.
+/// Why a checksummed JSON file cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum JsonFileError {
@@ -21,7 +21,8 @@ pub enum JsonFileError {
     Malformed(PathBuf, String, #[source] serde_json::Error),
 }
 
-/// Returns `None` if the file does not exist. `advice` ends the message about a damaged file.
+/// Reads and verifies a file. Returns `None` if the file does not exist. `advice` is appended to
+/// the message about a damaged file.
 pub(crate) fn read<T: DeserializeOwned>(
     fs: &dyn FileSystem,
     path: &Path,

@@ -38,8 +38,8 @@ use crate::types::{DiskPosition, LogId, NOBODY, StorageError, Vote, without_own_
 use crate::wire::{self, Wire};
 use crate::{Host, clock, drills, plant};
 
-/// Bytes read for one append to a follower. Bounded because on a slow network a message takes a
-/// while, and progress shows only after each.
+/// The most bytes that are read for one append to a follower. On a slow network a message takes a
+/// while, and progress shows only after each message.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The log of this node.
@@ -49,8 +49,8 @@ pub(crate) struct LogStore {
     jobs: Arc<Worker<Log>>,
     reader: LogReader,
     was_new: bool,
-    /// A commit index that goes to the log with the next job. It is only written with a flush, so
-    /// it is not worth waking the thread for.
+    /// A commit index that is handed to the log with the next job. The log writes it only along
+    /// with a flush, so it is not worth waking the thread for.
     committed: Option<Bytes>,
     /// The leader's own entries that are not on disk yet. Replication reads them from here.
     unflushed: Arc<Mutex<VecDeque<LogEntry>>>,
@@ -176,7 +176,8 @@ impl LogStore {
     }
 
     fn read(&self, range: Range<u64>, bytes_max: u64) -> Result<Vec<LogEntry>, StorageError> {
-        // Taken first: an entry leaves this list only after the reader has it.
+        // Copy the unflushed entries before reading the log: an entry leaves this list only after
+        // the reader has it.
         let unflushed = self.unflushed.lock().clone();
         let first_unflushed = unflushed
             .front()
@@ -206,8 +207,8 @@ fn ended() -> AnyError {
     AnyError::error("the log's thread has ended")
 }
 
-/// Syncs the log's mark, the file that names its last flushed frame, about once a second. So no
-/// flush has to.
+/// Syncs the log's mark, the file that names its last flushed frame, about once a second. That
+/// saves each flush from doing so.
 fn sync_marks(marks: &epochd_store::MarkSyncer, host: &dyn Host) {
     loop {
         thread::sleep(UPKEEP_INTERVAL);
@@ -311,8 +312,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Vote, ErrorVerb::Write, error);
         self.status.vote.send_replace(Some(*vote));
-        // Two changes need no flush, because no peer relies on them: that the candidate of the
-        // stored vote has won, and the vote for `NOBODY` that ends a leadership.
+        // Two changes need no flush, because no peer relies on them: marking the stored vote as
+        // committed, and the vote for `NOBODY` that ends a leadership.
         let id = *vote.leader_id();
         let is_stored = self.status.on_disk().vote == Some(id);
         if plant!(LeaderWithoutElection, is_stored => false) || id.node_id == NOBODY {
@@ -336,7 +337,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failed = |error| failed(ErrorSubject::Vote, ErrorVerb::Read, error);
         let bytes = self.run(|log| Ok(log.vote())).await.map_err(failed)?;
         let vote = decode_stored(bytes, ErrorSubject::Vote)?;
-        // Otherwise a restarted leader would resume its leadership without an election.
+        // Clear a committed vote for this node, or a restarted leader would resume its leadership
+        // without an election.
         let vote = vote.map(|vote| without_own_leadership(vote, self.me));
         self.status.vote.send_replace(vote);
         Ok(vote)
@@ -369,8 +371,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
         let entries = Vec::from_iter(entries);
         let append_job = self.append_job(&entries).map_err(failed)?;
-        // openraft accepts the next membership change as soon as it counts this one as committed,
-        // so this one must really be on disk.
+        // A membership change waits for the flush: openraft accepts the next change as soon as it
+        // counts this one as committed, so this one must really be on disk.
         let changes_members = entries.iter().any(|entry| entry.get_membership().is_some());
         if self.leads() && !changes_members {
             let unflushed = Arc::clone(&self.unflushed);
@@ -401,7 +403,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let bytes = encode(&log_id).map_err(failed)?;
         let purging = self.run(move |log| log.purge_to(log_id.index, bytes));
         let deleted = purging.await.map_err(failed)?;
-        // No append or vote may wait until the disk has freed that space.
+        // Close the deleted files in the background, so that no append or vote waits until the disk
+        // has freed their space.
         os::drop_in_background(deleted);
         tracing::info!(index = log_id.index, "log purged");
         self.refresh_position()

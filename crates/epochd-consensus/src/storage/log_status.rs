@@ -18,7 +18,7 @@ use crate::plant;
 use crate::protocol::flushes::{Flushes, OwnDisk};
 use crate::types::{DiskPosition, LogId, Vote};
 
-/// Only the log's store changes it.
+/// The log's current vote, disk position and commit index. Only the log's store changes them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogStatus {
     /// The vote and the last log id (or else the purge point) on disk.
@@ -64,8 +64,9 @@ impl LogStatus {
 
 /// Lowers openraft's commit index to the last entry `on_disk`.
 ///
-/// Returns `None` if that is an earlier leader's entry. It is on a quorum, but a node with an entry
-/// of a term in between could still win and replace it: Figure 8 of the Raft paper.
+/// Returns `None` if the result would be an earlier leader's entry. That entry is on a quorum, but
+/// a node with an entry of a term in between could still win an election and replace it (Figure 8
+/// of the Raft paper).
 fn safe_commit(raft_committed: Option<LogId>, on_disk: Option<LogId>) -> Option<LogId> {
     let flushed = raft_committed.min(on_disk)?;
     plant!(EarlierTermCommitted => return Some(flushed));

@@ -18,7 +18,7 @@ use crate::storage::json_file::{self, JsonFileError};
 use crate::timing::PEERS_WRITE_INTERVAL;
 
 pub(crate) const PEERS_FILE: &str = "peers.json";
-/// A peer takes about 300 bytes.
+/// The size limit of the file. One peer takes about 300 bytes.
 pub(crate) const PEERS_BYTES_MAX: usize = 1 << 20;
 
 const IF_REMOVED: &str = "If you remove only the file, this node forgets what its peers have \
@@ -46,7 +46,7 @@ impl PeersFile {
         Self { fs, path }
     }
 
-    /// Without a file, nothing is remembered.
+    /// Reads the file. If it does not exist, nothing is remembered.
     pub(crate) fn read(&self) -> Result<Remembered, PeersFileError> {
         let advice = format!(", or replace this node. {HOW_TO_REPLACE}. {IF_REMOVED}");
         let read = json_file::read(&*self.fs, &self.path, PEERS_BYTES_MAX, &advice)?;
@@ -59,7 +59,7 @@ impl PeersFile {
         Ok(remembered)
     }
 
-    /// Blocks.
+    /// Writes the file durably. This call blocks.
     fn write(&self, remembered: &Remembered) -> io::Result<()> {
         let json = serde_json::to_string_pretty(remembered)?;
         write_sealed(&*self.fs, &self.path, &json)
@@ -86,7 +86,7 @@ impl PeersFile {
 /// Why the node of a data folder is lost, if the folder says that it is. Changes nothing.
 ///
 /// # Errors
-/// `peers.json` cannot be read.
+/// Fails if `peers.json` cannot be read.
 pub fn remembered_loss(folder: &Path) -> Result<Option<String>, PeersFileError> {
     Ok(PeersFile::new(RealFs::shared(), folder).read()?.own_loss)
 }

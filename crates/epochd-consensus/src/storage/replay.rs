@@ -16,7 +16,7 @@ use crate::type_config::LogEntry;
 use crate::types::{LogId, Vote};
 use crate::wire::{self, Wire, WireError};
 
-/// Bytes read from the log at once.
+/// How many bytes are read from the log at once.
 const READ_BYTES: u64 = 4 << 20;
 
 /// A state to which the log is applied.
@@ -40,8 +40,9 @@ impl Replay {
         Ok((self.0.state, meta_of(&self.0.applied)?))
     }
 
-    /// Applies the log up to and including `last`. Stops at an entry of an earlier leader than the
-    /// state's last one: a crash left it behind after a snapshot was received.
+    /// Applies the log up to and including `last`. Stops at an entry whose leader is earlier than
+    /// that of the state's last entry. Such an entry is a leftover from a crash just after a
+    /// snapshot was received.
     pub fn run(&mut self, reader: &LogReader, last: u64) -> anyhow::Result<()> {
         loop {
             let next = self.index().map_or(0, |index| index.saturating_add(1));

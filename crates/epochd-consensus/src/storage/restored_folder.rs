@@ -46,7 +46,7 @@ pub fn write_restored_folder(
     let owner = OwnerCheck::begin(RealFs::shared(), folder, bootstrap)?;
     let mut log = Log::open(RealFs::shared(), &folder.join("log"), LogOptions::default())?;
     owner.finish(true, false)?;
-    // Sorts before every real leader's entries: terms begin at 1.
+    // This log id sorts before every real leader's entries, because terms begin at 1.
     let last = LogId::new(LeaderId::new(0, 0), index);
     let voters: BTreeSet<_> = bootstrap.nodes.keys().copied().collect();
     let members = Membership::new(vec![voters], bootstrap.nodes.clone());

@@ -10,8 +10,8 @@ use crate::storage::background::BackgroundWriter;
 use crate::timing::UPKEEP_INTERVAL;
 use crate::{Consensus, Storage};
 
-/// Saves of the state cache between two snapshots. With an intact cache, a start replays at most
-/// this fraction of the log between them.
+/// How many times the state cache is saved between two snapshots. With an intact cache, a start
+/// replays only the log since the last save.
 const CACHE_SAVES_PER_SNAPSHOT: u64 = 16;
 /// The approximate size of a row in a snapshot, before compression.
 const ROW_BYTES: u64 = 128;
@@ -24,7 +24,8 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Checks at every tick. Never returns.
+    /// Writes snapshots and the state cache, and purges the log, whenever they are due. Never
+    /// returns.
     pub(crate) async fn run(self) {
         loop {
             crate::clock::next_tick(UPKEEP_INTERVAL).await;
@@ -40,7 +41,8 @@ impl Retention {
         }
         let has_state_cache = self.background.has_state_cache();
         if !has_state_cache {
-            // Without the state cache nothing collects the tracked changes, so they would pile up.
+            // Discard the tracked changes: without the state cache nothing collects them, so they
+            // would pile up.
             drop(self.consensus.state.freeze());
         }
         if self.background.is_busy() {
@@ -85,7 +87,8 @@ impl Retention {
     }
 
     /// Whether the log has grown by `growth` since `index`. All nodes have the same log and would
-    /// write at once, so a node waits while a peer writes, up to twice that growth.
+    /// write at once, so a node waits while a peer is writing, but only until the log has grown by
+    /// twice that much.
     fn is_due(&self, index: Option<u64>, growth: u64) -> bool {
         // Uncommitted entries count as growth, but the same state need not be written again.
         if self.consensus.state.last_applied().map(|id| id.index) <= index {
@@ -107,7 +110,7 @@ impl Retention {
                 background.save(&frozen, &snapshots, state_cache, pace)?;
                 frozen.applied.last_log_id
             });
-        // Otherwise the state cache is disabled, or the node is stopping.
+        // Any other result means that the state cache is disabled, or that the node is stopping.
         if let Ok(Some(id)) = saving.await {
             self.consensus.cached_index.send_replace(Some(id.index));
         }

@@ -108,7 +108,7 @@ impl SnapshotStore {
         self.stored.newest().map(|file| Base::from(&file.meta))
     }
 
-    /// Writes a snapshot. Blocks, and calls `pace` between stretches of work.
+    /// Writes a snapshot. Blocks, and calls `pace` regularly, so that the caller can rest.
     pub(crate) fn write(
         &self,
         state: &State,
@@ -155,8 +155,9 @@ impl SnapshotStore {
         }
     }
 
-    /// How long such a write has run, if it hangs. The log is idle meanwhile, so its flushes show
-    /// nothing. A shorter time says little about the disk, because a write also builds the state.
+    /// How long the running write of an incoming snapshot has taken, if it hangs. The log is idle
+    /// meanwhile, so its flushes would not show the hang. Shorter times are not reported: a write
+    /// also builds the state, so they say little about the disk.
     pub(crate) fn hangs_for(&self, now: Duration) -> Option<Duration> {
         let since = self.writing_since.lock().upgrade()?;
         Some(now.saturating_sub(*since)).filter(|time| *time >= FLUSH_HANGS_AFTER)
@@ -184,12 +185,13 @@ pub(crate) struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Adds bytes. Blocks.
+    /// Appends bytes to the file. This call blocks.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         Ok(self.file.append(bytes)?)
     }
 
-    /// Verifies every byte and that this is the announced snapshot, and makes it durable. Blocks.
+    /// Verifies the whole file, checks that it is the announced snapshot, and makes it durable.
+    /// This call blocks.
     pub(crate) fn finish(
         self,
         announced: &RaftSnapshotMeta,

@@ -184,7 +184,7 @@ impl<'de> Deserialize<'de> for DiskPosition {
     }
 }
 
-/// For types that are their own form.
+/// Implements `Wire` for types that are encoded as they are.
 macro_rules! plain {
     ($($value:ty),*) => {$(
         impl Wire for $value {

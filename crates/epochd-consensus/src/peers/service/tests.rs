@@ -115,7 +115,7 @@ async fn a_third_node_detects_that_a_follower_has_lost_an_acknowledged_entry() {
     let why = wiped.consensus.own_loss().unwrap();
     assert!(why.contains("node 3 remembers"), "{why}");
     assert!(why.contains("log up to T1-N1-0"), "{why}");
-    // It neither gives a vote nor gets one.
+    // The wiped node neither grants a vote nor receives one.
     for (node, asking, why) in [(&wiped, &third, &*why), (&third, &wiped, "node 2 has lost")] {
         let refused = ask_for_vote(node, asking).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition);

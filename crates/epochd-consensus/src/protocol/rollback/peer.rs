@@ -3,9 +3,9 @@
 //! Invariant: at most one process of a peer is verified, and a new one is judged only when two
 //! conditions hold:
 //!
-//! - It has echoed a mark from after the last verdict. Otherwise a delayed handshake of an earlier
-//!   process would be compared with what later ones acknowledged, and a healthy node would be
-//!   declared lost.
+//! - The new process has echoed a mark from after the last verdict. Otherwise a delayed handshake
+//!   of an earlier process would be compared with what later ones acknowledged, and a healthy node
+//!   would be declared lost.
 //! - The verified process has stopped answering. Otherwise two processes on copies of one folder
 //!   could take turns, and vote twice.
 
@@ -18,12 +18,13 @@ use crate::types::{DiskPosition, ProcessId};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PeerRecord {
-    /// The verified process. Stored with the position, so that after this node's restart the same
-    /// process is not judged against what it has acknowledged since its own start.
+    /// The peer's verified process. It is stored with the position, so that after this node
+    /// restarts, it does not judge that process again, against entries that the process
+    /// acknowledged after its own start.
     pub(super) process: Option<ProcessId>,
     /// The highest position that verified processes have acknowledged or sent.
     pub(super) position: DiskPosition,
-    /// Permanent: the node must be replaced under a new id.
+    /// Whether the peer is lost. This is permanent: the node must be replaced under a new id.
     pub(super) lost: bool,
     /// This node's own mark at the time of the last verdict.
     #[serde(skip)]
@@ -31,8 +32,9 @@ pub(super) struct PeerRecord {
     /// The latest mark received from the peer, and from which process. Handshakes echo it.
     #[serde(skip)]
     pub(super) echoed: Option<(ProcessId, u64)>,
-    /// Handshakes sent since the last one from the verified process. A count and not a time,
-    /// because this process may have been paused while the other one ran.
+    /// How many handshakes were sent since the last one from the verified process arrived. It is a
+    /// count and not a time, because this process may have been paused while the peer's was
+    /// running.
     #[serde(skip)]
     pub(super) unanswered: u32,
     /// A process that was not judged because the verified one is alive.
@@ -45,15 +47,16 @@ pub(super) enum HandshakeResult {
     Unchanged,
     /// A new process whose disk has everything that earlier ones acknowledged.
     Verified,
-    /// A new process whose disk lacks some of that.
+    /// A new process whose disk lacks something that earlier ones acknowledged.
     Lost,
-    /// The verified process is alive, and so was another one: two run under one node id.
+    /// Both the verified process and another one are alive, so two processes run under one node id.
     Duplicate,
 }
 
 impl PeerRecord {
     /// Judges an unknown process against what earlier ones acknowledged. `echo` is the latest of
-    /// this process's marks that it has received, and `last_mark` the latest one issued.
+    /// this node's marks that the unknown process has received, and `last_mark` is the latest mark
+    /// that this node has issued.
     pub(super) fn on_handshake(
         &mut self,
         process: ProcessId,

@@ -39,7 +39,8 @@ fn greet(from: &mut RollbackDetector, to: &mut RollbackDetector) {
     to.on_handshake(from.me, from.process(), from.next_handshake(to.me));
 }
 
-/// A ping, its answer and the next ping: enough even if only `peer` can connect.
+/// Exchanges a ping, its answer and the next ping. That verifies the peer even if only `peer` can
+/// connect.
 fn acquaint(peer: &mut RollbackDetector, detector: &mut RollbackDetector) {
     greet(peer, detector);
     greet(detector, peer);
@@ -134,7 +135,8 @@ fn a_peer_without_its_vote_is_lost_for_good() {
     assert_eq!(restarted(&mut detector, start), lost);
     assert_eq!(detector.remembered_of_lost(PEER), Some(position(3, None)));
     detector.changed = false;
-    // Not even its old disk helps: what it did in between is not known.
+    // Restoring the peer's old disk does not help, because what the peer did in between is not
+    // known.
     assert_eq!(restarted(&mut detector, at(9, 99)), lost);
     assert_eq!(admitted(&mut detector, &peer), lost);
     assert!(!detector.changed, "the verdict is given once");
@@ -184,13 +186,13 @@ fn a_restarted_peer_is_lost_only_if_its_disk_lacks_what_it_had_acknowledged() {
         (&[at(3, 10)], at(3, 12), false),
         (&[at(3, 10)], at(3, 9), true),
         (&[at(3, 0)], position(3, None), true),
-        // What it sent as the leader binds it too.
+        // The peer must also keep the entries that it sent as leader.
         (&[led(10)], led(9), true),
-        // A newer leader may truncate the log: one that this node knows of, or not.
+        // A newer leader may truncate the log, whether or not this node knows of that leader.
         (&[at(3, 10), voted], cut, false),
         (&[at(3, 10)], cut, false),
-        // Under that vote the log counts from the start, and a late acknowledgement changes
-        // nothing.
+        // Under the newer vote, the log's position is counted afresh, and a late acknowledgement
+        // changes nothing.
         (&[at(3, 10), cut, at(3, 11)], cut, false),
         (&[at(3, 10), cut, at(3, 11)], shorter, true),
     ] {
@@ -260,7 +262,7 @@ fn a_verified_process_stays_verified_across_this_nodes_restart() {
     assert_eq!(admitted(&mut detector, &peer), Ok(()), "it is known");
     acquaint(&mut peer, &mut detector);
     assert_eq!(admitted(&mut detector, &peer), Ok(()));
-    // What it acknowledged still binds its next process.
+    // The peer's next process must still have what the peer acknowledged.
     assert_eq!(
         restarted(&mut detector, at(3, 9)),
         Err(UntrustedPeer::Lost(PEER))

@@ -16,7 +16,8 @@ impl Protocol {
         self.is_caught_up(self.me)
     }
 
-    /// The changes of that, while one entry is committed in each tick and applied `lag` ticks later.
+    /// Returns each change of whether this node is caught up, while one entry is committed in each
+    /// tick and applied `lag` ticks later.
     fn trails(&mut self, entries: Range<u64>, lag: u64) -> Vec<bool> {
         let mut changes = Vec::from_iter(entries.map(|index| self.ticks(index, index - lag)));
         changes.dedup();

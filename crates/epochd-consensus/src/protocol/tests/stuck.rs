@@ -11,7 +11,7 @@ fn resigns_after(
     resigns_in(1, voter(1), change, catches_up)
 }
 
-/// The same in a later term. The leadership's first entry is committed.
+/// Like `resigns_after`, in a later term. The leadership's first entry is committed.
 fn resigns_in(
     term: u64,
     mut node: Protocol,

@@ -174,7 +174,7 @@ async fn the_chain_continues_after_a_failed_snapshot() {
     let mut node = StoredNode::start(folder.path());
     node.assert_begins(None, 10).await;
     node.apply_to(20);
-    // A file in its place keeps the folder from being created.
+    // Put a file where the snapshot folder belongs, so that the folder cannot be created.
     let snapshots = folder.path().join("snapshots");
     std::fs::write(&snapshots, "in the way").unwrap();
     let mut builder = node.machine.get_snapshot_builder().await;

@@ -48,7 +48,7 @@ async fn a_log_with_an_uncommitted_tail_continues_after_a_later_snapshot() {
     assert_eq!(state.last_log_id, Some(log_id(3, 95)));
     assert_eq!(state.last_purged_log_id, Some(log_id(3, 95)));
     store.blocking_append([blank(3, 96)]).await.unwrap();
-    // The same for a log that ends before the snapshot.
+    // A log that ends before the snapshot also continues after it.
     store.continue_after(log_id(3, 200)).await.unwrap();
     store.blocking_append([blank(3, 201)]).await.unwrap();
 }
@@ -181,7 +181,8 @@ async fn acknowledges_after_its_flush(broken: bool) -> bool {
         while !gate.waiting.load(Ordering::SeqCst) {
             tokio::task::yield_now().await;
         }
-        // The planted bug is certain to show. Its absence can only be sampled.
+        // With the planted bug, wait until the write returns. Without it, the absence of an early
+        // return can only be sampled.
         let looks = if broken { usize::MAX } else { 1_000 };
         for _ in (0..looks).take_while(|_| !acknowledged.is_finished()) {
             tokio::task::yield_now().await;

@@ -11,7 +11,7 @@ use super::safe_commit;
 use crate::types::{LeaderId, LogId};
 
 const NODES: usize = 3;
-/// Figure 8 of the Raft paper takes four leaders.
+/// The most terms in a run. The scenario in Figure 8 of the Raft paper needs four leaders.
 const TERMS_MAX: u8 = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -20,7 +20,7 @@ struct Node {
     leads: bool,
     /// The term of each entry.
     log: Vec<u8>,
-    /// How many of them are on disk.
+    /// How many entries of `log` are on disk.
     flushed: usize,
     /// openraft's commit index, while this node leads.
     raft_committed: usize,
@@ -64,7 +64,8 @@ impl Node {
         self.log_id(self.log.len())
     }
 
-    /// Storing a vote waits for all earlier writes.
+    /// Adopts a new term. Storing its vote waits for all earlier writes, so the whole log is
+    /// flushed.
     fn adopt(&mut self, term: u8) {
         self.term = term;
         self.leads = false;
@@ -100,7 +101,7 @@ impl Cluster {
             follower.log = sent.to_vec();
         }
         follower.adopt(term);
-        // The leader counts itself at once, and only entries of its own term.
+        // The leader counts its own copy at once, and commits only entries of its own term.
         if sent.last() == Some(&term) {
             self.nodes[leader].raft_committed = self.nodes[leader].raft_committed.max(entries);
         }

@@ -48,8 +48,8 @@ impl ModelDisk {
             || message.vote == self.vote && message.last.is_none_or(|last| self.log.contains(&last))
     }
 
-    /// Whether it lacks something that consensus relies on: a vote, or an entry acknowledged in
-    /// the leadership that made it.
+    /// Whether this disk lacks something that consensus relies on: a vote, or an entry acknowledged
+    /// in the leadership that made it.
     fn breaks(&self, message: &DiskPosition) -> bool {
         let own_entry = message
             .last
@@ -196,7 +196,7 @@ impl<'a> PeerTrace<'a> {
         let term = highest.term.max(self.disk.vote.unwrap_or_default().term) + 1;
         let candidate = [ME, PEER, OTHER][self.below(3)];
         let asked = vote(term, candidate);
-        // Its log is a prefix of some leader's.
+        // The candidate's log is a prefix of some leader's log.
         let logs: Vec<_> = self.leaders.values().cloned().collect();
         let mut log = logs[self.below(logs.len())].clone();
         log.truncate(1 + self.below(log.len()));
