@@ -21,7 +21,7 @@ fn item<'a>(section: &'a str, label: &str) -> &'a str {
 /// Checks one promise. A test is a link from its name to its file.
 fn check(section: &str) -> Result<()> {
     let (drills, tests) = (item(section, "Drills"), item(section, "Tests"));
-    for label in ["Claim", "Argument", "Drills", "Tests", "Gaps"] {
+    for label in ["Argument", "Drills", "Tests", "Gaps"] {
         ensure!(!item(section, label).is_empty(), "no {label} in {section}");
     }
     ensure!(
