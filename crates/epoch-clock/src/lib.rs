@@ -13,7 +13,7 @@ compile_error!("epochd supports Linux and macOS. On Windows, use WSL 2");
 
 #[cfg(target_os = "linux")]
 const BOOT_CLOCK: ClockId = ClockId::Boottime;
-/// Unlike that of Linux, the monotonic clock of macOS includes suspend.
+/// The clock that includes suspend. On macOS, unlike on Linux, that is the monotonic clock.
 #[cfg(target_os = "macos")]
 const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
@@ -40,12 +40,13 @@ pub fn since(earlier: Duration) -> Duration {
 
 /// The time since 1970, or zero for a clock that is set before it. It can step in both directions.
 ///
-/// It is read through the C library, so under `faketime` a client agrees with the rest of its process.
+/// This clock is read through the C library, so under `faketime` a client agrees with the rest of
+/// its process.
 pub fn wall() -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// [`wall`] for a node. On Linux, no preloaded library can shift it.
+/// The wall clock for a node. Like [`wall`], but on Linux no preloaded library can shift it.
 pub fn kernel_wall() -> Duration {
     read(ClockId::Realtime)
 }

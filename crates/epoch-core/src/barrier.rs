@@ -6,9 +6,9 @@ use crate::reason::Reason;
 
 /// A resource's fence that can be raised without a write.
 ///
-/// An old holder can write to a resource until the new epoch reaches it. To end that, raise every
-/// resource's fence right after the acquire. Barriers on several resources take effect one at a
-/// time, not atomically.
+/// An old holder can write to a resource until the new epoch reaches that resource. To stop it
+/// sooner, raise every resource's fence right after the acquire. Barriers on several resources take
+/// effect one at a time, not atomically.
 pub trait Barrier: Send + Sync {
     /// The resource's name, for receipts and messages.
     fn resource(&self) -> &str;

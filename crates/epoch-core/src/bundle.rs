@@ -12,9 +12,9 @@ use crate::id::{EPOCH_EXCLUSIVE_MAX, NodeId};
 use crate::jws::{JwsError, PARTS_MAX};
 use crate::keys::{KeyId, VerifyingKey};
 
-/// Most keys of a bundle.
+/// The most keys that a bundle may have.
 pub const BUNDLE_KEYS_MAX: usize = 32;
-/// Most nodes of a bundle: each may sign a part.
+/// The most nodes that a bundle may have. Each node may sign one part of a signed text.
 pub const BUNDLE_NODES_MAX: usize = PARTS_MAX;
 /// Longest payload of a bundle, in bytes of JSON.
 pub const BUNDLE_BYTES_MAX: usize = 4 * 1024;
@@ -24,7 +24,7 @@ pub const BUNDLE_BYTES_MAX: usize = 4 * 1024;
 pub struct BundleKey {
     /// The node's id, from 1.
     pub node: NodeId,
-    /// Its public key.
+    /// The node's public key.
     pub key: VerifyingKey,
     /// When the key first appeared in a bundle, in seconds since 1970. The node signs with it once
     /// the bundle's maximum age has passed since then. 0 means at once.
@@ -80,7 +80,8 @@ impl Bundle {
     /// `issued_at_s`, and keeps all other terms.
     ///
     /// # Errors
-    /// `issued_at_s` is before this bundle's, or [`new`](Self::new) refuses the result.
+    /// Fails if `issued_at_s` is before this bundle's own time of issue, or if [`new`](Self::new)
+    /// refuses the result.
     pub fn next(&self, issued_at_s: u64, keys: Vec<BundleKey>) -> Result<Self, BundleError> {
         let earliest_s = self.terms.issued_at_s;
         if issued_at_s < earliest_s {
@@ -181,7 +182,7 @@ pub enum BundleError {
     /// A number is out of bounds.
     #[error("{claim} of the bundle is {value}; it must be from {min} to {max}")]
     OutOfBounds {
-        /// Which number.
+        /// The name of the number that is out of bounds.
         claim: &'static str,
         /// The actual value.
         value: u64,
@@ -198,7 +199,8 @@ pub enum BundleError {
         /// `exp`, in seconds.
         expires_at_s: u64,
     },
-    /// Resources might fetch again only after the bundle's end.
+    /// `max_age` is not below `lifetime`, so resources might fetch again only after the bundle has
+    /// expired.
     #[error("max_age {max_age_s} s is not below lifetime {lifetime_s} s; shorten it")]
     AgeNotBelowLifetime {
         /// `max_age`, in seconds.

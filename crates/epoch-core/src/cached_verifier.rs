@@ -30,8 +30,8 @@ pub struct CachedVerifier {
 
 struct VerifierCache {
     verifier: Arc<Verifier>,
-    /// Holds up to half of the limits. When it is full, it replaces `old`. That evicts every entry
-    /// that has not been used since the previous replacement.
+    /// The newer generation, which holds up to half of the limits. When it is full, it replaces
+    /// `old`. That evicts every entry that has not been used since the previous replacement.
     young: CacheGeneration,
     old: CacheGeneration,
 }
@@ -62,7 +62,7 @@ impl CachedVerifier {
     /// run again.
     ///
     /// # Errors
-    /// As [`Verifier::verify`].
+    /// The same errors as [`Verifier::verify`].
     pub fn verify(&self, token: &str, now_ms: u64) -> Result<Arc<Certificate>, VerifyError> {
         if token.len() > TextKind::Certificate.bytes_max() {
             return self.verifier().verify(token, now_ms).map(Arc::new);
@@ -104,7 +104,7 @@ impl CachedVerifier {
     /// Like [`Verifier::adopt`]. Clears the cache if a bundle was adopted.
     ///
     /// # Errors
-    /// As [`Verifier::adopt`].
+    /// The same errors as [`Verifier::adopt`].
     pub fn adopt(&self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         self.change(|verifier| verifier.adopt(chain))
     }
@@ -112,7 +112,7 @@ impl CachedVerifier {
     /// Like [`Verifier::adopt_statement`]. Clears the cache if the statement was adopted.
     ///
     /// # Errors
-    /// As [`Verifier::adopt_statement`].
+    /// The same errors as [`Verifier::adopt_statement`].
     pub fn adopt_statement(&self, text: &str, now_ms: u64) -> Result<bool, StatementError> {
         self.change(|verifier| verifier.adopt_statement(text, now_ms))
     }
@@ -120,7 +120,7 @@ impl CachedVerifier {
     /// Like [`Verifier::replace_keys`]. Clears the cache.
     ///
     /// # Errors
-    /// As [`Verifier::replace_keys`].
+    /// The same errors as [`Verifier::replace_keys`].
     pub fn replace_keys(&self, keys: KeySet) -> Result<(), TrustError> {
         self.change(|verifier| verifier.replace_keys(keys).map(|()| true))
             .map(|_always| ())

@@ -13,7 +13,7 @@ use crate::validity::{JTI_BYTES_MAX, Validity};
 
 /// Longest certificate with one signature, in bytes. A longer one is refused before it is parsed.
 pub const TOKEN_BYTES_MAX: usize = 8 * 1024;
-/// Most audiences of one certificate.
+/// The most audiences that one certificate may have.
 pub const AUDIENCES_MAX: usize = 16;
 /// Longest audience, in bytes.
 pub const AUDIENCE_BYTES_MAX: usize = 256;
@@ -78,8 +78,8 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Claims that `fence` was granted in `scope`. A fence without a grant makes a holderless
-    /// certificate, which a revoke returns and which is valid only for barriers.
+    /// Creates the claims that `fence` was granted in `scope`. A fence without a grant makes a
+    /// holderless certificate, which a revoke returns and which is valid only for barriers.
     ///
     /// # Errors
     /// `exp` is not after `iat`, a number is not below 2^53, or `jti` is empty or too long.

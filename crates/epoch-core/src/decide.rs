@@ -69,9 +69,9 @@ pub enum Advance {
 ///
 /// The order of the checks matters. Scope and fence come first, so a superseded caller learns only
 /// whether its own intent took effect. The replay check comes before the revision check, because
-/// the first attempt has advanced the revision. A higher epoch raises the fence even if the write
-/// is a replay, or is refused for its intent, its revision or a missing holder. Otherwise an older
-/// holder could still write after the resource has seen the higher epoch.
+/// the write's first try has advanced the revision. A higher epoch raises the fence even if the
+/// write is a replay, or is refused for its intent, its revision or a missing holder. Otherwise an
+/// older holder could still write after the resource has seen the higher epoch.
 #[must_use]
 pub fn decide<'a>(attempt: &Attempt<'a>) -> Decision<'a> {
     let certificate = attempt.certificate;
@@ -154,8 +154,8 @@ mod tests {
     use crate::testing::*;
     use crate::{Holder, IntentId, PayloadDigest, Reason};
 
-    /// Fences that differ from `presented`, each with the reason for which it refuses `presented`.
-    /// Without a reason, the fence is lower.
+    /// Fences that differ from `presented`, each with the reason why it refuses `presented`. A
+    /// fence without a reason is lower than `presented`.
     fn fences(presented: &Fence) -> Vec<(Fence, Option<Reason>)> {
         let changed = |change: fn(&mut Fence)| {
             let mut fence = presented.clone();

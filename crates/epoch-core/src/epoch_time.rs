@@ -3,7 +3,7 @@
 //! An epoch is the cluster's time in milliseconds, followed by ten bits that count the grants of
 //! one scope within that millisecond. The PostgreSQL guard repeats this in SQL.
 
-/// Room for 1,024 handovers a millisecond in one scope.
+/// The number of epochs per millisecond, which allows 1,024 handovers a millisecond in one scope.
 const EPOCHS_PER_MS: u64 = 1 << 10;
 
 /// The time in the number `epoch`, in milliseconds since 1970. If the clocks were correct, it is
@@ -12,9 +12,9 @@ pub const fn ms_of(epoch: u64) -> u64 {
     epoch / EPOCHS_PER_MS
 }
 
-/// Every epoch that is granted at `time_ms` or later is above this number.
+/// Returns a number that is below every epoch granted at `time_ms` or later.
 ///
-/// It saturates, and is then above every valid epoch.
+/// On overflow the result saturates, and is then above every valid epoch.
 pub const fn floor_at(time_ms: u64) -> u64 {
     time_ms.saturating_mul(EPOCHS_PER_MS)
 }

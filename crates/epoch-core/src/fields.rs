@@ -70,7 +70,7 @@ pub(crate) fn object<'a>(
     object.ok_or(malformed(claim, "an object"))
 }
 
-/// An integer from 0 to 2^53 - 1. `1.0`, `1e3` and `"1"` are refused.
+/// Reads an integer from 0 to 2^53 - 1. `1.0`, `1e3` and `"1"` are refused.
 pub(crate) fn number(map: &JsonObject, claim: &'static str) -> Result<u64, FieldError> {
     let number = value(map, claim)?.as_u64();
     let number = number.filter(|number| *number < EPOCH_EXCLUSIVE_MAX);
@@ -83,12 +83,12 @@ pub(crate) fn number32(map: &JsonObject, claim: &'static str) -> Result<u32, Fie
     number.ok_or(malformed(claim, "an integer from 0 to 2^32 - 1"))
 }
 
-/// A key, a coordinate or a digest.
+/// Reads a 32-byte member: a key, a coordinate or a digest.
 pub(crate) fn bytes32(map: &JsonObject, claim: &'static str) -> Result<[u8; 32], FieldError> {
     decode32(text(map, claim)?).ok_or(malformed(claim, BYTES32_FORM))
 }
 
-/// An incarnation or a cluster id.
+/// Reads a UUID member: an incarnation or a cluster id.
 pub(crate) fn uuid<T>(map: &JsonObject, claim: &'static str) -> Result<T, FieldError>
 where
     T: FromStr + Display,

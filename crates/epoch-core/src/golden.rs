@@ -38,7 +38,7 @@ fn valid() -> Value {
 
 /// The tokens that must not verify, each with its defect and this verifier's message.
 fn invalid() -> Value {
-    // Serialized again by `serde_json`, like the edited payloads below.
+    // Serialize the payload again with `serde_json`, like the edited payloads below.
     let json = &with(&payload(), "iat", NOW_S);
     let headed = |from, to| forge(1, &header().replace(from, to), json);
     let signed = |payload: String| forge(1, &header(), &payload);

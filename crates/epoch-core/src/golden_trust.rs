@@ -105,7 +105,8 @@ fn statements() -> Value {
     json!({ "valid": valid, "invalid": bad })
 }
 
-/// Verified under bundle 1, with two nodes' signatures required.
+/// The vectors for quorum certificates. They are verified under bundle 1, with two nodes'
+/// signatures required.
 fn quorum_certificates() -> Value {
     let by = |key_numbers: &[u8]| token(key_numbers, 42);
     let one = by(&[1]);

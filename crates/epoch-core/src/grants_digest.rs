@@ -14,8 +14,8 @@ use crate::text::{canonical, sized_text};
 /// modulo 2^64. The text form has 16 lower-case hexadecimal digits. Because it is a sum, each
 /// update takes constant time.
 ///
-/// It detects accidental differences only. A client can forge a collision for its own session, but
-/// gains nothing by it.
+/// The digest detects accidental differences only. A client can forge a collision for its own
+/// session, but gains nothing by it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GrantsDigest(u64);
 

@@ -142,8 +142,9 @@ pub(crate) fn hyphenated(text: &str) -> Option<Uuid> {
     Uuid::try_parse(text).ok().filter(|_| text.len() == 36)
 }
 
-/// Whether a UUID is uninitialised: all zeros, all ones, or another byte repeated. Programs that forget
-/// to make an id all send the same one of these. A UUID made from a counter is no placeholder.
+/// Whether a UUID is uninitialised: all zeros, all ones, or another byte repeated. Programs that
+/// forget to generate an id would all send the same such value. A UUID made from a counter is not a
+/// placeholder.
 #[must_use]
 pub fn is_placeholder(id: &Uuid) -> bool {
     let [first, rest @ ..] = id.as_bytes();
@@ -187,8 +188,8 @@ uuid!(
 );
 uuid!(
     /// The client's id for one Open call. While the session lives, a retry with the same id returns
-    /// it. Parsing refuses a [placeholder](is_placeholder), because two programs would share a
-    /// session.
+    /// that session. Parsing refuses a [placeholder](is_placeholder), because two programs would
+    /// share a session.
     OpenId
 );
 

@@ -21,14 +21,14 @@ impl PayloadDigest {
 pub struct Intent {
     /// The caller's id for the action.
     pub id: IntentId,
-    /// The digest of the data that it writes.
+    /// The digest of the data that the action writes.
     pub payload: PayloadDigest,
 }
 
 /// A resource's record of an action that took effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IntentRecord {
-    /// The digest of the data that it wrote.
+    /// The digest of the data that the action wrote.
     pub payload: PayloadDigest,
     /// The result that the caller received. A replay returns it again.
     pub outcome: Vec<u8>,

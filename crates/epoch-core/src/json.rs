@@ -31,9 +31,10 @@ pub(crate) fn object(bytes: &[u8]) -> Result<JsonObject, JsonError> {
     }
 }
 
-/// Serializes a struct of strings and numbers, which cannot fail. No parser accepts the fallback.
+/// Serializes a struct of strings and numbers, which cannot fail. If it did, the result would be an
+/// empty text, which no parser accepts.
 pub(crate) fn to_text(value: &impl Serialize) -> String {
-    // Fits the claims of a usual certificate.
+    // This capacity fits the claims of a usual certificate.
     let mut text = Vec::with_capacity(640);
     let written = serde_json::to_writer(&mut text, value).ok();
     written

@@ -47,7 +47,7 @@ impl TextKind {
     pub fn part_bytes_max(self) -> usize {
         match self {
             Self::Certificate => 8 * 1024,
-            // A payload of 4,096 bytes, in base64url, with header and signature.
+            // Room for a payload of 4,096 bytes in base64url, with header and signature.
             Self::Bundle => 6 * 1024,
             Self::Statement | Self::KeyOffer => 2 * 1024,
         }
@@ -401,7 +401,8 @@ mod tests {
         }
     }
 
-    /// HS256 is the classic confusion: the public key, which everyone has, as an HMAC secret.
+    /// The cases include HS256, the classic algorithm confusion, which uses the public key as an
+    /// HMAC secret.
     #[test]
     fn a_header_must_name_the_algorithm_the_type_and_a_key() {
         let headers = |name, values| {
@@ -430,7 +431,7 @@ mod tests {
         }
         let twice = header().replace('{', r#"{"alg":"none","#);
         assert_err!(read(&twice), JwsError::HeaderMalformed { .. });
-        // These begin and end like the canonical header, which is not parsed as JSON.
+        // These headers begin and end like the canonical header, which is not parsed as JSON.
         let kid = signing_key(1).id().to_string();
         for hidden in r#"K","crit":"x|K","kid":"K|K |K=|","jku":"K"#.split('|') {
             let header = header().replace(&kid, &hidden.replace('K', &kid));

@@ -21,7 +21,7 @@ pub enum OfferError {
     /// The offer is for another cluster.
     #[error("the key is offered to cluster {found}, not to {expected}; make the offer again")]
     OtherCluster {
-        /// The actual value.
+        /// The cluster that the offer names.
         found: ClusterId,
         /// The cluster of the bundle.
         expected: ClusterId,
@@ -29,7 +29,7 @@ pub enum OfferError {
     /// The offer is for another incarnation.
     #[error("the key is offered to incarnation {found}, not to {expected}; make the offer again")]
     OtherIncarnation {
-        /// The actual value.
+        /// The incarnation that the offer names.
         found: Incarnation,
         /// The incarnation of the bundle.
         expected: Incarnation,
@@ -37,7 +37,7 @@ pub enum OfferError {
     /// The offered key has not signed, so its possession is unproven.
     #[error("the offered key {kid} has not signed its offer; sign it with that key, too")]
     NotPossessed {
-        /// The key.
+        /// The offered key's id.
         kid: KeyId,
     },
     /// A signer is neither the offered key nor a key of the same node.
@@ -115,7 +115,7 @@ impl KeyOffer {
         self.node
     }
 
-    /// The key.
+    /// The offered key.
     #[must_use]
     pub fn key(&self) -> &VerifyingKey {
         &self.key
@@ -125,7 +125,7 @@ impl KeyOffer {
     /// same node that `trusted` accepts.
     ///
     /// # Errors
-    /// One variant for each check that can fail.
+    /// The error's variant names the check that failed.
     pub fn check(
         &self,
         current: &Bundle,

@@ -10,8 +10,9 @@
 //!
 //! # Example
 //!
-//! This resource is one text in memory, so `&mut` is its atomic step. A real one stores the fence
-//! with its data, in one transaction. The crate `epoch-guard` does that for SQLite and PostgreSQL.
+//! The resource in this example is one text in memory, so `&mut` is its atomic step. A real
+//! resource stores the fence with its data, in one transaction. The crate `epoch-guard` does that
+//! for SQLite and PostgreSQL.
 //!
 //! ```
 //! use std::error::Error;

@@ -13,7 +13,7 @@ use crate::{
 type Splice = (prop::sample::Index, usize, Vec<u8>);
 
 fn changes() -> impl Strategy<Value = Vec<Splice>> {
-    // Mostly the formats' own characters, so that a mutation gets past the first check.
+    // Insert mostly the formats' own characters, so that a mutation gets past the first check.
     let byte = prop::sample::select(b"aAzZ09-_.,={}[]\":\\ \x00\xff".to_vec());
     let bytes = prop::collection::vec(byte, 0..4);
     prop::collection::vec((any::<prop::sample::Index>(), 0..4_usize, bytes), 0..4)

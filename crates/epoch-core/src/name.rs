@@ -60,7 +60,7 @@ fn checked(what: &'static str, max: usize, text: &str) -> Result<Arc<str>, NameE
             max,
         });
     }
-    // Without an early exit, this loop is vectorised.
+    // This loop has no early exit, so that the compiler vectorises it.
     let is_printable_ascii = |all, byte| all & matches!(byte, b' '..=b'~');
     if text.bytes().fold(true, is_printable_ascii) {
         return Ok(Arc::from(text));
@@ -145,7 +145,7 @@ macro_rules! name {
 }
 
 name!(
-    /// The name of what is protected: UTF-8, 1 to 512 bytes, no control characters, and by
+    /// The name of a protected resource: UTF-8, 1 to 512 bytes, no control characters, and by
     /// convention separated by `/`. Scopes are compared byte by byte: case and Unicode
     /// normalization matter, and `a/` does not cover `a/b`.
     Scope,

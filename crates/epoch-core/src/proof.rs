@@ -1,7 +1,7 @@
 //! Proof of possession (DPoP, RFC 9449): the caller proves that it has the holder's private key.
 //!
-//! This makes an intercepted certificate with `cnf` useless. Each request carries a single-use JWT
-//! that the holder's key has signed for this method, URL and certificate.
+//! If a certificate names a key (`cnf`), it is useless to anyone who intercepts it. Each request
+//! carries a single-use JWT that the holder's key has signed for this method, URL and certificate.
 
 mod replay;
 
@@ -83,8 +83,8 @@ impl ProofVerifier {
     /// is dated close to `now_ms` (milliseconds since 1970), and has not been used before.
     ///
     /// # Errors
-    /// One variant for each check that can fail. While the replay cache is full, valid proofs are
-    /// refused too.
+    /// The error's variant names the check that failed. While the replay cache is full, valid
+    /// proofs are refused too.
     pub fn verify(
         &self,
         proof: &str,
@@ -100,7 +100,7 @@ impl ProofVerifier {
     /// keep used proofs in a shared store.
     ///
     /// # Errors
-    /// One variant for each check that can fail.
+    /// The error's variant names the check that failed.
     pub fn check(
         &self,
         proof: &str,
@@ -320,7 +320,7 @@ pub enum ProofError {
     /// The replay cache is full, so a replay of this proof could not be detected.
     #[error("{entries} proofs fill the replay cache; try again within a minute")]
     ReplayCacheFull {
-        /// The actual number.
+        /// How many proofs the cache holds.
         entries: usize,
     },
 }

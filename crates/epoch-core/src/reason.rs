@@ -102,7 +102,7 @@ reasons! {
     ClockUntrusted = "CLOCK_UNTRUSTED", "have an operator check the clocks";
     /// Replicated time is more than an hour ahead.
     ClockPoisoned = "CLOCK_POISONED", "have an operator check the clocks";
-    /// Malformed, out of range, or an unknown field.
+    /// The request is malformed, has a value out of range, or has an unknown field.
     InvalidArgument = "INVALID_ARGUMENT", "correct the request";
     /// The content is not at the expected revision.
     RevisionMismatch = "REVISION_MISMATCH", "read again and redo the change on what is there";

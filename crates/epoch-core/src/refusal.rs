@@ -88,7 +88,8 @@ fn superseded(presented: Epoch, fence: Epoch, intent_recorded: bool) -> String {
 
 impl Refusal {
     /// The refusal of an epoch at or below the floor of forgotten scopes, in a scope without a
-    /// fence. It is a [`Superseded`](Self::Superseded), so that code which stops on that stops here.
+    /// fence. It is a [`Superseded`](Self::Superseded), so that code that stops on that refusal
+    /// also stops on this one.
     #[must_use]
     pub fn forgotten(presented: Epoch) -> Self {
         Self::Superseded {

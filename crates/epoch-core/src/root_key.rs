@@ -38,7 +38,7 @@ pub enum RootKeyFileError {
     /// The file has an unknown format version.
     #[error("the file is of the format {found}, not {FORMAT}; use a version that knows it")]
     Format {
-        /// The actual value.
+        /// The format version in the file.
         found: u64,
     },
     /// A member is missing, malformed or unknown.
@@ -234,8 +234,8 @@ impl RootKey {
     /// keys.
     ///
     /// # Errors
-    /// `current` has another pin or an earlier incarnation, `issued_at_s` is before it, or the keys
-    /// are out of bounds.
+    /// `current` has another pin or an earlier incarnation, `issued_at_s` is before its time of
+    /// issue, or the keys are out of bounds.
     pub fn sign_next(
         &self,
         current: &Bundle,

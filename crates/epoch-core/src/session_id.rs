@@ -9,7 +9,7 @@ use crate::encoding::{BYTES32_FORM, digest, sha256};
 use crate::id::{IdError, OpenId, RequestId, hyphenated};
 use crate::text::{canonical, sized_text};
 
-/// Fits each text that is hashed here.
+/// A buffer size that fits each text that is hashed here.
 const HASHED_BYTES: usize = 112;
 
 /// A session's open id and the log position of its Open call. Because of the position, a delayed
@@ -18,7 +18,7 @@ const HASHED_BYTES: usize = 112;
 /// This is a bearer secret. Other callers see only its [`SessionHash`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
-    /// Chosen by the client.
+    /// The open id, which the client chose.
     pub open_id: OpenId,
     /// The log index of the Open command.
     pub index: u64,
@@ -43,7 +43,8 @@ impl FromStr for SessionId {
         let parse = || {
             let mut parts = text.split('.');
             let id = Self {
-                // Accepts a placeholder: a session opened by an older version may have one.
+                // Accept a placeholder as the open id: a session that an older version opened may
+                // have one.
                 open_id: OpenId(hyphenated(parts.next()?)?),
                 index: parts.next()?.parse().ok()?,
                 offset: parts.next()?.parse().ok()?,

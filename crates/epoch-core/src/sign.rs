@@ -36,7 +36,7 @@ pub enum SigningKeyError {
 pub struct SigningKey {
     pair: Ed25519KeyPair,
     verifying: VerifyingKey,
-    /// The encoded header and its dot: the same for every certificate of this key.
+    /// The encoded header and its dot, which are the same for every certificate of this key.
     header: String,
 }
 
@@ -163,7 +163,7 @@ impl SigningKey {
     }
 
     /// Signs a message that is not of any [`TextKind`]. The message must begin with its own magic,
-    /// so that it cannot be mistaken for one.
+    /// so that it cannot be mistaken for a signed text.
     #[must_use]
     pub fn sign_bytes(&self, message: &[u8]) -> Signature {
         let mut signature = [0; 64];
@@ -173,7 +173,8 @@ impl SigningKey {
 
     /// Signs a compact JWS. `header` is encoded, and ends with its dot.
     pub(crate) fn sign_under(&self, header: &str, payload: &str) -> String {
-        // Header, payload and signature in base64, and the dot between.
+        // The length of header, payload and signature in base64, and of the dot between the last
+        // two.
         let len = header.len() + payload.len().div_ceil(3) * 4 + 1 + 88;
         let mut token = String::with_capacity(len);
         token.push_str(header);

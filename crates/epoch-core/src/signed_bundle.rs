@@ -100,8 +100,8 @@ impl SignedBundle {
     /// same terms. Expiry is not checked.
     ///
     /// # Errors
-    /// One variant for each check that can fail. An invalid or unknown signature is an error even
-    /// if the others would suffice.
+    /// The error's variant names the check that failed. An invalid or unknown signature is an error
+    /// even if the others would suffice.
     pub fn check_successor(&self, current: &Bundle, root: &VerifyingKey) -> Result<(), TrustError> {
         self.check_root(root)?;
         let found = self.bundle.terms().cluster;

@@ -13,7 +13,8 @@ use crate::validity::{JTI_BYTES_MAX, Validity};
 
 /// How far in the future a statement may be dated, in milliseconds.
 const SKEW_MS: u64 = 30_000;
-/// The largest future bound that a statement can set for guards, in seconds: 366 days.
+/// The largest limit that a statement can set on how far in the future an epoch may be, in seconds:
+/// 366 days.
 pub const MAX_FUTURE_S_MAX: u64 = 366 * 86_400;
 
 /// What a statement allows until it expires.
@@ -23,7 +24,7 @@ pub enum StatementKind {
     Clock,
     /// Guards accept epochs whose time is up to `seconds` ahead.
     MaxFuture {
-        /// From 1 to [`MAX_FUTURE_S_MAX`].
+        /// The limit, from 1 to [`MAX_FUTURE_S_MAX`].
         seconds: u64,
     },
 }
@@ -66,7 +67,7 @@ pub enum StatementError {
     /// The statement is for another cluster.
     #[error("the statement is for cluster {found}, expected {expected}; check which one it is for")]
     OtherCluster {
-        /// The actual value.
+        /// The cluster that the statement names.
         found: ClusterId,
         /// The cluster expected.
         expected: ClusterId,
@@ -145,7 +146,7 @@ impl Statement {
     /// Reads and verifies a signed text at the time `now_ms` (milliseconds since 1970).
     ///
     /// # Errors
-    /// One variant for each check that can fail.
+    /// The error's variant names the check that failed.
     pub fn verify(text: &str, pin: &Pin, now_ms: u64) -> Result<Self, StatementError> {
         let statement = Self::verify_signature(text, pin)?;
         let validity = &statement.validity;
@@ -234,7 +235,7 @@ impl Statement {
         &self.validity
     }
 
-    /// What it allows.
+    /// What the statement allows.
     #[must_use]
     pub fn kind(&self) -> StatementKind {
         self.kind

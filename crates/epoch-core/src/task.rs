@@ -8,9 +8,9 @@ use crate::{AttemptNumber, IntentId, NameError, Task};
 /// One attempt of a task. Opening a session for it ends the sessions of all lower attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct TaskAttempt {
-    /// What all attempts share.
+    /// The task, which all its attempts share.
     pub task: Task,
-    /// Which one this is.
+    /// The number of this attempt.
     pub number: AttemptNumber,
 }
 

@@ -29,8 +29,8 @@ struct SignedStatement {
 }
 
 impl SignedStatement {
-    /// The later statement wins. Within one second the higher `jti` wins, so that all guards choose
-    /// the same one.
+    /// The key that orders statements. The later statement wins. Within one second the higher `jti`
+    /// wins, so that all guards choose the same one.
     fn order(&self) -> (u64, &str) {
         let validity = self.statement.validity();
         (validity.issued_at_s, &validity.jti)
@@ -60,8 +60,8 @@ impl Trust {
         self.bundle.as_ref().map(SignedBundle::bundle)
     }
 
-    /// The future bound that the operator's statement sets at `now_ms`, in milliseconds. `None` if
-    /// there is no valid statement.
+    /// How far in the future an epoch may be, in milliseconds, according to the operator's
+    /// statement at `now_ms`. `None` if there is no valid statement.
     #[must_use]
     pub fn max_future_ms(&self, now_ms: u64) -> Option<u64> {
         let statement = &self.statement.as_ref()?.statement;
@@ -99,8 +99,8 @@ impl Trust {
                 Some(last) if !adopted && signed.bundle().rank() <= last.rank() => {
                     let rank = last.rank();
                     if signed.bundle().rank() == rank && signed.bundle() != last {
-                        // Verify the signatures first, so that a made-up text cannot raise the
-                        // alarm.
+                        // Verify the signatures first, so that a made-up text cannot be reported as
+                        // a fork.
                         signed.check_known(&self.pin.root)?;
                         return Err(TrustError::Fork { rank });
                     }

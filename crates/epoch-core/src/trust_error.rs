@@ -18,7 +18,7 @@ pub enum TrustError {
     /// The bundle belongs to another cluster.
     #[error("the bundle is of cluster {found}, expected {expected}; check the address and the pin")]
     OtherCluster {
-        /// The actual value.
+        /// The cluster that the bundle names.
         found: ClusterId,
         /// The pinned cluster.
         expected: ClusterId,
@@ -26,7 +26,7 @@ pub enum TrustError {
     /// The bundle names another root key.
     #[error("the bundle names the root key {found}, expected {expected}; check the pin")]
     OtherRoot {
-        /// The actual value.
+        /// The root key that the bundle names.
         found: KeyId,
         /// The pinned root key.
         expected: KeyId,
@@ -64,7 +64,7 @@ pub enum TrustError {
         /// The previous bundle.
         last: BundleRank,
     },
-    /// Too few nodes signed it.
+    /// Too few nodes signed the bundle.
     #[error("signatures by different nodes: {found}, needed: {needed}; do not accept the bundle")]
     TooFewNodes {
         /// How many nodes signed.
@@ -98,7 +98,7 @@ pub enum TrustError {
          keys were stolen or disks rolled back"
     )]
     Fork {
-        /// Their rank.
+        /// The rank of both bundles.
         rank: BundleRank,
     },
     /// The verifier has a plain key set instead of a pinned root.

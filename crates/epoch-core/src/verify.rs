@@ -115,7 +115,7 @@ impl Verifier {
     /// Replaces the plain key set, after it was fetched again.
     ///
     /// # Errors
-    /// This verifier takes its keys from bundles.
+    /// Fails if this verifier takes its keys from bundles.
     pub fn replace_keys(&mut self, keys: KeySet) -> Result<(), TrustError> {
         match &mut self.source {
             KeySource::Plain(old) => *old = keys,
@@ -127,7 +127,7 @@ impl Verifier {
     /// Adopts newer bundles: see [`Trust::adopt`].
     ///
     /// # Errors
-    /// This verifier has a plain key set, or as [`Trust::adopt`].
+    /// Fails if this verifier has a plain key set, or for the same reasons as [`Trust::adopt`].
     pub fn adopt(&mut self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         match &mut self.source {
             KeySource::Plain(_) => Err(TrustError::NotPinned),
@@ -138,7 +138,8 @@ impl Verifier {
     /// Adopts an operator's statement for guards: see [`Trust::adopt_statement`].
     ///
     /// # Errors
-    /// This verifier has a plain key set, or as [`Trust::adopt_statement`].
+    /// Fails if this verifier has a plain key set, or for the same reasons as
+    /// [`Trust::adopt_statement`].
     pub fn adopt_statement(&mut self, text: &str, now_ms: u64) -> Result<bool, StatementError> {
         match &mut self.source {
             KeySource::Plain(_) => Err(StatementError::NotPinned),
@@ -164,9 +165,9 @@ impl Verifier {
     /// Checks `token` at the time `now_ms` (milliseconds since 1970). All its parts must verify.
     ///
     /// # Errors
-    /// One variant for each check that can fail. If [`VerifyError::needs_newer_keys`], fetch the
-    /// key set or the chain of bundles again. After [`VerifyError::Expired`], the holder needs a
-    /// fresh certificate.
+    /// The error's variant names the check that failed. If [`VerifyError::needs_newer_keys`], fetch
+    /// the key set or the chain of bundles again. After [`VerifyError::Expired`], the holder needs
+    /// a fresh certificate.
     pub fn verify(&self, token: &str, now_ms: u64) -> Result<Certificate, VerifyError> {
         let bundle = self.bundle(now_ms)?;
         let text = SignedText::parse(TextKind::Certificate, token)?;
@@ -251,7 +252,8 @@ fn check_incarnation(presented: Incarnation, bundle: &Bundle) -> Result<(), Veri
 }
 
 /// The error for a token whose key is unknown. A restore replaces all keys, so a certificate from
-/// before it ends up here. Its unverified incarnation only selects the error.
+/// before a restore has an unknown key too. The token's unverified incarnation is used only to
+/// choose the error.
 fn unknown_key(text: &SignedText<'_>, kid: KeyId, bundle: Option<&Bundle>) -> VerifyError {
     let claimed_incarnation = || {
         let map = json::object(&text.payload().ok()?).ok()?;

@@ -19,7 +19,7 @@ pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S:
 /// The text is not base64.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    // `base64` on the command line breaks its lines.
+    // Remove white space, because the `base64` command wraps its output.
     let text: String = text.split_ascii_whitespace().collect();
     let engine = if text.ends_with('=') {
         URL_SAFE
@@ -31,7 +31,7 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>
         .map_err(|error| de::Error::custom(format!("it is not base64 or base64url ({error})")))
 }
 
-/// The same for bytes that may be absent.
+/// The same encoding, for bytes that may be absent.
 pub mod option {
     use serde::{Deserialize, Deserializer, Serializer};
 

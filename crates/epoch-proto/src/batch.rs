@@ -7,14 +7,15 @@ use crate::v1::BatchedAnswer;
 
 /// The largest [`CallBatch`](crate::v1::CallBatch).
 pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// A node reads no further while a stream has this many unanswered calls. They fill a log entry.
+/// The most unanswered calls of a stream, which are enough to fill a log entry. At this limit, a
+/// node stops reading the stream.
 pub const UNANSWERED_MAX: usize = 2_048;
 /// The descriptors of `BatchService`, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/batch.bin"));
 
 /// The request of a method that may be batched. All of these are safe to send twice.
 pub trait Batchable: Message + Default {
-    /// `Service.Method`.
+    /// The method's name, as `Service.Method`.
     const METHOD: &str;
 }
 
@@ -71,7 +72,7 @@ impl BatchedAnswer {
     /// The encoded response.
     ///
     /// # Errors
-    /// The status that the call would have had alone.
+    /// Returns the status that the call would have had if it had been sent alone.
     pub fn into_result(self) -> Result<Vec<u8>, Status> {
         match Code::from(self.code) {
             Code::Ok => Ok(self.response),

@@ -1,4 +1,5 @@
-//! How a node says which cluster it belongs to, and a client which one it means.
+//! How a node names the cluster that it belongs to, and a client the cluster that it wants to
+//! reach.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,9 +12,9 @@ pub const CLUSTER_HEADER: &str = "epochd-cluster";
 /// One incarnation of one cluster, written as `CLUSTER_ID/INCARNATION`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterName {
-    /// The same in every incarnation.
+    /// The cluster's id, which is the same in every incarnation.
     pub cluster: ClusterId,
-    /// Higher after each restore.
+    /// The cluster's incarnation, which is higher after each restore.
     pub incarnation: Incarnation,
 }
 
@@ -24,7 +25,7 @@ impl ClusterName {
         self.cluster == other.cluster && self.incarnation >= other.incarnation
     }
 
-    /// Says in words how this differs from the one that a caller has `wanted`.
+    /// Describes how this name differs from the one that a caller `wanted`.
     #[must_use]
     pub fn contrast(self, wanted: Self) -> String {
         let Self {

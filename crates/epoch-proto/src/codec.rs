@@ -6,11 +6,13 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// Fits a grant with its certificate. Both buffers grow as needed.
+/// The initial size of the encoding buffer, which fits a grant with its certificate. Both buffers
+/// grow as needed.
 const ENCODE_BYTES: usize = 1_280;
-/// Fits an acquire.
+/// The initial size of the decoding buffer, which fits an acquire.
 const DECODE_BYTES: usize = 256;
-/// tonic's default: a stream passes its messages on when it has encoded this much.
+/// A stream passes its messages on once it has encoded this many bytes. The value is tonic's
+/// default.
 const YIELD_BYTES: usize = 32 << 10;
 
 /// Protobuf, without the two buffers of 8 KiB that tonic's codec allocates for every call.

@@ -13,7 +13,7 @@ pub enum ParseError {
     /// `M` means minutes to some and months to others.
     #[error("the unit M is ambiguous: write m for minutes, or d for days")]
     AmbiguousUnit,
-    /// It is negative, or too long to count.
+    /// The duration is negative, or too long to represent.
     #[error("it is negative or too long")]
     OutOfRange,
     /// The text is not a duration.
@@ -32,8 +32,8 @@ pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
     if text == "0" {
         return Ok(sum);
     }
-    // `humantime` knows the units. Its parser refuses more than nine decimals, and panics on a sum
-    // of exactly 2^64 seconds.
+    // Use `humantime` only for the units. Its parser refuses more than nine decimals, and panics on
+    // a sum of exactly 2^64 seconds.
     let mut rest = text.as_str();
     loop {
         let starts_unit = |letter: char| letter.is_alphabetic() && !matches!(letter, 'e' | 'E');
@@ -57,13 +57,14 @@ pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
     }
 }
 
-/// In milliseconds, rounded up, so that a wait never becomes zero and a lease never gets shorter.
+/// Converts to milliseconds, rounded up, so that a wait never becomes zero and a lease never gets
+/// shorter.
 #[must_use]
 pub fn ceil_ms(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-/// In milliseconds, rounded up; `None` when negative or longer than a year.
+/// Converts to milliseconds, rounded up. `None` if the duration is negative or longer than a year.
 #[must_use]
 pub fn to_ms(duration: &Duration) -> Option<u64> {
     let seconds = u64::try_from(duration.seconds).ok()?;
@@ -74,7 +75,7 @@ pub fn to_ms(duration: &Duration) -> Option<u64> {
     (ms <= DURATION_MS_MAX).then_some(ms)
 }
 
-/// From milliseconds; saturates at a year.
+/// Converts from milliseconds. The result is capped at a year.
 #[must_use]
 pub fn from_ms(ms: u64) -> Duration {
     let ms = ms.min(DURATION_MS_MAX);

@@ -1,7 +1,8 @@
 //! Whether a cluster is healthy, and what to do if it is not.
 //!
-//! This is the one place that judges. It reads nothing but one node's status, so the node's page,
-//! its metrics and `epochctl status` agree, and a status from an older node can be judged too.
+//! This is the only place that judges health. It reads nothing but one node's status, so the node's
+//! page, its metrics and `epochctl status` agree, and a status from an older node can be judged
+//! too.
 
 mod clocks;
 mod expiry;
@@ -23,13 +24,13 @@ pub use self::pace::{FLUSH_HANGS_MS, FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
 pub use self::tolerance::describe_tolerance;
 use crate::v1::{Finding, Health, StatusResponse};
 
-/// There is no finding.
+/// The verdict if there is no finding.
 pub const HEALTHY: &str = "healthy";
-/// An acquire through the node succeeds, but an operator has something to do. This also covers two
-/// cases in which acquires may fail, as the summary then says: a leader that has just lost its
-/// majority, and writes that need a very slow disk.
+/// The verdict if an acquire through the node succeeds, but an operator has something to do. It
+/// also covers two cases in which acquires may fail, as the summary then says: a leader that has
+/// just lost its majority, and writes that need a very slow disk.
 pub const DEGRADED: &str = "degraded";
-/// An acquire through the node fails.
+/// The verdict if an acquire through the node fails.
 pub const UNAVAILABLE: &str = "unavailable";
 
 /// Judges a node's status. Findings that stop grants come first.
@@ -61,7 +62,7 @@ pub fn assess(status: &StatusResponse) -> Health {
     );
     let voters @ VoterCount { reachable, all } = VoterCount::of(status);
     let (verdict, summary) = match status.leader.filter(|_| grants) {
-        // Either its pings are late, or it is about to step down.
+        // This leader reaches no majority: either its pings are late, or it is about to step down.
         Some(leader) if leader == status.node && !voters.is_majority() => (
             DEGRADED,
             format!(

@@ -46,7 +46,7 @@ impl<T: TryFrom<u64>> Visitor<'_> for NumberVisitor<T> {
         T::try_from(number).map_err(|_large| E::invalid_value(Unexpected::Unsigned(number), &self))
     }
 
-    /// Formats such as TOML have signed numbers only.
+    /// Accepts a signed number too, because formats such as TOML have no unsigned ones.
     fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
         match u64::try_from(number) {
             Ok(number) => self.visit_u64(number),

@@ -30,8 +30,8 @@ pub use cluster_name::{CLUSTER_HEADER, ClusterName};
 pub use size::{parse_size, rough_size};
 pub use status::{ERROR_DOMAIN, detail_of, grpc_code, http_status, is_refusal, reason_of, refusal};
 
-/// Begins the intent id that a client generates for the retries of one record write. No later grant
-/// repeats such an id, so a deleted record need not stay to remember it.
+/// The prefix of the intent id that a client generates for the retries of one record write. No
+/// later grant repeats such an id, so a deleted record need not be kept to remember it.
 pub const CALL_ID_PREFIX: &str = "epochd-call:";
 
 /// The public API.

@@ -5,7 +5,8 @@ use pyo3::prelude::*;
 
 use crate::error::ErrorDetail;
 
-/// The number is wide, so that a negative or huge one gets our message and no `OverflowError`.
+/// Parses a task and an attempt number. The number is an `i128`, so that a negative or huge one
+/// gets this crate's message and not an `OverflowError`.
 pub(crate) fn parse(task: &str, number: i128) -> Result<TaskAttempt, ErrorDetail> {
     Ok(TaskAttempt {
         task: task.parse().map_err(ErrorDetail::usage)?,

@@ -66,7 +66,7 @@ pub(crate) struct NativeCertificate(pub(crate) epoch_core::Certificate);
 
 #[pymethods]
 impl NativeCertificate {
-    /// What a fence becomes when this certificate raises it.
+    /// The columns of the fence after this certificate has raised it.
     fn fence(&self) -> FenceColumns {
         let fence = self.0.fence();
         let Position {
@@ -132,7 +132,8 @@ impl NativeCertificate {
         })
     }
 
-    /// The refusal by the floor of forgotten scopes, as JSON.
+    /// The refusal of this certificate because it is not above the floor of forgotten scopes, as
+    /// JSON.
     fn forgotten(&self) -> String {
         self.detail(&Refusal::forgotten(self.0.epoch()), false)
     }

@@ -106,7 +106,7 @@ impl NativeClient {
         }))))
     }
 
-    /// Starts to take a scope for `lease`, and answers each of the tickets exactly once.
+    /// Starts acquiring a scope for `lease`, and answers each of the tickets exactly once.
     fn hold(
         &self,
         lease: &NativeLease,
@@ -133,7 +133,7 @@ impl NativeClient {
         lease.start(Arc::clone(self.0.get()?), request, tickets)
     }
 
-    /// Answers when the closes that now run in the background have ended.
+    /// Answers the ticket once the closes that are now running in the background have ended.
     fn finish_closes(&self, ticket: Ticket) -> Result<(), ErrorDetail> {
         let shared = Arc::clone(self.0.get()?);
         self.0.get()?.runtime.spawn(async move {
@@ -143,7 +143,8 @@ impl NativeClient {
         Ok(())
     }
 
-    /// Answers with the task's highest attempt if that is above `attempt`, and otherwise with no text.
+    /// Answers the ticket with the task's highest attempt if that is above `attempt`, and otherwise
+    /// with an empty text.
     fn replaced_by(&self, task: &str, attempt: i128, ticket: Ticket) -> Result<(), ErrorDetail> {
         let attempt = attempt::parse(task, attempt)?;
         let shared = Arc::clone(self.0.get()?);
@@ -155,7 +156,7 @@ impl NativeClient {
         Ok(())
     }
 
-    /// Answers with the chain of trust bundles, as `epochctl key bundle` prints it.
+    /// Answers the ticket with the chain of trust bundles, as `epochctl key bundle` prints it.
     fn fetch_chain(&self, ticket: Ticket) -> Result<(), ErrorDetail> {
         let shared = Arc::clone(self.0.get()?);
         self.0.get()?.runtime.spawn(async move {
@@ -164,7 +165,7 @@ impl NativeClient {
         Ok(())
     }
 
-    /// Answers with a fresh certificate, which the lease keeps.
+    /// Answers the ticket with a fresh certificate, which the lease keeps.
     fn certify(&self, lease: &NativeLease, ticket: Ticket) -> Result<(), ErrorDetail> {
         let shared = Arc::clone(self.0.get()?);
         let grant = lease.grant()?.clone();
@@ -177,7 +178,8 @@ impl NativeClient {
         Ok(())
     }
 
-    /// Answers with a certificate for a guard's challenge, which the lease does not keep.
+    /// Answers the ticket with a certificate for a guard's challenge, which the lease does not
+    /// keep.
     fn answer(
         &self,
         lease: &NativeLease,

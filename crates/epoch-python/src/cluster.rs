@@ -20,7 +20,7 @@ pub(crate) struct SharedNativeClient {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) runtime: Handle,
     pub(crate) pin: Option<Pin>,
-    /// With the keys of the last chain that was fetched.
+    /// The verifier, with the keys of the last chain that was fetched.
     pub(crate) verifier: Mutex<Option<Verifier>>,
 }
 
@@ -49,7 +49,8 @@ impl SharedNativeClient {
             Some(verifier) => match verifier.verify(token, now_ms) {
                 Ok(certificate) => return Ok(NativeCertificate(certificate)),
                 Err(error) => {
-                    // A statement that allows the epoch comes with the bundles.
+                    // A fresh chain may also help with an epoch that is too far ahead, because a
+                    // statement that allows it comes with the bundles.
                     let is_too_far = matches!(error, VerifyError::EpochTooFar { .. });
                     (
                         error.to_string(),
@@ -77,8 +78,9 @@ impl SharedNativeClient {
         Ok(json!({"bundles": bundles, "statements": statements}).to_string())
     }
 
-    /// Without a pin, the cluster that gave the certificate is trusted for its keys as well. A
-    /// SQLite file has no name that an audience could be compared with.
+    /// Builds the verifier for a chain. Without a pin, the cluster that issued the certificate is
+    /// trusted for its keys as well. Any audience is accepted, because a SQLite file has no name to
+    /// compare it with.
     fn verifier_of(
         &self,
         chain: &[SignedBundle],
@@ -93,10 +95,12 @@ impl SharedNativeClient {
         let mut trust = Trust::new(self.pin.clone().unwrap_or_else(own_pin));
         let now_ms = epoch_clock::unix_ms();
         for statement in statements {
-            // One that has expired, or is meant for the cluster, allows nothing.
+            // Ignore errors: a statement that has expired, or is meant for the cluster, allows
+            // nothing.
             drop(trust.adopt_statement(statement, now_ms));
         }
-        // Only a pinned verifier keeps a statement, and ends it on time.
+        // Use a pinned verifier if there is a statement, because only that kind applies a statement
+        // until it expires.
         let verifier = if self.pin.is_some() || trust.max_future_ms(now_ms).is_some() {
             trust.adopt(chain)?;
             Verifier::pinned(trust)

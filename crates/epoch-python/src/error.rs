@@ -17,7 +17,7 @@ create_exception!(
     "A failure. Its text is JSON."
 );
 
-/// What `epochd._errors.from_json` makes an exception of.
+/// An error as JSON, which `epochd._errors.from_json` turns into an exception.
 #[derive(Debug)]
 pub(crate) struct ErrorDetail(Value);
 
@@ -69,7 +69,8 @@ impl From<Error> for ErrorDetail {
     fn from(error: Error) -> Self {
         let (kind, reason) = match error.kind() {
             ErrorKind::Usage => (None, Some(Reason::InvalidArgument)),
-            // A session that ends before its grant was handed out has lost nothing: try again.
+            // If a session ends before its grant was handed out, the caller has lost nothing and
+            // can try again.
             ErrorKind::Unavailable(_) | ErrorKind::SessionLost(_) => {
                 (Some("unavailable"), error.reason())
             }

@@ -7,13 +7,14 @@ use epoch_core::{Holder, Reason};
 
 use crate::sync::lock;
 
-/// A cluster with permissions accepts only holders that begin with the caller's principal. A default
-/// name gets that prefix; one that the user gave is never changed.
+/// The holder name of a client's sessions. A cluster with permissions accepts only holders that
+/// begin with the caller's principal. A default name gets that prefix, but a name that the user
+/// gave is never changed.
 #[derive(Debug)]
 pub(crate) struct HolderName {
     plain: Holder,
     may_prefix: bool,
-    /// Empty until the cluster has named the principal.
+    /// The name to use, or `None` until the cluster has reported the caller's principal.
     known: Mutex<Option<Holder>>,
 }
 
@@ -26,7 +27,7 @@ impl HolderName {
         }
     }
 
-    /// Opens the session of the acquire that `hold` makes for a name.
+    /// Opens a session under this name. `hold` builds the acquire for a given holder.
     pub(crate) async fn open(
         &self,
         client: &Client,
@@ -35,7 +36,8 @@ impl HolderName {
         let known = lock(&self.known).clone();
         if let Some(holder) = known {
             match hold(&holder).open().await {
-                // Permissions were switched on, or the credential now has another principal.
+                // Look the principal up again: permissions were switched on, or the credential now
+                // has another principal.
                 Err(error)
                     if self.may_prefix && error.reason() == Some(Reason::PermissionDenied) => {}
                 opened => return Ok((opened?, holder)),
@@ -51,7 +53,8 @@ impl HolderName {
         let principal = match client.who_am_i(v1::WhoAmIRequest {}).await {
             Ok(caller) => caller.principal.filter(|_| !caller.open),
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable(_)) => return Err(error),
-            // An older node lacks the call. The open reports any other refusal.
+            // Use no prefix after an error. An older node lacks this call, and the open reports any
+            // other refusal.
             Err(_) => None,
         };
         let prefixed = principal.and_then(|who| format!("{who}/{}", self.plain).parse().ok());

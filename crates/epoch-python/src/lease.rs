@@ -1,7 +1,8 @@
 //! One grant in a session of its own, from the acquire to the close.
 //!
-//! With a session each, two blocks of one process queue for a scope as two processes do. Closing
-//! the session undoes a wait and a grant alike, wherever the caller was interrupted.
+//! Because each grant has its own session, two `with` blocks of one process queue for a scope just
+//! as two processes do. Closing the session undoes both a wait and a grant, wherever the caller was
+//! interrupted.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,8 +18,8 @@ use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::runtime::Ticket;
 
-/// How long an interrupted block still waits for the answer to its open. That call may have acquired the
-/// scope, which should be free when the block ends.
+/// How long an interrupted `with` block still waits for the answer to its open. That call may have
+/// acquired the scope, which should be free when the block ends.
 const OPEN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -33,8 +34,9 @@ pub(crate) struct LeaseRequest {
     pub(crate) signatures: u32,
 }
 
-/// Answered in this order: the scope is granted or refused, the grant ends, the session is closed.
-/// The last answer has text only if the open is in doubt. Its undo may then still run.
+/// A lease's three tickets. They are answered in this order: the scope is granted or refused, the
+/// grant ends, the session is closed. The last answer has text only if the open's outcome is
+/// unknown, in which case its cleanup may still be running.
 #[derive(Debug, Clone, Copy, FromPyObject)]
 pub(crate) struct Tickets(Ticket, Ticket, Ticket);
 
@@ -51,7 +53,7 @@ struct SharedNativeLease {
 
 #[pymethods]
 impl NativeLease {
-    /// With a secret of 32 random bytes, the session gets a holder's key.
+    /// Creates a lease. Given a secret of 32 random bytes, the session gets a holder's key.
     #[new]
     fn new(secret: Option<[u8; 32]>) -> Result<Self, ErrorDetail> {
         let key = secret.as_ref().map(HolderKey::from_seed).transpose();
@@ -196,8 +198,8 @@ async fn open(
     client.holder.open(&client.client, hold).await
 }
 
-/// Waits for the close no longer than the session could have lasted anyway. That is a whole TTL, since
-/// a call whose answer was lost may just have renewed it.
+/// Closes the session, but waits no longer than the session could have lasted anyway. That is a
+/// whole TTL, since a call whose answer was lost may just have renewed it.
 async fn close(session: Session, ttl: Duration) -> Result<(), Error> {
     let left = session.loss().map_or(ttl, |_| Duration::ZERO);
     let closing = tokio::spawn(async move { session.close().await });

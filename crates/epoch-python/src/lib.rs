@@ -3,8 +3,9 @@
 //! Architecture invariant: no Rust thread takes the interpreter lock, so keepalives go on whatever
 //! Python does. Results reach Python through [`runtime::NativeRuntime`].
 //!
-//! Architecture invariant: no call from Python gives the lock up or runs Python code. An exiting
-//! interpreter kills a daemon thread where it next takes the lock, which crashes under Rust frames.
+//! Architecture invariant: no call from Python releases the interpreter lock or runs Python code.
+//! An exiting interpreter kills a daemon thread when it next takes the lock, and that crashes if
+//! Rust frames are on the stack.
 //!
 //! # Source files
 //!
@@ -19,7 +20,8 @@
 //!
 //! # The Python package
 //!
-//! Its files are in `../python/epochd/`. The pytest fixture is in `../python/pytest_epochd/`.
+//! The package's Python files are in `../python/epochd/`. The pytest fixture is in
+//! `../python/pytest_epochd/`.
 //!
 //! | Subject | Files |
 //! | --- | --- |

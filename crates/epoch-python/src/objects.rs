@@ -24,7 +24,8 @@ type Started = Result<ObjectTransfer, ErrorDetail>;
 #[derive(Debug)]
 pub(crate) struct NativeStore(PerProcess<(Arc<ObjectGuard>, Handle, Arc<Mailbox>)>);
 
-/// Keys with bytes, keys with files, and prefixes with a folder and whether to follow its links.
+/// The parts of a batch: keys with their bytes, keys with their files, and key prefixes with their
+/// folder and whether to follow its links.
 type BatchParts<'py> = (
     Vec<(String, Bound<'py, PyBytes>)>,
     Vec<(String, PathBuf)>,
@@ -45,7 +46,8 @@ impl NativeStore {
         ))))
     }
 
-    /// With a `size_hint`, which may be 0, it stores the one key. Else it deletes the keys.
+    /// Stores the one key in `keys` if there is a `size_hint`, which may be 0. Otherwise deletes
+    /// the keys.
     fn write(
         &self,
         certificate: &NativeCertificate,
@@ -80,7 +82,7 @@ impl NativeStore {
         })
     }
 
-    /// A cancellation stops it at once, and leaves its uploads to a sweep.
+    /// Stores a batch. A cancellation stops the write at once, and leaves its uploads to a sweep.
     fn put_many(
         &self,
         certificate: &NativeCertificate,
@@ -114,12 +116,13 @@ impl NativeStore {
         })
     }
 
-    /// Answers with the scope's revision. The error for a missing key has one too.
+    /// Starts a download, and answers the ticket with the scope's revision. The error for a missing
+    /// key has the revision too.
     fn get(&self, scope: &str, key: &str, ticket: Ticket) -> Started {
         let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
         let key: Key = key.parse()?;
         self.start(ticket, false, |guard, end| async move {
-            // Repeats only if the object was stored between the two reads.
+            // The loop repeats only if the object was stored between the two reads.
             let download = loop {
                 let missing = match guard.get(&scope, &key).await {
                     Err(error @ ObjectError::NotFound { .. }) => ErrorDetail::from(error),
@@ -141,7 +144,8 @@ impl NativeStore {
         })
     }
 
-    /// Answers with the scope's revision and the objects' sizes.
+    /// Reads several objects, and answers the ticket with the scope's revision and the objects'
+    /// sizes.
     fn get_many(&self, scope: &str, keys: Vec<String>, ticket: Ticket) -> Started {
         let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
         let keys = keys.into_iter().map(Key::try_from);
@@ -168,7 +172,7 @@ impl NativeStore {
         })
     }
 
-    /// Answers with the scope's revision.
+    /// Saves objects to a folder, and answers the ticket with the scope's revision.
     fn get_folder(&self, scope: &str, prefix: String, folder: PathBuf, ticket: Ticket) -> Started {
         let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
         self.start(ticket, false, |guard, end| async move {
@@ -189,7 +193,7 @@ impl NativeStore {
         })
     }
 
-    /// Sets the age if one is given, and answers with the stored one, in seconds.
+    /// Sets the intent age if one is given, and answers the ticket with the stored age, in seconds.
     fn intent_age(&self, age_ms: Option<u64>, ticket: Ticket) -> Started {
         let age = age_ms
             .map(Duration::from_millis)

@@ -4,7 +4,7 @@ use std::{mem, process};
 
 use crate::error::ErrorDetail;
 
-/// A value that only the process that made it uses and drops.
+/// A value that is used and dropped only by the process that created it.
 ///
 /// A forked child has a copy of the value but none of the threads behind it. Its locks may be held
 /// for ever there, and its sockets are still the parent's.

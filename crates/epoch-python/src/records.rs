@@ -13,13 +13,13 @@ use crate::error::ErrorDetail;
 use crate::lease::NativeLease;
 use crate::runtime::Ticket;
 
-/// The most that a node returns.
+/// The most rows that a node returns in one page.
 const PAGE_ROWS: u32 = 1_000;
 
 /// The attributes of `epochd._records.RecordWrite`.
 #[derive(FromPyObject)]
 pub(crate) struct RecordWrite {
-    /// `None` deletes the record.
+    /// The value to write. `None` deletes the record.
     value: Option<Vec<u8>>,
     ttl_ms: Option<u64>,
     intent: Option<String>,

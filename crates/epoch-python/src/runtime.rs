@@ -34,7 +34,8 @@ impl Mailbox {
             Ok(text) => (ticket, true, text),
             Err(failure) => (ticket, false, failure.to_json()),
         });
-        // One byte a batch, so the pipe never fills. A failed write means that the reader is gone.
+        // Write one byte per batch of results, so that the pipe never fills. A failed write means
+        // that the reader is gone.
         if results.len() == 1 {
             drop((&self.bell).write_all(&[0]));
         }
@@ -45,7 +46,8 @@ impl Mailbox {
     }
 }
 
-/// One for each process. A forked child neither uses it nor closes its descriptors.
+/// The runtime, of which each process has one. A forked child neither uses it nor closes its
+/// descriptors.
 #[pyclass(frozen, module = "epochd._native", name = "Runtime")]
 #[derive(Debug)]
 pub(crate) struct NativeRuntime(pub(crate) PerProcess<Running>);
@@ -59,12 +61,13 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Object stores get threads of their own, so that no keepalive waits while they hash.
+    /// The runtime for object stores. It has its own threads, so that no keepalive waits while
+    /// content is hashed.
     pub(crate) fn transfers(&self) -> io::Result<Handle> {
         if let Some(runtime) = self.transfers.get() {
             return Ok(runtime.handle().clone());
         }
-        // One hashes the content while the other signs and sends it.
+        // Use two threads: one hashes the content while the other signs and sends it.
         let runtime = Builder::new_multi_thread()
             .worker_threads(2)
             .thread_name("epochd-objects")
@@ -75,7 +78,8 @@ impl Running {
 }
 
 impl Drop for Running {
-    /// The interpreter's exit must not wait for a file system that hangs.
+    /// Shuts down without waiting, because the interpreter's exit must not wait for a file system
+    /// that hangs.
     fn drop(&mut self) {
         if let Some(runtime) = self.transfers.take() {
             runtime.shutdown_background();
@@ -102,7 +106,7 @@ impl NativeRuntime {
         })))
     }
 
-    /// Readable when there is something to collect.
+    /// A file descriptor that is readable when there are results to collect.
     #[getter]
     fn bell(&self) -> Result<RawFd, ErrorDetail> {
         Ok(self.0.get()?.bell.as_raw_fd())
@@ -112,7 +116,7 @@ impl NativeRuntime {
         Ok(mem::take(&mut self.0.get()?.mailbox.results()))
     }
 
-    /// Answers the ticket after a delay. Without one, tickets are answered in the calls' order.
+    /// Answers the ticket after a delay. Without a delay, tickets are answered in the calls' order.
     fn post(&self, ticket: Ticket, delay_ms: u64) -> Result<(), ErrorDetail> {
         let running = self.0.get()?;
         let mailbox = Arc::clone(&running.mailbox);
@@ -132,7 +136,8 @@ impl NativeRuntime {
     }
 }
 
-/// Answers its ticket when it is freed. Unlike `__del__`, no signal can interrupt that.
+/// An object that answers its ticket when it is freed. Unlike a `__del__` method, that cannot be
+/// interrupted by a signal.
 #[pyclass(frozen, weakref, module = "epochd._native")]
 #[derive(Debug)]
 pub(crate) struct Tripwire(PerProcess<(Arc<Mailbox>, Ticket)>);

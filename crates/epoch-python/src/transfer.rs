@@ -1,4 +1,4 @@
-//! One running call to an object store, whose content Python gives or takes chunk by chunk.
+//! One running call to an object store, whose content Python supplies or consumes chunk by chunk.
 
 use std::io;
 use std::mem;
@@ -24,7 +24,8 @@ pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 /// How many objects are read into memory at once.
 const PARALLEL_READS: usize = 16;
 
-/// A chunk, and what wakes Python when it is dropped. Python waits for that, so one is queued at most.
+/// A chunk, and a tripwire that wakes Python when it is dropped. Python waits for that, so at most
+/// one turn is queued.
 type Turn = (Vec<u8>, Tripwire);
 
 #[pyclass(frozen, module = "epochd._native")]
@@ -51,8 +52,8 @@ pub(crate) struct StoreEnd {
 
 #[pymethods]
 impl ObjectTransfer {
-    /// Gives an upload a chunk, which is empty at its end, or asks a download for one. Returns false
-    /// if the call wants no more.
+    /// Passes the next chunk to an upload, where an empty chunk marks the end, or requests the next
+    /// chunk of a download. Returns false if the call wants no more turns.
     fn turn(&self, chunk: &[u8], ticket: Ticket) -> Result<bool, ErrorDetail> {
         let own = self.0.get()?;
         own.is_partial
@@ -67,8 +68,9 @@ impl ObjectTransfer {
         Ok(mem::take(&mut received))
     }
 
-    /// A partial upload fails, and removes what it has stored. Any other call stops at once: it
-    /// could otherwise commit after the caller's next write, and undo that.
+    /// Cancels the call. A partial upload fails, and removes what it has stored. Any other call is
+    /// aborted at once, because it could otherwise commit after the caller's next write, and undo
+    /// that write.
     fn cancel(&self) -> Result<(), ErrorDetail> {
         let own = self.0.get()?;
         own.cancelled.token().cancel();
@@ -80,7 +82,7 @@ impl ObjectTransfer {
 }
 
 impl ObjectTransfer {
-    /// Answers `ticket` however the call ends.
+    /// Starts the call, and answers `ticket` however the call ends.
     pub(crate) fn start<F: Future<Output = Result<Value, ErrorDetail>> + Send + 'static>(
         runtime: &Handle,
         mailbox: &Arc<Mailbox>,
@@ -116,7 +118,8 @@ impl ObjectTransfer {
 }
 
 impl StoreEnd {
-    /// Only an empty chunk ends the content. If Python just stops, that is an error.
+    /// The upload's content, as Python supplies it. Only an empty chunk ends the content. If Python
+    /// stops without one, that is an error.
     pub(crate) fn into_content(self) -> Content {
         let chunks = stream::unfold(self, |mut end| async move {
             let turn = end.cancelled.run_until_cancelled(end.turns.recv()).await;
@@ -129,8 +132,8 @@ impl StoreEnd {
         Content::from_stream(chunks)
     }
 
-    /// For a call that reads or writes files itself. Each report ends Python's turn, which counts as
-    /// progress.
+    /// The progress callback for a call that reads or writes files itself. Each report ends
+    /// Python's current turn, which Python counts as progress.
     pub(crate) fn into_progress(self) -> impl Fn(u64) + Send + Sync + 'static {
         let turns = Mutex::new(self.turns);
         move |_bytes| drop(lock(&turns).try_recv())

@@ -1,10 +1,11 @@
-//! Name lookups that a slow name server delays only once. Clients, gateways and nodes dial with it.
+//! Name lookups that a slow name server delays only once. Clients, gateways and nodes use these
+//! lookups to connect.
 //!
 //! If a host's first name server is silent, the system's resolver asks the second after 5 s, at
-//! every lookup. That is longer than an attempt to connect, and than many leases. So a lookup here
-//! outlives its caller, and while it is slow, callers get the previous answer.
+//! every lookup. That is longer than the time-out for connecting, and than many leases. So a lookup
+//! here outlives its caller, and while it is slow, callers get the previous answer.
 //!
-//! This is no cache: with a quick name server, a new connection gets a new answer.
+//! This is not a cache: with a quick name server, a new connection gets a new answer.
 //!
 //! ```
 //! # tokio::runtime::Runtime::new()?.block_on(async {
@@ -24,9 +25,11 @@ use std::{io, thread};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// A lookup that takes longer is slow. It is well below the shortest lease and election time-out.
+/// A lookup that takes longer than this counts as slow. The limit is well below the shortest lease
+/// and election time-out.
 const SLOW_AFTER: Duration = Duration::from_millis(100);
-/// Far above a cluster's nodes. Leader hints could name new hosts without end.
+/// The most names that are remembered, far above the size of a cluster. Without a limit, leader
+/// hints could add new hosts without end.
 const NAMES_MAX: usize = 256;
 
 type Answer = Result<Vec<SocketAddr>, Arc<io::Error>>;
@@ -42,8 +45,8 @@ pub struct Resolver {
 struct Lookup {
     begun: Instant,
     answer: watch::Receiver<Option<Answer>>,
-    /// What the lookup before this one has found. A failure clears it: the name may be gone, and
-    /// its addresses another host's.
+    /// The addresses that the previous lookup found. A failed lookup clears them, because the name
+    /// may be gone and its addresses may belong to another host.
     previous: Option<Vec<SocketAddr>>,
 }
 
@@ -52,7 +55,7 @@ impl Resolver {
     /// dropped. It takes as long as the host's settings allow.
     ///
     /// # Errors
-    /// That of the system's resolver.
+    /// Returns the error of the system's resolver.
     pub fn resolve(
         &self,
         authority: &str,
@@ -113,8 +116,8 @@ impl Lookup {
     }
 }
 
-/// Uses a thread of its own: a runtime's shutdown, and so a program's exit, would wait for a
-/// blocking task.
+/// Runs the lookup on its own thread. With a blocking task, a runtime's shutdown, and so a
+/// program's exit, would wait for it.
 fn ask_system(authority: String, answer: watch::Sender<Option<Answer>>) {
     let from_thread = answer.clone();
     let ask = move || {

@@ -14,7 +14,7 @@ fn nodes(count: u8) -> Vec<(u64, u8)> {
     (1..=count).map(|node| (node.into(), node)).collect()
 }
 
-/// The golden vectors fix the payload's bytes.
+/// This checks only the round trip. The golden vectors fix the payload's exact bytes.
 #[test]
 fn the_payload_round_trips_and_does_not_depend_on_the_order_of_keys() {
     let reversed = bundle_of(&[(3, 3), (2, 2), (1, 1)]).to_json();

@@ -33,7 +33,8 @@ impl ReplayCache {
         if self.used.contains(&hash) || expiry_ms <= self.evicted_ms {
             return Err(ProofError::Replayed);
         }
-        // Evicting a live proof would allow its replay.
+        // Refuse the proof if the cache is full, because evicting a live proof would allow its
+        // replay.
         let entries = self.used.len();
         if entries >= proofs_max {
             return Err(ProofError::ReplayCacheFull { entries });

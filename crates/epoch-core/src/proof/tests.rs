@@ -221,7 +221,7 @@ fn a_key_can_use_each_jti_once() {
     // A refused proof does not use up its jti.
     assert_err!(at(NOW_S, "b", 0), ProofError::OutOfWindow { .. });
     assert_eq!(at(NOW_S, "b", NOW_MS), Ok(()));
-    // This evicts them all. Then the clock steps back.
+    // This proof evicts all earlier ones. Then the clock steps back.
     assert_eq!(at(NOW_S + 61, "c", NOW_MS + 61_000), Ok(()));
     assert_err!(at(NOW_S, "a", NOW_MS), ProofError::Replayed);
     assert_eq!(at(NOW_S + 1, "d", NOW_MS), Ok(()));

@@ -34,7 +34,7 @@ pub enum StoredTrustError {
     /// A member is missing, malformed or unknown.
     #[error("the stored trust: {0}; restore it, or remove it")]
     Field(#[from] FieldError),
-    /// It was stored under another pin.
+    /// The trust was stored under another pin.
     #[error("the stored trust is of the pin {found}, not {expected}; check the pin")]
     OtherPin {
         /// The stored pin.
@@ -71,7 +71,7 @@ impl Trust {
     /// in the previous bundle are skipped, because that bundle is not stored.
     ///
     /// # Errors
-    /// One variant for each part that can be damaged.
+    /// The error's variant names the part that is damaged.
     pub fn from_json(pin: Pin, bytes: &[u8]) -> Result<Self, StoredTrustError> {
         if bytes.len() > TRUST_BYTES_MAX {
             let len = bytes.len();

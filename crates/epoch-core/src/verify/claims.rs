@@ -63,7 +63,7 @@ impl Verifier {
             .and_then(|claims| claims.with_audiences(audiences))
             .map_err(VerifyError::ClaimBounds)?;
         if map.contains_key("cnf") {
-            // Another kind of confirmation could not be checked, so it is refused.
+            // Refuse any other kind of confirmation, because it could not be checked.
             let confirmation = object(map, "cnf")?;
             only_members(confirmation, "the claim cnf", &["jkt"])?;
             let key = Thumbprint::from_bytes(bytes32(confirmation, "cnf.jkt")?);
@@ -137,7 +137,7 @@ impl Claims {
     /// with the time, or check that the payload equals the output of [`to_json`](Self::to_json).
     ///
     /// # Errors
-    /// One variant for each check that can fail.
+    /// The error's variant names the check that failed.
     pub fn from_json(cluster: ClusterId, payload: &str) -> Result<Self, VerifyError> {
         let map =
             json::object(payload.as_bytes()).map_err(|error| VerifyError::ClaimsMalformed {

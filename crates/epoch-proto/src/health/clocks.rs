@@ -13,14 +13,14 @@ const SET_CLOCKS: &str = "set the clocks right with NTP";
 /// The responding node's clock, in words.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClockSummary {
-    /// How it compares with the other voters' clocks.
+    /// How the node's clock compares with the other voters' clocks.
     pub agreement: String,
-    /// Whether the clock guard is active, and why not.
+    /// Whether the clock guard is active, and if not, why.
     pub guard: String,
 }
 
 impl ClockSummary {
-    /// `None` if the status has no clock.
+    /// Summarises the status's clock. `None` if the status has no clock.
     #[must_use]
     pub fn of(status: &StatusResponse) -> Option<Self> {
         let clock = status.clock.as_ref()?;
@@ -52,7 +52,8 @@ fn time_ahead(clock: &Clock) -> String {
     format!("the cluster's time is {ahead} ahead of real time")
 }
 
-/// Without a reachable majority, the clocks cannot be compared, and are not to blame.
+/// Whether the clocks disagree. False without a reachable majority, because the clocks cannot be
+/// compared then.
 pub(super) fn disagree(status: &StatusResponse, clock: &Clock) -> bool {
     clock.standing == "disagrees" && VoterCount::of(status).is_majority()
 }
@@ -74,7 +75,7 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     })
 }
 
-/// What is wrong with the clocks, and does not stop grants.
+/// The findings about clocks that do not stop grants.
 pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
     let Some(clock) = &status.clock else {
         return Vec::new();

@@ -4,7 +4,8 @@ use super::finding::finding;
 use crate::duration;
 use crate::v1::{Finding, Node, StatusResponse};
 
-/// From here on, the chain of bundles is a finding. The alert in alerts.yml has the same threshold.
+/// A chain of bundles that reaches this percentage of its limit is a finding. The alert in
+/// alerts.yml has the same threshold.
 const CHAIN_LONG_PERCENT: u32 = 75;
 const SIGN_WITH_ROOT: &str = "sign the next bundle with the root key: `epochctl key sign --help`";
 
@@ -18,7 +19,8 @@ pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding>
 
 fn of_node(node: &Node) -> Option<Finding> {
     let id = node.id;
-    // This comes first: such a node cannot offer the key that would replace a missing one.
+    // Report unwritable keys first: such a node cannot offer the key that would replace a missing
+    // one.
     if node.keys_unwritable {
         return Some(finding(
             "keys_unwritable",

@@ -3,7 +3,7 @@
 use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
-/// A node's state. Nodes of the first release send none, but they send the formats of the peers
+/// A node's state. Nodes of the first release send no state, but they send the formats of the peers
 /// that they reach.
 #[must_use]
 pub fn state(node: &Node) -> &str {
@@ -17,7 +17,7 @@ pub fn state(node: &Node) -> &str {
 /// How many voters the responding node reaches, itself included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterCount {
-    /// Those that answer and may vote.
+    /// The voters that answer and may vote.
     pub reachable: usize,
     /// All voters.
     pub all: usize,
@@ -87,7 +87,7 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
 /// One finding for each member that is not up, unless the [`outage`] covers it.
 pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
     if is_self_lost(status) {
-        // Its peers ignore it, so it knows nothing about them.
+        // The peers of a lost node ignore it, so it knows nothing about them.
         return Vec::new();
     }
     let is_covered = |node: &Node| {

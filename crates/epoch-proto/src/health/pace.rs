@@ -6,12 +6,13 @@ use crate::v1::{Finding, Node, StatusResponse};
 
 /// The longest round trip between voters that a cluster works with.
 pub const ROUND_TRIP_MS_MAX: u64 = 400;
-/// A slower flush is a finding. The cluster still works, but each write waits that long.
+/// A flush that takes longer than this is a finding. The cluster still works, but each write waits
+/// that long.
 pub const FLUSH_MS_MAX: u64 = 250;
-/// A flush hangs once it has taken as long as a client waits by default.
+/// A flush counts as hanging once it has taken this long, which is a client's default deadline.
 pub const FLUSH_HANGS_MS: u64 = 10_000;
-/// A write waits for the running flush, and then for its own. From this flush time on, the two can
-/// take longer than a client waits.
+/// The flush time from which writes can time out. A write waits for the running flush and then for
+/// its own, and the two can then take longer than a client waits.
 const FLUSH_TIMES_OUT_MS: u64 = FLUSH_HANGS_MS / 2;
 
 /// A round trip or a flush time for people, such as `0.3 ms` or `1200 ms`.
@@ -24,7 +25,8 @@ pub fn pace(time_us: Option<u64>) -> String {
     }
 }
 
-/// Why nothing is granted, if the disk of the leader hangs, or so many that no majority is left.
+/// Why nothing is granted, if the leader's disk hangs, or so many disks hang that no majority is
+/// left.
 pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     Some(finding(
         "disk_hangs",
@@ -38,7 +40,8 @@ pub(super) fn time_outs(status: &StatusResponse) -> Option<String> {
     waits_for_disks(status, FLUSH_TIMES_OUT_MS).or_else(|| waits_for_signers(status))
 }
 
-/// Names the nodes that sign certificates, if all have such a disk. A node signs only what it has stored.
+/// Names the nodes that sign certificates, if the disks of all of them are too slow for a client's
+/// default deadline. A node signs only what it has stored.
 fn waits_for_signers(status: &StatusResponse) -> Option<String> {
     let signs = |node: &&Node| !node.cannot_sign && matches!(state(node), "up" | "behind");
     let signers = Vec::from_iter(voters(status).filter(signs));
@@ -52,7 +55,8 @@ fn waits_for_signers(status: &StatusResponse) -> Option<String> {
 fn waits_for_disks(status: &StatusResponse, flush_ms: u64) -> Option<String> {
     let is_slow = |node: &&Node| node.flush_us >= Some(flush_ms * 1_000);
     let slow: Vec<_> = voters(status).filter(is_slow).map(|node| node.id).collect();
-    // The leader may reach a voter that a follower does not. If it did not, that voter would be stalled.
+    // The leader may reach a voter that this follower does not. If the leader could not reach that
+    // voter either, it would be marked as stalled.
     let follows = status.leader.is_some_and(|leader| leader != status.node);
     let takes_writes = |node: &&Node| match state(node) {
         _ if node.stalled => false,

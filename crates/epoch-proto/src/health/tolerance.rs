@@ -1,7 +1,8 @@
 //! How many more voters may fail. A grant needs a majority that stores it, and a node that signs it.
 //!
-//! Invariant: only a cluster of one node is healthy although it tolerates no failure. A voter that
-//! does not count has a finding of its own, and this file has the findings for the other causes.
+//! Invariant: a cluster that tolerates no failure is healthy only if it has a single node. A voter
+//! that does not count toward the tolerance has a finding of its own, and this file has the
+//! findings for the other causes.
 
 use super::clocks;
 use super::finding::finding;
@@ -11,7 +12,7 @@ use crate::v1::{Finding, Health, Node, StatusResponse};
 
 /// How many more voters may stop, whichever they are, in a cluster that grants now.
 pub(super) fn failures(status: &StatusResponse) -> u32 {
-    // The leader may then be the last node that knows the time.
+    // If the clocks disagree, the leader may be the last node that knows the time.
     let clock = status.clock.as_ref();
     if clock.is_some_and(|clock| clocks::disagree(status, clock)) {
         return 0;
@@ -43,7 +44,8 @@ fn linked(mut nodes: Vec<&Node>) -> Vec<&Node> {
     }
 }
 
-/// A voter that is too far away stores entries, but its vote arrives too late to count.
+/// Whether a voter counts toward the tolerance. One that is too far away does not: it stores
+/// entries, but its vote arrives too late.
 fn is_working(node: &&Node) -> bool {
     state(node) == "up"
         && node.flush_us < Some(FLUSH_HANGS_MS * 1_000)
