@@ -19,9 +19,9 @@ pub(crate) struct LiveCluster {
     pub(crate) members: Vec<v1::Member>,
     /// The CAs that the leader trusts, as PEM. An older version names none.
     pub(crate) peer_cas: Vec<String>,
-    /// Whether it has no permissions.
+    /// Whether the cluster is open, that is, has no permissions set.
     pub(crate) is_open: bool,
-    /// Of any of its nodes.
+    /// The identity of any one of the cluster's nodes.
     known: Identity,
 }
 
@@ -58,13 +58,15 @@ impl Run<'_> {
                     let survivor = node.seen.address();
                     losses.push(lost_majority(survey, &status, survivor));
                 }
-                // A learner knows no token until it has the log.
+                // Tolerate this error, because a learner knows no token until it has received the
+                // log.
                 Err(_not_yet) if node.identity.is_some() => {}
                 Err(error) => failure = Some(error),
             }
         }
         self.check_one_cluster(survey).await?;
-        // One node's view may be out of date, so all must agree.
+        // Report a lost majority only if all nodes agree, because one node's view may be out of
+        // date.
         if losses.iter().all(Option::is_some)
             && let Some(Some(refusal)) = losses.pop()
         {
@@ -122,8 +124,8 @@ impl Run<'_> {
             .as_ref()
             .is_err_and(|error| error.reason() == Some(Reason::Unauthenticated))
         {
-            // Even an open cluster refuses a token that it does not know. A run may have stored
-            // one, and been killed before it could add it.
+            // Try again without the stored token. Even an open cluster refuses a token that it does
+            // not know, and a run may have stored one and been killed before it could add it.
             client = self.connect(nodes, self.goal.client.clone()).await?;
             status = client.status().await.or(status);
         }
@@ -152,7 +154,7 @@ impl Run<'_> {
     ) -> Result<Client> {
         let mut endpoints = Vec::new();
         for node in nodes {
-            // The survey has checked that all have one scheme.
+            // The survey has checked that all nodes use the same scheme.
             if options.tls.is_none() {
                 options.tls = self.tls_for(node).await?;
             }
@@ -174,7 +176,8 @@ fn identity_in(status: &v1::StatusResponse) -> Option<Identity> {
     })
 }
 
-/// The refusal, if empty nodes wait in the places of so many voters that no quorum is left.
+/// Returns a refusal if so many voters have been replaced by empty, waiting nodes that no quorum is
+/// left.
 fn lost_majority(
     survey: &Survey,
     status: &v1::StatusResponse,

@@ -16,7 +16,7 @@ use crate::survey::{Survey, WaitingNode};
 #[derive(Debug)]
 pub(crate) enum MemberStep<'a> {
     Promote(NodeId),
-    /// Add the node as a learner, unless it is one, and enrol it.
+    /// Add the node as a learner, unless it already is one, and enrol it.
     Add(&'a WaitingNode),
     /// Remove a member to make room for the node.
     Remove(&'a Member, &'a WaitingNode),
@@ -32,7 +32,7 @@ pub(crate) struct Situation<'a> {
 }
 
 impl<'a> Situation<'a> {
-    /// `None` if every node that has answered is a voter.
+    /// Chooses the next change of members. `None` if every node that has answered is a voter.
     pub(crate) fn next_step(&self) -> Result<Option<MemberStep<'a>>> {
         let running = self.running_members()?;
         let mut unlisted = self.unlisted_members()?;
@@ -68,7 +68,7 @@ impl<'a> Situation<'a> {
                 old.id
             )));
         }
-        // Nothing depends on a learner's disk.
+        // A learner may be removed without `may_replace`, because nothing depends on its disk.
         if !is_learner(old) && !self.may_replace {
             return Err(Refusal::NeedsReplace {
                 node: old.id,
@@ -95,8 +95,8 @@ impl<'a> Situation<'a> {
         Ok(running)
     }
 
-    /// The members that the list leaves out. Each must be gone, and have a successor at a new
-    /// address: a list that is too short never shrinks a cluster.
+    /// The members that are missing from the list of nodes. Each must be gone, and have a successor
+    /// at a new address, so that a list that is too short never shrinks a cluster.
     fn unlisted_members(&self) -> Result<Vec<&'a Member>> {
         let Survey {
             waiting, silent, ..
@@ -114,7 +114,8 @@ impl<'a> Situation<'a> {
             .filter(|member| !is_listed(member))
             .collect();
         if !unlisted.is_empty() {
-            // A silent node may be one of them, under another name.
+            // Wait for all nodes to answer: a silent node may be an unlisted member under another
+            // name.
             self.survey.await_all()?;
         }
         let successors = waiting
@@ -149,7 +150,7 @@ pub(crate) fn is_learner(member: &Member) -> bool {
     member.role == "learner"
 }
 
-/// Whether the leader does not count on the member any more.
+/// Whether the leader reports the member as unreachable or lost.
 fn is_gone(member: &Member) -> bool {
     matches!(member.state.as_str(), "unheard" | "lost")
 }

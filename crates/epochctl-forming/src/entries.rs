@@ -11,16 +11,17 @@ use crate::{FormError, KeyStore};
 
 const SECRET: &str = "forming-secret";
 const TICKET: &str = "ticket";
-/// The root key. It signs the first bundle, and one for which too few nodes are left.
+/// The root key's entry. That key signs the first bundle, and any bundle that too few nodes are
+/// left to sign.
 pub const ROOT_KEY: &str = "root-key.json";
 /// The operator's token.
 pub const OPERATOR_TOKEN: &str = "operator.token";
-/// Signs the certificates by which nodes authenticate each other.
+/// The CA for the certificates by which nodes authenticate each other.
 pub const PEER_CA: CaEntries = CaEntries {
     certificate: "peer-ca.pem",
     key: "peer-ca-key.pem",
 };
-/// Signs the certificates that clients verify.
+/// The CA for the server certificates that clients verify.
 pub const CLIENT_CA: CaEntries = CaEntries {
     certificate: "client-ca.pem",
     key: "client-ca-key.pem",
@@ -29,17 +30,18 @@ pub const CLIENT_CA: CaEntries = CaEntries {
 /// The two entries of a CA.
 #[derive(Debug, Clone, Copy)]
 pub struct CaEntries {
-    /// It is created last.
+    /// The entry with the CA's certificate, which is created after the key.
     pub certificate: &'static str,
     /// The private key.
     pub key: &'static str,
 }
 
 impl KeyStore {
-    /// The hosts' ticket, and whether its secret had to be made.
+    /// Returns the ticket for the hosts, and whether this call had to generate its secret.
     pub async fn make_ticket(&self) -> Result<(Ticket, bool)> {
         if self.has(TICKET).await? {
-            // Hosts may have that ticket, and would not obey a new secret.
+            // If a ticket exists, its secret must too: hosts may already have that ticket, and
+            // would not accept a new secret.
             self.required(SECRET).await?;
         }
         let new = FormingSecret::generate()?;

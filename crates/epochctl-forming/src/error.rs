@@ -17,7 +17,7 @@ pub(crate) const RESTORE: &str = "`epochd restore` (the runbook's \"Restore a ba
 /// continues from there.
 #[derive(Debug, thiserror::Error)]
 pub enum FormError {
-    /// What the run was waiting for when its time ended.
+    /// The run's time is up. The text says what it was waiting for.
     #[error("{0}")]
     Unfinished(String),
     /// The operator has to decide or mend something.
@@ -34,7 +34,7 @@ pub enum FormError {
     Local(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// What waiting cannot resolve. Nodes are named by their client address.
+/// A problem that waiting cannot resolve. Nodes are named by their client address.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum Refusal {

@@ -13,7 +13,7 @@ use crate::run::{Event, Run};
 use crate::survey::{Survey, WaitingNode, check_dialable};
 
 impl Run<'_> {
-    /// Enrols the first voters that still wait. Returns whether there was one.
+    /// Enrols those of the first voters that are still waiting. Returns whether there were any.
     pub(crate) async fn found(&self, survey: &Survey) -> Result<bool> {
         let formation = match self.store.formation().await? {
             Some(formation) => formation,
@@ -50,7 +50,8 @@ impl Run<'_> {
         Ok(has_enrolled)
     }
 
-    /// Everything that can be checked is checked first: the record cannot be taken back.
+    /// Stores the formation record. Everything that can be checked is checked first, because the
+    /// record cannot be undone.
     async fn begin_formation(&self, survey: &Survey) -> Result<Formation> {
         survey.await_all()?;
         for entry in [ROOT_KEY, PEER_CA.certificate, PEER_CA.key, OPERATOR_TOKEN] {
@@ -72,7 +73,8 @@ impl Run<'_> {
         for node in &survey.waiting {
             self.prepare_server(survey, node).await?;
         }
-        // A client refuses to send a token to another host in plaintext.
+        // Check now that a client can be built, because a client refuses to send a token to another
+        // host in plaintext.
         self.client_with(survey.seen(), &new_token()?).await?;
         let formation = Formation {
             cluster_id: ClusterId(Uuid::new_v4()),
@@ -82,7 +84,8 @@ impl Run<'_> {
         self.store.settle_formation(formation).await
     }
 
-    /// Three client addresses, as `--endpoints` takes them, look like one node's three addresses.
+    /// Checks that a listed node's three addresses belong to one node. Three client addresses, as
+    /// `--endpoints` takes them, look the same.
     async fn check_is_one_node(&self, node: &WaitingNode) -> Result {
         let plain = ListedNode {
             client: node.seen.address(),
@@ -100,7 +103,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// What the cluster begins with. The first call makes its keys.
+    /// The cluster's initial data. The first call generates the cluster's keys.
     async fn founding(&self, formation: &Formation) -> Result<Founding> {
         if let Some(founding) = self.store.founding().await? {
             return Ok(founding);

@@ -1,14 +1,15 @@
 //! `epochctl cluster form`: makes the listed nodes the voters of one cluster.
 //!
-//! A run looks at the nodes, the key store and the cluster, takes one step, and looks again. It
-//! remembers nothing in between. So it can be killed anywhere, or run beside another.
+//! A run inspects the nodes, the key store and the cluster, takes one step, and inspects them
+//! again. It remembers nothing in between. So it can be killed at any point, or run concurrently
+//! with another run.
 //!
 //! Architecture invariants:
 //! - **One key store forms one cluster, once.** Its formation record names the first nodes' keys, and
 //!   only those disks ever get a bootstrap file that may begin a log.
 //! - **A node id is bound to one disk's keys** in the store, before a certificate is issued for it.
-//! - **Entries of the store are never changed.** Of two runs that create one, both go on with the
-//!   first one's.
+//! - **Entries of the store are never changed.** If two runs create the same entry, both continue
+//!   with the value that was stored first.
 //! - **Unreachable never means empty.** A disk counts as lost when a waiting node answers in its place.
 //!
 //! | File | Holds |

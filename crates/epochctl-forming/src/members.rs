@@ -47,8 +47,8 @@ impl Run<'_> {
                 self.add(cluster, new).await?;
             }
             Some(MemberStep::Remove(old, new)) => {
-                // This looks at the node again, after the members were read. So `old` is not that
-                // very node, which another run has enrolled since the survey.
+                // This inspects the new node again, after the members were read. That rules out
+                // that `old` is the new node itself, enrolled by another run since the survey.
                 self.prepare_joiner(survey, cluster, new).await?;
                 let identity = cluster.identity_of(old.id);
                 if is_learner(old)
@@ -79,7 +79,7 @@ impl Run<'_> {
                 .map(|member| &member.peer)
                 .chain([peer]),
         )?;
-        // No node has the id 0, and this certificate is not handed out.
+        // Issue a trial certificate. No node has the id 0, and the certificate is not handed out.
         self.certify_peer(new, cluster.identity_of(0), &cluster.peer_cas)
             .await?;
         self.prepare_server(survey, new).await
@@ -100,7 +100,7 @@ impl Run<'_> {
 
     async fn add(&self, cluster: &LiveCluster, new: &WaitingNode) -> Result {
         let [client, peer, admin] = new.candidate.addresses.clone();
-        // A repeat returns the same learner.
+        // Repeating this call returns the same learner.
         let added = cluster
             .client
             .add_member(v1::AddMemberRequest {
@@ -129,8 +129,8 @@ impl Run<'_> {
     ) -> Result {
         let node = identity.node;
         let keys = &new.candidate.keys;
-        // The disk was there before the id was assigned, and still is. So not even a run on a copy of
-        // the store has found another disk for that id.
+        // Check that the disk, which was there before the id was assigned, is still there. Then no
+        // other run, not even one on a copy of the store, has found another disk for that id.
         let seen = self.still_waiting(new).await?;
         let own = Binding::Disk(keys.clone());
         if self.store.settle_binding(identity, own.clone()).await? != own {
@@ -147,8 +147,8 @@ impl Run<'_> {
         self.store.remember(Fact::Enrolled(&keys.signing)).await
     }
 
-    /// A node's certificate with its chain, and the CAs that it is to trust: `peer_cas`, or the
-    /// store's if there are none.
+    /// Returns a node's certificate with its chain, and the CAs that the node must trust:
+    /// `peer_cas`, or the store's CA if `peer_cas` is empty.
     async fn certify_peer(
         &self,
         new: &WaitingNode,
@@ -157,7 +157,7 @@ impl Run<'_> {
     ) -> Result<(String, String)> {
         let ca = self.store.authority(PEER_CA).await?;
         let trusted = match peer_cas {
-            // Only the certificates: an operator's file may hold the key too.
+            // Take only the certificates, because an operator's file may hold the key too.
             [] => Certificate::parse_all(&ca.certificate)
                 .map(|ca| ca.to_pem())
                 .collect(),

@@ -10,7 +10,8 @@ use reqwest::{ClientBuilder, RequestBuilder, StatusCode};
 
 use crate::error::{FormError, Refusal, Result};
 
-/// Long enough for a silent name server, or for a delivery's flushes on a slow disk.
+/// The time-out for a node's answer. It is long enough for a silent name server, or for a
+/// delivery's flushes on a slow disk.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 /// A listed node that has answered.
@@ -18,7 +19,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) struct Sighting {
     pub(crate) listed: ListedNode,
     pub(crate) is_tls: bool,
-    /// `None` for a node without a ticket. Such a node runs only as some cluster's.
+    /// The node's description of itself. `None` for a node without a ticket, which can only be
+    /// running as a member of some cluster.
     pub(crate) description: Option<Description>,
 }
 
@@ -47,7 +49,8 @@ impl Sighting {
         match fetch(http_client(builder)?.get(self.url() + "/readyz")).await {
             Ok((StatusCode::OK, _)) => Ok(None),
             Ok((status, body)) => Ok(Some(problem(&body, "detail").unwrap_or(status.to_string()))),
-            // It has just answered without verification.
+            // The node has just answered without verification, so a failure to connect means that
+            // its certificate is not trusted.
             Err(error) if self.is_tls && error.is_connect() && !error.is_timeout() => {
                 let why = error_chain(&error.without_url());
                 Err(Refusal::Untrusted {
@@ -65,7 +68,8 @@ impl Sighting {
         FormError::Unfinished(format!("{} does not answer: {why}", self.listed.client))
     }
 
-    /// The next look at the node will show what it is now.
+    /// The error for a node that has changed since it was inspected. The run's next look will show
+    /// its new state.
     pub(crate) fn changed(&self) -> FormError {
         FormError::Unfinished(format!("{} has changed meanwhile", self.listed.client))
     }
@@ -109,7 +113,7 @@ impl Courier {
         Ok(node)
     }
 
-    /// Has the node store something, unless it has changed since it was sighted.
+    /// Makes the node store the delivery, unless the node has changed since it was sighted.
     pub(crate) async fn deliver(&self, node: &Sighting, delivery: Delivery) -> Result {
         let description = node.description.as_ref().ok_or_else(|| node.changed())?;
         let challenge = description.challenge.clone();
@@ -132,7 +136,7 @@ impl Courier {
         .await
     }
 
-    /// `None` if the node has no ticket.
+    /// Opens a node's sealed reply. `None` if the node has no ticket.
     fn open(&self, node: &Sighting, request: &str, reply: Reply) -> Result<Option<Answer>> {
         let (status, body) = reply.map_err(|error| node.silent(error))?;
         let address = node.address();
@@ -159,12 +163,14 @@ impl Courier {
 
 type Reply = reqwest::Result<(StatusCode, Vec<u8>)>;
 
-/// A waiting node has no certificate to verify. Sealed messages prove themselves, and hold no secret.
+/// An HTTP client that does not verify certificates, because a waiting node has none to verify.
+/// That is safe: sealed messages are authenticated, and hold no secret.
 fn unverified() -> ClientBuilder {
     ClientBuilder::new().tls_danger_accept_invalid_certs(true)
 }
 
-/// It dials as the nodes and their clients do: directly, and only the given address.
+/// Builds a client that connects as the nodes and their clients do: without a proxy, and only to
+/// the given address.
 fn http_client(builder: ClientBuilder) -> Result<reqwest::Client> {
     builder
         .no_proxy()
@@ -175,7 +181,8 @@ fn http_client(builder: ClientBuilder) -> Result<reqwest::Client> {
         .map_err(|error| FormError::Local(error.into()))
 }
 
-/// A body that is too long is cut off, and then proves nothing.
+/// Sends the request, and reads its answer. A body that is too long is truncated, and then fails
+/// authentication.
 async fn fetch(request: RequestBuilder) -> Reply {
     let mut response = request.send().await?;
     let mut body = Vec::new();
@@ -187,7 +194,7 @@ async fn fetch(request: RequestBuilder) -> Reply {
     Ok((response.status(), body))
 }
 
-/// A member of the API's JSON error.
+/// One field of the API's JSON error.
 fn problem(body: &[u8], member: &str) -> Option<String> {
     let problem: serde_json::Value = serde_json::from_slice(body).ok()?;
     problem[member].as_str().map(str::to_owned)

@@ -15,8 +15,9 @@ use crate::error::Result;
 const FORMATION: &str = "formation.json";
 const FOUNDING: &str = "formation-bundle.json";
 
-/// The cluster that a store has formed, and on which disks. It is stored before the cluster's keys
-/// are made. So keys without it are another cluster's, and never begin a log.
+/// The cluster that a store has formed, and on which disks. This record is stored before the
+/// cluster's keys are made. So keys in a store without the record belong to another cluster, and
+/// are never used to start a new log.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Formation {
     pub(crate) cluster_id: ClusterId,
@@ -29,22 +30,25 @@ pub(crate) struct Formation {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Binding {
     Disk(PublicKeys),
-    /// None: another command has added the learner, and may have certified a key for it.
+    /// No disk may have the id: another command has added the learner, and may have certified a key
+    /// for it.
     Void,
 }
 
-/// Something that has happened. Its JSON gives the record's name, so that must never change.
+/// An event that the store records. The record's name is derived from this type's JSON, so that
+/// JSON must never change.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Fact<'a> {
-    /// The disk with this signing key has become a member's. If it waits again, it was rolled back
-    /// or copied.
+    /// The disk with this signing key has become a member's. If such a disk is waiting again, it
+    /// was rolled back or copied.
     Enrolled(&'a str),
     /// The node is being replaced. Its signing keys are to be retired once it is removed.
     Replaced(Incarnation, NodeId),
     /// The worker's token was added. If the cluster lacks it, an operator has removed it.
     TokenAdded(&'a str),
-    /// The same for a worker's permission on a prefix.
+    /// The worker's permission on this prefix was added. If the cluster lacks it, an operator has
+    /// removed it.
     Permitted(&'a str, &'a str),
 }
 

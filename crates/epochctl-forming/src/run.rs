@@ -15,18 +15,19 @@ use crate::survey::Survey;
 use crate::{KeyStore, SoleSigner, Worker};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A look takes several calls, between which another run may act, or a node restart. So a refusal
-/// counts only when this many looks in a row end in one.
+/// How many looks in a row must end in a refusal before the run reports it. One look takes several
+/// calls, between which another run may act, or a node may restart.
 const REFUSALS_MIN: usize = 4;
 
-/// What a run is to bring about.
+/// The state that a run must reach.
 #[derive(Debug, Clone)]
 pub struct Goal {
     /// All nodes of the cluster.
     pub nodes: Vec<ListedNode>,
-    /// Whether a voter may be removed to make room for an empty node, and any removed node's keys retired.
+    /// Whether a voter may be removed to make room for an empty node, and whether the keys of any
+    /// removed node may be retired.
     pub may_replace: bool,
-    /// Who gets a token and a permission.
+    /// The workers that get a token and a permission.
     pub workers: Vec<Worker>,
     /// Further names for the server certificates.
     pub names: Vec<HostName>,
@@ -43,18 +44,18 @@ pub struct Goal {
 /// What a run reports as it goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// What it has done to a node or to the cluster.
+    /// A change that the run has made to a node or to the cluster.
     Changed(String),
-    /// What it waits for.
+    /// What the run is waiting for.
     Waiting(String),
-    /// What it has noticed, and leaves alone.
+    /// A problem that the run has noticed, but does not fix.
     Warning(String),
 }
 
 /// A cluster in which all listed nodes are ready voters.
 #[derive(Debug)]
 pub struct Formed {
-    /// What resources trust.
+    /// The pin that resources must trust.
     pub pin: Pin,
     /// The nodes' client addresses, with their scheme.
     pub endpoints: Vec<String>,
@@ -91,7 +92,7 @@ pub async fn form(
 }
 
 impl Run<'_> {
-    /// Takes steps until none is left. `obstacle` is what the last look has ended in.
+    /// Takes steps until none is left. `obstacle` holds the error in which the last step ended.
     async fn repeat(&self, obstacle: &mut Option<FormError>) -> Result<Formed> {
         let mut refusals = 0;
         let mut reported = String::new();
@@ -107,7 +108,7 @@ impl Run<'_> {
             };
             if let FormError::Unfinished(why) = &error {
                 refusals = 0;
-                // Most waits are over by the next look, and not worth a line.
+                // Report a wait only from the second look on, because most waits are over by then.
                 if obstacle.is_some() && *why != reported {
                     reported.clone_from(why);
                     (self.report)(Event::Waiting(why.clone()));
@@ -123,13 +124,15 @@ impl Run<'_> {
         }
     }
 
-    /// `None` if it has made a change that calls for a new look.
+    /// Looks at the nodes, and takes one step. Returns `None` after a change that requires a new
+    /// look.
     async fn step(&self) -> Result<Option<Formed>> {
         let mut survey = self.survey().await?;
         if self.found(&survey).await? {
             return Ok(None);
         }
-        // This needs no quorum, and comes first: the cluster is reached only over verified TLS.
+        // Issue the server certificates first, because the cluster is reached only over verified
+        // TLS. That needs no quorum.
         for node in &survey.running {
             self.certify_server(&survey, &node.seen).await?;
         }
@@ -138,18 +141,21 @@ impl Run<'_> {
             self.turn_permissions_on(&cluster.client).await?;
             return Ok(None);
         }
-        // These two start early, but must not hold up the repair of the cluster.
+        // Try these two steps early, but check their results later, so that they cannot hold up the
+        // repair of the cluster.
         let admitted = self.admit_workers(&cluster.client).await;
         let retired = self.retire_lost_keys(&cluster).await;
         if self.change_members(&survey, &cluster).await? {
             return Ok(None);
         }
-        // After the changes, so that one bundle also has the new nodes' keys.
+        // Use the root key only after the changes of members, so that the same bundle also has the
+        // new nodes' keys.
         if retired.is_err() && self.drop_lost_keys_by_root(&cluster).await? {
             return Ok(None);
         }
         admitted?;
-        // Without a signer no key can be retired, so that is the cause to report.
+        // Report a missing signer before a failed retirement, because without a signer no key can
+        // be retired.
         let sole_signer = cluster.sole_signer().await?;
         retired?;
         self.finish(&survey, &cluster, sole_signer).await.map(Some)

@@ -12,7 +12,7 @@ use crate::nodes::Sighting;
 use crate::run::Run;
 use crate::survey::{Survey, WaitingNode};
 
-/// Well before `status` warns of the expiry.
+/// A certificate is renewed this long before it expires, well before `status` warns of the expiry.
 const RENEW_WITHIN_S: u64 = 90 * 86_400;
 
 impl Run<'_> {
@@ -44,7 +44,7 @@ impl Run<'_> {
             if !is_due || !cas.any(|ca| current.is_issued_by(&ca)) {
                 return Ok(());
             }
-            // Clients may still use the earlier names.
+            // Keep the current certificate's names, because clients may still use them.
             names.extend(current.names.iter().cloned());
         } else if ca.is_none() {
             let is_provisional =
@@ -52,7 +52,7 @@ impl Run<'_> {
             if !survey.seen().all(is_provisional) {
                 return Err(Refusal::NoServerCertificate(node.address()).into());
             }
-            // Unique, so that one file can hold the CAs of several clusters.
+            // Give the CA a unique name, so that one file can hold the CAs of several clusters.
             let name = format!("epochd servers {:.8}", random_text()?);
             self.store.make_authority(CLIENT_CA, &name).await?;
         }

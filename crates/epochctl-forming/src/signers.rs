@@ -1,7 +1,7 @@
 //! The signing keys after a replacement: retiring those of lost disks, and which nodes sign now.
 //!
-//! A removed node's key would stay in the trust bundle for 12 hours, and count as a signer of the next
-//! one. After a second loss in that time, only the root key can sign that.
+//! A removed node's key would stay in the trust bundle for 12 hours, and count as a signer of the
+//! next one. After a second loss in that time, only the root key could sign the next bundle.
 
 use std::fmt;
 
@@ -19,9 +19,9 @@ use crate::run::Run;
 /// The only one of several voters whose key signs certificates. Without it, nothing is granted.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 pub struct SoleSigner {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// Its client address.
+    /// The node's client address.
     pub address: String,
     /// Seconds until another node's key signs. `None` if the trust bundle has no such key.
     pub left_s: Option<u64>,
@@ -51,14 +51,14 @@ impl Run<'_> {
             let node = key.node;
             let mut why = format!("the trust bundle still has a key of node {node}");
             if key.state != "retiring" {
-                // A leader may have died in the middle of the removal.
+                // Repeat the removal, because a leader may have died in the middle of it.
                 client
                     .remove_member(v1::RemoveMemberRequest { node })
                     .await?;
                 let kid = key.kid.clone();
                 match client.retire_key(v1::RetireRequest { kid }).await {
                     Ok(_retired) => self.changed(format!("retired a signing key of node {node}")),
-                    // Such as while the other keys are too new to sign.
+                    // Retiring can fail, for example while the other keys are too new to sign.
                     Err(error) => why = format!("{why}: {error}"),
                 }
             }
@@ -67,13 +67,14 @@ impl Run<'_> {
         outcome
     }
 
-    /// The keys of the nodes that a run has removed. With `may_replace`, those of all removed nodes.
+    /// The keys of the nodes that a run has removed or, with `may_replace`, of all removed nodes.
     async fn lost_keys<'k>(
         &self,
         cluster: &LiveCluster,
         keys: &'k [NodeSigningKey],
     ) -> Result<Vec<&'k NodeSigningKey>> {
-        // Read after the keys. Otherwise a node that another run has just added would seem removed.
+        // Read the members after the keys. Otherwise a node that another run has just added would
+        // seem removed.
         let members = cluster.client.members().await?.members;
         let mut lost = Vec::new();
         for key in keys {
@@ -86,8 +87,8 @@ impl Run<'_> {
         Ok(lost)
     }
 
-    /// If too few nodes are left to drop the lost keys, does that with the store's root key. Returns
-    /// whether it has.
+    /// If too few nodes are left to sign a bundle without the lost keys, signs one with the store's
+    /// root key. Returns whether it did.
     pub(crate) async fn drop_lost_keys_by_root(&self, cluster: &LiveCluster) -> Result<bool> {
         let client = &cluster.client;
         if !client
@@ -134,7 +135,7 @@ impl Run<'_> {
 /// What the nodes would change in the trust bundle, if enough of them were left.
 struct KeyChange<'k> {
     removed: Vec<&'k NodeSigningKey>,
-    /// A bundle from the root key voids the offers that it leaves out.
+    /// The offered keys to add. A bundle from the root key voids the offers that it leaves out.
     added: Vec<&'k NodeSigningKey>,
 }
 
@@ -154,7 +155,7 @@ impl<'k> KeyChange<'k> {
         Self { removed, added }
     }
 
-    /// As options of `epochctl key sign`.
+    /// The change as options of `epochctl key sign`.
     fn options(&self) -> String {
         let removed = self
             .removed
@@ -185,7 +186,8 @@ impl<'k> KeyChange<'k> {
 }
 
 impl LiveCluster {
-    /// Makes the run wait while all keys are too new to sign.
+    /// Returns the only voter whose key can sign, if there is just one. Makes the run wait while
+    /// all keys are too new to sign.
     pub(crate) async fn sole_signer(&self) -> Result<Option<SoleSigner>> {
         let keys = current_keys(&self.client).await?.keys;
         sole_signer(&self.members, &keys, epoch_clock::unix_ms() / 1_000)
@@ -208,7 +210,7 @@ fn sole_signer(
         .filter(|key| key.state == "aging" && !signs(key.node));
     let left_s = young.map(|key| key.since_s.saturating_sub(now_s)).min();
     match (signers.as_slice(), left_s) {
-        // In minutes, because each new text is printed.
+        // Give the time in minutes, because each changed message is printed.
         ([], Some(left_s)) => Err(FormError::Unfinished(format!(
             "nothing is granted, because all nodes' keys are too new to sign certificates. Grants \
              resume by themselves within {} min",
@@ -231,7 +233,7 @@ async fn current_keys(client: &Client) -> Result<v1::KeysResponse> {
 mod tests {
     use super::*;
 
-    /// One key for each node from 1 on. That of node N signs from the second 100 N.
+    /// One key for each node, from node 1 on. The key of node N signs from second 100 × N.
     fn keys(states: &str) -> Vec<NodeSigningKey> {
         let key = |(node, state): (u64, &str)| NodeSigningKey {
             node,

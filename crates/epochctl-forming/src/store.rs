@@ -29,7 +29,7 @@ pub enum KeyStore {
 }
 
 impl KeyStore {
-    /// A folder, which need not exist yet, or `kubernetes:NAME`.
+    /// Opens the store at `place`: a folder, which need not exist yet, or `kubernetes:NAME`.
     pub fn at(place: &Path) -> Result<Self, StoreError> {
         match place
             .to_str()
@@ -51,9 +51,9 @@ impl KeyStore {
         Ok(self.read(entry).await?.is_some())
     }
 
-    /// Durably creates an entry, unless it exists. Returns the text that it has afterwards.
+    /// Durably creates an entry, unless it exists. Returns the entry's text afterwards.
     pub(crate) async fn create(&self, entry: &str, text: &str) -> Result<String, StoreError> {
-        // A run that changes nothing works on a store that is read-only.
+        // Read first, so that a run that changes nothing also works on a read-only store.
         if let Some(existing) = self.read(entry).await? {
             return Ok(existing);
         }

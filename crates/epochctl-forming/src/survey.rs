@@ -11,7 +11,7 @@ use crate::nodes::Sighting;
 use crate::records::{Binding, Fact};
 use crate::run::Run;
 
-/// The listed nodes, by what they are.
+/// The listed nodes, grouped by state.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) waiting: Vec<WaitingNode>,
@@ -28,7 +28,7 @@ pub(crate) struct WaitingNode {
 #[derive(Debug)]
 pub(crate) struct RunningNode {
     pub(crate) seen: Sighting,
-    /// A node without a ticket names itself only in its status.
+    /// The node's identity, if known. A node without a ticket reports it only in its status.
     pub(crate) identity: Option<Identity>,
 }
 
@@ -78,7 +78,8 @@ impl Survey {
         }
     }
 
-    /// A client follows a leader hint with the scheme that it has used so far.
+    /// Checks that all nodes use TLS, or none does. A client follows a leader hint with the scheme
+    /// that it has used so far.
     fn check_one_scheme(&self) -> Result {
         let find = |is_tls| {
             self.seen()
@@ -128,7 +129,8 @@ impl Run<'_> {
         Ok(survey)
     }
 
-    /// Checks that the nodes are distinct, and that those that run are the key store's.
+    /// Checks that the nodes are distinct, and that the running ones belong to the key store's
+    /// cluster.
     pub(crate) async fn check_one_cluster(&self, survey: &Survey) -> Result {
         survey.check_distinct()?;
         let Some(first) = survey.running.first() else {
@@ -174,9 +176,10 @@ impl Run<'_> {
         }
     }
 
-    /// A disk that was rolled back to its waiting days would vote again without its memory.
+    /// Refuses a waiting disk that has been a member before. It was rolled back to its state before
+    /// enrolment, and would vote again without remembering its earlier votes.
     async fn check_unused_keys(&self, survey: &Survey) -> Result {
-        // A run may have been killed right after a delivery.
+        // Record the running nodes as enrolled, in case a run was killed right after a delivery.
         for (_, identity) in survey.identities() {
             if let Some(Binding::Disk(keys)) = self.store.binding(identity).await? {
                 self.store.remember(Fact::Enrolled(&keys.signing)).await?;
@@ -194,7 +197,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A new look at a node, if the same disk still waits there.
+    /// Inspects a node again, and fails unless the same disk is still waiting there.
     pub(crate) async fn still_waiting(&self, node: &WaitingNode) -> Result<Sighting> {
         let seen = self.courier.describe(&node.seen.listed).await?;
         match seen.description.as_ref().map(|node| &node.standing) {

@@ -1,5 +1,5 @@
-//! Tokens and permissions for workers. Each is given once: what an operator has taken away since is
-//! not brought back by a set-up that runs again.
+//! Tokens and permissions for workers. Each is given only once, so a later run does not restore
+//! what an operator has taken away.
 
 use std::str::FromStr;
 
@@ -49,7 +49,7 @@ impl FromStr for Worker {
     fn from_str(text: &str) -> std::result::Result<Self, WorkerError> {
         let (principal, prefix) = text.split_once('=').ok_or(WorkerError::Form)?;
         let prefix = match prefix.trim() {
-            // An unset variable must not open all scopes.
+            // Refuse an empty prefix, so that an unset variable does not grant all scopes.
             "" => return Err(WorkerError::Form),
             "*" => "",
             prefix => prefix,
@@ -88,7 +88,7 @@ impl Worker {
 }
 
 impl Run<'_> {
-    /// For a cluster that `epochd init` has made without an operator.
+    /// Turns permissions on in a cluster that `epochd init` has made without an operator.
     pub(crate) async fn turn_permissions_on(&self, client: &Client) -> Result {
         let name = self.goal.operator.as_str();
         self.add_token(client, name, OPERATOR_TOKEN).await?;
@@ -124,7 +124,8 @@ impl Run<'_> {
             if held.any(|verb| verb == "operate") {
                 return Err(Refusal::WorkerOperates(name.to_owned()).into());
             }
-            // A permission replaces the one with the same prefix.
+            // Keep the existing verbs, because a new permission replaces the one with the same
+            // prefix.
             let same = known
                 .permissions
                 .into_iter()
@@ -152,7 +153,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The token is stored before it becomes valid. A repeat changes nothing.
+    /// Adds a token to the cluster. The token is in the key store before it becomes valid, and
+    /// repeating this changes nothing.
     async fn add_token(&self, client: &Client, name: &str, entry: &str) -> Result {
         let request = v1::AddTokenRequest {
             principal: name.to_owned(),
@@ -164,7 +166,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Says what a worker has lost since it was admitted: to an operator, or in a restore.
+    /// Reports a token or permission that a worker has lost since it was admitted, through an
+    /// operator or a restore.
     pub(crate) async fn check_worker(
         &self,
         survey: &Survey,
@@ -194,14 +197,16 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Tries the stored token, which the operator may have replaced, or moved to the worker.
+    /// Whether the cluster refuses the stored token for this worker. The operator may have replaced
+    /// that token, or moved it to the worker.
     async fn is_token_refused(&self, survey: &Survey, worker: &Worker) -> Result<bool> {
         let Some(token) = self.store.read(&worker.token_entry()).await? else {
             return Ok(false);
         };
         let token = epoch_core::trimmed(&token);
         let Ok(client) = self.client_with(survey.seen(), token).await else {
-            // The operator's client has the same options, so the text is no token.
+            // The operator's client was built with the same options, so the failure means that the
+            // text is not a token.
             return Ok(true);
         };
         match client.who_am_i(v1::WhoAmIRequest::default()).await {

@@ -7,12 +7,12 @@ use crate::repository::Git;
 pub(crate) struct ReadCommit {
     pub(crate) id: String,
     pub(crate) parents: Vec<String>,
-    /// By the committer's clock, in seconds since 1970.
+    /// The commit's time by the committer's clock, in seconds since 1970.
     pub(crate) committed_s: Option<u64>,
     pub(crate) message: String,
 }
 
-/// Reads them in order. Anything that is no commit is `None`.
+/// Reads the named commits, in order. The result is `None` for a name that is not a commit.
 pub(crate) async fn read_commits(
     git: &Git,
     names: &[Option<&str>],
@@ -46,7 +46,7 @@ pub(crate) async fn read_commits(
 
 fn parse(commit: &str) -> Option<ReadCommit> {
     let (headers, message) = commit.split_once("\n\n")?;
-    // After the id and the tree. Git ignores a parent that stands anywhere else.
+    // The parents follow the id and the tree. Git ignores a parent line anywhere else.
     let parents = headers
         .lines()
         .skip(2)

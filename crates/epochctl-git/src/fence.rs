@@ -11,18 +11,21 @@ use crate::repository::Git;
 
 /// The prefix of all refs of the guard.
 ///
-/// It sorts after `refs/heads` and `refs/tags`. A server commits a push's existing refs in that order, and
-/// unlocks each as it goes, so no barrier can pass a branch that is still to be moved.
+/// The prefix sorts after `refs/heads` and `refs/tags`. A server commits a push's existing refs in
+/// that order, and unlocks each as it goes, so no barrier can overtake a branch that is still to be
+/// moved.
 pub const FENCE_REFS: &str = "refs/x-epoch/";
 /// The last line of a fence ref's first commit, if that is only a probe.
 const NO_FENCE: &str = "no fence yet";
-/// Begins the line with the [`CommitDates`]. Programs of format 3 read only the last line.
+/// The prefix of the line with the [`CommitDates`]. Programs of format 3 read only a message's last
+/// line.
 const DATES: &str = "dates ";
-/// Begins the line with an intent's revision and [`PushDetails`]. It comes before the dates, where programs
-/// of format 4 do not read.
+/// The prefix of the line with an intent's revision and [`PushDetails`]. That line comes before the
+/// dates, where programs of format 4 ignore it.
 const DETAILS: &str = "details ";
 
-/// No two are equal: a push that was decided on one probe cannot land after a prune.
+/// The message of a probe commit. Each is unique, so that a push that was decided on one probe
+/// cannot land after a prune.
 pub(crate) fn probe_message() -> String {
     format!("{NO_FENCE}\n\n{}\n{NO_FENCE}\n", Uuid::new_v4())
 }
@@ -40,19 +43,22 @@ pub(crate) fn notice_ref(scope: &Scope) -> String {
     format!("{}-notice", fence_ref(scope))
 }
 
-/// One commit of a fence ref. It never has the certificate, which any reader could then present.
+/// One commit of a fence ref. It never contains the certificate, because any reader could then
+/// present that.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FenceCommit {
     pub(crate) state: FenceDocument,
     /// The pushed refs, as the pusher states them. None for a barrier.
     pub(crate) refs: Vec<String>,
-    /// Makes each commit new. Git checks no lease on a ref that has the pushed value already.
+    /// A random id that makes each commit unique. Git checks no lease on a ref that already has the
+    /// pushed value.
     id: Uuid,
-    /// The pusher's clock at its decision, which the hook repeats. A pusher of format 3 gives none.
+    /// The pusher's clock when it decided, so that the hook can repeat the decision. A pusher of
+    /// format 3 gives none.
     #[serde(skip)]
     pub(crate) decided_s: Option<u64>,
-    /// Of a push with an intent. Only [`recorded_details`] reads them back.
+    /// The details of a push with an intent. Only [`recorded_details`] reads them back.
     #[serde(skip)]
     pub(crate) details: Option<PushDetails>,
 }
@@ -163,8 +169,8 @@ pub(crate) async fn recorded_details(
         .transpose()
 }
 
-/// A subject for people, and one line of JSON. The JSON is printable ASCII, because git rewrites
-/// some other characters.
+/// Builds a commit message: a subject for people, and one line of JSON. The JSON is printable
+/// ASCII, because git rewrites some other characters.
 pub(crate) fn commit_message(subject: &str, value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).unwrap_or_default();
     let units = json.encode_utf16().map(|unit| match u8::try_from(unit) {

@@ -2,8 +2,9 @@
 //!
 //! Invariant: a protected branch moves only in an atomic push that adds one commit to its scope's
 //! fence, and that commit is the one that the verified certificate allows. Git then runs its usual
-//! checks, and its transaction fails if the fence has moved meanwhile. In a push that is not atomic,
-//! a late branch would move all the same. No other hook is told whether a push is atomic.
+//! checks, and its transaction fails if the fence has moved meanwhile. In a push that is not
+//! atomic, a late branch would move all the same. No other kind of hook learns whether a push is
+//! atomic.
 
 mod error;
 
@@ -33,7 +34,7 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
         .first()
         .filter(|_| old.is_none())
         .map(|fence| &*fence.name);
-    // The floor after the fence: if that is missing because of a prune, the floor covers it.
+    // Read the floor after the fence: if a prune has removed the fence, the floor then covers it.
     let names = [created, Some(RETENTION_REF), Some(GUARD_REF), old, new];
     let mut commits = read_commits(&Git::default(), &names).await?.into_iter();
     let [existing, retention, guard, before, after] = names.map(|_| commits.next().flatten());
@@ -80,12 +81,13 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
 
     let is_only = |name: String| matches!(fences[..], [only] if only.name == name);
     let is_own = is_only(fence_ref(scope)) || protected.is_empty() && is_only(notice_ref(scope));
-    // An old value that is no commit must not pass for a missing fence.
+    // An old value that is not a commit must not be mistaken for a missing fence.
     let is_readable = before.is_some() == old.is_some();
     let after = after.filter(|commit| is_own && is_readable && commit.parents == old.as_slice());
     let after = after.ok_or_else(|| unfenced(Fault::NoFenceCommit))?;
     let retention = retention::parse(retention.as_ref().map(|commit| &*commit.message))?;
-    // Git would refuse it too, unless a prune removes that fence first.
+    // Refuse to create a fence that exists. Git would refuse too, unless a prune removed that fence
+    // first.
     if existing.is_some() {
         return Err(unfenced(Fault::FenceExists));
     }
@@ -101,8 +103,8 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
     }
 }
 
-/// Repeats the pusher's decision. Returns whether `after` is its result, or takes back the holder's
-/// latest intent. Fails if the fence refuses the certificate.
+/// Repeats the pusher's decision. Returns true if `after` is the result of that decision, or only
+/// retracts the holder's latest intent. Fails if the fence refuses the certificate.
 fn follows_from(
     certificate: &Certificate,
     retention: &Retention,
@@ -129,7 +131,8 @@ fn follows_from(
     };
     let is_retraction = is_fence_only && retracted.is_some_and(is_pushed);
     let action = match is_fence_only {
-        // The pin has said which cluster counts.
+        // Allow another cluster's fence to be replaced: the pin has already determined which
+        // cluster is trusted.
         true => Action::Barrier {
             replace_cluster: true,
         },
@@ -148,14 +151,14 @@ fn follows_from(
     let is_expected = !decided.answer?.replayed
         && decided.writes != pushed.refs.is_empty()
         && decided.next.is_some_and(is_pushed);
-    // The rest of the subject depends on the pusher's version.
+    // Check only the start of the subject, because the rest depends on the pusher's version.
     let is_honest = after
         .message
         .starts_with(&format!("epoch {},", certificate.epoch()));
     Ok((is_expected || is_retraction) && is_honest)
 }
 
-/// Adopts the pusher's bundles if they lead from the pin, and verifies its certificate.
+/// Adopts the pusher's bundles if they chain back to the pin, and verifies its certificate.
 async fn verify(
     push: &Push,
     token: &str,
@@ -177,7 +180,8 @@ async fn verify(
     }
     if trust != known {
         settings.trust = trust.to_json();
-        // If another push is faster, the next one brings what is still missing.
+        // A failure is only a remark: if another push stored its bundles first, the next push
+        // brings what is still missing.
         if let Err(error) = settings.store(&Git::default(), Some(tip)).await {
             on_remark(Remark::BundleNotStored(error));
         }

@@ -1,7 +1,8 @@
 //! Installs the hook in a repository on the server, changes its settings, and removes it.
 //!
-//! Git gives refs to the hook only once its script and settings exist, and stops before the settings
-//! go. In another order, an interrupted change would leave a server that refuses every push.
+//! Git is configured to pass refs to the hook only after its script and settings exist, and that
+//! configuration is removed before the settings are. In another order, an interrupted change would
+//! leave a server that refuses every push.
 
 mod error;
 mod rule;
@@ -19,14 +20,17 @@ use crate::repository::Git;
 use crate::script;
 use crate::settings::{GUARD_REF, HookSettings};
 
-/// The setting that lists the refs which git gives to the hook. Without the hook, it refuses them.
+/// The setting that lists the refs that git passes to the hook. If the hook is missing, git refuses
+/// those refs.
 const ROUTES: &str = "receive.procreceiverefs";
-/// The hook needs all refs: of a refused push that is not atomic, git still moves those that the hook
-/// does not get. Older versions set only the first two, and know an installed guard by the first.
+/// The ref prefixes that are passed to the hook. It needs all refs: if a refused push is not
+/// atomic, git still moves the refs that the hook does not get. Older versions set only the first
+/// two prefixes, and recognise an installed guard by the first.
 const ROUTED: [&str; 3] = ["refs/x-epoch", "refs/heads", "refs"];
 const SCRIPT_HEAD: &str = "#!/bin/sh\n# Written by `epochctl guard git`.\n";
 
-/// What to change. Everything else stays. A first installation needs a pin and a rule.
+/// The changes to the hook's settings. Everything else stays. A first installation needs a pin and
+/// a rule.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The cluster to trust.
@@ -37,13 +41,13 @@ pub struct Changes {
     pub protect: Vec<BranchRule>,
     /// The branches or patterns whose rules are dropped.
     pub unprotect: Vec<String>,
-    /// The audience that certificates must name. An empty one requires none again.
+    /// The audience that certificates must name. An empty text removes that requirement.
     pub audience: Option<String>,
-    /// How many different nodes must have signed. At first: 1.
+    /// How many different nodes must have signed. A first installation defaults to 1.
     pub signatures: Option<u8>,
 }
 
-/// An installation or a change of which nothing is written yet.
+/// An installation or a change that is prepared, but not yet written.
 #[derive(Debug)]
 pub struct Installation {
     git: Git,
@@ -63,7 +67,8 @@ impl Installation {
         let stored = git.text(&["for-each-ref", format, GUARD_REF], "").await?;
         let (tip, message) = stored.split_once(' ').unzip();
         let installed = match message {
-            // Before the hook guarded that ref, any pusher could write it.
+            // Trust the stored settings only if the hook already guards their ref. Before that, any
+            // pusher could write it.
             Some(message) if is_routed(&git, ROUTED[0]) => HookSettings::parse(message)?,
             _ => HookSettings::default(),
         };
@@ -77,7 +82,8 @@ impl Installation {
         })
     }
 
-    /// What the hook will trust. Under a new pin it has no bundle, until the caller adds some.
+    /// The trust that the hook will have. Under a new pin it has no bundle until the caller adds
+    /// some.
     pub fn trust_mut(&mut self) -> &mut Trust {
         &mut self.trust
     }
@@ -137,7 +143,8 @@ impl Installation {
                 on_remark(Remark::MissingBranch(branch.clone()));
             }
         }
-        // The hook gets the name that was pushed to, not the ref that it stands for.
+        // Protect aliases too: the hook gets the name that was pushed to, not the ref that this
+        // name points to.
         for (alias, target) in heads.lines().filter_map(|line| line.split_once(' ')) {
             if let Some(scope) = settings.scope_of(target)? {
                 settings
@@ -161,7 +168,7 @@ pub async fn remove(repository: &Path) -> Result<(), InstallError> {
             git.text(&unset, "").await?;
         }
     }
-    // The script stays, unused: other repositories may share its folder.
+    // Leave the script in place, unused, because other repositories may share its folder.
     git.text(&["update-ref", "-d", GUARD_REF], "").await?;
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! The arguments of `git push`, rewritten so that the fence ref can go with them.
 //!
-//! Only known options pass, because `--force` and `--mirror` would override the lease on the fence.
-//! Once it has one refspec, git no longer works out its default, so that is done here.
+//! Only known options are accepted, because `--force` and `--mirror` would override the lease on
+//! the fence. Once git has the fence's refspec, it no longer works out its default refspecs, so
+//! this module does that.
 
 mod error;
 mod options;
@@ -84,7 +85,8 @@ impl PushArguments {
                     value => format!("--{name}={value}"),
                 }));
         }
-        // It would cancel the lease on the fence too. The user's own are gone already.
+        // Drop this option, which would also cancel the lease on the fence. The user's own leases
+        // are already removed.
         plan.options
             .retain(|option| option != "--no-force-with-lease");
         plan.refspecs = self.expanded_refspecs(git, remote)?;
@@ -116,7 +118,8 @@ impl PushArguments {
         while let Some(word) = given.next() {
             let refspec = match word {
                 "tag" => format!("refs/tags/{}", given.next().unwrap_or_default()),
-                // By name, because a second attempt may find another branch checked out.
+                // Resolve the branch's name now, because a second try may find another branch
+                // checked out.
                 "HEAD" | "@" if !deletes && let Some(branch) = &git.branch => {
                     format!("refs/heads/{branch}:refs/heads/{branch}")
                 }
@@ -134,7 +137,8 @@ impl PushArguments {
     }
 }
 
-/// Git finds the target of `BRANCH` in its settings, but not that of `+BRANCH`.
+/// Resolves the target of a forced source. Git looks up the target of `BRANCH` in its settings, but
+/// not that of `+BRANCH`.
 fn mapped(git: &Git, remote: &str, source: String) -> Result<String, PlanError> {
     if git.value(&format!("remote.{remote}.push")).is_some() {
         return Err(PlanError::ForceWithoutTarget {
@@ -153,7 +157,7 @@ impl PushPlan {
         self.options.iter().any(|given| given == option)
     }
 
-    /// The options in force with which git itself chooses further refs.
+    /// The active options that make git choose further refs by itself.
     pub(crate) fn widening_options(&self, git: &Git) -> Vec<&'static str> {
         let follows_tags = self.has("--follow-tags")
             || git.is_true("push.followtags") && !self.has("--no-follow-tags");
@@ -165,7 +169,8 @@ impl PushPlan {
         in_force.map(|(_, option)| option).collect()
     }
 
-    /// For a push that is not the user's own: the same connection, and no extras.
+    /// The options for a push of only the guard's refs: those that affect the connection, and no
+    /// extras.
     pub(crate) fn bare_options(&self) -> impl Iterator<Item = &str> {
         let connects = |option: &&str| {
             ["--ipv", "--receive-pack", "--exec", "--signed"]
@@ -176,7 +181,7 @@ impl PushPlan {
         own.chain(["--no-verify", "--no-follow-tags", "--recurse-submodules=no"])
     }
 
-    /// As `push.default` in git-config(1) describes it.
+    /// Adds the default refspecs, as `push.default` in git-config(1) describes them.
     fn add_default(&mut self, git: &Git, remote: &str) -> Result<(), PlanError> {
         let configured = git.values(&format!("remote.{remote}.push"));
         let mode = git.value("push.default");

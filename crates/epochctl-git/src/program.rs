@@ -11,9 +11,11 @@ use tokio::process::Command;
 
 use crate::error::RepositoryError;
 
-/// How much of git's messages is kept: their end, where it gives its verdict. Data is kept whole.
+/// How many bytes of git's messages are kept. The end is kept, because git gives its verdict there.
+/// Data is kept whole.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
-/// After git has exited, a shared ssh connection or a hook's daemon can keep its pipes open.
+/// How many intervals to wait for git's pipes to close after it has exited. A shared ssh connection
+/// or a hook's daemon can keep them open.
 const DRAIN_POLLS: u32 = 25;
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -21,7 +23,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 static RUNNING: AtomicI32 = AtomicI32::new(0);
 
 /// Sends TERM to the git that was started last, if it still runs. Call this before exiting on a
-/// signal: one to this process alone would leave a push running.
+/// signal: a signal to this process alone would leave a push running.
 pub fn terminate_running_git() {
     if let Some(git) = Pid::from_raw(RUNNING.load(Ordering::Relaxed)) {
         _ = kill_process(git, Signal::TERM);
@@ -57,7 +59,7 @@ impl GitOutput {
             .any(|text| self.stderr.contains(text) || self.stdout.contains(text))
     }
 
-    /// Whether the failure is one that the same command would meet again.
+    /// Whether the same command would fail in the same way again.
     pub(crate) fn is_final(&self) -> bool {
         let texts = [
             "rejected]",
@@ -100,7 +102,8 @@ pub(crate) fn inherited_settings() -> usize {
         .map_or(0, usize::from)
 }
 
-/// They go into the environment, because other users can read arguments. Call it once for a command.
+/// Passes settings to git through the environment, because other users can read arguments. Call
+/// this at most once for a command.
 pub(crate) fn add_settings(
     command: &mut Command,
     settings: impl IntoIterator<Item = (impl AsRef<str>, String)>,
@@ -147,7 +150,7 @@ pub(crate) async fn run(
     };
     let drained = async {
         drop(child.wait().await);
-        // Many short sleeps, because a pause of this process can use up only one of them.
+        // Use many short sleeps, so that a pause of this process uses up only one of them.
         for _ in 0..DRAIN_POLLS {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }

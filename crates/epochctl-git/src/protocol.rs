@@ -1,13 +1,13 @@
 //! What pusher and hook send each other: push options one way, and a line on stderr the other way.
 //!
-//! Their versions may differ, so these texts must not change.
+//! The pusher's and the hook's versions may differ, so these texts must not change.
 
 use epoch_core::{Certificate, Reason, Scope, SignedBundle, Trust};
 
 pub(crate) const CERTIFICATE: &str = "epoch-certificate=";
 pub(crate) const BUNDLE: &str = "epoch-bundle=";
 pub(crate) const STATEMENT: &str = "epoch-statement=";
-/// Begins the line with a refusal.
+/// The prefix of the line with a refusal.
 const REFUSED: &str = "epoch guard error: ";
 
 /// A holder, with all that a server needs to verify its certificate.
@@ -17,7 +17,7 @@ pub struct Pusher {
     pub scope: Scope,
     /// The certificate's text.
     pub token: String,
-    /// The same, verified.
+    /// The verified form of `token`.
     pub certificate: Certificate,
     /// The trust bundles, oldest first.
     pub bundles: Vec<SignedBundle>,
@@ -26,7 +26,8 @@ pub struct Pusher {
 }
 
 impl Pusher {
-    /// They carry the bundles that the server lacks, so that it never calls the cluster.
+    /// The push options. They carry the certificate and the bundles that the server lacks, so that
+    /// the server never calls the cluster.
     pub(crate) fn push_options(&self, server: &Trust) -> Vec<String> {
         let known = server.bundle().map(|bundle| bundle.rank());
         let mut options = vec![format!("{CERTIFICATE}{}", self.token)];

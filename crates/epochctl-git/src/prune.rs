@@ -1,7 +1,7 @@
 //! Removes the fences of idle scopes, and sets the lifetime of intents. No branch changes.
 //!
-//! Invariant: the floor is stored in a transaction of its own before any fence goes, and each ref
-//! changes only if it is still at the commit that was judged.
+//! Invariant: the floor is stored in a transaction of its own before any fence is removed, and each
+//! ref changes only if it is still at the commit that was judged.
 
 mod by_push;
 mod error;
@@ -25,15 +25,15 @@ use crate::retention::{self, RETENTION_REF};
 
 /// How many commits are in memory at once.
 const BATCH_COMMITS: usize = 1_000;
-/// Only operators race for the retention.
+/// The most tries to update the retention. Few are needed, because only operators race for it.
 const ATTEMPTS_MAX: u64 = 10;
 
 /// What a prune has decided.
 #[derive(Default)]
 struct PrunePlan {
-    /// The report if no fence moves.
+    /// The prune's report, assuming that no fence moves meanwhile.
     report: Pruned,
-    /// Of the fences that go.
+    /// The highest of the fences that will be removed.
     highest: Option<FenceHeight>,
     /// The commits that drop expired intents.
     trims: Vec<RefChange>,
@@ -51,7 +51,8 @@ impl FenceRepository {
             .await
     }
 
-    /// It is safe beside pushers, and can be repeated after a failure.
+    /// Prunes the fences of idle scopes. This is safe while others push, and can be repeated after
+    /// a failure.
     pub async fn prune(&self, prune: &Prune) -> Result<Pruned, PruneError> {
         let refs = self.list().await?;
         self.check_writable(&refs)?;
@@ -69,7 +70,7 @@ impl FenceRepository {
         };
         self.update_retention(|retention| prune.raise_floor(retention, highest))
             .await?;
-        // The notice first: without its fence, no later prune would find it.
+        // Remove the notice first: without its fence, no later prune would find it.
         let names = report
             .forgotten
             .iter()
@@ -133,7 +134,8 @@ impl FenceRepository {
         let candidate = PruneCandidate {
             state: &commit.state,
             height: FenceHeight::from(&commit.state.fence()),
-            // Builds often set the committer's date to a constant.
+            // Prefer the time of the decision, because builds often set the committer's date to a
+            // constant.
             changed_s: commit.decided_s.or(tip.committed_s).unwrap_or(prune.now_s),
             has_objects: false,
         };
@@ -177,7 +179,8 @@ impl FenceRepository {
             self.check_writable(&refs)?;
             let mut retention = self.retention_in(&refs).await?;
             change(&mut retention);
-            // Without a parent, because every new clone's first push would fetch that history.
+            // The commit has no parent, because every new clone's first push would otherwise fetch
+            // that history.
             let commit = self
                 .git
                 .commit(None, &retention::message(&retention))

@@ -36,17 +36,19 @@ use crate::protocol::Pusher;
 use crate::remark::Remark;
 use crate::repository::Git;
 
-/// Attempts that lose to another push. Each of them is someone's progress.
+/// The most tries that may lose to another push. Each lost try means that another pusher made
+/// progress.
 const ATTEMPTS_MAX: u64 = 200;
-/// Attempts that find a ref locked on the server.
+/// The most tries that may find a ref locked on the server.
 const LOCKED_MAX: u32 = 8;
 
 /// Where a push reports to its user.
 #[derive(Debug, Clone, Copy)]
 pub struct PushOutput {
-    /// Gets the stdout of the `git push` that has the user's refs. Its stderr goes to stderr.
+    /// The stream that gets the stdout of the `git push` with the user's refs. That push's stderr
+    /// goes to stderr.
     pub git_stdout: Stream,
-    /// Gets each remark.
+    /// The function that gets each remark.
     pub on_remark: fn(Remark),
 }
 
@@ -64,7 +66,7 @@ pub struct FencedPush<'a> {
     pusher: Pusher,
     action: Action,
     plan: PushPlan,
-    /// Only a write with an intent has them.
+    /// The push's details. Only a write with an intent has them.
     details: Option<PushDetails>,
     output: PushOutput,
 }
@@ -123,8 +125,8 @@ impl<'a> FencedPush<'a> {
 
     /// Pushes until the fence has admitted or refused the action.
     ///
-    /// A slow push can outlast its certificate. If the server calls it invalid, `renew` is asked once
-    /// for a newer one of the same grant.
+    /// A slow push can outlast its certificate. If the server refuses the certificate as invalid,
+    /// `renew` is called once for a newer certificate of the same grant.
     pub async fn run(
         mut self,
         renew: impl AsyncFn() -> Option<Pusher>,
@@ -144,7 +146,8 @@ impl<'a> FencedPush<'a> {
                 return self.confirm(decided.answer?, &seen).await;
             };
             // A server that hides the fence ref drops it from a push, and still moves the branch.
-            // So the first commit of a fence goes alone, as a probe. The floor is read after it.
+            // So the first commit of a fence is pushed alone, as a probe. The floor is read after
+            // the probe.
             let is_probe =
                 decided.writes && !is_dry && seen.commit().is_none() && seen.hook.is_none();
             let writes = decided.writes && !is_probe;
@@ -184,7 +187,7 @@ impl<'a> FencedPush<'a> {
                 }
                 return self.confirm(decided.answer?, &now).await;
             }
-            // While the fence stands, a push whose connection broke can still land.
+            // As long as the fence is unchanged, a push whose connection broke can still land.
             if now.tip != seen.tip || now != seen && pushed.is_final() {
                 seen = now;
                 if attempt >= NOTICE_ATTEMPT && !is_dry && self.decide(&seen).next.is_some() {
@@ -211,7 +214,8 @@ impl<'a> FencedPush<'a> {
         Err(PushError::Contended)
     }
 
-    /// Goes on with `renewed` if it has another certificate of the same grant, and returns whether it has.
+    /// Switches to `renewed` if it has a different certificate of the same grant. Returns whether
+    /// it did.
     fn adopt_certificate(&mut self, renewed: Pusher) -> bool {
         if renewed.token == self.pusher.token
             || renewed.certificate.fence() != self.pusher.certificate.fence()
@@ -220,7 +224,8 @@ impl<'a> FencedPush<'a> {
         }
         self.remark(Remark::CertificateRenewed);
         self.pusher = renewed;
-        // The user's hook has passed, and could outlast this certificate too.
+        // Skip the user's `pre-push` hook on the retry: it has already passed, and could outlast
+        // this certificate too.
         self.plan.options.push("--no-verify".to_owned());
         true
     }
@@ -229,15 +234,18 @@ impl<'a> FencedPush<'a> {
         (self.output.on_remark)(remark);
     }
 
-    /// A fence that this grant left is probably current, and the lease catches it if not.
+    /// The fence to decide on. A cached fence that this grant has set is probably current, and the
+    /// lease catches it if not.
     async fn likely_fence(&self) -> Result<RemoteFence, PushError> {
         let seen = self.remote.last_seen().await.unwrap_or_default();
-        // The copy may be from an older epochctl, and the fetch may prune it.
+        // Record the cached fence first: an older epochctl may have left it, and the fetch may
+        // prune it.
         self.memory().record_remote(&seen);
         let is_own =
             |state: &FenceDocument| state.is_at(&self.pusher.certificate) && !state.is_notice_due();
         let is_likely = seen.state().is_some_and(is_own) && self.memory().check().is_ok();
-        // No lease covers the retention.
+        // Fetch if the decision needs the retention, because no lease protects against a stale copy
+        // of that.
         match is_likely && !self.action.needs_retention(seen.state()) && self.decide(&seen).writes {
             true => Ok(seen),
             false => self.fetch_after(seen.tip.commit).await,
@@ -252,8 +260,8 @@ impl<'a> FencedPush<'a> {
         )
     }
 
-    /// Stops a worker whom the remote admits only because it has lost a fence. A refusal or a replayed
-    /// write that changes nothing stands: it says whether the intent took effect.
+    /// Stops a worker that the remote admits only because the remote has lost a fence. A refusal or
+    /// a replay that changes nothing is passed on, because it says whether the intent took effect.
     fn check_memory(&self, decided: &Transition) -> Result<(), PushError> {
         let is_barrier = matches!(self.action, Action::Barrier { .. });
         match decided.next.is_some() || is_barrier && decided.answer.is_ok() {
@@ -262,8 +270,9 @@ impl<'a> FencedPush<'a> {
         }
     }
 
-    /// A server does not list its refs atomically. So for a scope's first write, the floor counts only
-    /// if the fence's commit was `known` before the fetch began.
+    /// Fetches the fence and the floor. A server does not list its refs atomically. So for a
+    /// scope's first write, the floor is valid only if the fence's commit was `known` before the
+    /// fetch began.
     async fn fetch_after(&self, mut known: Option<String>) -> Result<RemoteFence, PushError> {
         for _ in 0..ATTEMPTS_MAX {
             let seen = self.remote.fetch().await?;
@@ -310,7 +319,7 @@ impl<'a> FencedPush<'a> {
         decided.heed(seen.notice.state.as_ref(), certificate)
     }
 
-    /// If this fails, the next attempt repeats it.
+    /// Raises the scope's notice. If that fails, the next try repeats it.
     async fn raise_notice(&self, seen: &RemoteFence) -> Result<(), PushError> {
         let Pusher {
             scope, certificate, ..
@@ -374,7 +383,7 @@ impl<'a> FencedPush<'a> {
             ""
         };
         command.arg(format!("{force}{commit}:{fence}"));
-        // Only a server that verifies the certificate gets it.
+        // Send the certificate only to a server that verifies it.
         if let Some(settings) = &seen.hook {
             let trust = settings.trust()?;
             let pinned = trust.pin().cluster;

@@ -1,4 +1,4 @@
-//! Remarks, which an operation passes to a function of its caller.
+//! Remarks: warnings that an operation passes to its caller's callback.
 
 use std::io;
 use std::path::PathBuf;

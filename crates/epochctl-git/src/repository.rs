@@ -7,7 +7,8 @@ use tokio::process::Command;
 use crate::error::RepositoryError;
 use crate::program::run;
 
-/// A repository. The default is the current one, of which nothing has been read.
+/// A git repository. The default value stands for the current repository, with no settings read
+/// yet.
 #[derive(Debug, Default)]
 pub struct Git {
     git_dir: Option<PathBuf>,
@@ -71,7 +72,7 @@ impl Git {
         Self::open(Some(folder)).await
     }
 
-    /// All settings. Their first and last parts are in lower case.
+    /// All settings. The first and last parts of their names are in lower case.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&str, &str)> {
         self.config.iter().map(|(name, value)| (&**name, &**value))
     }
@@ -110,7 +111,8 @@ impl Git {
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("git");
-        // Its messages are matched. A ref below refs/replace could make a fence read as an older one.
+        // Force English, because git's messages are matched. Ignore refs/replace, which could make
+        // a fence read as an older one.
         command
             .env("LANGUAGE", "en")
             .env("GIT_NO_REPLACE_OBJECTS", "1");
@@ -154,8 +156,8 @@ impl Git {
     }
 }
 
-/// Whether git says in this message that there is no repository, or that the remote uses another hash
-/// function. A barrier can then be raised from an [empty repository](Git::create).
+/// Whether this message from git says that there is no repository, or that the remote uses another
+/// hash function. A barrier can then be raised from an [empty repository](Git::create).
 pub fn needs_other_repository(message: &str) -> bool {
     let causes = [
         "git failed: fatal: not a git repository",

@@ -5,11 +5,11 @@ use epoch_guard::document::Retention;
 use crate::error::RepositoryError;
 use crate::fence::{commit_message, parse_message};
 
-/// Its name begins with that of the hook's settings, so one pattern fetches both. The hook refuses
-/// every push to it.
+/// The retention's ref. Its name begins with the name of the settings' ref, so one pattern fetches
+/// both. The hook refuses every push to it.
 pub(crate) const RETENTION_REF: &str = "refs/x-epoch/guard-retention";
 
-/// Takes `None` if the ref is missing.
+/// Parses the retention's commit message. `message` is `None` if the ref is missing.
 pub(crate) fn parse(message: Option<&str>) -> Result<Retention, RepositoryError> {
     message.map_or(Ok(Retention::default()), |message| {
         parse_message(RETENTION_REF, message)

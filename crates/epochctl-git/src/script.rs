@@ -9,7 +9,8 @@ use tempfile::NamedTempFile;
 
 use crate::error::RepositoryError;
 
-/// Atomically gives a script this text, unless it has it. Everyone may run it.
+/// Atomically replaces a script's text, unless it is already the same. The script is executable by
+/// everyone.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), RepositoryError> {
     let is_executable = path
         .metadata()
@@ -31,6 +32,6 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     file.as_file()
         .set_permissions(Permissions::from_mode(0o755))?;
     file.as_file().sync_all()?;
-    // Closed first: Linux does not run a file that is open for writing.
+    // Close the file first, because Linux does not run a file that is open for writing.
     Ok(file.into_temp_path().persist(path)?)
 }

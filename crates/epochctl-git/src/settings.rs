@@ -18,7 +18,8 @@ pub(crate) const GUARD_REF: &str = "refs/x-epoch/guard";
 pub struct HookSettings {
     /// The trusted cluster and its root key, as the text of a [`Pin`].
     pub pin: String,
-    /// Scopes by branch. A `*` at the branch's end matches any text, which replaces one in the scope.
+    /// The scope for each protected branch. A `*` at the end of the branch matches any text, and
+    /// that text replaces a `*` in the scope.
     pub branches: BTreeMap<String, String>,
     /// The audience that certificates must name.
     pub audience: Option<String>,
@@ -65,7 +66,7 @@ impl HookSettings {
         self.audience.iter().fold(verifier, Verifier::with_audience)
     }
 
-    /// The scope that protects a ref. An exact rule wins, and then the longest.
+    /// The scope that protects a ref. An exact rule wins, and otherwise the longest pattern.
     pub(crate) fn scope_of(&self, name: &str) -> Result<Option<Scope>, RepositoryError> {
         let Some(branch) = name.strip_prefix("refs/heads/") else {
             return Ok(None);

@@ -12,35 +12,37 @@ use crate::lineage::Lineage;
 use crate::open_calls::OpenCalls;
 use crate::platform::{self, is_stopped, lists_processes};
 
-/// A walk misses a process whose parent exits meanwhile, so it is repeated until it finds nothing
-/// new. Processes that keep forking would make that endless.
+/// The most walks of the process tree. A walk misses a process whose parent exits meanwhile, so it
+/// is repeated until it finds nothing new. Processes that keep forking would make that endless.
 const WALKS_MAX: usize = 8;
 
 /// The command and all that it has started.
 #[derive(Debug)]
 pub(crate) struct Descendants {
     root: Pid,
-    /// The command's process group. The kernel signals it at once, even while its members fork.
+    /// The command's process group. The kernel signals the whole group at once, even while its
+    /// members fork.
     group: Pid,
     /// Children of the root that do not descend from the command.
     strangers: Vec<Pid>,
-    /// The latest request to end, and the process groups that have got it.
+    /// The latest signal that asked the tree to end, and the process groups that have received it.
     asked: Option<(Signal, Vec<Pid>)>,
-    /// Only if the root is no subreaper.
+    /// The tracker of descendants, which is needed only if the root is not a subreaper.
     lineage: Option<Lineage>,
     open_calls: OpenCalls,
-    /// The wrappers that the latest KILL or STOP has left out, with their descendants.
+    /// The gateway wrappers that the latest KILL or STOP has spared, together with their
+    /// descendants.
     spared: Vec<Pid>,
 }
 
-/// The processes that a walk has visited, and the wrappers that it has gone around.
+/// The processes that a walk has visited, and the gateway wrappers that it has skipped.
 struct Walk {
     found: Vec<Pid>,
     spared: Vec<Pid>,
 }
 
 impl Descendants {
-    /// Under a root that is a subreaper, so that no orphan leaves its tree.
+    /// The descendants of a root that is a subreaper, so that no orphan leaves its tree.
     pub(crate) fn new(root: Pid, group: Pid, strangers: Vec<Pid>, lease_file: &Path) -> Self {
         Self {
             root,
@@ -53,7 +55,7 @@ impl Descendants {
         }
     }
 
-    /// Under a watchdog that is no subreaper.
+    /// The descendants of a watchdog that is not a subreaper, so that they have to be tracked.
     pub(crate) fn tracked(watchdog: Pid, group: Pid, lease_file: &Path) -> Self {
         Self {
             lineage: Some(Lineage::new(watchdog, group, lease_file.as_os_str())),
@@ -67,10 +69,12 @@ impl Descendants {
     }
 
     /// Sends KILL, STOP or CONT to each descendant. Failures are ignored: the process has ended, or
-    /// belongs to another user. KILL and STOP leave out those with [open calls](crate::open_calls).
+    /// belongs to another user. KILL and STOP spare gateway wrappers with [open
+    /// calls](crate::open_calls).
     pub(crate) fn signal(&mut self, signal: Signal) {
         if signal != Signal::CONT {
-            // A scan takes time, and the lease may just have ended.
+            // Signal the command's group before scanning, because a scan takes time and the lease
+            // may just have ended.
             if self
                 .lineage
                 .as_ref()
@@ -84,7 +88,8 @@ impl Descendants {
             return self.signal_group_of(&walk.found, signal);
         }
         let found = self.all();
-        // A shell with job control that woke first would give up its stopped children.
+        // Wake children before their parents: a shell with job control that woke first would give
+        // up its stopped children.
         for &process in found
             .iter()
             .rev()
@@ -101,14 +106,14 @@ impl Descendants {
         self.spared.iter().any(has_ended)
     }
 
-    /// Asks the command's process group to end, and [the orphans](Self::poll).
+    /// Asks the command's process group and [the orphans](Self::poll) to end.
     ///
     /// Other groups are left to their parents. An init process or another `run` passes the signal on,
     /// and a second one would abort its child's cleanup.
     pub(crate) fn ask_to_end(&mut self, signal: Signal) {
         self.signal_group(signal);
         self.asked = Some((signal, vec![self.group]));
-        // These are woken next, and must not go on with their work.
+        // Signal the stopped processes too: they are woken next, and must not continue their work.
         let stopped = self
             .all()
             .into_iter()
@@ -140,7 +145,8 @@ impl Descendants {
             .filter_map(|process| getpgid(Some(process)).ok());
         let new: Vec<_> = groups.filter(|group| !asked.contains(group)).collect();
         if !new.is_empty() {
-            // List them first: what a handler starts for its cleanup must not get the signal.
+            // List the processes before signalling any, so that what a handler starts for its
+            // cleanup does not get the signal.
             for process in self.walk_around_calls(|_process| {}).found {
                 if getpgid(Some(process)).is_ok_and(|group| new.contains(&group)) {
                     _ = kill_process(process, signal);
@@ -157,7 +163,8 @@ impl Descendants {
         self.signal_group_of(&found, signal);
     }
 
-    /// Once the group is empty, its id may be another group's.
+    /// Signals the command's group if it still has a member. Once the group is empty, its id may be
+    /// another group's.
     fn signal_group_of(&self, found: &[Pid], signal: Signal) {
         if !lists_processes() || found.iter().any(|process| self.is_in_group(*process)) {
             _ = kill_process_group(self.group, signal);
@@ -168,7 +175,8 @@ impl Descendants {
         getpgid(Some(process)) == Ok(self.group)
     }
 
-    /// Whether all have exited, and are reaped. Only the root, which reaps, gets a reliable answer.
+    /// Whether all descendants have exited and are reaped. Only the root, which reaps them, gets a
+    /// reliable answer.
     pub(crate) fn are_gone(&mut self) -> bool {
         match lists_processes() {
             true => self.all().is_empty(),
@@ -186,8 +194,8 @@ impl Descendants {
         let mut spared = Vec::new();
         let mut wrappers = None;
         let found = self.walk(|descendants, process| {
-            // A wrapper leads a group of its own. So the command's group is never spared, and for
-            // most commands no file is read.
+            // A gateway wrapper leads its own process group. So the command's group is never
+            // spared, and for most commands no file is read.
             let is_leader = process != descendants.group && getpgid(Some(process)) == Ok(process);
             let list = || descendants.open_calls.wrappers();
             let is_spared = is_leader && wrappers.get_or_insert_with(list).contains(&process);
@@ -220,7 +228,8 @@ impl Descendants {
                 }
                 next.extend(self.children(process));
             }
-            // One scan misses a process whose parent forks it and exits meanwhile.
+            // Scan tracked descendants at least twice: one scan misses a process whose parent forks
+            // it and exits meanwhile.
             if found.len() == count && (walk > 0 || !self.are_tracked()) {
                 break;
             }

@@ -16,8 +16,9 @@ use tokio::time::sleep;
 use crate::lease_deadline::LeaseDeadline;
 use crate::open_calls;
 
-/// How often the certificate is replaced. A database that has failed over accepts only one that was
-/// issued since, and the command cannot ask for it: it does not know the session's id.
+/// How often the certificate is replaced. A database that has failed over accepts only a
+/// certificate issued after the failover. The command cannot request one, because it does not know
+/// the session's id.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The file that `run` keeps locked.
@@ -29,7 +30,7 @@ const LOCK: &str = "lock";
 pub struct RunFolder {
     /// Removes the folder when dropped.
     _folder: TempDir,
-    /// Locked for as long as this process lives, however it ends.
+    /// A file that stays locked until this process ends, however it ends.
     _lock: Option<File>,
     pub(crate) files: RunFiles,
     first: RunFileValues,
@@ -39,11 +40,12 @@ pub struct RunFolder {
 pub(crate) struct RunFiles {
     /// The newest certificate.
     pub(crate) certificate: PathBuf,
-    /// The trust bundles that verify it. Empty at first and rewritten in place, so readers retry.
+    /// The trust bundles that verify the certificate. The file is empty at first and is rewritten
+    /// in place, so readers must retry.
     pub(crate) bundles: PathBuf,
-    /// Until when the scope is held.
+    /// The file that says until when the scope is held.
     pub(crate) lease: PathBuf,
-    /// The command touches it to report progress.
+    /// The file that the command touches to report progress.
     pub(crate) progress: PathBuf,
 }
 
@@ -100,7 +102,7 @@ impl RunFolder {
     /// Replaces the text of the file with the trust bundles.
     pub async fn write_bundles(&self, text: String) -> io::Result<()> {
         let path = self.files.bundles.clone();
-        // Nothing is created here: after a short command, that would race with the folder's removal.
+        // Do not create the file: after a short command, that would race with the folder's removal.
         let write = move || {
             let mut file = File::options().write(true).truncate(true).open(path)?;
             file.write_all(text.as_bytes())
@@ -122,7 +124,8 @@ impl RunFolder {
         loop {
             let newest = RunFileValues::of(grant);
             let files = self.files.clone();
-            // On another thread: a hanging file system must not keep a lost command alive.
+            // Write on another thread, so that a hanging file system cannot keep a command alive
+            // after the loss of its grant.
             let updating = spawn_blocking(move || {
                 let updated = files.update(newest, &mut written);
                 (written, files.progress_time(), updated)
@@ -153,7 +156,7 @@ impl RunFolder {
 pub async fn refresh_certificate(grant: &Grant) -> Infallible {
     loop {
         sleep(CERTIFICATE_INTERVAL).await;
-        // After a failure the old one stays valid, and a loss is the supervisor's business.
+        // Ignore errors: the old certificate stays valid, and the supervisor handles a loss.
         drop(grant.certify().await);
     }
 }
@@ -161,7 +164,7 @@ pub async fn refresh_certificate(grant: &Grant) -> Infallible {
 impl RunFiles {
     /// Writes what has changed, and records each successful write in `written`.
     fn update(&self, newest: RunFileValues, written: &mut RunFileValues) -> io::Result<()> {
-        // The lease goes first: a nearly full disk may still have room for it.
+        // Write the lease first, because a nearly full disk may still have room for it.
         if newest.deadline.replaces(written.deadline) {
             replace(&self.lease, &newest.deadline.to_text())?;
             written.deadline = newest.deadline;
@@ -187,7 +190,7 @@ fn lock(path: &Path) -> Option<File> {
     locked.ok().map(|()| file)
 }
 
-/// Whether the `run` that wrote a lease file was killed. Nobody renews that lease then, or would
+/// Whether the `run` that wrote a lease file was killed. If so, nobody renews that lease or would
 /// notice a revoke.
 pub fn is_abandoned(lease: &Path) -> bool {
     let lock = File::open(lease.with_file_name(LOCK));

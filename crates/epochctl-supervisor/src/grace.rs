@@ -18,23 +18,23 @@ pub struct GracePeriod {
 }
 
 impl GracePeriod {
-    /// For a session with this TTL. The default for `given` is 10 s.
+    /// The grace period for a session with this TTL. The default for `given` is 10 s.
     pub fn new(given: Option<Duration>, ttl: Duration) -> Self {
         Self { given, ttl }
     }
 
-    /// While its lease is renewed.
+    /// The grace while the lease is still being renewed.
     pub(crate) fn while_held(self) -> Duration {
         self.given.unwrap_or(DEFAULT)
     }
 
-    /// If the lease is not renewed, the command gets TERM this long before its end, and KILL at the
-    /// end.
+    /// The grace if the lease is not renewed. The command gets TERM this long before the lease
+    /// ends, and KILL when it ends.
     pub fn before_expiry(self) -> Duration {
         self.while_held().min(self.ttl / TTL_DIVISOR)
     }
 
-    /// Once the scope is lost.
+    /// The grace once the scope is lost.
     pub fn after_loss(self) -> Duration {
         self.while_held().min(LOST_MAX)
     }

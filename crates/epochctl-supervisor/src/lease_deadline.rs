@@ -13,7 +13,7 @@ pub(crate) const LEASE_VARIABLE: &str = "EPOCH_LEASE_FILE";
 
 /// The first word of the file.
 const FORMAT: &str = "epoch-lease-1";
-/// More than the file ever takes.
+/// The most bytes that are read, which is more than the file ever has.
 const BYTES_MAX: u64 = 66;
 
 /// Until when a scope is held if nobody renews its lease: a time of [`epoch_clock::boot`] in
@@ -34,7 +34,7 @@ impl LeaseDeadline {
         }
     }
 
-    /// So long from now.
+    /// The deadline that is `time` from now.
     pub(crate) fn after(time: Duration) -> Self {
         Self(boot_ms().saturating_add(ms(time)))
     }
@@ -45,7 +45,7 @@ impl LeaseDeadline {
 
     fn parse(text: &str) -> Option<Self> {
         let time = text.strip_prefix(FORMAT)?.strip_prefix(' ')?;
-        // Without the line end, digits may be missing.
+        // Require the line end: without it, the file may be truncated and lack digits.
         Some(Self(time.strip_suffix('\n')?.parse().ok()?))
     }
 

@@ -7,10 +7,10 @@
 //!    └─ the command    and all that it starts
 //! ```
 //!
-//! In this crate, `run` is the process that uses it. Its `main` must call [`watchdog::main`] first,
-//! because the watchdog is the same program. With a grant, it creates a [`RunFolder`] and starts a
-//! [`ProcessTree`]. It then awaits [`supervise()`], beside [`RunFolder::keep_current`] and
-//! [`refresh_certificate`].
+//! In this crate, `run` means the process that uses the crate. Its `main` must call
+//! [`watchdog::main`] first, because the watchdog is the same program. With a grant, it creates a
+//! [`RunFolder`] and starts a [`ProcessTree`]. It then awaits [`supervise()`], beside
+//! [`RunFolder::keep_current`] and [`refresh_certificate`].
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |

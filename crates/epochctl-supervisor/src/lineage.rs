@@ -1,7 +1,8 @@
 //! Tracks the command's descendants on a system without subreapers, where an orphan leaves the tree.
 //!
-//! A process is a member if it was one at the last scan, if its parent is one, if a member has
-//! founded its process group, or if it has inherited the command's `EPOCH_LEASE_FILE`.
+//! A process counts as a descendant (a *member*) if it was one at the last scan, if its parent is
+//! one, if a member has created its process group, or if it has inherited the command's
+//! `EPOCH_LEASE_FILE`.
 
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
@@ -16,16 +17,17 @@ use crate::platform::{self, Process};
 /// How often to scan while nothing happens. A scan reads every process of the machine.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After so long without a scan, as under Ctrl-Z, a group's id may be another group's.
+/// How long the known groups stay valid without a scan. After a longer pause, as under Ctrl-Z, a
+/// group's id may have been reused.
 const GROUPS_VALID_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Lineage {
-    /// It has the mark, but is no member.
+    /// The watchdog's id. It has the mark in its environment, but is not a member.
     watchdog: Pid,
     mark: OsString,
     members: Vec<Process>,
-    /// The groups that members have founded, or may found before the next scan.
+    /// The process groups that members have created, or may create before the next scan.
     groups: Vec<Pid>,
     scanned: Instant,
 }
@@ -49,9 +51,11 @@ impl Lineage {
 
     pub(crate) fn scan(&mut self) {
         let all = platform::processes(&self.mark);
-        // Otherwise the listing has failed, which must not look as if all had exited.
+        // A listing without this process has failed, and must not look as if all members had
+        // exited.
         if all.iter().any(|process| process.id == getpid()) {
-            // The listing is not atomic, and may lack all of a group whose members fork and exit.
+            // Ask the kernel which groups still exist. The listing is not atomic, and may miss a
+            // whole group whose members fork and exit.
             self.groups
                 .retain(|group| test_kill_process_group(*group) != Err(Errno::SRCH));
             self.update(all);
@@ -100,7 +104,7 @@ impl Lineage {
         self.members.push(member);
     }
 
-    /// Whether a group is known to be the members', without another scan.
+    /// Whether a process group is known to belong to the members, without another scan.
     pub(crate) fn has_group(&self, group: Pid) -> bool {
         self.scanned.elapsed() <= GROUPS_VALID_FOR && self.groups.contains(&group)
     }
@@ -133,7 +137,8 @@ mod tests {
         Pid::from_raw(id).unwrap()
     }
 
-    /// Each row is a process's id, parent, group and start. 1 is init, and 10 the watchdog.
+    /// Scans a table of processes, and returns the members. Each row is a process's id, parent,
+    /// group and start time. Process 1 is init, and 10 is the watchdog.
     fn members(lineage: &mut Lineage, table: &[(i32, i32, i32, u64)]) -> Vec<i32> {
         let process = |&(id, parent, group, started)| Process {
             id: pid(id),

@@ -43,7 +43,8 @@ pub(crate) enum Report {
     Expired,
     /// The command has exited, and has left descendants behind.
     CommandExited,
-    /// The watchdog has no child left. Holds the command's exit code, or 128 plus its fatal signal.
+    /// The watchdog has no child left. The value is the command's exit code, or 128 plus its fatal
+    /// signal.
     AllExited(u8),
 }
 
@@ -56,8 +57,8 @@ pub(crate) fn line(message: &impl Serialize) -> Vec<u8> {
 
 /// Sends a short message whole, or not at all. It never blocks: the other end may be stopped.
 ///
-/// macOS ignores the flag. But the socket of `run` is non-blocking, and the watchdog's few reports
-/// fit into the buffer.
+/// macOS ignores `DONTWAIT`. But the socket of `run` is non-blocking, and the watchdog's few
+/// reports fit into the buffer.
 pub(crate) fn send(socket: impl AsFd, message: &impl Serialize) {
     _ = rustix::net::send(socket, &line(message), SendFlags::DONTWAIT);
 }
@@ -67,7 +68,7 @@ pub(crate) fn send_file(socket: impl AsFd, file: BorrowedFd<'_>) -> io::Result<(
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
-    // A descriptor travels only with data.
+    // Send one byte, because a descriptor can only be sent along with data.
     let data = [IoSlice::new(&[0])];
     sendmsg(socket, &data, &mut control, SendFlags::empty())?;
     Ok(())
@@ -84,7 +85,8 @@ pub(crate) fn receive_file(socket: impl AsFd) -> io::Result<OwnedFd> {
         _ => None,
     });
     let file = file.ok_or(io::ErrorKind::UnexpectedEof)?;
-    // macOS cannot set this while receiving. No other thread starts a process meanwhile.
+    // Set close-on-exec afterwards, because macOS cannot set it while receiving. No other thread
+    // starts a process meanwhile.
     fcntl_setfd(&file, FdFlags::CLOEXEC)?;
     Ok(file)
 }

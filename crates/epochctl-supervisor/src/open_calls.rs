@@ -4,9 +4,10 @@
 //! until a person resolves the doubt. So a wrapper and its server are spared while a call is open. The
 //! ledger holds the next holder back meanwhile, and the wrapper forwards no new call.
 //!
-//! For each call, the wrapper keeps a file in the folder `calls` beside the lease file. It has the
-//! call's time limit as a [`LeaseDeadline`], and a POSIX lock. The lock names the wrapper's process in
-//! any PID namespace, and ends with it. The two programs' versions may differ, so this must not change.
+//! For each call, the wrapper keeps a file in the folder `calls` beside the lease file. The file
+//! has the call's time limit as a [`LeaseDeadline`], and a POSIX lock. The lock identifies the
+//! wrapper's process in any PID namespace, and ends with that process. The two programs' versions
+//! may differ, so this format must not change.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -21,10 +22,12 @@ use crate::lease_deadline::{LEASE_VARIABLE, LeaseDeadline};
 
 const FOLDER: &str = "calls";
 
-/// A hanging file system must not keep a lost command alive. It can delay one signal by this much.
+/// The time-out for listing the open calls, so that a hanging file system cannot keep a lost
+/// command alive. It can delay one signal by this much.
 const LIST_WITHIN: Duration = Duration::from_millis(500);
 
-/// Creates the folder. Under another `run`, it is a link to that one's: both must spare a wrapper.
+/// Creates the folder of open calls. Under another `run`, it is a link to the outer `run`'s folder,
+/// because both must spare a wrapper.
 pub(crate) fn create_folder(lease_file: &Path) -> io::Result<()> {
     let folder = lease_file.with_file_name(FOLDER);
     let outer = env::var_os(LEASE_VARIABLE).map(|lease| Path::new(&lease).with_file_name(FOLDER));
@@ -39,7 +42,7 @@ pub(crate) struct OpenCalls {
     folder: PathBuf,
     /// The wrapper and the time limit of each call, as last listed.
     listed: Vec<(Pid, LeaseDeadline)>,
-    /// A listing that did not end in time. No other starts beside it.
+    /// A listing that did not end in time. No other listing starts while it runs.
     overdue: Option<Receiver<Vec<(Pid, LeaseDeadline)>>>,
 }
 

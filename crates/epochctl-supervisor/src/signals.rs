@@ -54,7 +54,7 @@ impl CaughtSignals {
         Self::catch(&[Signal::USR1, Signal::USR2])
     }
 
-    /// Also TSTP, which would otherwise stop `run` and leave its command unsupervised.
+    /// USR1, USR2 and TSTP. An uncaught TSTP would stop `run` and leave its command unsupervised.
     pub fn user_defined_and_stop() -> Result<Self, CatchError> {
         Self::catch(&[Signal::USR1, Signal::USR2, Signal::TSTP])
     }
@@ -80,7 +80,8 @@ impl CaughtSignals {
         Ok(Self(caught))
     }
 
-    /// The next signal. One that is merely fatal counts as TERM: it was not meant for a command.
+    /// The next signal. A signal that is merely fatal by default is reported as TERM, because it
+    /// was not meant for a command.
     pub async fn next(&mut self) -> Signal {
         let named = Signal::from_named_raw(self.next_number().await);
         let meant = named

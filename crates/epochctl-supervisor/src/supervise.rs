@@ -18,13 +18,13 @@ use crate::tree::{ProcessTree, TreeEvent};
 /// lease keeps running.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause between attempts to confirm that a grant is current.
+/// The pause between tries to confirm that a grant is current.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a command has ended.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandExit {
-    /// `None` if the command was killed because its watchdog had died.
+    /// The command's exit code. `None` if the command was killed because its watchdog had died.
     pub code: Option<u8>,
     /// Whether the command was ended because its lease was running out.
     pub ran_out: bool,
@@ -92,7 +92,8 @@ pub async fn supervise(
                 TreeEvent::Paused => tree.pause(),
                 TreeEvent::Expired => ran_out = true,
                 TreeEvent::StoppedByTerminal => {
-                    // It would hold the scope forever without doing anything.
+                    // End a command that the terminal has stopped: it would hold the scope forever
+                    // without doing anything.
                     tree.end(Signal::TERM);
                     report(Intervention::EndingAfterTerminalUse);
                     kill.within(grace.while_held());
@@ -101,7 +102,8 @@ pub async fn supervise(
             () = lost(grant), if !is_lost => {
                 is_lost = true;
                 if ran_out || tree.is_paused() {
-                    // It has had its grace, or would resume beside the next holder.
+                    // Kill at once: the tree has had its grace, or would resume beside the next
+                    // holder.
                     tree.kill();
                     report(Intervention::KilledAfterLoss);
                     kill = KillTimer::Done;
@@ -119,7 +121,7 @@ pub async fn supervise(
                 let left = session.left();
                 let is_stalled = session.is_stalled();
                 report(Intervention::EndingBeforeExpiry { left, is_stalled });
-                // Even if the lease is renewed after all.
+                // The tree is killed then, even if the lease is renewed after all.
                 kill.within(left);
             }
             signal = other_signals.next() => match signal {

@@ -32,16 +32,17 @@ use crate::watchdog::{self, KILL_INTERVAL, POLL_INTERVAL};
 pub struct ProcessTree<'a> {
     grant: &'a Grant,
     descendants: Descendants,
-    /// The same, once the watchdog has died. `None` without subreapers.
+    /// The descendants as this process inherits them if the watchdog dies. `None` without
+    /// subreapers.
     orphans: Option<Descendants>,
-    /// `None` once it is reaped.
+    /// The watchdog's id, or `None` once it is reaped.
     watchdog: Option<Pid>,
-    /// `None` once the watchdog has closed it.
+    /// The link to the watchdog, or `None` once the watchdog has closed it.
     link: Option<Link>,
     child_signals: unix::Signal,
-    /// The command's exit code, once all have exited.
+    /// The command's exit code, once all descendants have exited.
     code: Option<u8>,
-    /// The same, while tracked descendants outlive the command.
+    /// The command's exit code, while tracked descendants outlive the command.
     early_code: Option<u8>,
     is_paused: bool,
     is_killed: bool,
@@ -66,7 +67,7 @@ pub enum StartError {
         /// The system's error, as the watchdog has reported it.
         why: String,
     },
-    /// The lease ended first.
+    /// The lease ended before the command could be started.
     #[error("the scope was lost before the command was started")]
     Expired,
 }
@@ -84,8 +85,8 @@ pub(crate) enum TreeEvent {
     Paused,
     /// The lease has ended, and the watchdog kills the tree.
     Expired,
-    /// All have exited. Holds the command's exit code, or 128 plus its fatal signal. `None` if they
-    /// were killed because the watchdog had died.
+    /// All processes have exited. The value is the command's exit code, or 128 plus its fatal
+    /// signal. It is `None` if they were killed because the watchdog had died.
     AllExited(Option<u8>),
 }
 
@@ -118,7 +119,7 @@ impl<'a> ProcessTree<'a> {
         let first = loop {
             tokio::select! {
                 report = next_report(&mut link) => break report,
-                // In case it was stopped, as in `reap`.
+                // Continue the watchdog in case it was stopped, as `reap` does.
                 _signal = child_signals.recv() => {
                     _ = kill_process(watchdog, Signal::CONT);
                 }
@@ -195,7 +196,8 @@ impl<'a> ProcessTree<'a> {
             };
             match report {
                 None => self.link = None,
-                // The watchdog reports the end of its own grace as an expiry.
+                // Ignore reports once all have exited: the watchdog reports the end of its own
+                // grace as an expiry.
                 Some(_) if self.code.is_some() => {}
                 Some(Report::AllExited(code)) if self.descendants.are_tracked() => {
                     self.early_code = Some(code);
@@ -218,8 +220,8 @@ impl<'a> ProcessTree<'a> {
         }
     }
 
-    /// Once the command and all tracked descendants have exited, lets the watchdog end those that only
-    /// it knows.
+    /// Once the command and all tracked descendants have exited, closes the link, so that the
+    /// watchdog ends the descendants that only it knows.
     fn finish_if_gone(&mut self) {
         if self.early_code.is_some() && self.descendants.are_gone() {
             self.code = self.early_code.take();
@@ -232,7 +234,7 @@ impl<'a> ProcessTree<'a> {
     fn reap(&mut self) {
         while let Ok(Some((id, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             match self.watchdog == Some(id) {
-                // A stopped watchdog neither watches nor reports.
+                // Continue a stopped watchdog, which would neither watch nor report.
                 true if status.stopped() => _ = kill_process(id, Signal::CONT),
                 true => self.watchdog = None,
                 false => {}
@@ -259,14 +261,14 @@ impl<'a> ProcessTree<'a> {
         }
     }
 
-    /// Kills all but those with [open calls](crate::open_calls). [`Self::next_event`] repeats that until
-    /// none is left.
+    /// Kills all descendants except those with [open calls](crate::open_calls).
+    /// [`Self::next_event`] repeats that until none is left.
     pub(crate) fn kill(&mut self) {
         self.is_killed = true;
         self.descendants.signal(Signal::KILL);
     }
 
-    /// Stops all until the tree is resumed.
+    /// Stops all descendants until the tree is resumed.
     pub(crate) fn pause(&mut self) {
         self.is_paused = true;
         self.descendants.signal(Signal::STOP);
@@ -291,8 +293,8 @@ impl Drop for ProcessTree<'_> {
     }
 }
 
-/// The command inherits the watchdog's environment. It does not get the secret session id, with
-/// which it could end the session.
+/// Starts the watchdog, whose environment the command inherits. That environment lacks the secret
+/// session id, with which the command could end the session.
 async fn start_watchdog(
     assignment: &Assignment,
     grant: &Grant,
@@ -300,8 +302,8 @@ async fn start_watchdog(
 ) -> io::Result<(Pid, Link)> {
     let (socket, watchdogs_socket) = std::os::unix::net::UnixStream::pair()?;
     match io::stdin().is_terminal() {
-        // A background group that reads from a terminal is stopped, and would hold the scope
-        // without doing anything.
+        // Replace a terminal by /dev/null: a background group that reads from a terminal is
+        // stopped, and would hold the scope without doing anything.
         true => link::send_file(&socket, File::open("/dev/null")?.as_fd())?,
         false => link::send_file(&socket, io::stdin().as_fd())?,
     }
@@ -321,11 +323,13 @@ async fn start_watchdog(
         .env(LEASE_VARIABLE, &files.lease)
         .env("EPOCH_PROGRESS_FILE", &files.progress)
         .env("EPOCH_SESSION", grant.session().hash().to_string())
-        // Both are secrets: another session's id, and the id that can take over this session.
+        // Both variables are secrets: another session's id, and the id that can take over this
+        // session.
         .env_remove("EPOCHCTL_SESSION")
         .env_remove("EPOCHCTL_OPEN_ID")
         .spawn()?;
-    // It owns the other end of the socket, which must close when the watchdog dies.
+    // Drop `command`, which owns the other end of the socket. That end must close when the watchdog
+    // dies.
     drop(command);
     socket.set_nonblocking(true)?;
     let mut socket = UnixStream::from_std(socket)?;
@@ -333,7 +337,7 @@ async fn start_watchdog(
     Ok((Pid::from_child(&watchdog), BufReader::new(socket).lines()))
 }
 
-/// `None` once the watchdog has exited. Cancel-safe.
+/// The watchdog's next report, or `None` once it has exited. Cancel-safe.
 async fn next_report(link: &mut Link) -> Option<Report> {
     serde_json::from_str(&link.next_line().await.ok()??).ok()
 }

@@ -5,12 +5,13 @@
 //! from `run`. Otherwise a dead or stopped `run` would leave them working beside the next holder. Only
 //! a gateway's wrapper with an open call is spared (`open_calls.rs`).
 //!
-//! On Linux it is the subreaper of the command's orphans. So all descendants stay in its tree, and the
-//! kernel tells it when the last one is gone. On macOS, it and `run` each track them (`lineage.rs`),
-//! and each may know some that the other has missed. So `run` first waits for its own, and then closes
-//! the link, and the watchdog ends the rest.
+//! On Linux the watchdog is the subreaper of the command's orphans. So all descendants stay in its
+//! tree, and it learns from the kernel when the last one is gone. On macOS, the watchdog and `run`
+//! each track the descendants (`lineage.rs`), and each may know some that the other has missed. So
+//! `run` first waits for the ones that it knows and then closes the link, and the watchdog ends the
+//! rest.
 //!
-//! It never writes to standard error, which may block.
+//! The watchdog never writes to standard error, which may block.
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Lines};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -50,7 +51,7 @@ pub(crate) fn command(socket: UnixStream) -> Command {
     let by_name = || env::args_os().next().unwrap_or_default().into();
     let program = platform::own_program().unwrap_or_else(by_name);
     let mut command = Command::new(program);
-    // In a group of its own, it survives a KILL to the group of `run`.
+    // Give the watchdog its own process group, so that it survives a KILL to the group of `run`.
     command.arg0(NAME).process_group(0);
     command.stdin(OwnedFd::from(socket));
     command
@@ -103,7 +104,7 @@ fn watch() -> io::Result<()> {
     };
     link::send(&socket, &Report::Started(command.as_raw_pid()));
 
-    // One sender stays here: without any, waiting for an event would not wait.
+    // Keep one sender here: with no sender left, waiting for an event would return at once.
     let (sender, events) = mpsc::channel();
     let reaped = sender.clone();
     let received = sender.clone();
@@ -127,7 +128,7 @@ fn watch() -> io::Result<()> {
 struct Watchdog {
     descendants: Descendants,
     socket: UnixStream,
-    /// `None` if it has died, or has closed the link.
+    /// The id of `run`, or `None` if it has died or has closed the link.
     run: Option<Pid>,
     /// When all descendants are killed.
     deadline: LeaseDeadline,
@@ -135,7 +136,7 @@ struct Watchdog {
 }
 
 impl Watchdog {
-    /// Whether it may exit, now that it has no child.
+    /// Whether the watchdog may exit, now that it has no child.
     fn is_done(&mut self) -> bool {
         !self.descendants.are_tracked() || self.run.is_none() && self.descendants.are_gone()
     }
@@ -153,13 +154,14 @@ impl Watchdog {
             for event in first.into_iter().chain(events.try_iter()) {
                 match event {
                     Event::Deadline(deadline) => {
-                        // A lost grant has none, and then `run` gives the command its grace.
+                        // Never move the deadline back. A lost grant has no deadline, and `run`
+                        // itself then gives the command its grace.
                         self.deadline = self.deadline.max(deadline);
                         has_paused = false;
                     }
                     Event::RunDied => {
                         self.run = None;
-                        // Without CONT: a paused command may have lost its scope long ago.
+                        // Do not send CONT: a paused command may have lost its scope long ago.
                         self.descendants.ask_to_end(Signal::TERM);
                         self.deadline = self.deadline.min(LeaseDeadline::after(self.grace));
                     }
@@ -171,7 +173,8 @@ impl Watchdog {
             }
             if !has_children && self.is_done() {
                 if self.descendants.are_tracked() {
-                    // For a member of the group that forks and exits faster than a scan.
+                    // Send a last KILL, in case a member of the group forks and exits faster than a
+                    // scan.
                     self.descendants.signal(Signal::KILL);
                 }
                 return;
@@ -186,8 +189,8 @@ impl Watchdog {
             } else if (!has_paused || self.descendants.has_spared_call_ended())
                 && self.run.is_some_and(is_stopped)
             {
-                // `run` would not notice a revoke. The report comes last, so that `run` resumes the
-                // descendants only after they were stopped.
+                // While `run` is stopped it would not notice a revoke, so stop the descendants too.
+                // Report that last, so that `run` resumes them only after they were stopped.
                 has_paused = true;
                 self.descendants.signal(Signal::STOP);
                 link::send(&self.socket, &Report::Paused);
@@ -207,7 +210,7 @@ fn reap(command: Pid, events: &Sender<Event>) {
             Ok(Some((id, status))) if id == command && code.is_none() => {
                 if !status.stopped() {
                     code = Some(exit_code(status));
-                    // To see whether anything else still runs.
+                    // Stop blocking, to see whether anything else still runs.
                     options = WaitOptions::NOHANG;
                 } else if !used_terminal && is_terminal_stop(status) {
                     used_terminal = true;
@@ -238,7 +241,7 @@ fn exit_code(status: WaitStatus) -> u8 {
         .unwrap_or(FAILED)
 }
 
-/// The socket closes when `run` dies, however it does.
+/// Receives deadlines until the socket closes, which happens whenever `run` dies.
 fn receive_deadlines(lines: Lines<BufReader<UnixStream>>, events: &Sender<Event>) {
     for deadline_ms in lines.map_while(|line| line.ok()?.parse().ok()) {
         drop(events.send(Event::Deadline(LeaseDeadline(deadline_ms))));
@@ -246,9 +249,10 @@ fn receive_deadlines(lines: Lines<BufReader<UnixStream>>, events: &Sender<Event>
     drop(events.send(Event::RunDied));
 }
 
-/// From now on, passes this process's signals to `run`: a command that signals its parent means that.
+/// From now on, forwards this process's signals to `run`, because a command that signals its parent
+/// means to signal `run`.
 ///
-/// They are caught and not blocked, because the command would inherit a mask.
+/// The signals are caught and not blocked, because the command would inherit a signal mask.
 fn forward_signals(run: Option<Pid>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
@@ -268,7 +272,7 @@ fn forward_signals(run: Option<Pid>) -> io::Result<()> {
             };
             match run.filter(|run| getppid() == Some(*run)) {
                 Some(run) => _ = kill_process(run, signal),
-                // The handlers stay.
+                // Ending the loop leaves the signal handlers installed.
                 None => return,
             }
         }

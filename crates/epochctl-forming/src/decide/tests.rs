@@ -17,7 +17,7 @@ fn keys(disk: &str) -> PublicKeys {
     }
 }
 
-/// Each word is `HOST=ID` for a running node, `HOST=waits` or `HOST=silent`.
+/// Builds a survey from words: `HOST=ID` for a running node, `HOST=waits` or `HOST=silent`.
 fn survey(listed: &str) -> Survey {
     let mut survey = Survey::default();
     for (host, state) in listed.split(' ').filter_map(|word| word.split_once('=')) {
@@ -52,8 +52,8 @@ fn survey(listed: &str) -> Survey {
     survey
 }
 
-/// The step in a cluster with the healthy voters 1 on `a` and 2 on `b`, and node 3 on `c`. That one is
-/// given as `ROLE STATE`, and then the disk that its id is bound to, if any.
+/// The step in a cluster with the healthy voters 1 on `a` and 2 on `b`, and node 3 on `c`. `third`
+/// describes node 3 as `ROLE STATE`, and then the disk that its id is bound to, if any.
 fn step(listed: &str, third: &str, may_replace: bool) -> String {
     let third: Vec<_> = third.split(' ').collect();
     let members = [

@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 
 use super::StoreError;
 
-/// Larger than any set of CAs.
+/// The largest entry, which is more than any set of CAs needs.
 const ENTRY_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn read(folder: &Path, entry: &str) -> Result<Option<String>, StoreError> {

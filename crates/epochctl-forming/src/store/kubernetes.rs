@@ -26,9 +26,10 @@ use serde_json::{Value, json};
 
 /// Where the kubelet mounts the pod's credentials.
 const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Allows for an admission webhook, which may take 30 s.
+/// The time-out of a request. It allows for an admission webhook, which may take 30 s.
 const REQUEST_WITHIN: Duration = Duration::from_secs(40);
-/// Each conflict is another command's successful write, and a command writes far fewer entries.
+/// The most conflicts of one write. Each is another command's successful write, and a command
+/// writes far fewer entries than this.
 const CONFLICTS_MAX: usize = 100;
 /// Kubernetes' limit for a DNS label, and for a label's value.
 const LABEL_BYTES_MAX: usize = 63;
@@ -76,7 +77,7 @@ pub enum SecretsError {
         /// The entry's name.
         entry: String,
     },
-    /// Every write met a newer version.
+    /// Every write conflicted with a newer version of the Secret.
     #[error("the Secret {0} keeps changing: stop whatever else writes to it, and try again")]
     Contended(String),
 }
@@ -179,7 +180,8 @@ impl Secrets {
 
     /// A request that conflicts if the Secret exists.
     fn creation(&self, secret: &str, data: &Value) -> RequestBuilder {
-        // Without app.kubernetes.io/instance: Argo CD prunes what has that label and no template.
+        // Do not set app.kubernetes.io/instance: Argo CD prunes objects that have that label but no
+        // template.
         let labels = json!({
             "app.kubernetes.io/managed-by": "epochctl",
             "app.kubernetes.io/part-of": self.name,
@@ -202,7 +204,8 @@ impl Secrets {
             .body(patch.to_string())
     }
 
-    /// A missing record permits forming, so only the API server's own `NotFound` means `None`.
+    /// Reads a Secret. Only the API server's own `NotFound` gives `None`, because a missing record
+    /// permits forming a cluster.
     async fn fetch(&self, secret: &str) -> Result<Option<Value>, SecretsError> {
         let request = self.client.get(format!("{}/{secret}", self.collection));
         match self.send(request).await? {
@@ -212,9 +215,9 @@ impl Secrets {
         }
     }
 
-    /// An answer that is not JSON, such as a proxy's error page, becomes `null`.
+    /// Sends a request. An answer that is not JSON, such as a proxy's error page, becomes `null`.
     async fn send(&self, request: RequestBuilder) -> Result<(StatusCode, Value), SecretsError> {
-        // Read each time, because the kubelet replaces it.
+        // Read the token for each request, because the kubelet replaces it.
         let token = read_account_file(&self.token_file)?;
         let response = request.bearer_auth(token).send().await?;
         let status = response.status();

@@ -51,7 +51,7 @@ pub enum Fault {
 #[derive(Debug, Clone)]
 pub struct GuardedRef {
     pub(super) name: String,
-    /// `None` for one of the guard's own refs.
+    /// The scope that protects the ref. `None` for one of the guard's own refs.
     pub(super) scope: Option<Scope>,
 }
 

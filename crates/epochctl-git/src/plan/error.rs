@@ -2,7 +2,7 @@
 
 use crate::fence::FENCE_REFS;
 
-/// Why these arguments and settings make no fenced push. Nothing was sent.
+/// Why no fenced push can be made from these arguments and settings. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PlanError {

@@ -1,10 +1,11 @@
 //! The options of `git push` that a fenced push knows.
 
-/// Options as `git push -h` writes them. Each also has a form with `no-`.
+/// The options that are passed to git unchanged, as `git push -h` writes them. Each also has a form
+/// with `no-`.
 const PASSED: &str = "v,verbose q,quiet n,dry-run u,set-upstream 4,ipv4 6,ipv6 porcelain progress \
     thin prune verify follow-tags force-if-includes force-with-lease[=] signed[=] \
     recurse-submodules= receive-pack= exec=";
-/// These do not reach git as they are: the plan rewrites or refuses them.
+/// The options that the plan rewrites or refuses, instead of passing them to git.
 const REWRITTEN: &str = "f,force d,delete all branches tags mirror atomic repo= o,push-option=";
 
 /// An option of `git push`. It also has a form with `no-`, which takes no value.
@@ -14,28 +15,28 @@ pub struct KnownOption {
     pub letter: Option<char>,
     /// The long form, without dashes.
     pub name: &'static str,
-    /// Whether it takes a value.
+    /// Whether the option takes a value.
     pub value: OptionValue,
 }
 
 /// Whether an option takes a value.
 #[derive(Debug, Clone, Copy)]
 pub enum OptionValue {
-    /// It is a switch.
+    /// The option is a switch.
     None,
-    /// Only after `=`.
+    /// The option may have a value, but only after `=`.
     Optional,
-    /// After `=`, or as the next argument.
+    /// The option needs a value, after `=` or as the next argument.
     Required,
 }
 
 impl KnownOption {
-    /// All that a parser should accept.
+    /// All options that a parser should accept.
     pub fn all() -> impl Iterator<Item = Self> {
         Self::passed().chain(REWRITTEN.split(' ').map(Self::parse))
     }
 
-    /// Those that go to git unchanged.
+    /// The options that go to git unchanged.
     pub(super) fn passed() -> impl Iterator<Item = Self> {
         PASSED.split(' ').map(Self::parse)
     }

@@ -1,7 +1,8 @@
 //! What makes two pushes the same action.
 //!
-//! Invariant: the payload's text never changes, or stored intents would no longer replay, and older pushers
-//! would not replay new ones. All else that changes what a push does is in its [`PushDetails`].
+//! Invariant: the payload's text never changes, or stored intents would no longer replay, and older
+//! pushers would not replay new ones. Everything else that affects what a push does is in its
+//! [`PushDetails`].
 
 use std::collections::BTreeSet;
 
@@ -16,17 +17,19 @@ use crate::repository::Git;
 /// What a push does beyond its payload, as digests. Each is `None` if there is nothing of its kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PushDetails {
-    /// Which refs are forced, and what the server gets beside the refs.
+    /// The digest of which refs are forced, and of what the server gets besides the refs.
     pub(crate) manner: Option<String>,
-    /// The refs that the payload does not name: those behind a pattern, a setting or a tag's short name.
+    /// The digest of the refs that the payload does not name: those that a pattern, a setting or a
+    /// tag's short name stands for.
     pub(crate) names: Option<String>,
-    /// The [options with which git adds refs](PushPlan::widening_options), and the tags that it chooses from.
-    /// Another clone can have other tags, and still push the same.
+    /// The digest of the [options with which git adds refs](PushPlan::widening_options), and of the
+    /// tags that it chooses from. Another clone can have other tags, and still push the same refs.
     pub(crate) widening: Option<String>,
 }
 
 impl PushPlan {
-    /// The payload is each target with its commit, so a retry may come from another clone.
+    /// The digest of the push's payload: each target with its commit. So a retry may come from
+    /// another clone.
     pub(crate) async fn payload(&self, git: &Git) -> Result<PayloadDigest, RepositoryError> {
         let mut payload = String::new();
         for refspec in &self.refspecs {
@@ -63,7 +66,8 @@ impl PushPlan {
         })
     }
 
-    /// A lease's expected commit does not count, because a retry may have fetched since.
+    /// Describes how the refs are pushed. A lease's expected commit is left out, because a retry
+    /// may have fetched since.
     fn manner(&self, git: &Git, remote: &str) -> Vec<String> {
         let mut options = self.options.iter();
         let has_lease = options.any(|option| option.starts_with("--force-with-lease"));
@@ -142,7 +146,7 @@ fn payload_sides<'a>(git: &'a Git, refspec: &'a str) -> (&'a str, &'a str) {
     }
 }
 
-/// No setting or argument can contain the separator.
+/// The digest of the items, separated by NUL, which no setting or argument can contain.
 fn digest(items: impl IntoIterator<Item = impl AsRef<str>>) -> Option<String> {
     let mut text = String::new();
     for item in items {

@@ -6,13 +6,13 @@ use crate::repository::Git;
 
 /// Refs that forges keep out of an atomic push's transaction. No server announces them.
 const FORGE_REFS: [&str; 6] = [
-    // These open or change a review. Git runs the `proc-receive` hook that does so before it checks
-    // the fence, so a refused push would take effect.
+    // Pushes to these refs open or change a review. Git runs the `proc-receive` hook that does so
+    // before it checks the fence, so a refused push would take effect.
     "refs/for/",
     "refs/for-review/",
     "refs/draft/",
     "refs/drafts/",
-    // These are read-only. Git rejects a hidden ref, and commits the rest of the push.
+    // These refs are read-only. Git rejects a hidden ref, but commits the rest of the push.
     "refs/pull/",
     "refs/merge-requests/",
 ];
@@ -23,7 +23,7 @@ pub(super) fn sides(refspec: &str) -> (&str, &str) {
     refspec.rsplit_once(':').unwrap_or((refspec, refspec))
 }
 
-/// Refuses a refspec whose refs would not move if and only if the fence does.
+/// Refuses a refspec whose refs would not move atomically with the fence.
 pub(super) fn check(git: &Git, remote: &str, refspec: &str) -> Result<(), PlanError> {
     let mut targets = vec![sides(refspec).1.to_owned()];
     if !refspec.contains(':') {

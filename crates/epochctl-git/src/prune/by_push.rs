@@ -1,9 +1,10 @@
 //! Changes thousands of a remote's refs in one atomic push.
 //!
-//! Git compares each named ref and each explicit lease with all of the server's refs, in every way that
-//! a name can be abbreviated. That takes hours for 100,000 fences. So each ref is a pattern here, which
-//! `--prune` deletes if it has no source, and its lease is a tracking ref of a remote that exists only
-//! for this push. If a pattern matches any other ref, that one has no lease, and the push fails.
+//! Git compares each named ref and each explicit lease with all of the server's refs, in every way
+//! that a name can be abbreviated. That takes hours for 100,000 fences. So each ref is a pattern
+//! here, which `--prune` deletes if it has no source, and its lease is a tracking ref of a remote
+//! that exists only for this push. If a pattern matches any other ref, that ref has no lease, and
+//! the push fails.
 
 use uuid::Uuid;
 
@@ -25,10 +26,10 @@ const CONNECTION: [&str; 6] = [
     "vcs",
 ];
 
-/// A server can reject every ref with the same words.
+/// The most lines of git's errors that are kept. A server can reject every ref with the same words.
 const ERROR_LINES_MAX: usize = 8;
 
-/// The clone must have all the commits, the old ones too.
+/// Applies the changes in one atomic push. The clone must have all their commits, the old ones too.
 pub(super) async fn change(
     git: &Git,
     remote: &str,
@@ -67,13 +68,13 @@ pub(super) async fn change(
     git.text(&["update-ref", "--stdin"], &setup.concat())
         .await?;
     let pushed = program::run(command, "", None).await;
-    // Refs that stay do no harm.
+    // Ignore errors, because leftover scratch refs do no harm.
     drop(
         git.text(&["update-ref", "--stdin"], &cleanup.concat())
             .await,
     );
     let mut pushed = pushed?;
-    // Git has a line for each ref, and most of them only say that another one has failed.
+    // Git prints a line for each ref, and most of them only say that another ref has failed.
     let causes = pushed
         .stderr
         .lines()

@@ -4,7 +4,8 @@ use crate::error::RepositoryError;
 use crate::install::InstallError;
 use crate::plan::PlanError;
 
-/// Why it has stopped. What it did until then stands, and it can be repeated.
+/// Why a prune or a change of the retention has stopped. What it did until then stays in effect,
+/// and it can be repeated.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PruneError {

@@ -12,11 +12,11 @@ use crate::push::RemoteAddress;
 use crate::repository::Git;
 use crate::settings::GUARD_REF;
 
-/// Each transaction rewrites the server's list of all refs.
+/// The most refs in one transaction. Each transaction rewrites the server's list of all refs.
 const TRANSACTION_REFS_MAX: usize = 10_000;
-/// Each ref takes about 250 bytes of the command line.
+/// The most refs in one push. Each ref takes about 250 bytes of the command line.
 const PUSH_REFS_MAX: usize = 2_000;
-/// No ref of the clone changes, whatever its settings.
+/// A fetch that changes no ref of the clone, whatever the clone's settings.
 const FETCH: &str = "fetch --quiet --no-prune --no-tags --refmap= --no-write-fetch-head \
                      --no-recurse-submodules --no-auto-gc --no-write-commit-graph --stdin --";
 
@@ -31,16 +31,17 @@ pub(super) struct RefChange {
     pub(super) new: Option<String>,
 }
 
-/// The repository that has the fences, for its operator.
+/// The repository that has the fences, opened for an operator's commands.
 #[derive(Debug)]
 pub struct FenceRepository {
     pub(super) git: Git,
-    /// `None` if `git` is that repository itself.
+    /// The repository's address, or `None` if `git` is that repository itself.
     remote: Option<RemoteAddress>,
 }
 
 impl FenceRepository {
-    /// Takes a remote of the current clone, or else a folder, or else a URL.
+    /// Opens the repository. `given` is tried as a remote of the current clone, then as a folder,
+    /// then as a URL.
     pub async fn open(given: Option<&str>) -> Result<Self, PruneError> {
         let clone = Git::open(None).await;
         let is_remote = |name| {
@@ -57,7 +58,8 @@ impl FenceRepository {
         Ok(Self { git, remote })
     }
 
-    /// Says early what the hook would say. Only the right to write the server's folder gets past it.
+    /// Refuses at once a change that the hook would refuse. With the hook installed, changes need
+    /// write access to the server's folder.
     pub(super) fn check_writable(&self, refs: &ListedRefs) -> Result<(), PruneError> {
         match self.remote.is_some() && refs.contains_key(GUARD_REF) {
             true => Err(PruneError::Guarded),
@@ -92,7 +94,8 @@ impl FenceRepository {
         Ok(())
     }
 
-    /// Makes the changes in order. Returns the names of the refs that it left, because they had moved.
+    /// Makes the changes in order. Returns the names of the refs that were skipped because they had
+    /// moved.
     pub(super) async fn change(
         &self,
         changes: &[RefChange],
@@ -104,7 +107,7 @@ impl FenceRepository {
         let mut moved = Vec::new();
         for batch in changes.chunks(batch_refs) {
             let mut due = batch.to_vec();
-            // Each round has fewer changes.
+            // The loop ends, because each round has fewer changes than the one before.
             while !due.is_empty()
                 && let Err(error) = self.change_atomically(&due).await
             {
@@ -113,7 +116,7 @@ impl FenceRepository {
                 for change in
                     due.extract_if(.., |change| now.get(&change.name) != change.old.as_ref())
                 {
-                    // Unless only the answer was lost.
+                    // The ref has moved, unless this change succeeded and only its answer was lost.
                     if now.get(&change.name) != change.new.as_ref() {
                         moved.push(change.name);
                     }

@@ -6,13 +6,13 @@ use super::FencedPush;
 use super::error::{Doubt, PushError};
 use crate::program;
 
-/// Matches no ref. Without any refspec, git would push its default.
+/// A refspec that matches no ref. Without any refspec, git would push its default.
 const NO_REFS: &str = "refs/epoch-none/*";
 
 /// One ref of a push, as git resolves it.
 #[derive(Debug)]
 pub(super) struct PlannedRef {
-    /// `None` for a deletion.
+    /// The source, or `None` for a deletion.
     pub(super) source: Option<String>,
     pub(super) target: String,
     is_up_to_date: bool,
@@ -27,7 +27,7 @@ impl FencedPush<'_> {
         for change in planned.iter().filter(|planned| !planned.is_up_to_date) {
             let tip = self.remote.fetch_one(&change.target).await;
             let tip = tip.map_err(|error| Doubt::FetchFailed(Box::new(error)))?;
-            // Someone may have pushed on top of it.
+            // Accept an ancestor of the tip, because someone may have pushed on top of the commit.
             let has_landed = match &change.source {
                 None => tip.is_none(),
                 Some(source) => self.remote.contains(tip.as_deref(), source).await?,
@@ -56,7 +56,8 @@ impl FencedPush<'_> {
         Ok(targets)
     }
 
-    /// Leaves out the refspecs that delete. If one of their refs is gone, git lists nothing at all.
+    /// The refs that the push would update. Refspecs that delete are left out, because git lists
+    /// nothing at all if one of their refs is gone.
     pub(super) async fn planned_updates(
         &self,
         options: &[&str],
@@ -89,7 +90,7 @@ impl FencedPush<'_> {
     }
 }
 
-/// A line of `--porcelain` has a flag, `SOURCE:TARGET` and a summary.
+/// Parses a line of `--porcelain`, which has a flag, `SOURCE:TARGET` and a summary.
 fn parse_line(line: &str) -> Option<PlannedRef> {
     let (source, target) = line.split('\t').nth(1)?.rsplit_once(':')?;
     Some(PlannedRef {

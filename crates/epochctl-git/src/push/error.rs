@@ -103,7 +103,8 @@ impl PushError {
     }
 }
 
-/// What git has printed, as the end of an error's message. It is empty if the user has seen that.
+/// What git has printed, as the end of an error's message. It is empty if the user has already seen
+/// git's output.
 #[derive(Debug)]
 pub struct GitMessage(pub(super) Option<String>);
 

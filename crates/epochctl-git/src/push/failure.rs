@@ -1,4 +1,4 @@
-//! From what `git push` has printed to an error.
+//! Turns the output of a failed `git push` into an error.
 
 use super::error::{Doubt, GitMessage, PushError};
 use super::remote::RemoteFence;
@@ -14,7 +14,8 @@ const DISCONNECTED: [&str; 5] = [
     "unable to access",
 ];
 
-/// Why a push failed that no other push has overtaken. Only a push with the user's refs `was_shown`.
+/// The error for a failed push that no other push has overtaken. `was_shown` says whether the user
+/// has seen git's output, which is so only for a push with the user's refs.
 pub(super) fn failure(pushed: &GitOutput, seen: &RemoteFence, was_shown: bool) -> PushError {
     let says = |texts: &[&str]| pushed.says(texts);
     let is_stale_fence = |line: &str| line.contains(FENCE_REFS) && line.contains("(stale info)");

@@ -1,11 +1,12 @@
 //! The highest fence of a scope that a clone has seen.
 //!
-//! A mirror push or a restore can delete or rewind the server's fence, and the next fetch does the same
-//! to the clone's copy. This memory only rises. It counts for all remotes, because one server can have
-//! many URLs, and a higher epoch at any of them shows that the grant has ended.
+//! A mirror push or a restore can delete or rewind the server's fence, and the next fetch does the
+//! same to the clone's copy. This memory only rises. It applies to all remotes, because one server
+//! can have many URLs, and a higher epoch at any of them shows that the grant has ended.
 //!
-//! Each fence is an empty file, `INCARNATION-EPOCH`. A ref could be pruned, and a file that is rewritten
-//! needs a lock, with which a paused worker would block its successor.
+//! Each fence is an empty file, `INCARNATION-EPOCH`. A ref would not do, because it could be
+//! pruned. Nor would a file that is rewritten: that needs a lock, with which a paused worker would
+//! block its successor.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -59,7 +60,8 @@ impl FenceMemory {
         }
     }
 
-    /// A failure is only a remark: it must not hide the outcome of a push that has been made.
+    /// Records a fence. A failure is only a remark, so that it does not hide the outcome of a push
+    /// that has been made.
     pub(super) fn record(&self, state: &FenceDocument) {
         if state.cluster == self.cluster
             && let Err(source) = self.raise(FenceHeight::from(&state.fence()))
@@ -98,10 +100,12 @@ impl FenceMemory {
             return Ok(());
         }
         fs::create_dir_all(&self.folder)?;
-        // The new file comes first, so that the highest one never drops, wherever this process stops.
+        // Create the new file before removing lower ones, so that the remembered height never
+        // drops, wherever this process stops.
         fs::write(self.folder.join(file_name(height)), "")?;
         for lower in known {
-            // Another process may have removed it, and one that stays does no harm.
+            // Ignore errors: another process may have removed the file, and a leftover one does no
+            // harm.
             drop(fs::remove_file(self.folder.join(file_name(lower))));
         }
         Ok(())

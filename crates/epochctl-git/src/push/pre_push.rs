@@ -1,4 +1,5 @@
-//! Settings for one `git push`, and the user's `pre-push` hook, which sees neither them nor the fence.
+//! Settings for one `git push`, and a wrapper that hides those settings and the fence from the
+//! user's `pre-push` hook.
 //!
 //! Tools such as pre-commit check only the first ref that they are given. They would check the fence
 //! commit, and pass the branch.
@@ -31,7 +32,7 @@ pub(super) fn configure(
             .into_iter()
             .map(|option| ("push.pushOption", option)),
     );
-    // A barrier can be raised from a mirror too.
+    // Switch `mirror` off, so that a barrier can be raised from a mirror too.
     let git = remote.git;
     let mirror = format!("remote.{}.mirror", remote.name);
     settings.extend(git.is_true(&mirror).then(|| (&*mirror, "false".to_owned())));

@@ -1,5 +1,5 @@
-//! Pushes that only the fence vouches for. That is no proof: a server drops a hidden ref, or one from
-//! a shallow clone, and commits the rest of an atomic push.
+//! Recovery from a push that only the fence shows as done. That is not proof: a server drops a
+//! hidden ref, or a ref from a shallow clone, and commits the rest of an atomic push.
 
 use super::error::PushError;
 use super::remote::RemoteFence;
@@ -9,14 +9,14 @@ use crate::program::GitOutput;
 use crate::remark::Remark;
 
 impl FencedPush<'_> {
-    /// For a push that git reports as failed, although its commit is in the fence.
+    /// Handles a push that git reports as failed, although its commit is in the fence.
     pub(super) async fn recover(
         &self,
         commit: &str,
         pushed: &GitOutput,
         now: &RemoteFence,
     ) -> Result<(), PushError> {
-        // A proxy that repeats the request gets all refs rejected, the fence too.
+        // If a proxy repeats the request, the server rejects all refs, the fence too.
         let is_rejected = pushed.says(&["[remote rejected]"]) && !pushed.says(&["cannot lock"]);
         let is_latest = now.commit() == Some(commit);
         // The connection can also break after the server's report.
@@ -32,7 +32,8 @@ impl FencedPush<'_> {
         })
     }
 
-    /// Takes the latest intent back, so that its retry is no replay. Returns whether none is left.
+    /// Retracts the latest intent, so that its retry is not treated as a replay. Returns whether
+    /// the intent is gone.
     async fn retract(&self, now: &RemoteFence) -> Result<bool, PushError> {
         let certificate = &self.pusher.certificate;
         let Some(state) = now.state().and_then(|state| state.retracted(certificate)) else {

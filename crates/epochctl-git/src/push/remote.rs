@@ -11,18 +11,18 @@ use crate::repository::Git;
 use crate::retention::{self, RETENTION_REF};
 use crate::settings::{GUARD_REF, HookSettings};
 
-/// Nothing but the given refs changes, whatever the user's settings.
+/// A fetch that changes only the given refs, whatever the user's settings.
 const FETCH: &str = "fetch --quiet --prune --no-prune-tags --no-tags --refmap= --no-write-fetch-head \
                      --no-recurse-submodules --no-auto-gc --no-write-commit-graph --";
 
 #[derive(Debug)]
 pub(super) struct GitRemote<'a> {
     pub(super) git: &'a Git,
-    /// A name or URL, for `git push`.
+    /// The remote's name or URL, for `git push`.
     pub(super) name: String,
     /// The same server, for `git fetch`.
     source: String,
-    /// The prefix of the local copies of its refs.
+    /// The prefix of the local copies of the remote's refs.
     copies: String,
     scope: Scope,
 }
@@ -32,7 +32,7 @@ pub(super) struct GitRemote<'a> {
 pub(super) struct RemoteFence {
     pub(super) tip: FenceTip,
     pub(super) notice: FenceTip,
-    /// Set if the server has the hook.
+    /// The hook's settings, if the server has the hook.
     pub(super) hook: Option<HookSettings>,
     pub(super) retention: Retention,
 }
@@ -57,15 +57,15 @@ impl RemoteFence {
 /// The names of one server.
 #[derive(Debug)]
 pub(crate) struct RemoteAddress {
-    /// For `git push`.
+    /// The name or URL for `git push`.
     pub(crate) name: String,
-    /// For `git fetch`.
+    /// The name or URL for `git fetch`.
     pub(crate) source: String,
     url: String,
 }
 
 impl RemoteAddress {
-    /// The default is the remote of `git push`.
+    /// Resolves the given remote. The default is the one that `git push` would use.
     pub(crate) fn new(git: &Git, given: Option<&str>) -> Result<Self, PlanError> {
         let name = given
             .or(git.branch_setting("pushremote"))
@@ -115,7 +115,7 @@ impl<'a> GitRemote<'a> {
         name.replacen(FENCE_REFS, &self.copies, 1)
     }
 
-    /// What this clone saw last.
+    /// The remote's fence as this clone last saw it.
     pub(super) async fn last_seen(&self) -> Result<RemoteFence, PushError> {
         let [fence, notice, guard, retention] = self.names().map(|name| self.copy_of(&name));
         let format = "--format=%(refname)%00%(objectname)%00%(contents)%00";
@@ -143,7 +143,7 @@ impl<'a> GitRemote<'a> {
         is_ordinary.then(|| format!("+{FENCE_REFS}*:{}*", self.copies))
     }
 
-    /// Saves the next push a fetch.
+    /// Updates the local copy of the fence, which saves the next push a fetch.
     pub(super) async fn remember(&self, commit: &str) {
         if self.tracking().is_some() {
             return;
@@ -155,7 +155,8 @@ impl<'a> GitRemote<'a> {
     pub(super) async fn fetch(&self) -> Result<RemoteFence, PushError> {
         let fence = fence_ref(&self.scope);
         let mut command = self.git.command(&Vec::from_iter(FETCH.split(' ')));
-        // As patterns, because a missing ref is otherwise an error. They cover the other two.
+        // Fetch by patterns, because a missing ref is otherwise an error. The two patterns also
+        // cover the notice and the retention.
         let refspecs = [&*fence, GUARD_REF].map(|name| format!("+{name}*:{}*", self.copy_of(name)));
         command.arg(&self.source).args(refspecs);
         let fetched = program::run(command, "", None).await?;
@@ -168,7 +169,8 @@ impl<'a> GitRemote<'a> {
                 is_final: fetched.is_final(),
             });
         }
-        // Another git in this clone has locked the copy, and may be paused or dead. Do without it.
+        // Another git in this clone has locked the local copy, and may be paused or dead. Fetch
+        // without storing the refs.
         let mut seen = RemoteFence::default();
         for name in self.names() {
             if let Some(commit) = self.fetch_one(&name).await? {

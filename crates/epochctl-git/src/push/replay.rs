@@ -1,4 +1,5 @@
-//! Whether a push whose intent and payload the fence knows is the push that happened.
+//! Checks that a push whose intent and payload the fence has recorded is the same as the recorded
+//! push.
 //!
 //! Invariant: a replay is reported only if the first push did all that this one asks for. What has become
 //! of its refs since does not matter: a replay succeeds even if its branch has been merged and deleted.
@@ -69,7 +70,8 @@ impl FencedPush<'_> {
         Ok(())
     }
 
-    /// The first push may have come from another clone, or without `--set-upstream`.
+    /// Sets the upstream branches after a replay. The first push may have come from another clone,
+    /// or without `--set-upstream`.
     async fn set_upstreams(&self) -> Result<(), PushError> {
         let git = self.remote.git;
         for planned in self.planned_updates(&[]).await? {

@@ -13,7 +13,7 @@ use super::shell_probe::ignored_by_a_shell;
 /// Signals that end a process by default here, but not on every system.
 pub(crate) const OWN_FATAL_SIGNALS: &[Signal] = &[Signal::STKFLT, Signal::IO, Signal::POWER];
 
-/// These are fatal too. The C library reserves the first two or three.
+/// The real-time signals, which are fatal too. The C library reserves the first two or three.
 pub(crate) const REAL_TIME_SIGNALS: Range<i32> = 32..65;
 
 /// Lets tests run the code that macOS needs.
@@ -40,7 +40,7 @@ pub(crate) fn set_process_name(name: &str) {
     drop(fs::write("/proc/self/comm", name));
 }
 
-/// Those of the signals that this process ignores.
+/// Returns those of `signals` that this process ignores.
 pub(crate) fn ignored_signals(signals: &[i32]) -> Vec<i32> {
     match fs::read_to_string("/proc/self/status") {
         Ok(status) if !imitates_macos() => ignored_in(&status, signals),
@@ -88,7 +88,8 @@ pub(crate) fn children(parent: Pid) -> Vec<Pid> {
     }
 }
 
-/// Fast enough to catch a process that keeps forking and exiting. Needs `CONFIG_PROC_CHILDREN`.
+/// Reads the children from `/proc`'s own lists, which needs `CONFIG_PROC_CHILDREN`. That is fast
+/// enough to catch a process that keeps forking and exiting.
 fn listed_children(parent: Pid) -> Vec<Pid> {
     let mut children = Vec::new();
     for thread in ids_in(&format!("/proc/{parent}/task")) {
@@ -122,14 +123,15 @@ pub(crate) fn is_stopped(process: Pid) -> bool {
 struct Stat {
     state: char,
     parent: Pid,
-    /// `None` for a thread of the kernel.
+    /// The process group, or `None` for a kernel thread.
     group: Option<Pid>,
     started: u64,
 }
 
 fn stat(process: Pid) -> Option<Stat> {
     let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
-    // The name before them may have any bytes, also spaces and parentheses.
+    // The process name, which precedes these fields, may have any bytes, even spaces and
+    // parentheses.
     let stat = String::from_utf8_lossy(&stat);
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
     Some(Stat {

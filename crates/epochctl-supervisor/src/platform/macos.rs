@@ -12,12 +12,12 @@ use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, Upda
 use super::process::Process;
 use super::shell_probe::ignored_by_a_shell;
 
-/// IO is discarded by default here.
+/// Unlike on Linux, IO is not fatal here: it is discarded by default.
 pub(crate) const OWN_FATAL_SIGNALS: &[Signal] = &[Signal::EMT];
 
 pub(crate) const REAL_TIME_SIGNALS: Range<i32> = 0..0;
 
-/// Orphans go to launchd, and kqueue has not followed forks since Mac OS X 10.5.
+/// Always false: orphans go to launchd, and kqueue has not followed forks since Mac OS X 10.5.
 pub(crate) fn adopt_orphans() -> io::Result<bool> {
     Ok(false)
 }
@@ -26,20 +26,21 @@ pub(crate) fn own_program() -> Option<PathBuf> {
     env::current_exe().ok()
 }
 
-/// The kernel names a process after its file. `ps` shows `argv[0]`.
+/// Does nothing: the kernel names a process after its file, and `ps` shows `argv[0]`.
 pub(crate) fn set_process_name(_name: &str) {}
 
 pub(crate) fn ignored_signals(signals: &[i32]) -> Vec<i32> {
     ignored_by_a_shell(signals, REAL_TIME_SIGNALS)
 }
 
-/// The kernel hides the environment of restricted programs, and the parent and the start of other
-/// users' processes.
+/// Lists all processes. The kernel hides the environment of restricted programs, and the parent and
+/// start time of other users' processes.
 pub(crate) fn processes(mark: &OsStr) -> Vec<Process> {
     let id_of = |id: sysinfo::Pid| Pid::from_raw(id.as_u32().try_into().ok()?);
     let convert = |process: &sysinfo::Process| {
         let id = id_of(process.pid())?;
-        // This fails for a zombie. rustix's own call assumes that no group has the id 0.
+        // `getpgid` fails for a zombie. Use nix's, because rustix's assumes that no group has the
+        // id 0.
         let group = nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(id.as_raw_pid())));
         Some(Process {
             id,
@@ -54,7 +55,7 @@ pub(crate) fn processes(mark: &OsStr) -> Vec<Process> {
     all.filter_map(convert).collect()
 }
 
-/// A sandbox may forbid it.
+/// Whether this process can list processes. A sandbox may forbid that.
 pub(crate) fn lists_processes() -> bool {
     static LISTS: LazyLock<bool> = LazyLock::new(|| status(getpid()).is_some());
     *LISTS
@@ -77,7 +78,8 @@ fn status(process: Pid) -> Option<ProcessStatus> {
     Some(system.process(id)?.status())
 }
 
-/// Always into a new table: sysinfo does not read the state of a known process again.
+/// Reads processes into a new table each time, because sysinfo does not read the state of a known
+/// process again.
 fn read(which: ProcessesToUpdate<'_>, environment: UpdateKind) -> Option<System> {
     let mut system = System::new().ok()?;
     let fields = ProcessRefreshKind::nothing().with_environ(environment);

@@ -6,10 +6,11 @@ use rustix::process::Pid;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Process {
     pub(crate) id: Pid,
-    /// Tells it from an earlier process with the same id. The unit is the system's.
+    /// The start time, in the system's own unit. It distinguishes the process from an earlier one
+    /// with the same id.
     pub(crate) started: u64,
     pub(crate) parent: Option<Pid>,
     pub(crate) group: Pid,
-    /// Whether its environment can be read, and has the entry that was looked for.
+    /// Whether the process's environment can be read, and has the entry that was searched for.
     pub(crate) is_marked: bool,
 }

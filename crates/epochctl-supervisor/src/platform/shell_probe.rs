@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-/// Those of the signals that this process ignores, apart from `skipped`. None if there is no shell.
+/// Returns those of `signals` that this process ignores, apart from `skipped`. The result is empty
+/// if there is no shell.
 ///
-/// `sigaction` is unsafe, and the `ps` of macOS does not show them. But a child inherits them, and
-/// POSIX forbids a shell to trap a signal that was ignored at its start.
+/// `sigaction` is unsafe, and the `ps` of macOS does not show ignored signals. But a child inherits
+/// them, and POSIX forbids a shell to trap a signal that was ignored at its start.
 pub(super) fn ignored_by_a_shell(signals: &[i32], skipped: Range<i32>) -> Vec<i32> {
     const PRINT_TRAPPED: &str = r#"for n; do trap "echo $n" $n; kill -$n $$; done; exit 0"#;
     let signals = signals.iter().filter(|signal| !skipped.contains(signal));
