@@ -2,15 +2,18 @@
 //!
 //! # Guarantees
 //!
-//! - A backup has its final name only once it is on the disk, and was read back with the right hash.
+//! - A backup gets its final name only once it is on the disk, and has been read back with the
+//!   right hash.
 //! - Old backups are deleted only after a new one is complete.
-//! - Only this incarnation's backups are counted or deleted. A restored cluster leaves those of its
-//!   predecessor alone: they may be all that is left of later writes, or it may be only a test.
+//! - Only this incarnation's backups are counted or deleted. A restored cluster leaves its
+//!   predecessor's backups alone: they may be all that is left of later writes, and the restore may
+//!   be only a test.
 //!
 //! # Files
 //!
-//! `epochd-<time>-<incarnation>.backup`, with the time as in `20260131T120000Z`.
-//! `.epochd-<incarnation>-node<id>.tmp` is incomplete, and that node's next backup removes it.
+//! A backup is named `epochd-<time>-<incarnation>.backup`, with the time as in `20260131T120000Z`.
+//! A file named `.epochd-<incarnation>-node<id>.tmp` is incomplete, and that node's next backup
+//! removes it.
 
 #[cfg(test)]
 mod tests;
@@ -28,19 +31,20 @@ use crate::fs::FileSystem;
 use crate::snapshot::DamageKind;
 use crate::snapshot::read::check_hash;
 
-/// How far a peer's clock may be ahead. A backup with a later time was made under a wrong clock. It
-/// is ignored until that time, or it would hold up the schedule and displace newer backups.
+/// How far a peer's clock may be ahead, in seconds. A backup that is dated further in the future
+/// was made under a wrong clock. It is ignored until its time has come, because it would otherwise
+/// hold up the schedule and displace newer backups.
 const AHEAD_S_MAX: u64 = 5;
-/// The end of the year 9999, which is the last that a name can have.
+/// The latest time that a file name can hold: the end of the year 9999.
 const TIME_S_MAX: u64 = 253_402_300_799;
 
-/// Why no backup was added. The earlier ones are as they were.
+/// Why no backup was added. Existing backups are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum AddBackupError {
     /// The disk reported an error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The snapshot has gone bad, or the disk did not store what it was given.
+    /// The snapshot is damaged, or the disk did not store what it was given.
     #[error("the copy of the snapshot is damaged")]
     Damaged(#[from] DamageKind),
 }
@@ -55,7 +59,7 @@ pub struct BackupFolder {
 }
 
 impl BackupFolder {
-    /// Touches no disk.
+    /// Creates the handle, without touching the disk.
     #[must_use]
     pub fn new(
         fs: Arc<dyn FileSystem>,
@@ -75,7 +79,7 @@ impl BackupFolder {
     /// The times of the backups, oldest first. A missing folder has none.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     pub fn times(&self, now_s: u64) -> io::Result<Vec<u64>> {
         let names = match self.fs.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -87,10 +91,11 @@ impl BackupFolder {
     }
 
     /// Stores a snapshot as the backup of `time_s`, and returns its path. Creates the folder if it
-    /// is missing. Returns `None` if another node has meanwhile added one of `since_s` or later.
+    /// is missing. Returns `None` if another node has meanwhile added a backup dated `since_s` or
+    /// later.
     ///
     /// # Errors
-    /// The disk fails, or the bytes are no intact snapshot.
+    /// Fails if the disk fails, or if the bytes are not an intact snapshot.
     pub fn add(
         &self,
         snapshot: impl Iterator<Item = io::Result<Bytes>>,
@@ -112,7 +117,7 @@ impl BackupFolder {
             self.fs.sync_folder(&self.path)?;
             Ok(Some(path))
         });
-        // If this fails, the next backup removes it.
+        // If the temporary file cannot be removed, the next backup removes it.
         drop(self.remove(&temp));
         added
     }
@@ -120,7 +125,7 @@ impl BackupFolder {
     /// Deletes all but the newest `keep` backups.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     pub fn prune(&self, keep: usize, now_s: u64) -> io::Result<()> {
         let times = self.times(now_s)?;
         let mut older = times.iter().rev().skip(keep);
@@ -138,7 +143,8 @@ impl BackupFolder {
             let chunk = chunk?;
             file.write_at(&chunk, length)?;
             length += chunk.len() as u64;
-            // The log may be on the same disk, and must not wait behind one long sync.
+            // Sync each chunk: the log may be on the same disk, and must not wait behind one long
+            // sync.
             file.sync_data()?;
         }
         file.sync_all()?;
@@ -146,7 +152,7 @@ impl BackupFolder {
         Ok(())
     }
 
-    /// Another node may have been faster.
+    /// Removes a file. A missing file is no error, because another node may have removed it first.
     fn remove(&self, path: &Path) -> io::Result<()> {
         match self.fs.remove(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -154,7 +160,8 @@ impl BackupFolder {
         }
     }
 
-    /// Without colons, which `scp`, `tar` and Windows shares take for something else.
+    /// The file name of the backup of `time_s`. It has no colons, because `scp`, `tar` and Windows
+    /// shares give them a special meaning.
     fn name(&self, time_s: u64) -> String {
         let time = UNIX_EPOCH + Duration::from_secs(time_s.min(TIME_S_MAX));
         let time = humantime::format_rfc3339_seconds(time).to_string();

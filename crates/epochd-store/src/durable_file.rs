@@ -16,7 +16,8 @@ pub const TEMP_SUFFIX: &str = ".tmp";
 /// ones, and once this returns, the new ones. Only the owner can read or write it.
 ///
 /// # Errors
-/// What the disk reports; [`io::ErrorKind::InvalidInput`] if `path` names no file in a folder.
+/// Returns any I/O error from the disk, or [`io::ErrorKind::InvalidInput`] if `path` does not name
+/// a file in a folder.
 pub fn write_durably(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io::Result<()> {
     match fs.remove(&temp_path(path)?) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -24,7 +25,8 @@ pub fn write_durably(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io::Resu
     }
 }
 
-/// As [`write_durably`], where no temporary file can be left over. Returns the open file.
+/// Like [`write_durably`], for callers that know that no temporary file is left over. Returns the
+/// open file.
 pub(crate) fn create_durably(
     fs: &dyn FileSystem,
     path: &Path,
@@ -42,8 +44,9 @@ pub(crate) fn create_durably(
 /// Reads the whole file `path`.
 ///
 /// # Errors
-/// [`io::ErrorKind::NotFound`] if there is none; [`io::ErrorKind::FileTooLarge`] if it has more than
-/// `max_bytes`, so that a wrong path cannot fill the memory; otherwise what the disk reports.
+/// [`io::ErrorKind::NotFound`] if there is none; [`io::ErrorKind::FileTooLarge`] if it has more
+/// than `max_bytes`, so that a wrong path cannot fill the memory; otherwise any I/O error from the
+/// disk.
 pub fn read_bounded(fs: &dyn FileSystem, path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
     let file = fs.open_to_read(path)?;
     match usize::try_from(file.size()?) {
@@ -56,11 +59,12 @@ pub fn read_bounded(fs: &dyn FileSystem, path: &Path, max_bytes: usize) -> io::R
     }
 }
 
-/// As [`write_durably`], with a last line that holds the text's hash, so that [`read_sealed`]
-/// detects any change. The line is a JSON string, so a JSON file stays a sequence of JSON texts.
+/// Like [`write_durably`], but appends a last line that holds the text's hash, so that
+/// [`read_sealed`] detects any change. The line is a JSON string, so a JSON file stays a sequence
+/// of JSON texts.
 ///
 /// # Errors
-/// As [`write_durably`].
+/// Fails like [`write_durably`].
 pub fn write_sealed(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<()> {
     write_durably(fs, path, format!("{text}\n{}\n", seal(text)).as_bytes())
 }
@@ -68,7 +72,8 @@ pub fn write_sealed(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<
 /// Reads what [`write_sealed`] wrote.
 ///
 /// # Errors
-/// As [`read_bounded`]; [`io::ErrorKind::InvalidData`] if the text does not match its hash.
+/// Fails like [`read_bounded`], or with [`io::ErrorKind::InvalidData`] if the text does not match
+/// its hash.
 pub fn read_sealed(fs: &dyn FileSystem, path: &Path, max_bytes: usize) -> io::Result<String> {
     let whole = String::from_utf8(read_bounded(fs, path, max_bytes)?).unwrap_or_default();
     let lines = whole.strip_suffix('\n').unwrap_or_default();

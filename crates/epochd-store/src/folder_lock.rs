@@ -1,4 +1,4 @@
-//! One process at a time in a data folder.
+//! A lock that admits only one process at a time to a data folder.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub enum LockError {
     Io {
         /// The folder.
         path: PathBuf,
-        /// What the disk reported.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -32,7 +32,7 @@ impl FolderLock {
     /// Locks `folder`, which is created if missing.
     ///
     /// # Errors
-    /// [`LockError::Held`] at once, without waiting, if it is already locked.
+    /// Returns [`LockError::Held`] at once, without waiting, if the folder is already locked.
     pub fn acquire(fs: &dyn FileSystem, folder: &Path) -> Result<Self, LockError> {
         fs.create_folder(folder)
             .and_then(|()| fs.lock_folder(folder))

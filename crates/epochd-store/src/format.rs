@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use epochd_machine::{Format, Readable};
 
-/// See [`read_drill_format`].
+/// The highest format that this process reads. Only [`read_drill_format`] changes it.
 static HIGHEST: AtomicU8 = AtomicU8::new(Format::NEWEST.0);
 
 /// The formats that this process can read.
@@ -19,7 +19,7 @@ pub fn readable() -> Readable {
     }
 }
 
-/// For drills and tests: from here on this process reads the format after the newest, too.
+/// Makes this process also read the format after the newest one. Only for drills and tests.
 pub fn read_drill_format() {
     tracing::error!(
         format = Format::DRILL.0,
@@ -43,7 +43,7 @@ mod tests {
     use crate::testing::{apply_batch, fresh_state};
     use crate::{LogOptions, RealFs};
 
-    /// Beyond what any process reads, drills included.
+    /// A format that no process reads, not even in a drill.
     const UNREADABLE: Format = Format(Format::DRILL.0 + 1);
 
     fn batch(command: Command) -> Batch {
@@ -70,7 +70,7 @@ mod tests {
         }))
     }
 
-    /// The state, raised one by one.
+    /// Raises the state's format to `to`, one step at a time.
     fn raised(mut state: State, to: Format) -> State {
         for number in state.format().0 + 1..=to.0 {
             apply_batch(&mut state, number.into(), &raise(Format(number)));
@@ -135,7 +135,8 @@ mod tests {
         let folder = root.path().join("snapshots");
         let snapshots = Snapshots::open(RealFs::shared(), &folder).unwrap();
         let state = raised(fresh_state(), UNREADABLE);
-        // It cannot be read back here, so it is written past the folder's keeper.
+        // This process cannot read the snapshot back, so write it directly instead of through
+        // `Snapshots`.
         let fs = RealFs::shared();
         let file = snapshot::write(&fs, &folder, &state, &meta(4), &mut || ());
         let file = file.unwrap().file;
@@ -143,7 +144,7 @@ mod tests {
         assert_says_so(&start(&places).unwrap_err());
         assert!(file.path.exists());
 
-        // One that only looks like it is damaged.
+        // A file whose format byte was changed is reported as damaged, not as unreadable.
         let mut bytes = std::fs::read(&file.path).unwrap();
         bytes[8] += 1;
         std::fs::write(&file.path, bytes).unwrap();

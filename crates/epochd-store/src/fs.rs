@@ -14,13 +14,13 @@ pub trait FileSystem: Debug + Send + Sync {
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] if there is none; otherwise what the disk reports.
+    /// [`io::ErrorKind::NotFound`] if there is none; otherwise any I/O error from the disk.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     /// Opens an existing file for reading only. This also works on a read-only mount.
     ///
     /// # Errors
-    /// As [`FileSystem::open`].
+    /// Fails like [`FileSystem::open`].
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.open(path)
     }
@@ -28,45 +28,48 @@ pub trait FileSystem: Debug + Send + Sync {
     /// Creates an empty file for reading and writing.
     ///
     /// # Errors
-    /// [`io::ErrorKind::AlreadyExists`] if the name is taken; otherwise what the disk reports.
+    /// [`io::ErrorKind::AlreadyExists`] if the name is taken; otherwise any I/O error from the
+    /// disk.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     /// Renames a file atomically within its folder, replacing any file of the new name.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file. Handles already open stay readable.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] if there is none; otherwise what the disk reports.
+    /// [`io::ErrorKind::NotFound`] if there is none; otherwise any I/O error from the disk.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// The names of the files in a folder, in byte order. Names that are not UTF-8 are left out:
     /// the store never makes one.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] if there is no such folder; otherwise what the disk reports.
+    /// [`io::ErrorKind::NotFound`] if there is no such folder; otherwise any I/O error from the
+    /// disk.
     fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
 
     /// Creates a folder and any missing parents, durably. Succeeds if the folder exists.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     fn create_folder(&self, folder: &Path) -> io::Result<()>;
 
     /// Makes creations, renames and removals in a folder durable.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
 
     /// Locks an existing folder exclusively, until the returned value is dropped or the
     /// process ends.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if it is already locked; otherwise what the disk reports.
+    /// [`io::ErrorKind::WouldBlock`] if it is already locked; otherwise any I/O error from the
+    /// disk.
     fn lock_folder(&self, folder: &Path) -> io::Result<Box<dyn FolderHold>>;
 }
 
@@ -75,31 +78,33 @@ pub trait File: Debug + Send + Sync {
     /// Reads up to `buffer.len()` bytes from `offset`. Returns 0 at the file's end.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Writes all of `bytes` at `offset`, growing the file as needed.
     ///
     /// # Errors
-    /// What the disk reports; any part of `bytes` may then have been written.
+    /// Returns any I/O error from the disk. After an error, any part of `bytes` may have been
+    /// written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// The file's length in bytes.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     fn size(&self) -> io::Result<u64>;
 
     /// Makes the contents, and the length needed to read them back, durable.
     ///
     /// # Errors
-    /// What the disk reports. What was written may then be lost although it can still be read.
+    /// Returns any I/O error from the disk. After an error, written data may be lost even though it
+    /// can still be read.
     fn sync_data(&self) -> io::Result<()>;
 
     /// Makes contents and all attributes durable.
     ///
     /// # Errors
-    /// As [`File::sync_data`].
+    /// Fails like [`File::sync_data`].
     fn sync_all(&self) -> io::Result<()>;
 }
 
@@ -109,7 +114,7 @@ pub trait FolderHold: Debug + Send + Sync {}
 /// Fills `buffer` from `offset`.
 ///
 /// # Errors
-/// [`io::ErrorKind::UnexpectedEof`] if the file ends first; otherwise what the disk reports.
+/// [`io::ErrorKind::UnexpectedEof`] if the file ends first; otherwise any I/O error from the disk.
 pub(crate) fn read_exact_at(
     file: &dyn File,
     mut buffer: &mut [u8],
@@ -126,7 +131,7 @@ pub(crate) fn read_exact_at(
     Ok(())
 }
 
-/// The folder that holds `path`: the current one for a bare name.
+/// The folder that holds `path`. For a bare file name, that is the current directory.
 pub(crate) fn folder_of(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| *parent != Path::new(""));
     parent.unwrap_or(Path::new("."))

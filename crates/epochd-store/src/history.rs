@@ -28,34 +28,36 @@ pub use self::segment::SegmentError;
 pub use self::view::{Gap, View};
 use crate::FileSystem;
 
-/// The queue is worth writing at this size.
+/// The queue of leaves is due to be written once it has this many bytes.
 const QUEUE_BYTES_DUE: usize = 128 << 10;
-/// The queue is dropped at this size: the disk hangs. A replay of the whole Raft log fits.
+/// The queue is dropped if it reaches this size, which means that the disk hangs. The leaves from a
+/// replay of the whole Raft log fit below it.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
-/// One log entry can end millions of grants, on all nodes at once. It must not overflow the queue.
+/// One append counts as at most this many bytes towards the queue's limit. A single log entry can
+/// end millions of grants, on all nodes at once, and must not overflow the queue.
 const APPEND_BYTES_COUNTED_MAX: usize = 1 << 20;
 
 /// How much history a node keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// Leaves are dropped once they are this old, or up to a thirtieth later.
+    /// Leaves are dropped once they are this old, or up to a thirtieth of this age later.
     pub age_ms: u64,
-    /// The folder's size.
+    /// The size limit of the history's folder.
     pub bytes: u64,
 }
 
 /// The condition of a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Its size.
+    /// The history's size in bytes.
     pub bytes: u64,
-    /// How far back it reaches; `None` if it has nothing.
+    /// The time back to which the history reaches; `None` if it is empty.
     pub since_ms: Option<u64>,
-    /// Whether it was last pruned for its size.
+    /// Whether the last pruning was caused by the size limit rather than by age.
     pub is_full: bool,
-    /// The numbers of the leaves that it lacks and would keep, latest first.
+    /// The numbers of the leaves that the history lacks and would keep, latest first.
     pub lacking: Vec<Range<u64>>,
-    /// How many of those are later than its oldest leaf.
+    /// How many of the lacking leaves come after the oldest leaf that the history has.
     pub missing: u64,
     /// Why the last write or check failed, if it did.
     pub failure: Option<String>,
@@ -78,11 +80,11 @@ struct Queue {
 }
 
 impl History {
-    /// The name of its folder within a data folder.
+    /// The name of the history's folder within a data folder.
     pub const FOLDER: &str = "history";
 
-    /// The history in a data folder. Its files are read once the first block says where the log
-    /// continues.
+    /// Creates the history of a data folder. Its files are not read until the first appended block
+    /// says where the log continues.
     #[must_use]
     pub fn new(fs: Arc<dyn FileSystem>, data: &Path, of: Incarnation, bounds: Bounds) -> Self {
         Self {
@@ -93,7 +95,8 @@ impl History {
     }
 
     /// Queues leaves. An empty block says where the log continues, after a start or a snapshot.
-    /// Returns true when it becomes time to [`write`](Self::write).
+    /// Returns true when the queue has grown enough that the caller should call
+    /// [`write`](Self::write).
     pub fn append(&self, blocks: Vec<Block>) -> bool {
         let size = |block: &Block| block.bytes() + size_of_val(block.start().hashes());
         let bytes: usize = blocks.iter().map(size).sum();
@@ -107,7 +110,7 @@ impl History {
         !was_due && queue.bytes >= QUEUE_BYTES_DUE
     }
 
-    /// Works on the folder, after it has taken the queue.
+    /// Moves the queued leaves into the folder, and then runs `work` on the folder.
     fn with_folder<T>(&self, work: impl FnOnce(&mut Folder) -> T) -> T {
         let mut folder = self.folder.lock();
         let queue = std::mem::take(&mut *self.queue.lock());
@@ -135,16 +138,16 @@ impl History {
         self.with_folder(|folder| folder.tend(now_ms, is_low));
     }
 
-    /// Its condition after the last work on it.
+    /// The history's condition, as of the last operation on its folder.
     pub fn report(&self) -> Report {
         self.report.lock().clone()
     }
 
-    /// Runs `reader` on all that was appended so far. If that meets a damaged or pruned segment, it
-    /// runs again without that segment.
+    /// Runs `reader` on all that was appended so far. If `reader` hits a damaged or pruned segment,
+    /// it is run again without that segment.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     pub fn read<T>(&self, reader: impl Fn(&View) -> Result<T, SegmentError>) -> io::Result<T> {
         loop {
             let error = match reader(&self.with_folder(Folder::view)) {

@@ -1,7 +1,8 @@
 //! What is on a node's disk: the Raft log with the vote, snapshots, the state cache and the history.
 //!
 //! Architecture invariant: this crate knows no consensus library and no async runtime. Calls block.
-//! Votes and log ids are opaque bytes, and rows are bytes with keys: their form is `epochd-machine`'s.
+//! Votes and log ids are opaque bytes, and rows are bytes with keys: `epochd-machine` defines their
+//! form.
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |

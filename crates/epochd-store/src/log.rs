@@ -15,8 +15,8 @@
 //!
 //! A log folder holds consecutively numbered segments `log-<number, 20 digits>`, the file `synced`,
 //! and `LOCK`, which keeps other processes out. Files named `*.tmp` are incomplete; opening removes
-//! them. A new segment gets its name only after its head is synced, and takes frames only after the
-//! folder is synced. Segments are removed lowest first, with a folder sync after each.
+//! them. A new segment gets its name only after its head is synced, and receives frames only after
+//! the folder is synced. Segments are removed lowest first, with a folder sync after each.
 //!
 //! The module `format` describes the bytes.
 //!
@@ -198,7 +198,8 @@ impl Log {
     /// follow the log's last entry. In an empty log it follows the purge point, or has index 0.
     ///
     /// # Errors
-    /// [`LogWriteError`]. No entry is acknowledged then, though some may be on disk.
+    /// Returns [`LogWriteError`]. After an error no entry is acknowledged, though some may be on
+    /// disk.
     pub fn append(&mut self, entries: &[(u64, Bytes)]) -> Result<(), LogWriteError> {
         self.check_poisoned()?;
         let mut expected = self.reader.index().next();
@@ -227,7 +228,7 @@ impl Log {
     /// Replaces the vote and syncs it.
     ///
     /// # Errors
-    /// [`LogWriteError`]. The caller must not act on the vote then.
+    /// Returns [`LogWriteError`]. After an error the caller must not act on the vote.
     pub fn save_vote(&mut self, vote: Bytes) -> Result<(), LogWriteError> {
         check_size("vote", &vote, OPAQUE_BYTES_MAX)?;
         let mut payload = Vec::new();
@@ -328,7 +329,8 @@ impl Log {
         let written = self.write_frame(&payload);
         let offset = written.map_err(|error| self.poison(error))?;
         self.committed_is_dirty = false;
-        // A frame begins below the largest allowed `segment_bytes_max`, or right after a head.
+        // The offset fits: a frame begins below the largest allowed `segment_bytes_max`, or right
+        // after a head.
         Ok(u32::try_from(offset).unwrap_or(u32::MAX))
     }
 
@@ -400,7 +402,7 @@ impl Drop for Log {
     }
 }
 
-/// Indices stay below `u64::MAX`, so that there is always a next one.
+/// The index after `index`. Fails at `u64::MAX`, so that every stored index has a successor.
 fn index_after(index: u64) -> Result<u64, LogWriteError> {
     let next = index.checked_add(1);
     next.ok_or(LogWriteError::IndexExhausted(index))

@@ -34,7 +34,7 @@ pub struct StorePaths {
     /// The parent of the folders `log` and `snapshots`.
     pub folder: PathBuf,
     /// The state cache's folder. It is always on the real file system: sled supports no other.
-    /// `None` goes without the state cache.
+    /// `None` disables the state cache.
     pub state_cache: Option<PathBuf>,
 }
 
@@ -82,7 +82,8 @@ pub struct Recovered {
 pub enum StateSource {
     /// No state was stored.
     Fresh,
-    /// The state cache, on top of its base snapshot. The node's log prints this name, so it stays.
+    /// The state cache, on top of its base snapshot. The variant keeps this name because the node's
+    /// log prints it.
     Checkpoint,
     /// A snapshot.
     Snapshot,
@@ -129,7 +130,7 @@ pub enum RecoverError {
 /// first entry. A stored state must have the same cluster, incarnation and group.
 ///
 /// # Errors
-/// [`RecoverError`]. A damaged state cache or snapshot is no error: recovery skips it.
+/// Returns [`RecoverError`]. A damaged state cache or snapshot is not an error: recovery skips it.
 pub fn recover(
     paths: &StorePaths,
     log_options: LogOptions,
@@ -196,7 +197,8 @@ fn newest_state(
                 return Err(RecoverError::Foreign(file.path.clone()));
             }
             Ok((state, meta)) => return Ok(Some((state, meta, StateSource::Snapshot))),
-            // Its hash matched, so it was written wrongly or the disk has just failed.
+            // The snapshot's hash matched, so either it was written wrongly or the disk has just
+            // failed.
             Err(error) => tracing::error!(
                 snapshot = %file.path.display(),
                 error = error_chain(&error.source),

@@ -42,7 +42,7 @@ use self::faults::Injected;
 use self::file::FileContents;
 use crate::fs::{File, FileSystem, FolderHold};
 
-/// Runs instead of [`File::sync_data`].
+/// A function that runs instead of [`File::sync_data`].
 type SyncHook = dyn Fn(Arc<dyn File>) -> io::Result<()> + Send + Sync;
 
 /// The simulated file system. Clones share one disk. After a restart, older handles fail every call.
@@ -78,8 +78,8 @@ impl SimFs {
         Arc::new(self.clone())
     }
 
-    /// As [`Self::shared`], but `hook` runs instead of each [`File::sync_data`]. It can do the real
-    /// sync with [`File::sync_all`].
+    /// Like [`Self::shared`], but `hook` runs instead of each [`File::sync_data`]. It can do the
+    /// real sync with [`File::sync_all`].
     #[must_use]
     pub fn with_sync_hook(
         &self,
@@ -96,7 +96,7 @@ impl SimFs {
         self.disk().faults.operations
     }
 
-    /// Fails the `count`-th changing operation from now, 1 being the next. A failed write has
+    /// Fails the `count`-th changing operation from now, 1 being the next. A failed write may have
     /// written any prefix of its bytes. Replaces an earlier plan.
     pub fn fail_at(&self, count: u64, fault: DiskFault, repeat: Repeat) {
         let plan = &mut self.disk().faults;
@@ -104,8 +104,8 @@ impl SimFs {
     }
 
     /// Crashes the process at the `count`-th changing operation from now, 1 being the next. That
-    /// operation may take effect, a write also in part. It fails, and so does every later call,
-    /// reads included. Replaces an earlier plan.
+    /// operation may take effect, and a write may do so in part. It returns an error, and so does
+    /// every later call, reads included. Replaces an earlier plan.
     pub fn crash_at(&self, count: u64) {
         let plan = &mut self.disk().faults;
         plan.crash = Some(plan.operations + count);
@@ -133,8 +133,8 @@ impl SimFs {
         Self::with(self.disk().after_power_failure(seed))
     }
 
-    /// As [`Self::restart`], but the power stays on: unsynced changes survive, still unsynced. The
-    /// files move to the result, so `self` has none afterwards.
+    /// Like [`Self::restart`], but the power stays on: unsynced changes survive, still unsynced.
+    /// The files move to the result, so `self` has none afterwards.
     #[must_use]
     pub fn restart_process(&self) -> Self {
         Self::with(self.disk().after_process_end())
@@ -149,7 +149,7 @@ impl SimFs {
     /// A file's contents as a process would read them.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`]
+    /// [`io::ErrorKind::NotFound`] if there is no such file.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         Ok(self.disk().find(path)?.lock().live().to_vec())
     }
@@ -158,7 +158,7 @@ impl SimFs {
     /// this is not counted as an operation, and planned faults do not affect it.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`]
+    /// [`io::ErrorKind::NotFound`] if there is no such file.
     pub fn overwrite(&self, path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let contents = self.disk().find(path)?;
         let mut contents = contents.lock();
@@ -170,7 +170,7 @@ impl SimFs {
     /// Damages a file: cuts it, or grows it with zeros.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`]
+    /// [`io::ErrorKind::NotFound`] if there is no such file.
     pub fn truncate(&self, path: &Path, length: u64) -> io::Result<()> {
         self.disk().find(path)?.lock().resize(length)
     }
@@ -189,7 +189,7 @@ impl SimFs {
     /// Damages a folder: durably removes a file.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`]
+    /// [`io::ErrorKind::NotFound`] if there is no such file.
     pub fn lose(&self, path: &Path) -> io::Result<()> {
         self.disk().find(path)?;
         self.disk().replace(path, None)

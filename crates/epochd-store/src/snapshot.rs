@@ -4,18 +4,18 @@
 //! # Guarantees
 //!
 //! - A file has its final name only once all of it is on the disk.
-//! - A file is read back whole and as it was written, or refused and named. What is read back has
-//!   the state hash of what was written.
-//! - Two whole files are kept, and [`Snapshots::purgeable`] is never above the older: if the
-//!   newer one is damaged, the older one and the log still yield the state.
+//! - A file is either read back exactly as it was written, or refused with an error that names it.
+//!   The state that is read back has the hash of the state that was written.
+//! - Two intact files are kept, and [`Snapshots::purgeable`] is never above the older one's index:
+//!   if the newer one is damaged, the older one and the log still yield the state.
 //! - Rows are streamed: neither writing nor reading holds an encoded snapshot in memory. Writing
-//!   syncs a MiB at a time, and pauses where the caller says so.
+//!   syncs a MiB at a time, and lets the caller pause in between.
 //!
 //! # Files
 //!
-//! `snapshot-<index, 20 digits>-<term, 20 digits>`, so that the newest is the last in byte order.
-//! `snapshot-temp-<number>.tmp` is incomplete, and removed by [`Snapshots::open`]. Numbers are
-//! little-endian.
+//! A snapshot is named `snapshot-<index, 20 digits>-<term, 20 digits>`, so that the newest is the
+//! last in byte order. `snapshot-temp-<number>.tmp` is incomplete, and removed by
+//! [`Snapshots::open`]. Numbers are little-endian.
 //!
 //! | bytes | what |
 //! | --- | --- |
@@ -61,27 +61,28 @@ pub use write::{Written, write};
 
 /// Largest opaque part, in bytes: enough for a membership far larger than any in use.
 pub const META_BYTES_MAX: usize = 256 << 10;
-/// Largest file, in bytes, so that a peer that never stops sending does not fill the disk: more than
-/// four million grants and a million waits take with the longest names and metadata, uncompressed.
+/// The largest file, in bytes, so that a peer that never stops sending cannot fill the disk. Four
+/// million grants and a million waits take less, even uncompressed and with the longest names and
+/// metadata.
 pub const FILE_BYTES_MAX: u64 = 16 << 30;
 
-/// Which state a snapshot is of.
+/// Identifies the state that a snapshot holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// Index of the last entry applied; 0 when there is none.
     pub index: u64,
-    /// Its term.
+    /// The term of the last entry applied.
     pub term: u64,
-    /// What the consensus layer keeps with it (log id, membership); opaque here. At most
-    /// [`META_BYTES_MAX`].
+    /// The consensus layer's own data (log id, membership), which this crate does not interpret. At
+    /// most [`META_BYTES_MAX`].
     pub opaque: Bytes,
 }
 
 /// A snapshot on disk. It was intact when it was last read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
-    /// Which state it is of.
+    /// Which state the file holds.
     pub meta: SnapshotMeta,
 }

@@ -1,25 +1,25 @@
-//! The state cache holds the rows that changed since a snapshot. A start loads that snapshot, overlays
-//! these rows, and replays only the log after them. It is never the only copy: snapshots and the log
-//! hold the same.
+//! The state cache holds the rows that changed since a snapshot. A start loads that snapshot,
+//! overlays these rows, and replays only the log after them. It is never the only copy: snapshots
+//! and the log hold the same data.
 //!
 //! Its folder, its metric, messages and log targets call it the "checkpoint". It has nothing to do with
 //! the signed checkpoints of the history.
 //!
 //! # Guarantees
 //!
-//! - A loaded state is one that was saved: it has the hash that its head names.
+//! - A loaded state is always one that was saved: it has the hash that the table's head names.
 //! - A table that is damaged, half written, foreign, or based on a missing snapshot is logged and
 //!   removed. The node then starts from a snapshot.
-//! - A panic or hang inside sled ends neither the start nor the process, provided that the panic hook
-//!   asks [`contains_panic`]. If the process dies anyway, the next start finds the marker
+//! - A panic or hang inside sled ends neither the start nor the process, provided that the panic
+//!   hook calls [`contains_panic`]. If the process dies anyway, the next start finds the marker
 //!   `<folder>.opening` and removes the table unread.
-//! - The marker also stands while a table is made or removed. So a process that ends at that moment,
-//!   even by a clean stop, leaves nothing that looks like damage.
-//! - A finished save survives a power failure. One during a save may cost the whole state cache,
-//!   because sled reuses space that it has not synced yet.
+//! - The marker also exists while a table is made or removed. So a process that ends at that
+//!   moment, even by a clean stop, leaves nothing that looks like damage.
+//! - A finished save survives a power failure. A power failure during a save may cost the whole
+//!   state cache, because sled reuses space that it has not synced yet.
 //! - Saves on top of a damaged file may be lost: sled can mistake damage for the end of the file,
-//!   and meet the old tail later. An older saved state is then loaded, or none. This ends with the
-//!   next chain, because each chain gets a new table.
+//!   and find the old tail again later. An older saved state is then loaded, or none. This ends
+//!   with the next chain, because each chain gets a new table.
 //!
 //! # Chains
 //!
@@ -101,16 +101,17 @@ pub use self::save::Saved;
 use self::chain::StoredChain;
 use self::folder::Marker;
 
-/// How long sled may take for a step, plus ...
+/// How long sled may take for one step, before the allowance for the size of its file.
 const STEP_TIME: Duration = Duration::from_secs(30);
-/// ... one second for this many bytes of its file, which opening reads at a slow disk's pace.
+/// A step gets one extra second for every so many bytes of sled's file, because opening reads that
+/// file, possibly from a slow disk.
 const STEP_BYTES_PER_S: u64 = 4 << 20;
 
 /// A node's state cache. Calls block.
 pub struct StateCache {
     folder: PathBuf,
     held: Option<StoredChain>,
-    /// Whether sled has hung or panicked: it is not called again.
+    /// Whether sled has hung or panicked. If so, it is not called again.
     off: bool,
 }
 
@@ -152,7 +153,7 @@ impl StateCache {
         Ok(why)
     }
 
-    /// Removes everything, durably, and the marker last.
+    /// Durably removes all of the cache's files. The marker is removed last.
     fn remove(&mut self) -> Result<(), StateCacheError> {
         self.held = None;
         let marker = Marker::beside(&self.folder);

@@ -26,12 +26,12 @@ pub(crate) fn number_from_env(name: &str, default: u64) -> u64 {
     }
 }
 
-/// A folder of the operating system's in memory where there is one, so that syncs cost nothing.
+/// A temporary folder, in memory if the operating system offers that, so that syncs cost nothing.
 pub(crate) fn memory_folder() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }
 
-/// All files of a folder, with the folder `blobs`.
+/// Copies all files of a folder, including its subfolder `blobs`.
 pub(crate) fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {

@@ -52,8 +52,8 @@ impl Protocol {
         self.advance(Reading { boot, wall });
     }
 
-    /// A ping is answered at once. Unless `change` says otherwise, the peer has no leader, knows
-    /// the time, and has this node's clock.
+    /// Delivers an immediate answer to a ping. Unless `change` says otherwise, the peer has no
+    /// leader, knows the time, and has this node's clock.
     fn gets_answer(&mut self, node: NodeId, change: impl FnOnce(&mut PingResponse)) {
         let mut answer = PingResponse {
             node,

@@ -31,7 +31,7 @@ fn in_two_chunks(bytes: &[u8]) -> impl Iterator<Item = io::Result<Bytes>> {
     chunks.map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
 }
 
-/// As the schedule does it, with two to keep.
+/// Adds a backup and prunes to two, as the schedule does.
 fn back_up(folder: &BackupFolder, bytes: &[u8], time_s: u64) -> Result<(), AddBackupError> {
     folder.add(in_two_chunks(bytes), time_s, time_s)?;
     Ok(folder.prune(2, time_s)?)

@@ -1,5 +1,5 @@
-//! Leaves from peers. A gap is filled from its end, so each block must hash to an edge that this
-//! node already trusts. A peer cannot change a leaf.
+//! Fills gaps with leaves from peers. A gap is filled backwards from its end, and each block must
+//! hash to an edge that this node already trusts. So a peer cannot change a leaf.
 
 use std::io;
 use std::ops::Range;
@@ -9,14 +9,15 @@ use bytes::Bytes;
 use super::History;
 use super::packed::{Packed, compress, decompress};
 
-/// A reply is complete at this size.
+/// No more blocks are added to a reply once it has this many bytes.
 const REPLY_BYTES: usize = 512 << 10;
 
 impl History {
-    /// The last of these leaves as compressed blocks, latest first, for a peer.
+    /// Returns the last leaves of the range `numbers` for a peer, as compressed blocks, latest
+    /// first.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     pub fn last_blocks(&self, numbers: &Range<u64>) -> io::Result<Vec<Bytes>> {
         self.read(|view| {
             let mut left = numbers.clone();
@@ -33,13 +34,16 @@ impl History {
         })
     }
 
-    /// Stores a peer's [`last_blocks`](Self::last_blocks) of a range that is lacking.
+    /// Stores the blocks that a peer's [`last_blocks`](Self::last_blocks) returned for the
+    /// `lacking` range.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidData`] if they are not this log's leaves; otherwise what the disk reports.
+    /// [`io::ErrorKind::InvalidData`] if the blocks do not hold this log's leaves; otherwise any
+    /// I/O error from the disk.
     pub fn fill(&self, lacking: &Range<u64>, blocks: &[Bytes]) -> io::Result<()> {
         let foreign = || io::Error::new(io::ErrorKind::InvalidData, "they are of another tree");
-        // Without that edge the gap has changed meanwhile.
+        // If the edge at the gap's end is gone, the gap has changed meanwhile, and there is nothing
+        // to do.
         let Some(mut edge) = self.read(|view| view.edge_at(lacking.end))? else {
             return Ok(());
         };
@@ -54,7 +58,8 @@ impl History {
         }
         packed.reverse();
         self.with_folder(|folder| folder.insert(&packed))?;
-        // Older files may be of a fork, if they were not rolled back with the rest of the disk.
+        // Check the segment before the gap too. It may belong to a fork, if it was not rolled back
+        // with the rest of the disk.
         self.read(|view| {
             let last = edge.size().saturating_sub(1);
             match view.block(last)?.zip(view.segment_from(last)) {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use epochd_history::{LoggedGrant, Query, Scopes};
 use serde::{Deserialize, Serialize};
 
-/// With these, about one block in a thousand is read in vain.
+/// With this size and `PROBES` probes, a search reads about one block in a thousand in vain.
 const BYTES_PER_KEY: usize = 2;
 const PROBES: u64 = 6;
-/// A scope's prefixes are keys too, up to each of this many slashes.
+/// A scope's prefixes up to each of its first this many slashes are keys too.
 const PREFIX_DEPTH: usize = 2;
 
 /// The hash of a scope, a prefix or a holder.
@@ -28,7 +28,7 @@ pub(super) fn keys_of(grant: &LoggedGrant<'_>) -> impl Iterator<Item = Key> {
         .map(key)
 }
 
-/// Keys that every grant of the query has.
+/// The filter keys that every grant matching the query has.
 pub(super) fn keys_for(query: &Query) -> Vec<Key> {
     let scope = match &query.scopes {
         Scopes::One(scope) => Some(scope.as_str()),
@@ -66,7 +66,8 @@ impl Filter {
     }
 }
 
-/// A key's bits in a filter of `length` bytes. They are stored, so this never changes.
+/// The bits that a key sets in a filter of `length` bytes. Filters are stored, so this function
+/// must never change.
 fn probes(key: Key, length: usize) -> impl Iterator<Item = (usize, u8)> {
     (0..PROBES).scan(u64::from(key), move |mixed, _| {
         *mixed = (*mixed ^ (*mixed >> 29)).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -17,11 +17,12 @@ use super::{Bounds, Report, View};
 use crate::durable_file::temp_path;
 use crate::{FileSystem, write_durably};
 
-/// A segment is closed at this size, or at a sixteenth of the bound.
+/// A segment is closed at this size, or at a sixteenth of the history's size limit if that is less.
 const SEGMENT_BYTES_MAX: u64 = 2 << 20;
-/// A segment covers at most this fraction of the age limit.
+/// A segment covers at most the age limit divided by this number.
 const SEGMENTS_PER_AGE: u64 = 30;
-/// A flush leaves a smaller segment open, so that frequent flushes do not make many files.
+/// A flush closes the open segment only if it has at least this size, so that frequent flushes do
+/// not make many files.
 const FLUSHED_BYTES_MIN: u64 = 256 << 10;
 /// While writes fail, the open segment grows up to this size. Then it is dropped.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
@@ -35,26 +36,27 @@ pub(super) struct Folder {
     incarnation: Incarnation,
     bounds: Bounds,
     is_recovered: bool,
-    /// By the number of their first leaf.
+    /// The closed segments, keyed by the number of their first leaf.
     closed: BTreeMap<u64, Arc<Segment>>,
     /// The open segment: these blocks, and then `tail`.
     open: Vec<Packed>,
     tail: Block,
     /// Whether the open segment has leaves that its file lacks.
     is_dirty: bool,
-    /// Whether it has a file.
+    /// Whether the open segment has a file yet.
     has_file: bool,
-    /// The end and the last time of what was pruned. It is not fetched again.
+    /// How far the history was pruned: the next leaf's number, and the last pruned leaf's time.
+    /// Pruned leaves are not fetched again.
     pruned: Option<(u64, u64)>,
-    /// The same, as its file has it.
+    /// The value of `pruned` that is stored on disk.
     pruned_on_disk: Option<(u64, u64)>,
-    /// Older leaves are past the age limit.
+    /// Leaves from before this time are past the age limit.
     cutoff_ms: u64,
-    /// Replaces the bound while the disk is low on space.
+    /// The size limit that applies while the disk is low on space.
     frozen_bytes: Option<u64>,
     is_full: bool,
     failure: Option<String>,
-    /// By the number of the damaged segment's first leaf.
+    /// Descriptions of damage, keyed by the number of the damaged segment's first leaf.
     damage: BTreeMap<u64, String>,
 }
 
@@ -157,7 +159,8 @@ impl Folder {
         }
     }
 
-    /// Gives up blocks that cannot be written. What an earlier flush wrote of them stays.
+    /// Drops the open segment's blocks when they cannot be written. Any part that an earlier flush
+    /// wrote is kept.
     fn drop_open(&mut self) {
         if let Some(segment) = self.segment(&self.open_blocks())
             && let Ok(reader) = segment.name.open(&*self.fs)
@@ -207,7 +210,7 @@ impl Folder {
         let written = (self.fs.create_folder(&self.path))
             .and_then(|()| write_durably(&*self.fs, &name.path, &segment::encode(blocks)?));
         if written.is_err() {
-            // A part of it would keep a full disk full.
+            // Remove the partly written file, which would keep a full disk full.
             drop(self.fs.remove(&temp_path(&name.path)?));
         }
         self.failure = None;
@@ -218,7 +221,7 @@ impl Folder {
         self.failure = Some(format!("{}: {error}", path.display()));
     }
 
-    /// Adds fetched blocks, from the latest on, as far as the bounds allow.
+    /// Adds fetched blocks, latest first, as far as the history's bounds allow.
     pub(super) fn insert(&mut self, mut blocks: &[Packed]) -> io::Result<()> {
         while let Some(last) = blocks.last().map(|block| &block.span) {
             let fits = |at: &usize| {
@@ -241,7 +244,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Returns whether the file is gone.
+    /// Removes a file, and returns whether it is gone.
     fn remove(&mut self, path: &Path) -> bool {
         let error = self.fs.remove(path).err();
         let error = error.filter(|error| error.kind() != io::ErrorKind::NotFound);
@@ -258,7 +261,7 @@ impl Folder {
     fn set_aside(&mut self, error: &SegmentError) {
         tracing::error!(%error, "a segment of the history is unusable: asking the peers for it");
         if error.is_damage() {
-            // It may be gone already.
+            // Ignore an error: the file may be gone already.
             drop(self.fs.rename(&error.name.path, &self.path.join(DAMAGED)));
         }
         self.damage.insert(error.name.first, error.to_string());

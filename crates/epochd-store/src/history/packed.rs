@@ -10,9 +10,9 @@ use zstd::bulk::Compressor;
 
 use super::filter::{Filter, keys_of};
 
-/// A block of the longest leaves fits.
+/// The size limit of an uncompressed block. A block of the longest possible leaves fits.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
-/// The index of a segment takes at most this for each block, besides its filter.
+/// The most bytes that one block takes in a segment's index, not counting its filter.
 const INDEX_BYTES_MAX: usize = 80;
 
 /// What a block or a segment covers.
@@ -21,13 +21,14 @@ pub(super) struct Span {
     pub(super) numbers: Range<u64>,
     pub(super) first_ms: u64,
     pub(super) last_ms: u64,
-    /// Of the grants that end in it. If none does, the lowest is above the highest.
+    /// The lowest and highest epoch of the grants that end in this span. If none does, the lowest
+    /// is above the highest.
     lowest_epoch: u64,
     highest_epoch: u64,
 }
 
 impl Span {
-    /// `None` if there are no blocks.
+    /// The span of consecutive blocks; `None` if there are no blocks.
     pub(super) fn of(blocks: &[Packed]) -> Option<Self> {
         let first = &blocks.first()?.span;
         let last = &blocks.last()?.span;
@@ -43,7 +44,7 @@ impl Span {
         })
     }
 
-    /// False if no grant of the query ends here.
+    /// Whether a grant that matches the query may end in this span. False means that none does.
     pub(super) fn may_have(&self, query: &Query) -> bool {
         let epochs = self.lowest_epoch..=self.highest_epoch;
         !epochs.is_empty()
@@ -60,13 +61,13 @@ pub(super) struct Packed {
     /// The length and the CRC-32C of `data`.
     pub(super) length: usize,
     pub(super) checksum: u32,
-    /// Empty in the index of a file.
+    /// The compressed block. It is empty if this value was read from a file's index.
     #[serde(skip)]
     pub(super) data: Bytes,
 }
 
 impl Packed {
-    /// `None` for an empty block.
+    /// Compresses a block. Returns `None` for an empty block.
     pub(super) fn new(block: &Block) -> Option<Self> {
         let mut span = Span {
             numbers: block.numbers(),
@@ -94,7 +95,7 @@ impl Packed {
         })
     }
 
-    /// What it takes in a file, at most.
+    /// An upper bound on the bytes that this block takes in a file.
     pub(super) fn bytes(&self) -> u64 {
         (self.length + self.filter.bytes() + INDEX_BYTES_MAX) as u64
     }
@@ -108,9 +109,9 @@ pub(super) fn compress(block: &Block) -> Bytes {
     thread_local! {
         static FASTEST: RefCell<Compressor<'static>> = Compressor::new(1).unwrap_or_default().into();
     }
-    // It fails only without memory. The block then reads as damaged.
+    // Compression fails only if memory runs out. The block is then empty, and reads as damaged.
     let data = FASTEST.with_borrow_mut(|compressor| compressor.compress(&block.encode()));
-    // The vector has room for the uncompressed block.
+    // Copy the result, because its vector has the capacity of the uncompressed block.
     Bytes::copy_from_slice(&data.unwrap_or_default())
 }
 

@@ -19,7 +19,7 @@ use crate::fs::{File, FileSystem, read_exact_at};
 
 const MAGIC: &[u8] = b"EPOCHHS\x03";
 const HEAD_BYTES: usize = 16;
-/// Far above any segment that is written.
+/// The size limit for reading a segment. It is far above any segment that is written.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// A segment cannot be read.
@@ -31,7 +31,8 @@ pub struct SegmentError {
 }
 
 impl SegmentError {
-    /// False for what may pass, such as a lack of file descriptors.
+    /// Whether the segment is damaged or missing. False for transient errors, such as a lack of
+    /// file descriptors.
     pub(super) fn is_damage(&self) -> bool {
         use ErrorKind::{InvalidData, NotFound, UnexpectedEof};
         matches!(self.cause.kind(), InvalidData | NotFound | UnexpectedEof)
@@ -41,7 +42,7 @@ impl SegmentError {
 #[derive(Debug, Clone)]
 pub(super) struct SegmentName {
     pub(super) path: PathBuf,
-    /// The number of its first leaf.
+    /// The number of the segment's first leaf.
     pub(super) first: u64,
 }
 
@@ -94,7 +95,7 @@ pub(super) struct Segment {
     pub(super) name: SegmentName,
     pub(super) span: Span,
     pub(super) bytes: u64,
-    /// The blocks of the open segment. Others are read from their files.
+    /// The blocks, if this is the open segment. Other segments are read from their files.
     pub(super) in_memory: Option<Vec<Packed>>,
 }
 
@@ -122,7 +123,7 @@ impl Segment {
     }
 }
 
-/// What a file of these blocks takes on a disk.
+/// The disk space that a file of these blocks takes.
 pub(super) fn bytes_of(blocks: &[Packed]) -> u64 {
     blocks
         .iter()
@@ -144,12 +145,12 @@ pub(super) fn encode(blocks: &[Packed]) -> io::Result<Vec<u8>> {
 pub(super) struct Reader {
     name: SegmentName,
     pub(super) blocks: Vec<Packed>,
-    /// With each block's offset.
+    /// The open file, with each block's offset in it.
     file: Option<(Arc<dyn File>, Vec<u64>)>,
 }
 
 impl Reader {
-    /// The block at this place in the index.
+    /// Reads the block at position `at` of the index.
     pub(super) fn block(&self, at: usize) -> Result<Block, SegmentError> {
         let packed = &self.blocks[at];
         let Some((file, offsets)) = &self.file else {

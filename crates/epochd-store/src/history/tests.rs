@@ -15,7 +15,7 @@ const SMALL: Bounds = Bounds {
     bytes: 256 << 10,
 };
 
-/// Leaf `n` is at time `n`. So with [`ROOMY`], a segment has about 1,000.
+/// An ended grant for leaf `n`, at time `n`. With [`ROOMY`], a segment then has about 1,000 leaves.
 fn ended(n: u64, tenant: &str) -> EndedGrant<'static> {
     let held_ms = if n.is_multiple_of(500) { n } else { n % 7 };
     EndedGrant {

@@ -17,28 +17,28 @@ type Result<T> = std::result::Result<T, SegmentError>;
 /// Leaves that a history lacks, after its oldest one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// Their numbers.
+    /// The numbers of the missing leaves.
     pub numbers: Range<u64>,
-    /// The time of the leaf before them.
+    /// The time of the leaf before the gap.
     pub since_ms: u64,
-    /// The time of the leaf after them, if there is one.
+    /// The time of the leaf after the gap, if there is one.
     pub until_ms: Option<u64>,
 }
 
-/// See [`History::read`](super::History::read).
+/// A history as it was at one moment. See [`History::read`](super::History::read).
 #[derive(Debug)]
 pub struct View {
-    /// How far back it reaches; `None` if it has nothing.
+    /// The time back to which the history reaches; `None` if it is empty.
     pub since_ms: Option<u64>,
     pub(super) fs: Arc<dyn FileSystem>,
-    /// Oldest first.
+    /// The segments, oldest first.
     pub(super) segments: Vec<Arc<Segment>>,
     /// The latest block, which may be empty.
     pub(super) tail: Block,
 }
 
 impl View {
-    /// Its gaps, oldest first.
+    /// The history's gaps, oldest first.
     #[must_use]
     pub fn gaps(&self) -> Vec<Gap> {
         let spans = || self.segments.iter().map(|segment| &segment.span);
@@ -94,7 +94,8 @@ impl View {
         Ok(self.block(size)?.map(|block| block.edge_at(size)))
     }
 
-    /// Proves that the tree of `size` begins with that of `old`. `None` if leaves for that are lacking.
+    /// Proves that the tree of `size` begins with that of `old`. Returns `None` if this node lacks
+    /// leaves that the proof needs.
     pub fn consistency(&self, old: u64, size: u64) -> Result<Option<Vec<Hash>>> {
         if old == 0 {
             return Ok(Some(Vec::new()));
@@ -113,8 +114,9 @@ impl View {
             .or_else(|error: Option<_>| error.map_or(Ok(None), Err))
     }
 
-    /// Visits the query's grants that ended in leaves below `before`, latest first. If `visit` refuses
-    /// one or the search takes too long, returns the `before` with which it continues.
+    /// Visits the query's grants that ended in leaves below `before`, latest first. If `visit`
+    /// breaks off, or the search has read too many blocks, returns the `before` with which a next
+    /// call can continue.
     pub fn search(
         &self,
         query: &Query,
@@ -156,8 +158,8 @@ impl View {
         Ok(None)
     }
 
-    /// Reads the first segment from leaf `number` on, to find damage. Returns where the next one
-    /// begins, or 0 after the last, and the bytes that were read.
+    /// Checks the first segment at or after leaf `number` for damage. Returns the number at which
+    /// the next segment begins (0 after the last segment), and how many bytes were read.
     pub fn scrub(&self, number: u64) -> Result<(u64, u64)> {
         let Some(segment) = self
             .segment_from(number)

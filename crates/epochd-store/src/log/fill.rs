@@ -13,9 +13,11 @@ use super::segment::ActiveSegment;
 use super::{DiskError, LogReader};
 use crate::fs::{File, FileSystem};
 
-/// A step is due when fewer bytes than this are filled ahead: half a second of small flushes.
+/// A step of filling is due when fewer bytes than this are zeroed ahead of the log's end. That is
+/// half a second of small flushes.
 const AHEAD_BYTES: u64 = 2 << 20;
-/// What one step fills. Small, since a flush may have to wait for the step or sync its bytes.
+/// How many bytes one step fills. It is small, because a flush may have to wait for the step, or
+/// sync its bytes.
 const STEP_BYTES: usize = 1 << 20;
 
 static ZEROS: [u8; STEP_BYTES] = [0; STEP_BYTES];
@@ -36,7 +38,7 @@ pub struct ZeroFiller {
 #[derive(Debug)]
 pub(super) struct FillState {
     segment: u64,
-    /// `None` once the log is dropped.
+    /// The segment's file; `None` once the log is dropped.
     file: Option<Arc<dyn File>>,
     /// Where the log's frames end, including one that is being written.
     frames_end: u64,
@@ -48,8 +50,8 @@ pub(super) struct FillState {
 
 impl FillState {
     /// Opens a separate handle on the segment. The kernel reports a failed writeback once to each
-    /// handle. On a shared one the filler could consume the report of a lost frame, and the log's
-    /// sync would succeed.
+    /// handle. On a shared handle, the filler could consume the report of a lost frame, and the
+    /// log's sync would succeed.
     pub(super) fn new(fs: &dyn FileSystem, active: &ActiveSegment) -> Result<Self, DiskError> {
         let path = &active.file.path;
         let file = fs.open(path).during("open", path)?;
@@ -58,7 +60,7 @@ impl FillState {
             segment: active.number,
             file: Some(file),
             frames_end: active.end,
-            // A crash can leave part of a sector.
+            // Round down to a whole sector, because a crash can leave part of one.
             zeros_end: size - size % SECTOR as u64,
             step: None,
         })
@@ -83,11 +85,12 @@ impl ZeroFiller {
     }
 
     /// Fills and syncs the next 1 MiB if less than 2 MiB are filled ahead and the segment is not
-    /// full. Returns whether it did. An append waits for a step only if their ranges overlap. Does
-    /// nothing once the log is dropped. A full disk is no error here: the appends will report it.
+    /// full. Returns whether it filled anything. An append waits for a step only if their ranges
+    /// overlap. Does nothing once the log is dropped. A full disk is no error here: the appends
+    /// will report it.
     ///
     /// # Errors
-    /// What the disk reports. The log is then poisoned, and the process must exit.
+    /// Returns any I/O error from the disk. The log is then poisoned, and the process must exit.
     pub fn fill(&self) -> io::Result<bool> {
         let Some((file, range)) = self.begin_step() else {
             return Ok(false);
@@ -103,7 +106,8 @@ impl ZeroFiller {
         result.inspect_err(|_| self.log.poison())
     }
 
-    /// Continues in a new segment. A step in the old one may still run: no frame goes there any more.
+    /// Continues in a new segment. A step may still be running in the old segment, which is
+    /// harmless because no frame is written there any more.
     pub(super) fn switch_to(&self, mut next: FillState) {
         let mut state = self.state();
         next.step = state.step.take();

@@ -55,15 +55,17 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 pub(super) const SECTOR: usize = 512;
 /// A sector without its end byte.
 pub(super) const SECTOR_DATA: usize = SECTOR - 1;
-/// End bytes are never zero, so that a written sector differs from an unwritten one. The two differ
-/// in every bit.
+/// The end byte of a frame's first sector. End bytes are never zero, so that a written sector
+/// differs from an unwritten one. This byte and `NEXT_END` differ in every bit.
 pub(super) const FIRST_END: u8 = 0xA5;
 pub(super) const NEXT_END: u8 = 0x5A;
 pub(super) const HEADER_BYTES: usize = 32;
-/// Bounds the memory that one frame needs. A larger append takes several flushes.
+/// The largest payload, which bounds the memory that one frame needs. A larger append takes several
+/// flushes.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// Highest frame or segment number, so that counting on from a stored one cannot overflow.
+/// The highest frame or segment number that is accepted, so that counting on from a stored number
+/// cannot overflow.
 pub(super) const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 const MAGIC: [u8; 4] = *b"EPLG";
@@ -97,11 +99,11 @@ pub(super) struct FrameHeader {
 /// Why bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FrameFault {
-    /// Part of it was never written. The text says which.
+    /// Part of the frame was never written. The text says which part.
     Torn(&'static str),
-    /// It was written completely and fails a check. The text says what was expected.
+    /// The frame was written completely and fails a check. The text says what was expected.
     Damaged(&'static str),
-    /// It is intact, but has an unknown format version.
+    /// The frame is intact, but has an unknown format version.
     Version(u8),
 }
 
@@ -226,7 +228,8 @@ fn check_sector_ends(sectors: &[u8]) -> Result<(), FrameFault> {
         match (at, end_byte(sector)) {
             (0, FIRST_END) | (1.., NEXT_END) => {}
             (_, 0) => is_torn = true,
-            // No torn write leaves a wrong end byte, so this outranks missing sectors.
+            // A torn write never leaves a wrong end byte, so this is damage even if other sectors
+            // are missing.
             _ => return Err(FrameFault::Damaged("a sector that ends in its end byte")),
         }
     }

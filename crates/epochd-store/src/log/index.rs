@@ -9,7 +9,8 @@ use bytes::Bytes;
 use super::Purged;
 use super::segment::SegmentFile;
 
-/// What a cached entry costs beside its payload, so that empty entries count too.
+/// The bytes that a cached entry counts for in addition to its payload, so that empty entries count
+/// too.
 const CACHE_ENTRY_BYTES: u64 = 32;
 
 /// Where an entry is on disk. Keep it at 32 bytes: there is one for each unpurged entry.
@@ -18,9 +19,9 @@ pub(super) struct EntryLocation {
     segment: u64,
     /// Payload bytes of all entries since the log was opened, up to and including this one.
     total_bytes: u64,
-    /// Where its frame begins in the segment.
+    /// Where the entry's frame begins in the segment.
     pub(super) frame_offset: u32,
-    /// Where it begins in the frame's payload.
+    /// Where the entry begins in the frame's payload.
     pub(super) at: u32,
     pub(super) len: u32,
     pub(super) crc: u32,
@@ -59,7 +60,7 @@ impl EntryIndex {
         self.first
     }
 
-    /// Index of the next entry. It exists, because indices stay below `u64::MAX`.
+    /// The index of the next entry. It cannot overflow, because indices stay below `u64::MAX`.
     pub(super) fn next(&self) -> u64 {
         self.first.saturating_add(self.locations.len() as u64)
     }
@@ -74,7 +75,7 @@ impl EntryIndex {
         purged.map_or(0, |purged| purged.index.saturating_add(1))
     }
 
-    /// Sets where an index that is still empty begins.
+    /// Sets the first log index and the purge point. Call it only while there are no entries.
     pub(super) fn begin_at(&mut self, next_index: u64, purged: Option<Purged>) {
         self.first = next_index;
         self.purged = purged;

@@ -7,7 +7,8 @@ use super::{LogReader, LogReport, OpenError};
 use crate::fs::FileSystem;
 
 /// Checks the log in `folder` as opening would, and returns a report and a reader for its entries.
-/// Changes nothing and takes no lock. The node must be stopped, or its current write looks torn.
+/// Changes nothing and takes no lock. The node must be stopped, or else a write in progress looks
+/// like a torn one.
 ///
 /// # Errors
 /// The error that [`super::Log::open`] would give; [`OpenError::Io`] if there is no such folder.

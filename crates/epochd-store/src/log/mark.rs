@@ -1,7 +1,7 @@
 //! The file `synced`, which holds the number of the last synced frame.
 //!
-//! It is written after each flush but not synced with it. So it may lag behind the log, but is never
-//! ahead. A log that ends before this number has lost acknowledged frames.
+//! The file is written after each flush, but is not synced with it. So its number may lag behind
+//! the log, but is never ahead. A log that ends before this number has lost acknowledged frames.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,17 +37,20 @@ impl MarkSyncer {
     /// Makes the last written frame number durable.
     ///
     /// # Errors
-    /// What the disk reports. The process must then exit, as after a failed write of the log.
+    /// Returns any I/O error from the disk. The process must then exit, as after a failed write of
+    /// the log.
     pub fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }
 
-    /// Syncs after a write that changes nothing, so that this takes as long as a small flush.
+    /// Rewrites one byte with its own value, and syncs. That takes as long as a small flush, so it
+    /// can be used to time the disk.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     pub fn rewrite_and_sync(&self) -> io::Result<()> {
-        // The padding of the second slot: in a new file, only the first is valid.
+        // Write into the padding of the second slot, because in a new file only the first slot is
+        // valid.
         self.0.write_at(&[0], FILE_BYTES as u64 - 1)?;
         self.sync()
     }

@@ -18,7 +18,7 @@ use crate::fs::read_exact_at;
 /// after that is synced.
 #[derive(Clone, Debug)]
 pub struct LogReader {
-    /// Never locked during a disk operation.
+    /// The index of entries. Its lock is never held during a disk operation.
     index: Arc<RwLock<EntryIndex>>,
     poisoned: Arc<AtomicBool>,
 }
@@ -92,7 +92,7 @@ impl LogReader {
     }
 }
 
-/// Reads only the sectors that hold the entry, not its whole frame.
+/// Reads an entry from disk. Only the sectors that hold the entry are read, not its whole frame.
 fn read_entry(index: u64, entry: EntryLocation, file: SegmentFile) -> Result<Bytes, ReadError> {
     let from = HEADER_BYTES + entry.at as usize;
     let len = entry.len as usize;

@@ -62,7 +62,7 @@ pub(super) fn put_committed(payload: &mut Vec<u8>, committed: &[u8]) {
     put_bytes(payload, committed);
 }
 
-/// Returns each entry's offset in the payload.
+/// Appends an entries record to `payload`, and returns each entry's offset in it.
 pub(super) fn put_entries(payload: &mut Vec<u8>, first: u64, entries: &[(u64, Bytes)]) -> Vec<u32> {
     payload.push(TAG_ENTRIES);
     payload.put_u64_le(first);
@@ -80,7 +80,8 @@ fn put_bytes(payload: &mut Vec<u8>, bytes: &[u8]) {
     payload.extend_from_slice(bytes);
 }
 
-/// Lengths are bounded far below `u32::MAX` before anything is encoded.
+/// Converts a length for encoding. It always fits, because lengths are bounded far below `u32::MAX`
+/// beforehand.
 fn length(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
@@ -113,7 +114,7 @@ impl SegmentHead {
         payload
     }
 
-    /// `None` if the bytes are not a head.
+    /// Decodes a segment's head. Returns `None` if the bytes are not a head.
     pub(super) fn decode(mut payload: Bytes) -> Option<Self> {
         let segment = payload.try_get_u64_le().ok()?;
         let next_index = payload.try_get_u64_le().ok()?;
@@ -133,7 +134,7 @@ impl SegmentHead {
     }
 }
 
-/// `None` if the bytes are not a sequence of whole records.
+/// Decodes a frame's records. Returns `None` if the bytes are not a sequence of whole records.
 pub(super) fn decode_records(mut rest: Bytes) -> Option<Vec<LogRecord>> {
     let total = rest.len();
     let mut records = Vec::new();

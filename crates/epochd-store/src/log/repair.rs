@@ -14,7 +14,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 thread_local! {
-    /// A planted bug: a torn write stays after the log's end, and under the next frame.
+    /// A planted bug: a torn write is not zeroed, so it stays after the log's end, and the next
+    /// frame is written over it.
     pub(super) static LEAVES_TORN_TAILS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
@@ -48,8 +49,9 @@ fn rewrite(file: &dyn File, frame: Range<u64>) -> io::Result<()> {
     file.write_at(&sectors, frame.start)
 }
 
-/// If this is interrupted, what remains must still look like a torn write. A first sector with its
-/// end byte but without its header would be damage, so that end byte is zeroed first.
+/// Zeroes a torn write. If this is interrupted, what remains must still look like a torn write. A
+/// first sector with its end byte but without its header would count as damage, so that end byte is
+/// zeroed first.
 fn zero(file: &dyn File, tail: Range<u64>) -> io::Result<()> {
     #[cfg(test)]
     if LEAVES_TORN_TAILS.get() {

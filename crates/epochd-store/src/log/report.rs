@@ -33,21 +33,21 @@ pub struct LogReport {
 /// One segment of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentReport {
-    /// Its number.
+    /// The segment's number.
     pub number: u64,
-    /// Its file.
+    /// The segment's file.
     pub file: PathBuf,
     /// The file's size in bytes, including the zeros after its last frame.
     pub bytes: u64,
-    /// How many frames it has: its head, then one for each flush.
+    /// How many frames the segment has: its head, then one for each flush.
     pub frames: u64,
-    /// The number of its first frame, the head.
+    /// The number of the segment's first frame, the head.
     pub first_frame: u64,
-    /// The number of its last frame.
+    /// The number of the segment's last frame.
     pub last_frame: u64,
-    /// The lowest index written to it, even if that entry is purged or truncated by now.
+    /// The lowest index written to the segment, even if that entry is purged or truncated by now.
     pub first_index: Option<u64>,
-    /// The highest index written to it, even if that entry is purged or truncated by now.
+    /// The highest index written to the segment, even if that entry is purged or truncated by now.
     pub last_index: Option<u64>,
 }
 
@@ -58,6 +58,6 @@ pub struct TornTail {
     pub file: PathBuf,
     /// Where the write begins, in bytes.
     pub offset: u64,
-    /// Its length in bytes.
+    /// The write's length in bytes.
     pub bytes: u64,
 }

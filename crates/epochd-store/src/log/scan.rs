@@ -18,7 +18,8 @@ use crate::fs::FileSystem;
 
 /// The contents of a log folder: the input of both opening and [`super::inspect`].
 pub(super) struct LogScan {
-    /// Complete except for the first index, last index and purge point, which `index` has.
+    /// The report, still without the first index, the last index and the purge point. Those are in
+    /// `index`.
     pub(super) report: LogReport,
     pub(super) index: EntryIndex,
     /// The last segment read so far.
@@ -26,7 +27,7 @@ pub(super) struct LogScan {
 }
 
 pub(super) struct ScannedSegment {
-    /// Open for reading only.
+    /// The segment, open for reading only.
     pub(super) segment: ActiveSegment,
     pub(super) last_frame_offset: u64,
 }

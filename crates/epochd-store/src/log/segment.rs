@@ -26,7 +26,7 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
     (number <= NUMBER_MAX).then_some(number)
 }
 
-/// Whether `folder` holds a segment. It does if a log was ever opened there.
+/// Whether `folder` holds a segment. That is the case if a log was ever opened there.
 #[must_use]
 pub fn has_log(fs: &dyn FileSystem, folder: &Path) -> bool {
     let names = fs.list(folder).unwrap_or_default();
@@ -54,8 +54,9 @@ pub(super) struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// Creates a segment whose head follows the frame `previous`. It gets its name only after its
-    /// head is on disk, so a segment without a head is always damage, never the result of a crash.
+    /// Creates a segment whose head follows the frame `previous`. The file gets its name only after
+    /// its head is on disk, so a segment without a head is always damage, never the result of a
+    /// crash.
     pub(super) fn create(
         fs: &dyn FileSystem,
         folder: &Path,

@@ -11,11 +11,11 @@ use super::segment::SegmentFile;
 use super::{DiskError, OpenError};
 use crate::fs::read_exact_at;
 
-/// The least that one read from the disk fetches.
+/// The smallest read from the disk, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// A part of a frame, or why the bytes are no valid frame. A fault is no error yet: the zeros after the
-/// last frame and a torn write give one too.
+/// The result of decoding part of a frame. A fault need not be an error: the zeros after the last
+/// frame give one, and so does a torn write.
 type Decoded<T> = Result<T, FrameFault>;
 
 pub(super) struct SegmentReader<'a> {
@@ -53,9 +53,10 @@ impl<'a> SegmentReader<'a> {
     /// Examines the rest of the file from `start`, where reading a frame gave `fault`. Returns the
     /// length of the torn write there, or 0 if the rest is all zeros.
     ///
-    /// Anything else is damage. Frames are synced one at a time, so a frame that precedes another
-    /// one was acknowledged. And a write leaves each sector whole or untouched, and touches no
-    /// sector outside its frame. A sector that ends in zero counts as unwritten, whatever it holds.
+    /// Anything else is damage, for two reasons. Frames are synced one at a time, so a frame that
+    /// precedes another one was acknowledged. And a write leaves each sector whole or untouched,
+    /// and touches no sector outside its frame. A sector that ends in zero counts as unwritten,
+    /// whatever it holds.
     pub(super) fn torn_bytes(
         &mut self,
         start: u64,

@@ -19,7 +19,7 @@ use super::segment::{segment_number, segment_path};
 use super::*;
 use crate::{DiskFault, LockError, RealFs, Repeat, SimFs};
 
-/// A few entries fill several segments, and most reads go to the disk.
+/// Small limits, so that a few entries fill several segments, and most reads go to the disk.
 const SMALL: LogOptions = LogOptions {
     segment_bytes_max: 4 << 10,
     cache_bytes_max: 1 << 10,

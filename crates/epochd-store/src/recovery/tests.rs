@@ -11,7 +11,7 @@ use crate::testing::{fresh_state, memory_folder};
 
 use self::model::{CommittedLog, meta};
 
-/// A few entries fill a segment.
+/// Small limits, so that a few entries fill a segment.
 const LOG_OPTIONS: LogOptions = LogOptions {
     segment_bytes_max: 16 << 10,
     cache_bytes_max: 1 << 10,
@@ -149,7 +149,8 @@ fn a_state_below_the_purge_point_is_a_gap_until_a_peers_snapshot_arrives() {
     let (store, mut found) = StoreFixture::new();
     store.snapshot(&found, 10);
     store.snapshot(&found, 20);
-    // A node never purges up to its newest snapshot, for this reason.
+    // Purge up to the newest snapshot, which a real node never does, because damage to it then
+    // leaves a gap.
     found.log.purge_to(20, "id".into()).unwrap();
     store.damage(&found.snapshots.newest().unwrap());
     let gap = store.restart_with_gap(found);

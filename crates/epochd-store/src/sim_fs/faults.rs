@@ -35,7 +35,7 @@ impl DiskFault {
 pub(super) enum Injected {
     Nothing,
     Error(io::Error),
-    /// The operation may still take effect.
+    /// The process crashes. The operation may still take effect.
     Crash(io::Error),
 }
 
@@ -52,7 +52,7 @@ pub(super) struct FaultPlan {
 }
 
 impl FaultPlan {
-    /// Only the skipping of syncs carries over to the next process.
+    /// The plan of the next process. Only the skipping of syncs carries over.
     pub(super) fn after_restart(&self) -> Self {
         Self {
             skip_every: self.skip_every,

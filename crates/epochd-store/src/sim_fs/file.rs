@@ -73,7 +73,7 @@ impl FileContents {
 
     /// Makes some of the changes durable and drops the others.
     pub(super) fn sync_partly(&mut self, random: &mut SplitMix) {
-        // The odds vary. At even odds, a large write would never survive whole or vanish whole.
+        // Vary the odds: at even odds, a large write would never survive whole or vanish whole.
         let chance = random.below(5);
         self.persist(|| random.below(4) < chance);
     }

@@ -113,7 +113,7 @@ fn name_changes_survive_in_order_and_a_rename_is_atomic() {
 
 #[test]
 fn write_durably_leaves_the_old_file_or_the_new_one() {
-    // It takes six operations, so a crash at the seventh comes after it.
+    // The write takes six operations, so a crash at the seventh comes after it.
     for count in 1..=7 {
         let texts = texts_after(|fs, _| {
             fs.crash_at(count);

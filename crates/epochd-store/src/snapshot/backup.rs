@@ -16,11 +16,11 @@ use super::{CHUNK_BYTES, DamageKind, SnapshotMeta};
 /// A backup of which every byte was checked.
 #[derive(Debug)]
 pub struct Backup {
-    /// What it holds.
+    /// The state that the backup holds.
     pub state: State,
-    /// Which state that is.
+    /// The log position of that state.
     pub meta: SnapshotMeta,
-    /// Its size.
+    /// The backup's size in bytes.
     pub bytes: u64,
 }
 
@@ -28,7 +28,8 @@ impl Backup {
     /// Reads what a command line names: a file, a named pipe, or `-` for standard input.
     ///
     /// # Errors
-    /// As [`Backup::read`]; or it cannot be opened, or standard input is a terminal.
+    /// Fails like [`Backup::read`], or if the file cannot be opened, or if standard input is a
+    /// terminal.
     pub fn named(name: &Path) -> Result<Self, DamageKind> {
         if name != Path::new("-") {
             Self::read(File::open(name)?)
@@ -42,7 +43,7 @@ impl Backup {
     /// Reads `source` to its end.
     ///
     /// # Errors
-    /// The backup is damaged or cut short, or its rows do not form a consistent state.
+    /// Fails if the backup is damaged or cut short, or if its rows do not form a consistent state.
     pub fn read(mut source: impl Read + Send + 'static) -> Result<Self, DamageKind> {
         let bytes = Arc::new(AtomicU64::default());
         let counted = Arc::clone(&bytes);

@@ -12,14 +12,14 @@ use crate::fs::File;
 
 const HASH_BYTES: usize = 32;
 
-/// Reads chunks of any size, and hashes them. The length need not be known: the last bytes that have
-/// come are held back, since they may be the hash.
+/// Reads chunks of any size, and hashes them. The length need not be known: the last bytes received
+/// are held back, because they may be the trailing hash.
 pub(super) struct HashedReader {
     chunks: Box<dyn Iterator<Item = io::Result<Bytes>> + Send>,
     buffer: Vec<u8>,
     /// How much of the buffer was handed out.
     used: usize,
-    /// Covers the bytes that were removed from the buffer.
+    /// The hash of the bytes that were removed from the buffer.
     hasher: Sha256,
 }
 

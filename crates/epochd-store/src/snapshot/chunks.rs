@@ -19,10 +19,10 @@ pub struct Chunks {
     length: u64,
 }
 
-/// Opens a snapshot for sending. The bytes are not checked: the receiver does.
+/// Opens a snapshot for sending. The bytes are not checked here, because the receiver checks them.
 ///
 /// # Errors
-/// What the disk reports.
+/// Returns any I/O error from the disk.
 pub fn chunks(fs: &dyn FileSystem, file: &SnapshotFile) -> io::Result<Chunks> {
     Chunks::of_file(fs.open_to_read(&file.path)?)
 }
@@ -37,13 +37,13 @@ impl Chunks {
         })
     }
 
-    /// All bytes, those already read included.
+    /// The file's size, including the bytes that were already read.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {
         self.length
     }
 
-    /// Continues at `offset`, or at the end where the file is shorter.
+    /// Continues at `offset`, or at the end if the file is shorter.
     pub fn seek(&mut self, offset: u64) {
         self.offset = offset.min(self.length);
     }
@@ -66,7 +66,7 @@ impl Iterator for Chunks {
         }
         let read = self.read();
         if read.is_err() {
-            // Bytes after a gap would be worse than none.
+            // Stop after a read error, because continuing would leave a gap in the bytes.
             self.offset = self.length;
         }
         Some(read)

@@ -7,7 +7,7 @@ use epochd_machine::{DecodeError, LoadError, Unreadable};
 
 use super::{FILE_BYTES_MAX, META_BYTES_MAX};
 
-/// Why a snapshot was not written or not received. Nothing is left of it.
+/// Why a snapshot was not written or not received. No partial file is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteSnapshotError {
     /// The opaque part is too long.
@@ -16,13 +16,13 @@ pub enum WriteSnapshotError {
     /// More was received than a snapshot can have.
     #[error("more than {FILE_BYTES_MAX} bytes were received; the sender is broken")]
     TooLarge,
-    /// What was received is whole, and not the one announced.
+    /// The received snapshot is intact, but is not the one that was announced.
     #[error("the received snapshot is not the one that was announced")]
     Another,
-    /// What was received is not a whole snapshot.
+    /// The received bytes are not an intact snapshot.
     #[error("the received snapshot is incomplete or damaged; it must be sent again")]
     Received(#[source] DamageKind),
-    /// It is written, but the older ones could not be cleaned up.
+    /// The snapshot was written, but the older ones could not be cleaned up.
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The disk reported an error.
@@ -30,7 +30,7 @@ pub enum WriteSnapshotError {
     Io {
         /// The folder.
         folder: PathBuf,
-        /// What the disk reported.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -51,7 +51,7 @@ pub struct ReadSnapshotError {
 pub struct FolderError {
     /// The folder.
     pub folder: PathBuf,
-    /// What the disk reported.
+    /// The I/O error.
     pub source: io::Error,
 }
 
@@ -64,13 +64,13 @@ pub enum DamageKind {
     /// The magic is missing.
     #[error("it is not a snapshot (if it is compressed, unpack it first, as with gunzip)")]
     Magic,
-    /// It is whole, and of a format that cannot be read.
+    /// The snapshot is intact, but has a format that this process cannot read.
     #[error("it is of another format")]
     Format(#[source] Unreadable),
-    /// Its opaque part is too long.
+    /// The snapshot's opaque part is too long.
     #[error("its opaque part has {0} bytes; at most {META_BYTES_MAX} are allowed")]
     MetaTooLarge(u64),
-    /// Its name and its header give different log positions.
+    /// The file's name and its header give different log positions.
     #[error("its file name does not match its log position")]
     Name,
     /// The checksum does not match.
@@ -82,15 +82,15 @@ pub enum DamageKind {
     /// A row cannot be decoded.
     #[error("row {number} is malformed")]
     Row {
-        /// Counted from 1. The header is row 0.
+        /// The row's number, counted from 1. The header is row 0.
         number: u64,
-        /// What is wrong with it.
+        /// What is wrong with the row.
         source: DecodeError,
     },
-    /// Its rows do not form a consistent state.
+    /// The rows do not form a consistent state.
     #[error(transparent)]
     Rows(#[from] LoadError),
-    /// Bytes after the last row.
+    /// There are bytes after the last row.
     #[error("there are bytes after its last row")]
     Trailing,
 }

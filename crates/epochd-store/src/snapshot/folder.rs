@@ -17,8 +17,8 @@ pub(super) fn temp_name(number: u32) -> String {
     format!("{TEMP_PREFIX}{number}{TEMP_SUFFIX}")
 }
 
-/// Every name with a snapshot's prefix, even a malformed one: a file renamed by hand must not make
-/// the folder look empty.
+/// The names of the snapshots, newest first. Malformed names with a snapshot's prefix are included,
+/// so that a file renamed by hand does not make the folder look empty.
 pub(super) fn newest_first(fs: &dyn FileSystem, folder: &Path) -> io::Result<Vec<String>> {
     let mut names = names(fs, folder)?;
     names.retain(|name| name.starts_with(PREFIX) && !name.ends_with(TEMP_SUFFIX));
@@ -30,7 +30,7 @@ pub(super) fn newest_first(fs: &dyn FileSystem, folder: &Path) -> io::Result<Vec
 /// Nothing is read or changed.
 ///
 /// # Errors
-/// What the disk reports.
+/// Returns any I/O error from the disk.
 pub fn files(fs: &dyn FileSystem, folder: &Path) -> io::Result<Vec<PathBuf>> {
     let names = newest_first(fs, folder)?;
     Ok(names.iter().map(|name| folder.join(name)).collect())

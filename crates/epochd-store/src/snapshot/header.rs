@@ -9,7 +9,7 @@ use super::{META_BYTES_MAX, SnapshotMeta};
 
 const SNAPSHOT_MAGIC: [u8; 8] = *b"EPOCHSNP";
 
-/// Magic, format and meta; `None` when the opaque part is too long.
+/// Encodes the magic, the format and the metadata. Returns `None` if the opaque part is too long.
 pub(super) fn encode(meta: &SnapshotMeta, format: Format) -> Option<Vec<u8>> {
     let mut bytes = begin(SNAPSHOT_MAGIC, format);
     put_meta(&mut bytes, meta)?;
@@ -22,7 +22,7 @@ pub(crate) fn begin(magic: [u8; 8], format: Format) -> Vec<u8> {
     bytes
 }
 
-/// `None` when the opaque part is too long.
+/// Appends the metadata to `bytes`. Returns `None` if the opaque part is too long.
 pub(crate) fn put_meta(bytes: &mut Vec<u8>, meta: &SnapshotMeta) -> Option<()> {
     let meta_bytes = u32::try_from(meta.opaque.len())
         .ok()

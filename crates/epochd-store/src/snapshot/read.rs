@@ -15,13 +15,14 @@ use crate::fs::{File, FileSystem};
 const BUFFER_BYTES: usize = 64 << 10;
 /// Largest row that is read, in bytes. It is well above [`epochd_machine::ROW_BYTES_MAX`].
 const ROW_BYTES_MAX: u32 = 16 << 10;
-/// What the decompressor may keep, as a power of two in bytes. Level 1 uses 2^19.
+/// The largest window that the decompressor accepts, as a power of two in bytes. Compression level
+/// 1 uses 2^19.
 const ZSTD_WINDOW_LOG_MAX: u32 = 22;
 
 /// Reads the state back.
 ///
 /// # Errors
-/// The file is damaged, or its rows do not form a consistent state.
+/// Fails if the file is damaged, or if its rows do not form a consistent state.
 pub fn load(
     fs: &dyn FileSystem,
     file: &SnapshotFile,
@@ -33,10 +34,10 @@ pub fn load(
     })
 }
 
-/// Reads the whole file once, for its hash, without a state.
+/// Reads the whole file and checks its hash, without building a state.
 ///
 /// # Errors
-/// Any byte is not as it was written.
+/// Fails if any byte differs from what was written.
 pub fn verify(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotMeta, ReadSnapshotError> {
     named(path, || {
         let meta = check_hash(fs.open_to_read(path)?)?;
@@ -45,7 +46,7 @@ pub fn verify(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotMeta, ReadSnap
     })
 }
 
-/// As [`verify`], for a file of any name.
+/// Like [`verify`], but does not check the file's name.
 pub(crate) fn check_hash(file: Arc<dyn File>) -> Result<SnapshotMeta, DamageKind> {
     let (mut body, _, meta) = begin(HashedReader::of_file(file)?)?;
     io::copy(&mut body, &mut io::sink())?;
@@ -130,7 +131,7 @@ impl RowReader {
         })
     }
 
-    /// The row that comes next; `None` after the last one that the head counts.
+    /// The next row; `None` after the last row that the header counts.
     pub(crate) fn next(&mut self) -> Result<Option<Row>, DamageKind> {
         let Some(left) = self.left.checked_sub(1) else {
             return Ok(None);

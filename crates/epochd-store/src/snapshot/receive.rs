@@ -1,7 +1,7 @@
 //! Receiving a snapshot from a peer.
 //!
 //! A thread builds the state while the bytes arrive. That takes seconds for each million rows, and
-//! where the receiver is needed for a quorum, nothing is granted until it is done.
+//! if the receiver is needed for a quorum, nothing is granted until it is done.
 
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
@@ -16,16 +16,17 @@ use super::read::load_body;
 use super::temp_file::TempFile;
 use super::{FILE_BYTES_MAX, SnapshotFile, SnapshotMeta, Snapshots};
 
-/// Chunks that wait for the loading thread: enough to keep it busy while the next one is on its way.
+/// How many chunks may wait for the loading thread: enough to keep it busy while the next chunk
+/// arrives.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// A snapshot that is arriving: takes its bytes in order. Dropped before [`Incoming::finish`], it
-/// leaves nothing.
+/// A snapshot that is being received, with its bytes in order. If it is dropped before
+/// [`Incoming::finish`], it leaves no file behind.
 #[derive(Debug)]
 pub struct Incoming {
     temp: TempFile,
     snapshots: Snapshots,
-    /// Dropping it ends the loading thread.
+    /// Sends chunks to the loading thread. Dropping the sender ends that thread.
     chunks: mpsc::SyncSender<Bytes>,
     loading: JoinHandle<Result<(State, SnapshotMeta), DamageKind>>,
 }
@@ -34,7 +35,7 @@ impl Snapshots {
     /// Starts receiving a peer's snapshot.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// Returns any I/O error from the disk.
     pub fn receive(&self) -> Result<Incoming, WriteSnapshotError> {
         Incoming::begin(self.clone())
     }
@@ -61,13 +62,15 @@ impl Incoming {
     /// Blocks while the loading thread is behind.
     ///
     /// # Errors
-    /// More than [`FILE_BYTES_MAX`], or what the disk reports. The transfer has then failed.
+    /// Fails if the snapshot exceeds [`FILE_BYTES_MAX`], or on an I/O error. The transfer cannot
+    /// continue then.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), WriteSnapshotError> {
         let length = self.temp.length().checked_add(bytes.len() as u64);
         if length.is_none_or(|length| length > FILE_BYTES_MAX) {
             return Err(WriteSnapshotError::TooLarge);
         }
-        // The thread ends early at damage, which `finish` reports.
+        // Ignore a send error: the thread ends early if it finds damage, which `finish` then
+        // reports.
         drop(self.chunks.send(Bytes::copy_from_slice(bytes)));
         self.temp
             .append(bytes)
@@ -75,13 +78,13 @@ impl Incoming {
             .map_err(in_folder(&self.snapshots))
     }
 
-    /// Checks all received bytes, asks whether it is the announced snapshot, stores it under its
-    /// final name, and removes older ones. The state is built first, so no file is kept that a start
-    /// could not load.
+    /// Checks all received bytes, checks with `announced` that this is the expected snapshot,
+    /// stores it under its final name, and removes older ones. The state is built first, so no file
+    /// is kept that a start could not load.
     ///
     /// # Errors
-    /// It is not a whole snapshot or not `announced`, or what the disk reports while writing:
-    /// nothing is left then. Or the older ones cannot be removed.
+    /// Fails if the snapshot is damaged or not the announced one, or on an I/O error while writing;
+    /// no file is left behind then. Also fails if the older snapshots cannot be removed.
     pub fn finish(
         self,
         announced: impl FnOnce(&SnapshotMeta, &State) -> bool,

@@ -17,7 +17,7 @@ use crate::fs::FileSystem;
 /// below the older one.
 pub const KEPT: usize = 2;
 
-/// A node's folder of snapshots. Clones are the same one. Calls that write, receive or open block.
+/// A node's folder of snapshots. Clones share their state. Calls that write, receive or open block.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     shared: Arc<SnapshotFolder>,
@@ -35,7 +35,7 @@ struct SnapshotFolder {
 
 #[derive(Debug, Default)]
 struct IntactFiles {
-    /// Those that were whole when last read, newest first.
+    /// The snapshots that were intact when last read, newest first.
     whole: Vec<SnapshotFile>,
     purgeable: Option<u64>,
 }
@@ -52,17 +52,18 @@ impl IntactFiles {
 impl Snapshots {
     /// Opens the folder; a missing one has no snapshots. Every file is read once for its hash.
     /// Damaged ones are named in the log and in [`Snapshots::damaged`], and left where they are.
-    /// Files that were never finished are removed: nothing may be written there meanwhile.
+    /// Unfinished files are removed, so nothing may be writing to the folder during this call.
     ///
     /// # Errors
-    /// What the disk reports while listing or removing.
+    /// Returns any I/O error from listing or removing files.
     pub fn open(fs: Arc<dyn FileSystem>, folder: &Path) -> Result<Self, FolderError> {
         let in_folder = in_folder(folder);
         folder::remove_temp_files(fs.as_ref(), folder).map_err(&in_folder)?;
         let names = folder::newest_first(fs.as_ref(), folder).map_err(&in_folder)?;
         if !names.is_empty() {
-            // The process before this one may have died between a rename and this sync, and the
-            // log must not be purged below a snapshot that a power failure takes away.
+            // Sync the folder: the previous process may have died between a rename and its sync,
+            // and the log must not be purged below a snapshot that a power failure could still take
+            // away.
             fs.sync_folder(folder).map_err(&in_folder)?;
         }
         let (whole, damaged) = read_all(fs.as_ref(), folder, &names, usize::MAX);
@@ -80,27 +81,27 @@ impl Snapshots {
         })
     }
 
-    /// What was wrong with the files that were damaged at opening, or of a format that cannot be
-    /// read, newest first. That all are damaged is no error by itself: where the log was never
-    /// purged, it still holds everything.
+    /// The errors of the files that were damaged or had an unreadable format when the folder was
+    /// opened, newest first. Even if all files are damaged, that is no error by itself: a log that
+    /// was never purged still holds everything.
     #[must_use]
     pub fn damaged(&self) -> &[ReadSnapshotError] {
         &self.shared.damaged
     }
 
-    /// The newest whole snapshot.
+    /// The newest intact snapshot.
     #[must_use]
     pub fn newest(&self) -> Option<SnapshotFile> {
         self.kept().whole.first().cloned()
     }
 
-    /// Those that were whole when they were last read, newest first.
+    /// The snapshots that were intact when they were last read, newest first.
     #[must_use]
     pub fn whole(&self) -> Vec<SnapshotFile> {
         self.kept().whole.clone()
     }
 
-    /// The index up to which the log may be purged: that of the second newest whole snapshot, so
+    /// The index up to which the log may be purged: that of the second newest intact snapshot, so
     /// that damage to the newest loses nothing. It never decreases.
     #[must_use]
     pub fn purgeable(&self) -> Option<u64> {
@@ -108,10 +109,10 @@ impl Snapshots {
     }
 
     /// Writes a snapshot as [`write()`] does, and removes older ones. If a newer one was received
-    /// meanwhile, that one stays the newest, and this one may be removed at once.
+    /// meanwhile, that one stays the newest, and the snapshot just written may be removed at once.
     ///
     /// # Errors
-    /// As [`write()`]; or the older ones cannot be removed.
+    /// Fails like [`write()`], or if the older snapshots cannot be removed.
     pub fn write(
         &self,
         state: &State,
@@ -124,11 +125,11 @@ impl Snapshots {
         Ok(written)
     }
 
-    /// Reads the newest again, from its file. A damaged one stays the newest until another is
-    /// written, because Raft must never see the newest snapshot go back.
+    /// Rereads the newest snapshot's file and checks its hash. A damaged snapshot stays the newest
+    /// until another is written, because Raft must never see the newest snapshot go back.
     ///
     /// # Errors
-    /// It is damaged.
+    /// Fails if the snapshot is damaged.
     pub fn verify_newest(&self) -> Result<(), ReadSnapshotError> {
         match self.newest() {
             Some(newest) => verify(self.shared.fs.as_ref(), &newest.path).map(drop),
@@ -136,9 +137,9 @@ impl Snapshots {
         }
     }
 
-    /// Keeps the newest [`KEPT`] whole snapshots and removes all others. While there are not that
-    /// many whole ones, nothing is removed: a damaged file must never push out a good one. Each
-    /// is read whole: what was written long ago may have been damaged since.
+    /// Keeps the newest [`KEPT`] intact snapshots, and removes all others. While fewer are intact,
+    /// nothing is removed, so that a damaged file never pushes out a good one. Each file is read in
+    /// full, because one that was written long ago may have been damaged since.
     pub(super) fn tidy(&self) -> Result<(), FolderError> {
         let SnapshotFolder { fs, folder, .. } = self.shared.as_ref();
         let fs = fs.as_ref();
@@ -164,7 +165,7 @@ impl Snapshots {
             .map_err(in_folder)
     }
 
-    /// The file system that they are on.
+    /// The file system that the snapshots are on.
     #[must_use]
     pub fn fs(&self) -> &Arc<dyn FileSystem> {
         &self.shared.fs
@@ -179,7 +180,7 @@ impl Snapshots {
     }
 }
 
-/// Reads files until `enough` are found whole.
+/// Reads files until `enough` are found intact.
 fn read_all(
     fs: &dyn FileSystem,
     folder: &Path,

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use super::{SnapshotFile, SnapshotMeta, folder};
 use crate::fs::{File, FileSystem};
 
-/// Bytes after which the file is synced, so that none of its syncs keeps the disk from the log for
-/// long.
+/// The file is synced after every so many bytes, so that no single sync keeps the disk from the log
+/// for long.
 const SYNC_BYTES: u64 = 1 << 20;
 const TEMP_FILES_MAX: u32 = 1_000;
 
-/// A file without its final name; removed when dropped before it has one.
+/// A snapshot file that does not have its final name yet. Dropping it in that state removes the
+/// file.
 #[derive(Debug)]
 pub(super) struct TempFile {
     fs: Arc<dyn FileSystem>,
@@ -24,7 +25,8 @@ pub(super) struct TempFile {
 }
 
 impl TempFile {
-    /// Takes an unused name: a snapshot can be written while another is received.
+    /// Creates the file under an unused name, because one snapshot can be written while another is
+    /// received.
     pub(super) fn create(fs: Arc<dyn FileSystem>, folder: &Path) -> io::Result<Self> {
         fs.create_folder(folder)?;
         for number in 0..TEMP_FILES_MAX {
@@ -65,7 +67,7 @@ impl TempFile {
         Ok(due)
     }
 
-    /// Makes it durable under its final name.
+    /// Syncs the file, and durably gives it its final name.
     pub(super) fn keep(mut self, folder: &Path, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let path = folder.join(folder::file_name(meta.index, meta.term));
         self.file.sync_all()?;
@@ -84,7 +86,7 @@ impl Drop for TempFile {
         if !self.kept
             && let Err(error) = self.fs.remove(&self.path)
         {
-            // The next start removes it.
+            // Only warn, because the next start removes the file.
             tracing::warn!(path = %self.path.display(), %error, "cannot remove a temporary file");
         }
     }

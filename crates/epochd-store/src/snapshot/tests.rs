@@ -119,7 +119,8 @@ fn a_snapshot_is_sent_and_received_whole() {
     let snapshots = open(to.path());
     let mut incoming = snapshots.receive().unwrap();
     for chunk in chunks {
-        // In other portions than it was read in: shorter than its hash, and empty.
+        // Append in other portions than were read: some are shorter than the hash, and some are
+        // empty.
         for portion in chunk.unwrap().chunks(13) {
             incoming.append(&[]).unwrap();
             incoming.append(portion).unwrap();

@@ -13,9 +13,11 @@ use super::temp_file::TempFile;
 use super::{SnapshotFile, SnapshotMeta, header};
 use crate::fs::FileSystem;
 
-/// Fast, and 5 to 10 times smaller on rows; higher levels cost more time than the disk does.
+/// The compression level. It is fast, and makes rows 5 to 10 times smaller; higher levels cost more
+/// time than they save on the disk.
 const ZSTD_LEVEL: i32 = 1;
-/// Rows are small: gathering them saves a call into the compressor for each.
+/// The size of the buffer in front of the compressor. Rows are small, so buffering saves a call
+/// into the compressor for each.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Bytes of rows between two calls of `pace`: about 2 ms of work.
 const PACE_BYTES: u64 = 256 << 10;
@@ -23,21 +25,21 @@ const PACE_BYTES: u64 = 256 << 10;
 /// A snapshot that was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Where it is, and of which state.
+    /// The file's path, and which state it holds.
     pub file: SnapshotFile,
-    /// The uncompressed size of its rows, in bytes. Comparing the log's growth with it shows when the
-    /// next snapshot is due.
+    /// The uncompressed size of the snapshot's rows, in bytes. Comparing the log's growth with it
+    /// shows when the next snapshot is due.
     pub plain_bytes: u64,
 }
 
 /// Writes a snapshot of `state`. Once this returns, all of it is on the disk under its final name.
 /// `folder` is created if missing.
 ///
-/// `pace` is called after about each 256 KiB of rows and after each sync, of which there is one
-/// for each MiB of the file: a caller that sleeps there leaves processor and disk to the log.
+/// `pace` is called after about every 256 KiB of rows, and after each sync, which comes once per
+/// MiB of the file. A caller that sleeps in `pace` leaves the CPU and the disk to the log.
 ///
 /// # Errors
-/// The opaque part is too long, or the disk fails. No file is left behind.
+/// Fails if the opaque part is too long, or if the disk fails. No file is left behind.
 pub fn write(
     fs: &Arc<dyn FileSystem>,
     folder: &Path,
@@ -47,7 +49,7 @@ pub fn write(
 ) -> Result<Written, WriteSnapshotError> {
     let header = header::encode(meta, state.format());
     let header = header.ok_or(WriteSnapshotError::MetaTooLarge(meta.opaque.len()))?;
-    // Both the rows and the file below them call it.
+    // Share `pace`, because both the row writer and the file writer call it.
     let pace = RefCell::new(pace);
     let pace = || (pace.borrow_mut())();
     let written = TempFile::create(Arc::clone(fs), folder).and_then(|temp| {

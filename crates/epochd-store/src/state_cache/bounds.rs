@@ -7,5 +7,5 @@ pub(super) const CHUNK_BYTES: usize = 2 << 10;
 /// Largest chunk, of a single item, in bytes.
 pub(super) const CHUNK_BYTES_MAX: usize = 6 << 10;
 const _: () = assert!(ROW_BYTES_MAX + 3 <= CHUNK_BYTES_MAX);
-/// Largest head, in bytes. There is only one, so its leaf stays small enough.
+/// Largest head, in bytes. A table has only one head, so its sled leaf stays small enough.
 pub(super) const HEAD_BYTES_MAX: usize = 32 << 10;

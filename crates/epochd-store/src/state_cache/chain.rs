@@ -10,7 +10,7 @@ use crate::snapshot::SnapshotMeta;
 pub struct Base {
     /// Index of the last entry applied.
     pub index: u64,
-    /// Its term.
+    /// The term of the last entry applied.
     pub term: u64,
 }
 
@@ -32,9 +32,9 @@ impl fmt::Display for Base {
 /// What a state cache holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
-    /// Where it begins; `None` for the fresh state, before the first entry.
+    /// The snapshot at which the chain begins; `None` for the fresh state, before the first entry.
     pub base: Option<Base>,
-    /// Index of the last entry applied to the state that was saved last.
+    /// The index of the last entry applied to the most recently saved state.
     pub index: u64,
 }
 

@@ -18,7 +18,7 @@ pub(super) struct ChangedRows {
     slots: Vec<Slot>,
 }
 
-/// Where a key is in the bytes. Its row follows it, unless the row was removed.
+/// Where one changed row's key is in `bytes`. The row follows the key, unless it was removed.
 #[derive(Debug, Clone, Copy)]
 struct Slot {
     at: usize,
@@ -27,7 +27,7 @@ struct Slot {
 }
 
 impl ChangedRows {
-    /// None yet, for a state of `format`.
+    /// An empty set of changes, for a state of `format`.
     pub(super) fn new(format: Format) -> Self {
         let (bytes, slots) = Default::default();
         Self {
@@ -55,7 +55,7 @@ impl ChangedRows {
         Ok(())
     }
 
-    /// Overlays them on the rows of `base`, and checks the result against `header`. Rows are
+    /// Overlays the changes on the rows of `base`, and checks the result against `header`. Rows are
     /// streamed, so only the state grows.
     pub(super) fn over(
         mut self,

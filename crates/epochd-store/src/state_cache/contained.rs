@@ -15,15 +15,16 @@ const THREAD_NAME: &str = "checkpoint";
 
 /// How the names of sled's own threads begin.
 const SLED_THREAD_PREFIX: &str = "sled-io-";
-/// How often a waiting caller looks whether one of sled's threads has died.
+/// How often a waiting caller checks whether one of sled's threads has died.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// One of sled's threads has died, so its pending write never finishes and its waiters hang.
-/// sled's threads serve all of its tables, so this holds for the whole process.
+/// Set once one of sled's threads has died. That thread's pending write never finishes, and whoever
+/// waits for it hangs. sled's threads serve all of its tables, so this holds for the whole process.
 static SLED_THREAD_DIED: AtomicBool = AtomicBool::new(false);
 
-/// A panic hook that ends the process must call this first. If it returns `true`, the panic is the
-/// state cache's, which continues without its table, and the process must live.
+/// Whether the current panic belongs to the state cache. A panic hook that ends the process must
+/// call this first. If it returns `true`, the process must keep running, and the state cache
+/// continues without its table.
 #[must_use]
 pub fn contains_panic() -> bool {
     contains_panic_of(thread::current().name(), &SLED_THREAD_DIED)
@@ -40,12 +41,12 @@ fn contains_panic_of(thread: Option<&str>, sled_thread_died: &AtomicBool) -> boo
     }
 }
 
-/// How contained work failed.
+/// How work in a contained thread has failed.
 #[derive(Debug)]
 pub(super) enum SledFailure {
-    /// With an error.
+    /// The work returned an error.
     Failed(TableError),
-    /// With a panic, or not at all. What it had open is left behind.
+    /// The work panicked or hung. Whatever it had open is leaked.
     Gone(OffReason),
 }
 
@@ -66,18 +67,18 @@ pub(super) struct Steps {
 }
 
 impl Steps {
-    /// Reports a step, and waits while the caller paces.
+    /// Reports that a step is done, and waits until the caller allows the next one.
     ///
     /// # Errors
-    /// The caller has given up.
+    /// Fails if the caller has given up.
     pub(super) fn step(&self) -> Result<(), TableError> {
         self.taken.send(()).map_err(|_gone| TableError::Abandoned)?;
         self.go_on.recv().map_err(|_gone| TableError::Abandoned)
     }
 }
 
-/// Runs `work` in a thread of its own, calling `pace` here after each of its steps. Gives up when
-/// it takes no step for `step_time_max`.
+/// Runs `work` in its own thread, and calls `pace` on this thread after each of its steps. Gives up
+/// if `work` completes no step within `step_time_max`.
 pub(super) fn contained<T: Send + 'static>(
     step_time_max: Duration,
     pace: &mut dyn FnMut(),
@@ -98,7 +99,7 @@ fn watched<T: Send + 'static>(
     let run = move || {
         let steps = Steps { taken, go_on };
         let result = catch_unwind(AssertUnwindSafe(|| work(&steps)));
-        // Nobody may be waiting any more.
+        // Ignore a send error: the caller may have given up.
         drop(done.send(result));
     };
     thread::Builder::new()
@@ -111,10 +112,10 @@ fn watched<T: Send + 'static>(
             Ok(()) => {
                 pace();
                 waited = Duration::ZERO;
-                // It fails if the work has panicked meanwhile, which the next round notices.
+                // Sending fails if the work has panicked meanwhile, which the next round notices.
                 let _ended = go.send(());
             }
-            // The steps end just before the result comes.
+            // The channel of steps closes just before the result arrives.
             Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {
                 if sled_thread_died.load(Ordering::SeqCst) {
@@ -191,7 +192,7 @@ mod tests {
     #[test]
     fn work_that_hangs_or_has_lost_a_thread_of_sleds_is_left_behind() {
         let died = AtomicBool::new(false);
-        // Kept until the end, so that the work hangs until then.
+        // Keep the sender until the test ends, so that the work hangs until then.
         let (_never, wait) = sync_channel::<()>(1);
         let failure = run(&died, SHORT, move |_| Ok(wait.recv().is_ok())).unwrap_err();
         assert!(

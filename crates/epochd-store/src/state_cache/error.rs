@@ -20,13 +20,13 @@ pub enum StateCacheError {
         step: &'static str,
         /// The file or folder.
         path: PathBuf,
-        /// What the disk reported.
+        /// The I/O error.
         source: io::Error,
     },
     /// The table is open elsewhere. It was left as it is.
     #[error("{} is open in another process: stop that process first", .0.display())]
     InUse(PathBuf),
-    /// It is of a format that cannot be read.
+    /// The state cache has a format that this process cannot read.
     #[error("the checkpoint is of another format")]
     Format(#[source] Unreadable),
     /// The head is too long.
@@ -43,16 +43,16 @@ pub enum StateCacheError {
 /// How sled failed without returning an error.
 #[derive(Debug, thiserror::Error)]
 pub enum OffReason {
-    /// It panicked.
+    /// sled panicked.
     #[error("sled panicked: {0}")]
     Panicked(String),
-    /// It hangs.
+    /// sled hangs.
     #[error("sled made no progress for {0:?}")]
     Stalled(Duration),
-    /// One of its own threads panicked.
+    /// One of sled's own threads panicked.
     #[error("one of sled's threads panicked")]
     ThreadDied,
-    /// It did so earlier.
+    /// sled has panicked or hung earlier in this process.
     #[error("sled failed earlier")]
     Earlier,
 }
@@ -60,10 +60,10 @@ pub enum OffReason {
 /// Why an existing state cache is unusable. It is removed, and the node continues without it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
-    /// The last process left its marker.
+    /// The previous process left the marker file behind.
     #[error("the last process ended while working on it, so it is not read")]
     Marked,
-    /// It is damaged, foreign or unfinished, or its base is missing.
+    /// The table is damaged, unfinished or from another cluster, or its base snapshot is missing.
     #[error("no state can be loaded from it")]
     Table(#[source] TableError),
     /// sled panicked or hung.
@@ -74,13 +74,13 @@ pub enum Unusable {
 /// What is wrong with a chunk.
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
-    /// It ends within an item.
+    /// The chunk ends in the middle of an item.
     #[error("it is truncated")]
     CutOff,
-    /// An item without bytes.
+    /// An item is empty.
     #[error("it has an empty item")]
     Key,
-    /// A malformed row.
+    /// A row is malformed.
     #[error("it has a malformed row")]
     Row(#[from] DecodeError),
 }
@@ -91,31 +91,31 @@ pub enum TableError {
     /// sled reports an error.
     #[error("the table cannot be read or written")]
     Sled(#[from] sled::Error),
-    /// The disk reports one.
+    /// The disk reported an error.
     #[error("cannot read or sync {}", .path.display())]
     Io {
         /// The file or folder.
         path: PathBuf,
-        /// What the disk reported.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It is open elsewhere.
+    /// The table is open elsewhere.
     #[error("the table is open in another process")]
     InUse,
     /// The folder cannot be emptied.
     #[error(transparent)]
     Folder(#[from] Box<StateCacheError>),
-    /// It has no head. sled often takes a damaged file for an empty table, so one without a head is
-    /// never written to.
+    /// The table has no head. sled often mistakes a damaged file for an empty table, so a table
+    /// without a head is never written to.
     #[error("it has no head: its first save was cut off, or it is damaged")]
     NoHead,
-    /// Its head is damaged.
+    /// The table's head is damaged.
     #[error("its head is damaged")]
     Head(#[from] Box<DamageKind>),
-    /// It has another head than this process wrote or found.
+    /// The table's head differs from the one that this process wrote or found.
     #[error("it has lost a save, or was replaced")]
     OtherHead,
-    /// The head names chunks beyond all numbers.
+    /// The head's range of chunk numbers overflows.
     #[error("its head names impossible chunk numbers")]
     ChunkNumbers,
     /// The head's base is malformed.
@@ -127,27 +127,27 @@ pub enum TableError {
     /// A chunk is damaged.
     #[error("chunk {number} is damaged")]
     Chunk {
-        /// Its number.
+        /// The chunk's number.
         number: u64,
-        /// What is wrong with it.
+        /// What is wrong with the chunk.
         source: ChunkError,
     },
-    /// Its base is not among the intact snapshots.
+    /// The chain's base is not among the intact snapshots.
     #[error("its base snapshot ({0}) is missing or damaged")]
     NoBase(Base),
-    /// That snapshot cannot be read.
+    /// The chain's base snapshot cannot be read.
     #[error("its base snapshot cannot be read")]
     DamagedBase(#[source] Box<DamageKind>),
-    /// Its rows and its snapshot do not give the saved state.
+    /// The changed rows and the base snapshot together do not give the saved state.
     #[error("its rows and its snapshot do not give the saved state")]
     Rows(#[from] LoadError),
-    /// sled has put values beside the table, where nothing syncs them.
+    /// sled has stored values in blob files, which nothing syncs.
     #[error("there are files in its folder 'blobs'")]
     Blobs,
-    /// A row too long for a table without blobs.
+    /// A row is too long to be stored without a blob file.
     #[error("a row has {0} bytes; at most {CHUNK_BYTES_MAX} are allowed")]
     RowTooLarge(usize),
-    /// A state of another cluster, incarnation or group.
+    /// The saved state belongs to another cluster, incarnation or group.
     #[error("it is of another cluster, incarnation or group")]
     Foreign,
     /// No thread can be started.

@@ -1,5 +1,5 @@
-//! The files of a sled folder, as far as they matter here. sled cannot use our file-system
-//! trait, so neither does this.
+//! Operations on the files in sled's folder. sled cannot use this crate's file-system trait, so
+//! this module does not use it either.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -8,16 +8,17 @@ use std::path::{Path, PathBuf};
 
 use super::error::{StateCacheError, TableError};
 
-/// Operators' log filters know the module by this name.
+/// The log target. It keeps the name "checkpoint", which operators' log filters use.
 const LOG_TARGET: &str = "epochd_store::checkpoint::folder";
 
 const FOLDER_MODE: u32 = 0o700;
 const DB: &str = "db";
 const CONF: &str = "conf";
 const BLOBS: &str = "blobs";
-/// Marks a file that sled did not finish. sled would take it for its newest, and refuse to open.
+/// The suffix of a file that sled did not finish. sled would mistake such a file for its newest,
+/// and refuse to open.
 const UNFINISHED_SUFFIX: &str = ".generating";
-/// Ends the marker's name.
+/// The suffix of the marker file's name.
 const MARKER_SUFFIX: &str = ".opening";
 
 /// The file beside the state cache's folder that exists while a table is opened, read, made or removed.
@@ -36,7 +37,7 @@ pub(super) fn db_bytes(folder: &Path) -> u64 {
     fs::metadata(db_file(folder)).map_or(0, |file| file.len())
 }
 
-/// Whether sled has put values beside its data file.
+/// Whether sled has stored values in blob files, outside its data file.
 pub(super) fn has_blobs(folder: &Path) -> Result<bool, TableError> {
     let path = folder.join(BLOBS);
     match fs::read_dir(&path).map(|mut entries| entries.next().is_some()) {
@@ -57,8 +58,8 @@ pub(super) fn sync_names(folder: &Path) -> Result<(), TableError> {
     Ok(())
 }
 
-/// Creates the folder durably, and returns whether it has any content. A file of that name is
-/// removed first.
+/// Creates the folder durably, and returns whether it has any content. If a plain file has the
+/// folder's name, it is removed first.
 pub(super) fn create(folder: &Path) -> Result<bool, StateCacheError> {
     if folder.symlink_metadata().is_ok() && !folder.is_dir() {
         tracing::warn!(target: LOG_TARGET, checkpoint = %folder.display(), "the checkpoint is no folder: it is removed");
@@ -90,7 +91,7 @@ pub(super) fn clear(folder: &Path) -> Result<(), StateCacheError> {
     sync(folder).map_err(|source| error("sync", folder, source))
 }
 
-/// Removes what sled had not finished.
+/// Removes the files that sled had not finished.
 pub(super) fn remove_unfinished(folder: &Path) -> Result<(), StateCacheError> {
     let entries = fs::read_dir(folder).map_err(|source| error("read", folder, source))?;
     for entry in entries {
@@ -126,7 +127,7 @@ impl Marker {
         self.0.exists()
     }
 
-    /// Sets it, durably.
+    /// Creates the marker file, durably.
     pub(super) fn set(&self) -> Result<(), StateCacheError> {
         File::create(&self.0)
             .and_then(|file| file.sync_all())
@@ -134,7 +135,7 @@ impl Marker {
             .map_err(|source| error("write", &self.0, source))
     }
 
-    /// Removes it, durably.
+    /// Removes the marker file, durably.
     pub(super) fn remove(&self) -> Result<(), StateCacheError> {
         fs::remove_file(&self.0)
             .and_then(|()| sync(parent(&self.0)))

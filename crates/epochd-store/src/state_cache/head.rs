@@ -15,7 +15,7 @@ const MAGIC: [u8; 8] = *b"EPOCHCKP";
 /// The length of the last two fields: the first chunk, and how many there are.
 const CHUNKS_BYTES: usize = 16;
 
-/// What the head says.
+/// The decoded head.
 #[derive(Clone, Debug)]
 pub(super) struct StateCacheHead {
     pub(super) base: Option<Base>,
@@ -30,7 +30,7 @@ pub(super) struct StateCacheHead {
 pub(super) struct HeadBytes(Vec<u8>);
 
 impl HeadBytes {
-    /// `None` when it is too long.
+    /// Encodes a head. Returns `None` if it is too long.
     pub(super) fn new(base: Option<Base>, meta: &SnapshotMeta, state: &State) -> Option<Self> {
         let mut bytes = begin(MAGIC, state.format());
         bytes.push(u8::from(base.is_some()));

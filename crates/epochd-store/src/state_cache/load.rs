@@ -22,10 +22,10 @@ impl StateCache {
     /// Loads the state that was saved last, and checks it in full. `base` must be the chain's base.
     /// `None` if there is no chain. A chain that does not yield the state is logged and removed.
     ///
-    /// Beside the state, memory is needed for the changed rows.
+    /// Besides the state itself, loading needs memory for the changed rows.
     ///
     /// # Errors
-    /// The folder cannot be emptied.
+    /// Fails if the folder cannot be emptied.
     pub fn load(
         &mut self,
         fs: &dyn FileSystem,

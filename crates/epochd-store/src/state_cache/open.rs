@@ -18,11 +18,12 @@ use super::{StateCache, step_time_max};
 
 impl StateCache {
     /// Finds the state cache in `folder`, which is created if missing, and reads which chain it
-    /// holds. An unusable one, or one of another group than `fresh`, is logged and removed.
+    /// holds. A cache that is unusable, or belongs to a different group than `fresh`, is logged and
+    /// removed.
     ///
     /// # Errors
-    /// The folder cannot be made or emptied, or is open elsewhere; or the state cache is of a format
-    /// that cannot be read, and is left as it is.
+    /// Fails if the folder cannot be made or emptied, or is open elsewhere. Also fails if the state
+    /// cache has an unreadable format, in which case it is left unchanged.
     pub fn open(
         folder: &Path,
         fresh: &State,
@@ -67,9 +68,10 @@ impl StateCache {
         Ok((cache, found))
     }
 
-    /// Makes and removes an empty table, once in a process. At its first use, sled asks for 21 MiB of
-    /// zeros that it never touches. At a start, the allocator has fresh pages for most of them, which take
-    /// no memory. At the first save, it would clear used pages, and all would stay resident.
+    /// Initializes sled early, by making and removing an empty table once per process. On first
+    /// use, sled allocates 21 MiB of zeros that it never touches. Right after the start, the
+    /// allocator can serve most of that with fresh pages, which take no memory. At the first save
+    /// it would have to clear used pages, and they would all stay resident.
     fn start_sled(&mut self) -> Result<(), StateCacheError> {
         static IS_STARTED: AtomicBool = AtomicBool::new(false);
         if IS_STARTED.swap(true, Ordering::Relaxed) {

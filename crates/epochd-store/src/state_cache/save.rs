@@ -19,30 +19,30 @@ use crate::snapshot::SnapshotMeta;
 /// What a save did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Saved {
-    /// It continued the chain.
+    /// The save continued the existing chain.
     Appended {
         /// Bytes of the chunks written.
         bytes: u64,
     },
-    /// It began a chain.
+    /// The save began a new chain.
     Begun {
         /// Bytes of the chunks written.
         bytes: u64,
     },
-    /// The changes continue neither the chain nor a snapshot, or the chain is damaged. There is no state
-    /// cache until the next snapshot.
+    /// Nothing was saved: the changes continue neither the chain nor a snapshot, or the chain is
+    /// damaged. There is no state cache until the next snapshot.
     Nothing,
 }
 
 impl StateCache {
-    /// Saves `state`. `changes` are those since the state at index `since`, `None` being the fresh
-    /// one, and `base` is the newest snapshot that is kept. Durable when this returns.
+    /// Saves `state` durably. `changes` are the changes since the state at index `since`, where
+    /// `None` means the fresh state. `base` is the newest snapshot that is kept.
     ///
     /// If `changes` start at `base`, they begin a chain. If they start at the last save, they continue
     /// its chain. Otherwise there is no state cache until the next snapshot.
     ///
-    /// `pace` is called between batches of 256 KiB: a caller that sleeps there leaves processor
-    /// and disk to the log.
+    /// `pace` is called between batches of 256 KiB. A caller that sleeps in it leaves the CPU and
+    /// the disk to the log.
     ///
     /// # Errors
     /// Any error ends the chain, except [`StateCacheError::HeadTooLarge`], which leaves it as it was.
@@ -152,8 +152,9 @@ fn begin(
     Ok(written)
 }
 
-/// It sets no marker, so that a crash during a save keeps the earlier saves. If opening the table kills
-/// the process, it also kills the next start, which does set one.
+/// Appends a save to the existing chain. It sets no marker, so that a crash during a save keeps the
+/// earlier saves. If opening the table kills the process, it also kills the next start, and that
+/// start does set the marker.
 fn append(
     folder: &Path,
     held: StoredChain,
@@ -165,7 +166,7 @@ fn append(
     let written = SledTable::with(folder, |table| {
         table.head_of(&held)?;
         is_intact = true;
-        // In opening, sled has replaced its snapshot of pages.
+        // Sync the names, because sled replaces its own snapshot file when it opens the table.
         folder::sync_names(folder)?;
         table.write(changes, head, held.chunks, steps)
     });

@@ -1,4 +1,5 @@
-//! The state cache's table in sled. Everything here is called in a contained thread.
+//! The state cache's table in sled. Everything here runs in a separate thread that contains sled's
+//! panics and hangs (`contained.rs`).
 
 use std::fs::File;
 use std::mem::ManuallyDrop;
@@ -22,14 +23,16 @@ use super::head::{HeadBytes, StateCacheHead};
 const HEAD_KEY: [u8; 1] = [0];
 /// What sled keeps in memory of the table, in bytes. Its default is 1 GiB.
 const CACHE_BYTES: u64 = 4 << 20;
-/// Chunks written in one batch, which is atomic.
+/// How many chunks are written in one atomic batch.
 pub(super) const BATCH_CHUNKS: usize = 128;
-/// Chunks read between two steps.
+/// How many chunks are read between two progress reports.
 const READ_CHUNKS: usize = 128;
 
-/// Each round frees up to 512 values; a batch replaces some ten for each chunk.
+/// How many rounds of sled's garbage collection follow a batch. Each round frees up to 512 values,
+/// and a batch replaces about ten values for each chunk.
 const GARBAGE_ROUNDS: usize = BATCH_CHUNKS / 16;
-/// How often, and how many times, to retry a locked table: for five seconds.
+/// The pause between two tries to open a locked table. With `LOCK_LOOKS` tries, that makes five
+/// seconds.
 const LOCK_LOOK: Duration = Duration::from_millis(5);
 const LOCK_LOOKS: u32 = 1_000;
 /// How sled's message begins when a folder is open elsewhere.
@@ -56,7 +59,8 @@ impl SledTable {
         result
     }
 
-    /// It waits for the lock, because sled's threads release it some time after a table is dropped.
+    /// Opens the table. It waits for the lock, because sled's threads release the lock only some
+    /// time after a table is dropped.
     fn open(folder: &Path) -> Result<Self, TableError> {
         let mut looks = 0..LOCK_LOOKS;
         let db = loop {
@@ -83,14 +87,14 @@ impl SledTable {
         StateCacheHead::decode(&head.ok_or(TableError::NoHead)?)
     }
 
-    /// The head, which must be that of `held`.
+    /// Reads the head, and fails unless it describes the chain `held`.
     pub(super) fn head_of(&self, held: &StoredChain) -> Result<StateCacheHead, TableError> {
         let head = self.head()?;
         let is_same = head.stored_chain() == *held;
         is_same.then_some(head).ok_or(TableError::OtherHead)
     }
 
-    /// Reads chunks, of a state of `format`.
+    /// Reads the changed rows in `chunks`, which belong to a state of `format`.
     pub(super) fn changed(
         &self,
         chunks: Range<u64>,
@@ -145,14 +149,14 @@ impl SledTable {
         writer.finish(head)
     }
 
-    /// A chunk that no head counts.
+    /// Writes a chunk that no head counts.
     #[cfg(test)]
     pub(super) fn put_chunk(&self, number: u64, chunk: &[u8]) {
         self.db.insert(chunk_key(number), chunk).unwrap();
     }
 
     /// Makes everything written durable. sled's own flush only hands it to the device, without
-    /// waiting until it is safe there, and never syncs blobs: there must be none.
+    /// waiting until it is safe there, and never syncs blob files, so the table must have none.
     fn sync(&self) -> Result<(), TableError> {
         self.db.flush()?;
         let db = folder::db_file(&self.folder);
@@ -166,21 +170,23 @@ impl SledTable {
     }
 }
 
-/// Big-endian, so that chunks are read in the order in which they were written.
+/// The key of a chunk. The number is big-endian, so that chunks are read in the order in which they
+/// were written.
 fn chunk_key(number: u64) -> [u8; 9] {
     let [a, b, c, d, e, f, g, h] = number.to_be_bytes();
     [1, a, b, c, d, e, f, g, h]
 }
 
-/// Frees what a batch has replaced in memory. sled does so a little with every operation, and
-/// counts a batch as one: without this, memory grows by gigabytes in a hundred saves.
+/// Frees the memory of the values that a batch has replaced. sled frees a little with every
+/// operation, but counts a whole batch as one operation. Without this call, memory grows by
+/// gigabytes in a hundred saves.
 fn free_garbage() {
     for _ in 0..GARBAGE_ROUNDS {
         sled::pin().flush();
     }
 }
 
-/// sled has no error of its own for a folder that is open elsewhere.
+/// Whether the error means that the folder is open elsewhere. sled has no error variant for that.
 fn is_lock(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(error) if error.to_string().starts_with(LOCK_MESSAGE))
 }
@@ -190,7 +196,7 @@ fn is_lock(error: &sled::Error) -> bool {
 pub(super) struct ChunksWritten {
     /// The numbers of all chunks.
     pub(super) chunks: Range<u64>,
-    /// Bytes of the new ones.
+    /// The size of the newly written chunks, in bytes.
     pub(super) bytes: u64,
 }
 
@@ -203,7 +209,8 @@ struct ChunkWriter<'a> {
 }
 
 impl ChunkWriter<'_> {
-    /// A full batch is applied only when the next chunk arrives, so that the head joins the last one.
+    /// Adds a chunk to the batch. A full batch is applied only when the next chunk arrives, so that
+    /// the head can be written with the last batch.
     fn put(&mut self, chunk: Vec<u8>) -> Result<(), TableError> {
         if self.batched == BATCH_CHUNKS {
             self.apply()?;

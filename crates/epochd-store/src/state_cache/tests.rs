@@ -79,7 +79,7 @@ impl Running {
         }
     }
 
-    /// With a chain from a snapshot on.
+    /// A running state whose cache has a chain that begins at a snapshot.
     fn begun(seed: u64) -> (Self, StateCache) {
         let mut running = Self::new(seed, 500);
         running.advance(50);
@@ -159,7 +159,7 @@ impl Running {
         let mut cache = open(folder);
         let (state, found) = self.load_from(&mut cache).unwrap().unwrap();
         assert_eq!(found, meta(self.index));
-        // Not assert_eq: a state is pages long.
+        // Avoid `assert_eq`, which would print pages of state.
         assert!(state == self.state);
         assert_eq!(cache.chain().unwrap().index, self.index);
         cache
@@ -233,7 +233,7 @@ fn a_chain_from_a_snapshot_on_is_loaded_with_it_and_only_changes_are_written() {
 fn the_next_snapshot_begins_another_chain() {
     let (mut running, mut cache) = Running::begun(14);
     for _ in 0..3 {
-        // A last delta of the old chain, as before every snapshot.
+        // Save once more to the old chain, as a node does before every snapshot.
         let old = running.base();
         assert!(is_appended(running.save(&mut cache, 50)));
         assert_eq!(cache.chain().unwrap().base, old);
@@ -262,7 +262,7 @@ fn a_new_chain_gets_a_new_table() {
 #[test]
 fn a_chain_goes_on_while_its_snapshot_is_kept_when_a_newer_one_is_not_what_it_is_at() {
     let (mut running, mut cache) = Running::begun(15);
-    // A snapshot of a peer's that is ahead, before it is installed.
+    // Store the snapshot of a peer that is ahead, without installing it.
     let ahead = Running::new(16, 500);
     let written = running
         .snapshots
@@ -319,7 +319,8 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
     running.snapshot();
     assert!(is_begun(running.save(&mut cache, 1)));
     let held = cache.held.clone().unwrap();
-    // As after the first batches of a save.
+    // Leave chunks that the head does not count, as a save does that is interrupted after its first
+    // batches.
     let cut_off = SledTable::with(&running.folder(), |table| {
         (held.chunks.end..held.chunks.end + 3).for_each(|at| table.put_chunk(at, b"cut off"));
         Ok(())
@@ -354,7 +355,7 @@ fn a_first_save_that_was_cut_off_does_not_look_like_damage() {
 #[test]
 fn a_removal_that_was_cut_off_does_not_look_like_damage() {
     let (running, mut cache) = Running::begun(27);
-    // Without its folder, the removal ends before it is complete.
+    // Move the folder away, so that the removal fails halfway.
     let aside = running.root.path().join("aside");
     fs::rename(running.folder(), &aside).unwrap();
     cache.remove().unwrap_err();
@@ -365,7 +366,7 @@ fn a_removal_that_was_cut_off_does_not_look_like_damage() {
 
 #[test]
 fn a_table_without_a_head_is_removed() {
-    // One that sled takes for empty, and one that has lost only its head.
+    // Two tables: one that sled mistakes for empty, and one that has lost only its head.
     for chunks in 0..2 {
         let folder = tempfile::tempdir().unwrap();
         let made = SledTable::with(folder.path(), |table| {
@@ -409,7 +410,7 @@ fn a_chain_with_a_damaged_or_another_snapshot_is_removed() {
     let (running, cache) = Running::begun(20);
     drop(cache);
     let file = running.snapshots.newest().unwrap();
-    // Whole, and of another state.
+    // Replace the base with an intact snapshot of another state.
     let other = Running::new(21, 500);
     crate::snapshot::write(
         &RealFs::shared(),

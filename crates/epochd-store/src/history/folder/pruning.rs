@@ -1,7 +1,8 @@
 //! Keeping a history within its bounds.
 //!
-//! A sealed file remembers how far it was pruned: the next leaf's number, the last pruned leaf's
-//! time, and whether that was for lack of room. Without it, the history only seems to reach less far.
+//! A checksummed file records how far the history was pruned: the next leaf's number, the last
+//! pruned leaf's time, and whether the size limit was the cause. If that file is lost, the history
+//! merely seems to reach less far back.
 
 use std::path::PathBuf;
 
@@ -25,7 +26,8 @@ impl Folder {
         self.prune_while(false, |folder, oldest| {
             oldest.span.last_ms < folder.cutoff_ms
         });
-        // A replay of the Raft log brings back what was pruned.
+        // Prune again what was pruned before, because a replay of the Raft log brings those leaves
+        // back.
         self.prune_while(self.is_full, |folder, Segment { span, .. }| {
             folder
                 .pruned
@@ -35,7 +37,8 @@ impl Folder {
         self.save_pruned();
     }
 
-    /// It keeps room for the open segment's file, and for a damaged one.
+    /// Whether `bytes` more fit within the size limit. Room is reserved for the open segment's
+    /// file, and for one damaged file.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let bound = self.frozen_bytes.unwrap_or(self.bounds.bytes);
         self.closed_bytes() + bytes + 2 * self.segment_bytes() <= bound

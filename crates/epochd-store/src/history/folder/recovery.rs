@@ -10,8 +10,8 @@ use crate::history::packed::Packed;
 use crate::history::segment::{SegmentError, SegmentName};
 
 impl Folder {
-    /// Takes the stored leaves up to the state's `edge`. The Raft log brings the later ones again,
-    /// and after a rollback they would differ.
+    /// Loads the stored leaves up to the state's `edge`. Later leaves are ignored: the Raft log
+    /// replays them, and after a rollback they would differ.
     pub(super) fn recover(&mut self, edge: &Edge) {
         self.tail = Block::new(edge.clone());
         let files = match self.fs.list(&self.path) {
@@ -41,7 +41,8 @@ impl Folder {
         }
     }
 
-    /// Takes a segment's leaves below `end`. One that reaches `edge` becomes the open segment.
+    /// Adopts a segment's leaves below `end`. A segment that reaches `edge` becomes the open
+    /// segment.
     fn adopt(&mut self, name: &SegmentName, end: u64, edge: &Edge) -> Result<(), SegmentError> {
         let reader = name.open(&*self.fs)?;
         let reached = reader

@@ -8,9 +8,9 @@ use super::*;
 use crate::testing::{index_below, number_from_env};
 use crate::{File, SplitMix};
 
-/// Crashes of one log before the next log begins.
+/// How many times one log crashes before the test moves on to a new log.
 const CRASHES_PER_LOG: u64 = 12;
-/// A process that has not crashed by then ends after this many calls.
+/// A process that has not crashed after this many calls ends normally.
 const CALLS_MAX: u64 = 40;
 
 /// How the log sees the disk.
@@ -60,7 +60,7 @@ impl CrashingLog {
     }
 
     fn plan_fault(&mut self) {
-        // While opening, or later.
+        // Plan the fault for either the opening or a later call.
         let most = if self.random.coin() { 10 } else { 60 };
         let at = 1 + self.random.below(most);
         match self.random.below(6) {

@@ -85,7 +85,7 @@ fn a_missing_file_is_refused_by_name() {
     assert!(matches!(refused, OpenError::Short { .. }), "{refused}");
 }
 
-/// Whether the sample, purged to entry 3, reopens after `tamper` has added a frame with valid
+/// Whether the sample log, purged to entry 3, reopens after `tamper` has added a frame with valid
 /// checksums. If it does not, the error must name that frame.
 fn reopens_after(tamper: impl FnOnce(&SimFs, &mut ActiveSegment)) -> bool {
     let fs = sample();

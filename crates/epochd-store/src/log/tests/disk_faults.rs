@@ -3,7 +3,7 @@
 use super::model::{LogCall, LogModel};
 use super::*;
 
-/// Rolls segments, truncates across them, and removes some.
+/// Calls that roll segments, truncate across them, and remove some.
 fn calls() -> Vec<LogCall> {
     vec![
         LogCall::Vote(3),
@@ -35,7 +35,7 @@ fn run(fs: &SimFs) -> Vec<LogModel> {
         let seen_before = (reader.first_index(), reader.last_index());
         match model.run(&call, &mut log) {
             Ok(()) => model.apply(&call),
-            // This does not poison the log: the file `synced` only lags more.
+            // A failed sync of the mark does not poison the log: the file `synced` only lags more.
             Err(LogWriteError::Io(_)) if matches!(call, LogCall::SyncMark) => {
                 return model.after_crash_during(&call);
             }
@@ -107,7 +107,7 @@ fn a_log_opens_again_after_a_disk_error_during_opening() {
     log.append(&entries(0..6, 700)).unwrap();
     log.append(&entries(6..9, 700)).unwrap();
     drop(log);
-    // A torn tail to discard, and a file to remove.
+    // Give the opening work to do: a torn tail to discard, and a file to remove.
     let torn = segments(&fs).pop().unwrap();
     let mut bytes = fs.read(&torn).unwrap();
     bytes.extend_from_slice(&[7; 100]);

@@ -27,7 +27,7 @@ fn zeros_are_filled_two_mebibytes_ahead_a_step_at_a_time() {
         assert_eq!(sizes(&fs), [512 + filled]);
     }
     assert!(!filler.fill().unwrap());
-    // Into the zeros, and then beyond them.
+    // Append first within the zeros, and then beyond them.
     log.append(&entries(0..1, 600)).unwrap();
     assert_eq!(sizes(&fs), [512 + 2 * MIB]);
     assert!(filler.fill().unwrap());

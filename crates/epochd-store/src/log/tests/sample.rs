@@ -3,7 +3,8 @@
 use super::super::mark::MARK_NAME;
 use super::*;
 
-/// Entries of these lengths alternate, which gives frames of two sectors and of one.
+/// The sample's entries alternate between these lengths, which gives frames of two sectors and of
+/// one.
 const SAMPLE_LENS: [usize; 2] = [860, 50];
 
 /// A vote and entries 0 to 13, in at least three segments.

@@ -82,7 +82,8 @@ fn only_what_a_crash_can_leave_may_follow_the_last_frame() {
     let third = 2 * SECTOR;
     let first_end = SECTOR - 1;
     let third_end = 3 * SECTOR - 1;
-    // Where the bytes go, counted from `end`; and which sector from there is reported as damaged.
+    // Each case has a name, the offset of the bytes from `end`, the bytes, and which sector from
+    // there is reported as damaged.
     let cases: [(&str, usize, &[u8], Option<usize>); 10] = [
         ("a torn frame", 0, &next[..2 * SECTOR], None),
         ("the rest of a torn frame", third_end, &[NEXT_END], None),

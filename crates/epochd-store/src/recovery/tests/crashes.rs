@@ -9,8 +9,8 @@ use crate::testing::number_from_env;
 const CRASHES_PER_NODE: u64 = 12;
 /// A run of this length must reach every case in [`RunCoverage`].
 const CRASHES: u64 = 36;
-/// The seed does not fix sled's files, and so not what their damage leads to. A run that has missed a
-/// case goes on with up to this many further nodes.
+/// A run that has missed a case goes on with up to this many further nodes. The seed does not
+/// determine sled's files, and so does not determine what damaging them leads to.
 const EXTRA_NODES_MAX: u64 = 20;
 
 /// Crashes nodes one after the other. The error is the first violation.

@@ -49,7 +49,7 @@ pub(super) struct RunCoverage {
 }
 
 impl RunCoverage {
-    /// Whether it has exactly the cases that `damage` allows.
+    /// Whether the run has reached exactly the cases that `damage` allows.
     pub(super) fn is_complete(&self, damage: ExtraDamage) -> bool {
         self.from_state_cache
             && self.from_snapshot
@@ -296,7 +296,7 @@ impl<'a> CrashingNode<'a> {
         self.alive(store.log.purge_to(index, "log id".into()).map(drop))
     }
 
-    /// An error is a violation unless the process has crashed.
+    /// Passes a result on. An error counts as a violation, unless the process has crashed.
     fn alive<T>(&self, result: Result<T, impl Debug>) -> Result<T, ProcessEnd> {
         result.map_err(|error| match self.fs.is_dead() {
             true => ProcessEnd::Crash,

@@ -13,7 +13,7 @@ fn keep(snapshots: &Snapshots, state: &State, index: u64) {
     snapshots.write(state, &meta(index), &mut || ()).unwrap();
 }
 
-/// Of more than one portion of rows.
+/// A state that is large enough to be written in several portions.
 fn big_state() -> State {
     let mut workload = RandomBatches::new(6, 100_000, 200);
     let mut state = fresh_state();
@@ -87,7 +87,7 @@ fn two_are_kept_and_a_damaged_one_pushes_out_no_good_one() {
     }
     keep(&snapshots, &state, 5);
     assert_eq!(indexes(&snapshots), [5]);
-    // The damaged ones stay until there are two whole ones again.
+    // The damaged files stay until there are two intact ones again.
     assert_eq!(names(folder.path()).len(), 3);
     assert_eq!(snapshots.purgeable(), Some(2));
     keep(&snapshots, &state, 6);

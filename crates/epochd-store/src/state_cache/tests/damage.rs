@@ -1,4 +1,4 @@
-//! A damaged folder is a state that was saved, or none.
+//! A damaged folder must load either a state that was saved, or nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,7 @@ fn contain_panics() -> Arc<AtomicU64> {
     contained
 }
 
-/// `EPOCH_DAMAGES` damaged folders, from `EPOCH_SEED`.
+/// Damages `EPOCH_DAMAGES` folders, with random choices from `EPOCH_SEED`.
 #[test]
 fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     let panics = contain_panics();
@@ -58,7 +58,8 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     let mut states = Vec::new();
     let mut cache = open(&saved);
     for round in 0..24 {
-        // Some saves after a start: then sled has written its snapshot of pages. And two chains.
+        // Sometimes restart between saves, so that sled has written its own snapshot file. The
+        // rounds also cover two chains.
         if round % 8 == 4 {
             cache = running.restart(cache);
         }
@@ -102,7 +103,7 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     assert!(loaded > 0 && none > 0);
 }
 
-/// The state cache stays usable after damage, for the old state or for a new one.
+/// Checks that the state cache stays usable after damage, for the old state or for a new one.
 fn assert_goes_on(running: &Running, mut cache: StateCache, folder: &Path, number: u64) {
     let mut after = Running::new(number, 200);
     after.advance(20);
