@@ -74,7 +74,7 @@ impl Client {
             compaction: CompactionCheck::default(),
         };
         if after.is_none() {
-            // Until the first answer gives a cursor, a reconnect could not resume.
+            // Wait for the first answer: until that gives a cursor, a reconnect could not resume.
             watch.receive().await?;
         }
         Ok(watch)

@@ -44,7 +44,7 @@ pub enum NameError {
         what: &'static str,
         /// The character found.
         character: char,
-        /// Its offset, in bytes.
+        /// The character's offset, in bytes.
         at: usize,
     },
 }

@@ -240,7 +240,7 @@ pub enum ProofError {
         /// The actual length, in bytes.
         len: usize,
     },
-    /// Not a compact JWT, or a header member is wrong.
+    /// The proof is not a compact JWT, or a header member is wrong.
     #[error("the proof: {0}")]
     Jws(#[from] JwsError),
     /// The algorithm does not match the key.

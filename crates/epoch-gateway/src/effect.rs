@@ -16,7 +16,7 @@ use crate::settings::RuleSettings;
 
 /// The code of a tool's result that reports a failure.
 pub(crate) const IS_ERROR: &str = "isError";
-/// In a list, this stands for all the codes that are [`Effect::Failed`] by default.
+/// In a rule's list, this word stands for all the codes that are [`Effect::Failed`] by default.
 const FAILED: &str = "failed";
 
 #[derive(Debug, Clone, Copy, PartialEq)]

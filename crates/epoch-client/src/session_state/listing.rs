@@ -67,7 +67,8 @@ impl ListingState {
         std::mem::take(&mut self.ended)
     }
 
-    /// After a listing was applied, backs off if it has explained nothing.
+    /// Records that a listing was applied, and backs off if the listing did not explain the
+    /// mismatch.
     pub(super) fn applied(&mut self, changes: u64) {
         self.changes_at_listing = changes;
         // If the digest has changed since the mismatching keepalive, that explains the mismatch.

@@ -50,7 +50,8 @@ pub(crate) struct Channel {
 /// The cluster and the token that a call names in its headers.
 pub(super) type CallIdentity = (Option<ClusterName>, Option<HeaderValue>);
 
-/// Set once a call was handed to a connection. A call that is dropped before that has no effect.
+/// A flag that is set once a call was handed to a connection. A call that is dropped before that
+/// has no effect.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SentMark(Arc<AtomicBool>);
 

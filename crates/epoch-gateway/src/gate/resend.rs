@@ -38,7 +38,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 impl Gate {
-    /// As [`pass`](Self::pass), but runs `send` until the outcome is known. `send` must derive the
+    /// Like [`pass`](Self::pass), but runs `send` until the outcome is known. `send` must derive the
     /// upstream's idempotency key from the permit.
     pub(crate) async fn pass_idempotent<A, F>(
         self: Arc<Self>,

@@ -97,7 +97,7 @@ impl Upstream {
         self.send(request, false, permit).await
     }
 
-    /// As [`call`](Self::call), and reads all of the answer.
+    /// Like [`call`](Self::call), but also reads the whole answer.
     pub(crate) async fn fetch(
         &self,
         request: Outgoing,

@@ -101,7 +101,7 @@ impl LedgerFile {
     }
 }
 
-/// Only its owner may read the file: the ledger holds the upstream's answers.
+/// Creates a file that only its owner may read, because the ledger holds the upstream's answers.
 fn create_private(path: &Path) -> std::io::Result<File> {
     File::options()
         .append(true)

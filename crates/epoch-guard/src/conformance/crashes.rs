@@ -6,7 +6,8 @@ use epoch_core::Reason;
 use super::harness::{SuiteRun, admitted, refused, replayed, same, superseded, within};
 use super::resource::{Answer, Failure, State};
 
-/// More pause points than any request has. Reaching it means that `crash` never returns false.
+/// A limit above any request's number of pause points. Reaching it means that `crash` never returns
+/// false.
 const STEPS_MAX: usize = 500;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -26,7 +26,7 @@ enum StepEvent {
 
 #[derive(PartialEq, Eq)]
 enum StepStatus {
-    /// In a step, or waiting for a lock.
+    /// The request is in a step, or waiting for a lock.
     Running,
     Paused,
     Ended(Answer),

@@ -27,7 +27,7 @@ const UPLOAD_SLOTS_MAX: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct Upload<'a> {
-    /// Without a store, the contents are only measured.
+    /// The store to upload to. With `None`, the contents are only measured.
     pub(super) store: Option<&'a dyn Store>,
     pub(super) write: &'a Write<'a>,
     pub(super) progress: &'a Arc<Progress>,

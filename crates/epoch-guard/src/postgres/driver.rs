@@ -10,7 +10,7 @@ pub enum Isolation {
     ReadCommitted,
     /// A write that has waited fails with [`GuardError::Conflict`](super::GuardError::Conflict).
     RepeatableRead,
-    /// Like `RepeatableRead`, and the commit can fail that way too.
+    /// Like `RepeatableRead`, but the commit can also fail with a conflict.
     Serializable,
 }
 

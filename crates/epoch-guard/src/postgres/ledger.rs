@@ -74,7 +74,7 @@ impl PostgresGuard {
             .begun)
     }
 
-    /// As [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry. Any
+    /// Like [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry. Any
     /// rule but the default needs step 16, and one with headers or failures needs step 19.
     pub async fn begin_matching(
         &self,

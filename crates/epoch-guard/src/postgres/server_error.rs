@@ -24,7 +24,7 @@ impl<'a> ServerError<'a> {
         Self::find(error.source()?)
     }
 
-    /// Whether it is a serialization failure or a deadlock.
+    /// Whether the error is a serialization failure or a deadlock.
     pub(super) fn is_conflict(self) -> bool {
         matches!(self.code, "40001" | "40P01")
     }

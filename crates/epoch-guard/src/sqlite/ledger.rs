@@ -38,7 +38,8 @@ const HAS_TABLES: &str = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_g
 /// A batch runs one more sweep per this many requests. A sweep deletes four times as many intents
 /// and scopes, so a backlog shrinks even under full batches.
 const ENTRIES_PER_SWEEP: u64 = 16;
-/// Without `fullfsync`, macOS leaves a commit in the drive's cache. Other systems ignore it.
+/// The connection's settings. Without `fullfsync`, macOS leaves a commit in the drive's cache.
+/// Other systems ignore that setting.
 const PRAGMAS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
     PRAGMA temp_store = MEMORY; PRAGMA cache_size = -8192; PRAGMA wal_autocheckpoint = 4096";
 

@@ -20,7 +20,7 @@ pub(super) struct GitRemote<'a> {
     pub(super) git: &'a Git,
     /// The remote's name or URL, for `git push`.
     pub(super) name: String,
-    /// The same server, for `git fetch`.
+    /// The remote's name or URL, for `git fetch`.
     source: String,
     /// The prefix of the local copies of the remote's refs.
     copies: String,

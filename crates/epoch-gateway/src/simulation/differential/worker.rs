@@ -203,7 +203,7 @@ impl Worker<'_> {
         };
         let told = self.gateway.call(&call).await;
 
-        // Without epochd, a job has no keys but its own.
+        // Without epochd, the only idempotency keys are those that the job chooses itself.
         let own_key = intent.as_deref().filter(|_| action.naming == Naming::Key);
         let served = std::mem::take(&mut self.gateway.upstream.lock().served);
         // The judge decides whether a call may be withheld. Neither API may remember such a call's key.

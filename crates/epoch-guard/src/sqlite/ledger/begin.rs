@@ -49,7 +49,7 @@ impl LedgerBatch<'_> {
         Ok(self.begin_matching(entry, &Matching::default())?.begun)
     }
 
-    /// As [`begin`](Self::begin), with a narrower rule for what counts as a retry.
+    /// Like [`begin`](Self::begin), with a narrower rule for what counts as a retry.
     pub fn begin_matching(
         &mut self,
         entry: &Entry,
