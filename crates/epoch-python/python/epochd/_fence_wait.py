@@ -15,7 +15,7 @@ from typing import Callable
 from ._drivers import Driver, Row, diagnose
 from ._errors import UsageError
 from ._lease import Lease
-from ._transactions import Admitted, Place
+from ._transactions import Admitted, TransactionIdentity
 
 #: How long a transaction may be idle while a call waits that was started inside it.
 _IDLE_SECONDS_AROUND = 10.0
@@ -31,11 +31,11 @@ _IDLE_SECONDS = """SELECT CASE WHEN state = 'active' THEN 0
 
 
 async def wait_for_fence(
-    driver: Driver, lease: Lease, place: Place, lock: Callable[[], Awaitable[Row]]
+    driver: Driver, lease: Lease, identity: TransactionIdentity, lock: Callable[[], Awaitable[Row]]
 ) -> Row:
     """Runs `lock` until it returns. Each attempt that times out is rolled back."""
     idle_seconds = 0.0
-    while (holder := lease.transactions.blocker_of(place)) is not None:
+    while (holder := lease.transactions.blocker_of(identity)) is not None:
         limit = _IDLE_SECONDS_AROUND if holder.encloses_caller() else _IDLE_SECONDS_BESIDE
         if idle_seconds >= limit:
             raise UsageError(
@@ -43,13 +43,13 @@ async def wait_for_fence(
                 f"has sent nothing for {limit:g} s; if it waits for this call, this call would "
                 "wait for it forever, so write on that transaction's connection, or end it first"
             )
-        if (row := await _attempt(driver, lock, limit - idle_seconds)) is not None:
+        if (row := await _try_lock(driver, lock, limit - idle_seconds)) is not None:
             return row
         idle_seconds = await _idle_seconds(driver, holder)
     return await lock()
 
 
-async def _attempt(
+async def _try_lock(
     driver: Driver, lock: Callable[[], Awaitable[Row]], seconds: float
 ) -> Row | None:
     """None after a time-out. A `statement_timeout` of the caller's own takes its place."""
@@ -75,9 +75,9 @@ async def _attempt(
 
 async def _idle_seconds(driver: Driver, holder: Admitted) -> float:
     """A transaction whose activity the server hides, as that of another role, counts as idle."""
-    assert holder.place is not None
+    assert holder.identity is not None
     await driver.run("SELECT pg_catalog.pg_stat_clear_snapshot()")
-    row = await driver.row(_IDLE_SECONDS, {"backend": holder.place.backend})
+    row = await driver.row(_IDLE_SECONDS, {"backend": holder.identity.backend})
     if row is None or not holder.is_open():
         return 0
     return math.inf if row[0] is None else float(row[0])

@@ -15,7 +15,7 @@ from contextlib import (
 from ._drivers import Driver, diagnose, is_disconnect
 from ._errors import Error, GrantLost, Refused, UsageError
 from ._lease import Lease, log
-from ._transactions import Admitted, Place
+from ._transactions import Admitted, TransactionIdentity
 from ._write import Admission, Write
 
 #: What the commit of a refused transaction says.
@@ -37,7 +37,7 @@ class Guard(ABC):
     """One grant's calls on one connection."""
 
     #: Where the last admission ran, if other connections can reach that database.
-    place: Place | None = None
+    identity: TransactionIdentity | None = None
     #: Whether `_admit` may raise `KeysImported`.
     _may_begin_again = False
     #: Whether it has done so.
@@ -55,7 +55,7 @@ class Guard(ABC):
             if (is_open := await self.driver.watch()) is not None:
                 has_failed = await self.driver.watch_failure(is_open)
                 connection_id = await self.driver.connection_id()
-                await self._keep_for(Admitted(connection_id, self.place, is_open, has_failed))
+                await self._keep_for(Admitted(connection_id, self.identity, is_open, has_failed))
             await self.driver.reload()
         return admission
 
@@ -110,7 +110,7 @@ class Guard(ABC):
             admission = await self._admit(write)
             is_open = await self.driver.watch() or (lambda: True)
             connection_id = await self.driver.connection_id()
-            admitted = Admitted(connection_id, self.place, is_open, is_block=True)
+            admitted = Admitted(connection_id, self.identity, is_open, is_block=True)
             after_block.callback(admitted.end)
             await self._keep_for(admitted)
             await self.driver.reload()

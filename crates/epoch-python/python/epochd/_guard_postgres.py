@@ -19,7 +19,7 @@ from ._errors import (
 )
 from ._fence_wait import wait_for_fence
 from ._guard import REFUSED, ROLLED_BACK, Guard, KeysImported
-from ._transactions import Place
+from ._transactions import TransactionIdentity
 from ._write import Admission, Write
 
 #: The guard's step that these calls need. What later steps add is used only where it is installed.
@@ -39,7 +39,7 @@ _FINISH = "finish(CAST(:scope AS text), CAST(:intent AS text), CAST(:outcome AS 
 _IMPORT = "import_bundles(CAST(CAST(:chain AS text) AS jsonb))"
 _RECORD = f"record_refusal(CAST(CAST(:detail AS text) AS jsonb), {_CERTIFICATE})"
 
-_PLACE = """pg_catalog.concat(pg_catalog.current_database(), ' ',
+_IDENTITY = """pg_catalog.concat(pg_catalog.current_database(), ' ',
     CAST(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) AS numeric)),
     pg_catalog.pg_backend_pid()"""
 # The round trip that sets the certificate also says what a first call needs to know.
@@ -48,7 +48,7 @@ _SET_CERTIFICATE = f"""SELECT
     pg_catalog.to_regprocedure(CAST(:challenge AS text)) IS NOT NULL,
     pg_catalog.to_regprocedure(CAST(:verified AS text)) IS NOT NULL,
     pg_catalog.has_function_privilege(
-        pg_catalog.to_regprocedure(CAST(:once AS text)), 'EXECUTE') IS TRUE, {_PLACE}"""
+        pg_catalog.to_regprocedure(CAST(:once AS text)), 'EXECUTE') IS TRUE, {_IDENTITY}"""
 _CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
 #: Each admission locks the fence's row, so its transaction has an id.
 _TRANSACTION_ID = "CAST(pg_catalog.pg_current_xact_id_if_assigned() AS text)"
@@ -98,7 +98,7 @@ class PostgresGuard(Guard):
     #: The certificate that this call has set in the open transaction.
     _set: str | None = None
     #: What this call has learned by setting it.
-    _found: tuple[_Installed, Place] | None = None
+    _found: tuple[_Installed, TransactionIdentity] | None = None
     #: The id of the transaction that this call has admitted.
     _transaction_id: str | None = None
 
@@ -176,7 +176,7 @@ class PostgresGuard(Guard):
             self.lease.cluster.routes_at_once.discard(route)
             raise
         *row, self._transaction_id, database, backend = answer
-        self.place = Place(database, backend)
+        self.identity = TransactionIdentity(database, backend)
         # An older guard is asked each time, since it may be upgraded while the grant is held.
         if self._found is None or all(self._found[0]):
             self.lease.routes.add(route)
@@ -202,7 +202,7 @@ class PostgresGuard(Guard):
         self._may_wait = route not in self.lease.routes or may_wait_for_itself
         if not self._may_wait:
             return await self._call_when_ready(function, _Installed(), values)
-        installed, place = self._found or await self._set_certificate()
+        installed, identity = self._found or await self._set_certificate()
 
         async def lock() -> Row:
             try:
@@ -213,9 +213,9 @@ class PostgresGuard(Guard):
                     self._set = self._chain = None
                 raise
 
-        await self.driver.result(self.lease.unblocked(place))
-        await self.driver.result(self.lease.unnested(others.callers_blocks(), place))
-        return await wait_for_fence(self.driver, self.lease, place, lock)
+        await self.driver.result(self.lease.unblocked(identity))
+        await self.driver.result(self.lease.unnested(others.callers_blocks(), identity))
+        return await wait_for_fence(self.driver, self.lease, identity, lock)
 
     async def _call_when_ready(
         self, function: str, installed: _Installed, values: dict[str, Any]
@@ -262,7 +262,7 @@ class PostgresGuard(Guard):
     async def _call(self, function: str, condition: str = "", **values: Any) -> Row | None:
         schema = self.lease.cluster.schema
         version = f"{schema}.require_version({_VERSION})"
-        columns = f"*, {_TRANSACTION_ID}, {_PLACE}"
+        columns = f"*, {_TRANSACTION_ID}, {_IDENTITY}"
         sql = f"SELECT {columns} FROM {schema}.{function} WHERE {version} {condition}"
         return await self._query(sql, values)
 
@@ -289,7 +289,7 @@ class PostgresGuard(Guard):
                 raise NotReady(message, {"reason": "NOT_READY"}) from error
             raise
 
-    async def _set_certificate(self) -> tuple[_Installed, Place]:
+    async def _set_certificate(self) -> tuple[_Installed, TransactionIdentity]:
         """Returns what the guard has, and where the transaction runs."""
         connection = await self.driver.interpolator()
         # Then this statement fails too, and its text is logged.
@@ -303,14 +303,14 @@ class PostgresGuard(Guard):
         }
         row = await self._row(_SET_CERTIFICATE, values)
         assert row is not None
-        _, has_challenge, has_is_verified, has_at_once, *place = row
+        _, has_challenge, has_is_verified, has_at_once, *identity = row
         routes, route = self.lease.cluster.routes_at_once, await self.driver.route()
         if has_at_once:
             routes.add(route)
         else:
             routes.discard(route)
         self._set = self.certificate
-        self._found = _Installed(has_challenge, has_is_verified), Place(*place)
+        self._found = _Installed(has_challenge, has_is_verified), TransactionIdentity(*identity)
         return self._found
 
     def _explained(self, error: Error) -> Error:

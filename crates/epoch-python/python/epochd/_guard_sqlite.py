@@ -10,7 +10,7 @@ from . import _native
 from ._drivers import Driver, Row
 from ._errors import NotReady, Refused, UsageError, from_json, translated
 from ._guard import REFUSED, Guard
-from ._transactions import Place
+from ._transactions import TransactionIdentity
 from ._verify import now_ms, verified
 from ._write import Admission, Write
 
@@ -89,7 +89,7 @@ class SqliteGuard(Guard):
     #: The certificate, once it is verified.
     _verified: _native.Certificate | None = None
     #: The scope and the operation that a refusal is recorded under.
-    _attempt = ("", "")
+    _scope = _operation = ""
     #: Whether this call owns the transaction, and so can close protected tables before its commit.
     _owns_transaction = False
 
@@ -137,7 +137,7 @@ class SqliteGuard(Guard):
                 await self.driver.run(SQL["CLOSE_TABLES"])
 
     async def _admit(self, write: Write) -> Admission:
-        self._attempt = (write.scope, "write")
+        self._scope, self._operation = write.scope, "write"
         certificate = await self._verify()
         await self._lock_unless_nested()
         if not self._owns_transaction:
@@ -171,9 +171,9 @@ class SqliteGuard(Guard):
         # A database in memory has no file.
         if main is not None and (file := main[2]):
             connection_id = await self.driver.connection_id()
-            self.place = Place(file, connection_id)
+            self.identity = TransactionIdentity(file, connection_id)
             around = self.lease.transactions.apart_from(connection_id).around_caller()
-            await self.driver.result(self.lease.unnested(around, self.place))
+            await self.driver.result(self.lease.unnested(around, self.identity))
         await lock(self.driver)
 
     async def _require_writable_tables(self) -> None:
@@ -211,7 +211,7 @@ class SqliteGuard(Guard):
             )
 
     async def _advance(self) -> bool:
-        self._attempt = (self.lease.arguments.scope, "barrier")
+        self._scope, self._operation = self.lease.arguments.scope, "barrier"
         certificate = await self._verify()
         await self._lock_unless_nested()
         raises, refusal = await self._decide_advance(certificate)
@@ -223,7 +223,7 @@ class SqliteGuard(Guard):
         return raises
 
     async def _decide_advance(self, certificate: _native.Certificate) -> tuple[bool, str | None]:
-        scope = self._attempt[0]
+        scope = self._scope
         row = await self.driver.row(SQL["READ_FENCE"], {"scope": scope})
         with translated():
             raises, refusal = certificate.decide_advance(scope, _fence(row))
@@ -233,12 +233,12 @@ class SqliteGuard(Guard):
 
     async def _is_forgotten(self, certificate: _native.Certificate) -> bool:
         incarnation, epoch = certificate.fence()[:2]
-        values = {"scope": self._attempt[0], "incarnation": incarnation, "epoch": epoch}
+        values = {"scope": self._scope, "incarnation": incarnation, "epoch": epoch}
         return await self.driver.row(SQL["IS_FORGOTTEN"], values) is not None
 
     async def _raise_fence(self, certificate: _native.Certificate) -> None:
         fence = dict(zip(_FENCE_COLUMNS, certificate.fence()))
-        values = {**fence, "scope": self._attempt[0], "now": now_ms()}
+        values = {**fence, "scope": self._scope, "now": now_ms()}
         await self.driver.run(SQL["RAISE_FENCE"], values)
 
     async def _verify(self) -> _native.Certificate:
@@ -257,7 +257,7 @@ class SqliteGuard(Guard):
             await self._raise_fence(self._verified)
         known = ("reason", "message", "holder", "incarnation", "epoch")
         values = {name: refusal.detail.get(name) for name in known}
-        scope, operation = self._attempt
+        scope, operation = self._scope, self._operation
         values.update(at=now_ms(), operation=operation, scope=scope, intent=refusal.intent)
         await self.driver.run(SQL["RECORD_REFUSAL"], values)
         await self.driver.run(SQL["PRUNE_REFUSALS"], {"kept": _native.REFUSALS_MAX})

@@ -32,7 +32,7 @@ from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds
 from ._threads import Caller, caller, refuse_eventlet
-from ._transactions import Place, Transactions
+from ._transactions import TransactionIdentity, Transactions
 
 #: How long a call waits for a SQLite transaction inside which it runs, if another task or thread
 #: may end that. Nothing shows whether the transaction waits for the call in turn.
@@ -208,8 +208,8 @@ class Lease:
         """The scope is kept after the block's end, for as long as one of these is open."""
         return self._session.transactions
 
-    def unblocked(self, place: Place) -> Future[str]:
-        """Done when no earlier block's transaction holds the fence that `place` needs.
+    def unblocked(self, identity: TransactionIdentity) -> Future[str]:
+        """Done when no earlier block's transaction holds the fence that `identity` needs.
 
         Usually only the caller can end that transaction, so it would wait in the database for good.
         But a thread pool may commit it in another thread, so it gets the block's `wait`.
@@ -219,24 +219,26 @@ class Lease:
             "earlier on another connection to this database, and this call would wait for it; "
             "commit that transaction first, or use its connection and give no `barriers`"
         )
-        return self._when_ended(self.earlier, place, self.arguments.wait, message)
+        return self._when_ended(self.earlier, identity, self.arguments.wait, message)
 
-    def unnested(self, around: Transactions, place: Place) -> Future[str]:
+    def unnested(self, around: Transactions, identity: TransactionIdentity) -> Future[str]:
         """As `unblocked`, for the transactions inside which the caller runs."""
         message = (
             f"this call runs inside a transaction that has admitted {self.arguments.scope!r} on "
             "another connection to this database, and would wait for it; write on that "
             "transaction's connection, or end it first"
         )
-        wait = 0 if around.callers_blocks().blocker_of(place) else _NESTED_WAIT_SECONDS
-        return self._when_ended(around, place, wait, message)
+        wait = 0 if around.callers_blocks().blocker_of(identity) else _NESTED_WAIT_SECONDS
+        return self._when_ended(around, identity, wait, message)
 
-    def _when_ended(self, others: Transactions, place: Place, wait: float, message: str) -> Reply:
+    def _when_ended(
+        self, others: Transactions, identity: TransactionIdentity, wait: float, message: str
+    ) -> Reply:
         reply = Reply()
         deadline = time.monotonic() + wait
 
         def poll() -> None:
-            if not others.blocker_of(place):
+            if not others.blocker_of(identity):
                 reply.settle()
             elif self._has_left or time.monotonic() >= deadline:
                 reply.settle(UsageError(message))

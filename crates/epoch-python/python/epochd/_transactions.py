@@ -15,7 +15,7 @@ _numbers = itertools.count()
 _latest: ContextVar[dict[Caller, int]] = ContextVar("epochd.admissions")
 
 
-class Place(NamedTuple):
+class TransactionIdentity(NamedTuple):
     """Where a transaction runs, as the database says: a pooler hides that from drivers."""
 
     database: str
@@ -28,7 +28,7 @@ class Admitted:
     def __init__(
         self,
         connection_id: int,
-        place: Place | None,
+        identity: TransactionIdentity | None,
         is_open: Callable[[], bool],
         has_failed: Callable[[], bool] | None = None,
         *,
@@ -38,7 +38,7 @@ class Admitted:
         #: Whether `Grant.transaction` began it. Then nobody but `caller` can end it.
         self.is_block = is_block
         self.caller = caller()
-        self.place = place
+        self.identity = identity
         self._is_open: Callable[[], bool] | None = is_open
         self._has_failed = has_failed
         self._number = next(_numbers)
@@ -58,10 +58,12 @@ class Admitted:
     def encloses_caller(self) -> bool:
         return _latest.get({}).get(self.caller, -1) >= self._number and self.is_open()
 
-    def blocks(self, place: Place) -> bool:
-        """Whether it has locked the fence for which an admission at `place` would wait."""
-        own = self.place
-        return bool(own and own.database == place.database and own != place and self.is_open())
+    def blocks(self, identity: TransactionIdentity) -> bool:
+        """Whether it has locked the fence for which an admission at `identity` would wait."""
+        own = self.identity
+        return bool(
+            own and own.database == identity.database and own != identity and self.is_open()
+        )
 
 
 class Transactions:
@@ -101,8 +103,8 @@ class Transactions:
     def any_failed(self) -> bool:
         return any(one.has_failed() for one in self._all.copy())
 
-    def blocker_of(self, place: Place) -> Admitted | None:
-        return next((one for one in self._all.copy() if one.blocks(place)), None)
+    def blocker_of(self, identity: TransactionIdentity) -> Admitted | None:
+        return next((one for one in self._all.copy() if one.blocks(identity)), None)
 
 
 def _ask(probe: Callable[[], bool] | None) -> bool:

@@ -12,7 +12,7 @@ from .ending import as_superseded
 BARRIER_WAIT_SECONDS = 65
 BARRIER_PAUSE_SECONDS = 0.25
 #: The last attempt at a barrier still outlasts the gateway's default `wait`.
-_ATTEMPT_SECONDS_MIN = 5
+_TRY_SECONDS_MIN = 5
 #: No scope reaches this revision, and every JSON reader keeps it exact.
 _REVISION_UNREACHABLE = 2**53 - 1
 
@@ -56,6 +56,6 @@ def raise_unless_retried(lease: Lease, refusal: Error, deadline: float) -> None:
     lease.progress()
 
 
-def attempt_seconds(deadline: float) -> float:
+def try_seconds(deadline: float) -> float:
     """How long one attempt at a barrier may take."""
-    return max(deadline - time.monotonic(), _ATTEMPT_SECONDS_MIN)
+    return max(deadline - time.monotonic(), _TRY_SECONDS_MIN)

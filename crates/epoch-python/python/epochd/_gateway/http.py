@@ -13,7 +13,7 @@ from .._errors import Error, UsageError, from_gateway
 from .._grant import Grant
 from .._lease import Lease
 from .._settings import Duration, seconds, text
-from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, attempt_seconds, raise_unless_retried
+from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, try_seconds, raise_unless_retried
 from .ending import note_gateway
 from .http_clients import origins_of, view_of
 from .http_wire import headers_for, json_object, origin_of, refusal_of
@@ -94,7 +94,7 @@ class Gateway:
         prefix = urlsplit(self.url.strip()).path.rstrip("/")
         path = quote(prefix, safe="/%:@!$&'()*+,;=") + _BARRIER_PATH
         url = self._origin + path
-        timeout = attempt_seconds(deadline)
+        timeout = try_seconds(deadline)
         try:
             with contextlib.closing(self._connection(timeout)) as connection:
                 connection.request("POST", path, headers=headers_for(lease, "POST", url))

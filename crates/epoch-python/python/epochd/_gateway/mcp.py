@@ -19,7 +19,7 @@ from pydantic_core import to_jsonable_python
 from .._errors import CallInDoubt, Error, GrantLost, UsageError, from_gateway
 from .._guesses import Guesses, Outcome, Sending
 from .._lease import Lease
-from .call import BARRIER_PAUSE_SECONDS, attempt_seconds, credentials, raise_unless_retried, refused
+from .call import BARRIER_PAUSE_SECONDS, try_seconds, credentials, raise_unless_retried, refused
 from .replays import warn_of_failure, warn_of_guess
 from .source import lease_from
 from .tools import ToolSettings, fence_part
@@ -173,9 +173,7 @@ async def raise_barrier(
         meta = _meta_for(lease, _BARRIER_TOOL)
         params = types.CallToolRequestParams(name=_BARRIER_TOOL, arguments={}, _meta=meta)
         request = types.CallToolRequest(params=params)
-        result = await session.send_request(
-            request, types.CallToolResult, attempt_seconds(deadline)
-        )
+        result = await session.send_request(request, types.CallToolResult, try_seconds(deadline))
         if not result.is_error:
             return
         refusal = _refusal_of(result)
