@@ -1,4 +1,4 @@
-"""One attempt of a task, and the block whose grants all belong to it."""
+"""One attempt (delivery) of a job, and the `attempt()` block that assigns grants to it."""
 
 from __future__ import annotations
 
@@ -17,17 +17,18 @@ from ._errors import AttemptReplaced, GrantLost, Refused, Unavailable, UsageErro
 from ._guesses import Guesses
 from ._reply import Reply
 
-#: How long a block's end waits to learn whether it was replaced. It outlasts a leader election.
+#: How long the end of a block waits for the cluster to report whether the attempt was replaced.
+#: This is longer than a leader election takes.
 _ASK_SECONDS = 3.0
 _NUMBER_MAX = 2**53 - 1
 
 _ambient: ContextVar[Attempt | None] = ContextVar("epochd.attempt", default=None)
-#: The attempts whose job runs in this process, in any context.
+#: The attempts that are running in any thread or asyncio task of this process, by `Attempt.key`.
 _running: dict[tuple[str, int], Attempt] = {}
 
 
 class Attempt:
-    """What the grants of one attempt share in this process."""
+    """The state that all grants of one job attempt share in this process."""
 
     def __init__(self, task: object, number: object) -> None:
         self.task = _settings.text("task", task)
@@ -35,14 +36,15 @@ class Attempt:
         with translated():
             _native.check_attempt(self.task, self.number)
         self.key = (self.task, self.number)
-        #: The higher attempt's number, once it is known.
+        #: The number of the attempt that replaced this one, once it is known.
         self.replaced_by: int | None = None
-        #: Why the last `ask` could not rule a replacement out.
+        #: The error that kept the last `ask` from learning whether this attempt was replaced.
         self.doubt: BaseException | None = None
         self._clusters: list[Cluster] = []
         self._guesses: dict[tuple[str, str], Guesses] = {}
         self._has_ended = False
-        #: Whether the grants that outlast the job are lost, and what tells each held one so.
+        #: Once the job has ended, its remaining grants count as lost. `_held` has a callback for
+        #: each held grant, which marks that grant as lost.
         self._is_abandoned = False
         self._held: set[Callable[[], None]] = set()
 
@@ -58,7 +60,7 @@ class Attempt:
 
     @contextmanager
     def applied(self) -> Iterator[None]:
-        """Makes this the attempt of the grants that the caller takes."""
+        """Assigns the grants that are taken inside this `with` block to this attempt."""
         outer = _ambient.get()
         _ambient.set(self)
         is_first = _running.setdefault(self.key, self) is self
@@ -68,11 +70,14 @@ class Attempt:
             if is_first:
                 del _running[self.key]
             self._has_ended = True
-            # Not ContextVar.reset, which fails where a framework leaves the block in another task.
+            # ContextVar.reset would fail if a framework leaves the block in another asyncio task.
             _ambient.set(outer)
 
     def abandon_grants(self) -> None:
-        """The job system is about to get an outcome, which a later write would contradict."""
+        """Marks all grants of this attempt as lost.
+
+        The job system is about to get the job's outcome, and a later write could contradict it.
+        """
         self._is_abandoned = True
         for abandon in self._held.copy():
             abandon()
@@ -86,12 +91,13 @@ class Attempt:
         self._held.discard(abandon)
 
     def begin_grant(self, cluster: Cluster) -> None:
-        """Raises if the attempt may take no more grants. `ask` includes `cluster` from now on."""
+        """Raises if the attempt was replaced or has ended. Otherwise adds `cluster` for `ask`."""
         if self.replaced_by is not None:
             raise self.replacement(None)
         if self._has_ended or self._is_abandoned:
-            # A queue's consumer keeps the context of the job that started it. Other jobs would get
-            # that job's intents, and their writes would count as replays.
+            # A queue's consumer thread inherits the context of the job that started it. Without
+            # this error, later jobs would use that job's intent ids, and the guard would skip their
+            # writes as replays.
             raise UsageError(
                 f"this thread or asyncio task was started inside {self}, which has ended; wait for "
                 "it in the job. If it serves other jobs, start it outside, or give this grant "
@@ -101,7 +107,10 @@ class Attempt:
             self._clusters.append(cluster)
 
     def ask(self) -> None:
-        """Updates `replaced_by` and `doubt`. It makes no call if no grant was requested."""
+        """Queries the clusters for a higher attempt, and updates `replaced_by` and `doubt`.
+
+        If this attempt has requested no grant, no cluster is queried.
+        """
         deadline = time.monotonic() + (_ASK_SECONDS if can_wait() else 0)
         with self._asking() as replies:
             for reply in replies:
@@ -113,7 +122,7 @@ class Attempt:
                 await asyncio.wait([awaitable(reply) for reply in replies], timeout=_ASK_SECONDS)
 
     def replacement(self, cause: BaseException | None) -> AttemptReplaced:
-        """The error of a replaced attempt. It keeps what a guard's refusal says about the write."""
+        """Builds `AttemptReplaced`. If `cause` is a guard's refusal, its details are copied."""
         message = (
             f"ATTEMPT_REPLACED: {self} was replaced by attempt {self.replaced_by}; stop, and "
             "report neither success nor failure to the job system"
@@ -133,7 +142,8 @@ class Attempt:
         try:
             yield replies
         finally:
-            # Also after a cancellation, which must not pass for a "no".
+            # This also runs after a cancellation, so that an unanswered query counts as a doubt and
+            # not as "not replaced".
             doubt = None
             for reply in replies:
                 if error := (reply.exception() if reply.done() else self._unanswered()):
@@ -150,7 +160,7 @@ class Attempt:
 
 
 class AttemptBlock:
-    """What `epochd.attempt` returns, for `with` or `async with`."""
+    """The context manager that `epochd.attempt` returns, for `with` or `async with`."""
 
     def __init__(self, task: str, number: int | str) -> None:
         self._attempt = Attempt(task, number)
@@ -190,21 +200,33 @@ class AttemptBlock:
 
 
 def attempt(task: str, attempt: int | str) -> AttemptBlock:
-    """A `with` or `async with` block for one delivery of a job. Its grants belong to that attempt.
+    """Returns a `with` or `async with` block whose grants belong to one delivery of a job.
 
-    `task` is the same in each delivery, and `attempt` rises from 1. The first grant ends the grants
-    of all lower attempts. Tasks and `asyncio.to_thread` inherit the attempt; a plain thread does
-    not.
+    `task` names the job, and is the same in each delivery. `attempt` counts the deliveries from 1.
+    The attempt's first grant ends the grants of all lower attempts. Tasks of asyncio and
+    `asyncio.to_thread` inherit the attempt. To pass it to a plain thread, start the thread with
+    `contextvars.copy_context().run`.
 
-    If the block has requested a grant, its end asks the cluster for a higher attempt. If there is
-    one, it raises `AttemptReplaced`, whatever the block has returned, raised or caught. If the
-    cluster does not answer, a block without an error raises `Unavailable`.
+    If the block has requested a grant, the end of the block queries the cluster for a higher
+    attempt. If there is one, it raises `AttemptReplaced`, whatever the block has returned, raised
+    or caught. If the cluster does not answer within 3 s, it raises the block's own error, or else
+    `Unavailable`.
+
+    A thread or task that inherited the attempt may outlive the block. A new grant then raises
+    `UsageError`, unless it names another attempt. A grant that is still held is lost: its writes
+    are refused, and an open `Grant.transaction` rolls back. After `Grant.admit`, your own commit
+    can still succeed, but only before the next attempt's barrier or write. To store nothing, call
+    `Grant.check` before that commit.
     """
     return AttemptBlock(task, attempt)
 
 
 def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt | None:
-    """A grant that names a running job's attempt counts for that job, also from a plain thread."""
+    """Chooses a new grant's attempt: its own, else the context's, else the client's.
+
+    If the choice names an attempt that runs in this process, the grant joins that attempt, even
+    from a thread that did not inherit the context.
+    """
     ambient = _ambient.get()
     given = own if ambient else own or of_client
     if given is None:
@@ -212,14 +234,15 @@ def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt 
     if ambient and ambient.key == given.key:
         if not ambient._has_ended:
             return ambient
-        # Only an activity that completes later goes on after its function has ended.
+        # Only a Temporal activity that completes asynchronously may take grants after its function
+        # has returned. Any other ended attempt is returned, so that `begin_grant` raises.
         if ambient._is_abandoned:
             given = ambient
     return _running.get(given.key, given)
 
 
 def given_attempt(task: object, number: object) -> Attempt | None:
-    """The attempt that the options `task` and `attempt` name."""
+    """Builds the `Attempt` for the options `task` and `attempt`, or None if both are absent."""
     require_both(task, number)
     return None if task is None else Attempt(task, number)
 
@@ -233,7 +256,7 @@ def require_both(task: object, number: object) -> None:
 
 
 def _number(value: object) -> int:
-    """Variables and message attributes give the number as text."""
+    """Validates an attempt's number, which may be text from a variable or a message attribute."""
     if isinstance(value, str) and re.fullmatch(r"\s*\d{1,20}\s*", value):
         value = int(value.strip())
     if value == 0:
@@ -242,5 +265,5 @@ def _number(value: object) -> int:
 
 
 def _is_outcome(error: BaseException | None) -> bool:
-    """Ctrl-C, an exit and a cancellation pass unchanged."""
+    """Whether the block ended with a result or an error, not by Ctrl-C, exit or cancellation."""
     return error is None or isinstance(error, Exception)

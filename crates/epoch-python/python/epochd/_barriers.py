@@ -1,4 +1,4 @@
-"""The barriers of `client.grant(scope, barriers=[...])`."""
+"""Raises the fence in each target of `client.grant(scope, barriers=[...])`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ._gateway.tools import is_tool_client, raise_tool_barrier
 from ._grant import Grant
 from ._objects.store import ObjectStore
 
-#: What lends connections, and the method whose context manager does so.
+#: The engine and pool classes, each with the method that borrows a connection for a `with` block.
 _LENDERS = {
     ("sqlalchemy", "Engine"): "connect",
     ("psycopg_pool", "ConnectionPool"): "connection",
@@ -48,7 +48,11 @@ def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
 
 
 async def raise_barriers_async(grant: Grant, targets: Sequence[Any]) -> None:
-    """As `raise_barriers`. A blocking connection may be bound to its thread, so it blocks here."""
+    """The async form of `raise_barriers`.
+
+    A blocking connection is used in the event loop's thread, because it may be bound to that
+    thread.
+    """
     for target in targets:
         if is_tool_client(target):
             await raise_tool_barrier(target, grant._lease)

@@ -1,8 +1,8 @@
-"""The results thread, which turns the native runtime's answers into replies.
+"""The results thread, which settles a `Reply` for each answer of the native runtime.
 
 Architecture invariant: only this thread changes which sessions are open. Python runs signal
-handlers in the main thread, so Ctrl-C never leaves a step half done here. Other threads hand it
-work in one native call, and share no lock with it.
+handlers in the main thread, so Ctrl-C never interrupts a step of this thread. Other threads post
+work to it with a single native call, and share no lock with it.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from ._threads import is_in_hub, os_thread_id, refuse_eventlet, start_os_thread
 
 log = logging.getLogger("epochd")
 
-#: The results thread's id under "id", once it runs.
+#: Holds the results thread's id under the key "id", once that thread runs.
 _thread: dict[str, int] = {}
-#: This process's one instance under "own". `setdefault` decides a race without a lock.
+#: Holds this process's `Calls` under the key "own". A dict, because `setdefault` picks one winner
+#: among racing threads without a lock.
 _calls: dict[str, Calls] = {}
 
 
@@ -45,7 +46,7 @@ class Calls:
         self._replies: dict[int, Reply] = {}
 
     def expect(self) -> tuple[int, Reply]:
-        """A ticket for the native module, and the reply to it."""
+        """Returns a new ticket for a native call, and the `Reply` that will get the result."""
         ticket, reply = next(self._tickets), Reply()
         self._replies[ticket] = reply
         return ticket, reply
@@ -55,7 +56,7 @@ class Calls:
         self.runtime.post(self._ticket_for(step), delay_ms)
 
     def tripwire(self, step: Callable[[], None]) -> _native.Tripwire:
-        """An object that posts `step` when it is freed."""
+        """Returns an object that, when it is freed, schedules `step` in the results thread."""
         return self.runtime.tripwire(self._ticket_for(step))
 
     def _ticket_for(self, step: Callable[[], None]) -> int:
@@ -67,17 +68,17 @@ class Calls:
         own = os_thread_id()
         if _thread.setdefault("id", own) != own:
             return
-        # Not `os.read`, which gevent may patch.
+        # `posix.read` is used because gevent may patch `os.read`.
         while posix.read(self.runtime.bell, 64):
             for ticket, succeeded, text in self.runtime.collect():
                 self._replies.pop(ticket).settle(text if succeeded else from_json(text))
 
 
 def calls() -> Calls:
-    """Starts the runtime when this process first needs it."""
+    """Returns this process's `Calls`. The first call starts the runtime and the results thread."""
     own = _calls.get("own") or _calls.setdefault("own", Calls())
     if not _thread:
-        # Of several, all but one end at once.
+        # If racing callers start several threads, `_run` ends all but the first at once.
         start_os_thread(own._run)
     return own
 
@@ -87,12 +88,16 @@ def has_started() -> bool:
 
 
 def can_wait() -> bool:
-    """False where no reply could arrive: the garbage collector can end a block anywhere."""
+    """Whether the caller may block on a reply.
+
+    The garbage collector can end a block in the results thread, in gevent's hub, or at the
+    interpreter's shutdown. A wait there would never get its reply.
+    """
     return not (sys.is_finalizing() or is_in_hub() or os_thread_id() == _thread.get("id"))
 
 
 def warn(message: str, *values: object) -> None:
-    """Logs for the results thread, which must not wait for a handler or for its lock."""
+    """Logs a warning from a new thread, so that a slow handler cannot block the results thread."""
     if calls().is_exiting:
         log.warning(message, *values)
     else:
@@ -112,7 +117,7 @@ def when_done(future: Future[str], callback: Callable[[], None]) -> None:
 
 
 def awaitable(future: Future[str]) -> asyncio.Future[None]:
-    """Done when `future` is. Unlike `asyncio.wrap_future`, it may outlive its event loop."""
+    """Wraps `future` for `await`. Unlike with `asyncio.wrap_future`, the loop may close first."""
     done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def settle() -> None:

@@ -1,4 +1,4 @@
-"""How an `async with` block learns that its grant is lost."""
+"""Cancels an `async with` block when its grant is lost."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from ._lease import Lease
 
 
 class Canceller:
-    """Cancels the current task when a lease is lost, and tells that from other cancellations."""
+    """Cancels the current task when a lease is lost, and recognises that cancellation later."""
 
     def __init__(self, lease: Lease) -> None:
         task = asyncio.current_task()
         assert task is not None
-        # Weak, so that a task that nobody can resume is freed, and its lease with it.
+        # The reference is weak, so that an unreachable task is freed together with its lease.
         self._task: Callable[[], asyncio.Task[Any] | None] = weakref.ref(task)
         self._lease = lease
         self._has_cancelled = False
@@ -30,18 +30,23 @@ class Canceller:
 
     def _cancel(self) -> None:
         task = self._task()
-        # An abandoned block never calls `stop`, and its task has moved on.
+        # An abandoned block never calls `stop`. Its task runs other code by now, and must not be
+        # cancelled.
         if task is not None and not self._has_cancelled and not self._lease.is_abandoned:
             self._has_cancelled = task.cancel(self._message)
 
     def stop(self, error: BaseException | None) -> bool:
-        """Returns whether `error` is this cancellation and nobody else's."""
+        """Stops watching.
+
+        Returns whether `error` is a cancellation that only this object caused.
+        """
         task, self._task = self._task(), lambda: None
         if task is None or not self._has_cancelled:
             return False
         if sys.version_info >= (3, 11):
             return task.uncancel() <= self._earlier and isinstance(error, asyncio.CancelledError)
-        # Older tasks do not count cancellations. The first one of the chain tells whose it was.
+        # Before Python 3.11, a task does not count cancellations. The message of the first
+        # CancelledError in the exception chain shows who cancelled.
         first = None
         while isinstance(error, asyncio.CancelledError):
             first, error = error, error.__context__

@@ -1,4 +1,4 @@
-"""What the blocking and the async checkpointer share: a thread's grant, and SQL."""
+"""The SQL and the lookup of a LangGraph thread's grant, shared by both checkpointers."""
 
 from __future__ import annotations
 
@@ -27,11 +27,13 @@ _ORPHANED = f"""{_KEPT} AND (thread_id, checkpoint_ns, parent_checkpoint_id) IN 
 _BLOBS = """SELECT thread_id, checkpoint_ns, key, value
     FROM checkpoints, jsonb_each_text(checkpoint -> 'channel_versions')"""
 
-#: Between its snapshots, a DeltaChannel is rebuilt from the writes of a checkpoint's ancestors.
+#: Finds a thread whose remaining checkpoints depend on the runs to be deleted. Between snapshots,
+#: LangGraph rebuilds a DeltaChannel from the writes of a checkpoint's ancestors.
 NEEDS_RUNS = f"""SELECT thread_id FROM checkpoints
     WHERE {_ORPHANED} AND metadata ? 'counters_since_delta_snapshot' LIMIT 1"""
 
-#: Checkpoints share the blobs of unchanged channels, so a blob goes with the last one that uses it.
+#: Deletes the checkpoints of some runs. Checkpoints share the blobs of unchanged channels, so a
+#: blob is deleted only with the last checkpoint that uses it.
 DELETE_RUNS = (
     f"""DELETE FROM checkpoint_blobs WHERE (thread_id, checkpoint_ns, channel, version) IN (
         {_BLOBS} WHERE {_OF_RUNS} EXCEPT {_BLOBS} WHERE {_KEPT})""",
@@ -43,8 +45,8 @@ DELETE_RUNS = (
 
 HAS_CHECKPOINTS = "SELECT thread_id FROM checkpoints WHERE thread_id = %(target)s LIMIT 1"
 
-#: One statement, so that all tables are read at one moment. It names no column but the thread's,
-#: so it also copies those that LangGraph adds later.
+#: Copies a thread in one statement, so that all tables are read from one snapshot. The statement
+#: names only the column thread_id, so it also copies columns that LangGraph adds later.
 COPY_THREAD = "WITH {} SELECT".format(
     ", ".join(
         f"""copy_{table} AS (INSERT INTO {table} SELECT copied.* FROM {table} original,
@@ -54,14 +56,16 @@ COPY_THREAD = "WITH {} SELECT".format(
     )
 )
 
-#: LangGraph's prune asks for this level, which a transaction cannot change after its admission.
+#: LangGraph's prune needs this isolation level. It is set first, because a transaction cannot
+#: change its level after the admission's query.
 FOR_PRUNE = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"
-#: At that level an admission fails if another write has just committed. The next try sees it.
+#: How often prune is tried. At REPEATABLE READ, an admission fails if a concurrent write has just
+#: committed, and the next try succeeds with a new snapshot.
 PRUNE_TRIES = 10
 
 
 class ThreadScopes:
-    """Maps a thread to its scope, and finds the caller's grant of it."""
+    """Maps a LangGraph thread to its scope, and finds the caller's grant of that scope."""
 
     def __init__(self, template: str, grant_for: GrantFor | None) -> None:
         self.template = _settings.text("scope", template)
@@ -85,7 +89,7 @@ class ThreadScopes:
         return self._grant_for(self.scope_of(thread_id))
 
     def required(self, thread_ids: Iterable[object]) -> list[tuple[str, Grant]]:
-        """Each thread's scope and grant. They are sorted, so that two writers cannot deadlock."""
+        """Returns each thread's scope and grant, sorted so that two writers cannot deadlock."""
         owned = []
         for scope in sorted({self.scope_of(thread_id) for thread_id in thread_ids}):
             grant = self._grant_for(scope)
@@ -112,10 +116,11 @@ def _grant_if_held(scope: str | None = None) -> Grant | None:
 
 
 def keeps_context(method: Method) -> Method:
-    """A method that is looked up under a grant runs in that context, whichever thread calls it.
+    """Binds a method to the context in which it is looked up, if a grant is held there.
 
-    A blocking graph saves the writes of parallel nodes from the callbacks of futures, which run
-    outside of any context. But it looks up `put_writes` once, in the caller's, as the run begins.
+    A blocking graph calls `put_writes` for parallel nodes from callbacks of futures, which lack the
+    caller's context and thus its grant. But the graph looks `put_writes` up once, in the caller's
+    context, when the run begins.
     """
 
     def bind(saver: object) -> Callable[..., Any]:
@@ -123,7 +128,7 @@ def keeps_context(method: Method) -> Method:
         if _grant_if_held() is None:
             return bound
         context = contextvars.copy_context()
-        # A context can be entered by one thread at a time.
+        # Each call gets a copy, because only one thread at a time can enter a context.
         return functools.wraps(bound)(lambda *a, **k: context.copy().run(bound, *a, **k))
 
     return cast(Method, property(bind))
@@ -136,7 +141,10 @@ def ids(name: str, values: Sequence[object]) -> list[str]:
 
 
 def require_autocommit(connection: object) -> None:
-    """A pool commits when it takes a connection back. On a single connection nothing would."""
+    """Refuses a single connection without autocommit, on which nothing would commit.
+
+    A pool is accepted, because it commits when a connection is returned to it.
+    """
     if not getattr(connection, "autocommit", True):
         raise UsageError(
             "the connection would never commit a checkpoint, and would keep the fence locked; "

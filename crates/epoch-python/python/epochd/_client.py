@@ -1,4 +1,4 @@
-"""Connecting to a cluster, and asking it for scopes."""
+"""`connect` and `Client`, which acquires scopes from a cluster."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from ._records import ClientRecords
 from ._session import RELEASE_SECONDS, undos_of
 from ._settings import Duration, GrantArguments, Path, Settings, seconds, text
 
-#: A cluster has no more voters than this.
+#: Each signature comes from a voter, and a cluster has at most this many voters.
 _SIGNATURES_MAX = 9
 
-#: The clients whose `with` block the caller is in, the innermost last.
+#: The clients whose `with` blocks enclose the caller, the innermost last.
 _entered: ContextVar[tuple[Client, ...]] = ContextVar("epochd.clients", default=())
 _connected: weakref.WeakSet[Client] = weakref.WeakSet()
 
@@ -44,13 +44,16 @@ def connect(
     """Makes a client. It opens connections when it first needs them, and never blocks here.
 
     `endpoints`, `token_file`, `ca`, `cert` and `key` default to epochctl's variables
-    (`EPOCHCTL_ENDPOINTS` and so on). The files are read again, so they can be renewed while the
-    client runs. `holder` names this worker to others; it defaults to `host:pid`, or to
+    (`EPOCHCTL_ENDPOINTS` and so on). The client rereads these files, so they can be renewed while
+    it runs. `holder` names this worker to others; it defaults to `host:pid`, or to
     `principal/host:pid` if the cluster has permissions.
-    `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each
-    call to the cluster, retries included. With a `pin`, SQLite writes and bundle imports accept
-    only that cluster's keys. `guard_schema` is where the PostgreSQL guard is installed.
-    `task` and `attempt` are the default of its grants, for a process that runs one job.
+
+    `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each call to the
+    cluster, retries included. With a `pin`, SQLite writes, object writes and bundle imports accept
+    only the pinned cluster's keys; without one, they trust the keys that the endpoints serve.
+    `guard_schema` is the schema in which the PostgreSQL guard is installed.
+
+    `task` and `attempt` are defaults for the client's grants, for a process that runs one job.
     """
     if token is not None and token_file is not None:
         raise UsageError("give token= or token_file=, not both")
@@ -101,20 +104,40 @@ class Client(ClientRecords):
     ) -> Hold:
         """Holds `scope` for a `with` or `async with` block, which gets the `Grant`.
 
-        If another block holds the scope, in any process, this one queues for at most `wait` and
-        then raises `ScopeHeld`. With a `stall_limit`, the grant is kept only while
-        `Grant.progress` is called at least that often. `lock_delay` keeps the scope from everyone
-        for so long after this worker has died. `metadata` is shown with the grant. `audience` and
-        `signatures` are for guards that demand them of a certificate. With `proof`, the grant gets
-        a key of its own, which signs each call to a gateway. The block is entered only after a
-        barrier has committed in each database, gateway or store of `barriers`.
+        If another block holds the scope, in any process, this block queues for at most `wait` and
+        then raises `ScopeHeld`. With a `stall_limit`, the grant is kept only while `Grant.progress`
+        is called at least that often. If this worker dies, nobody can acquire the scope for
+        `lock_delay`. `metadata` is shown with the grant. Set `audience` and `signatures` if a guard
+        demands them of a certificate. With `proof`, the grant gets a key of its own, which signs
+        each call to a gateway.
+
+        The block is entered only after a barrier has committed in each target of `barriers`: a
+        connection, a SQLAlchemy engine, a pool of psycopg or asyncpg, an `ObjectStore`, a `Gateway`
+        or an MCP server.
 
         With `task` and `attempt`, the grants of that task's lower attempts end at once. If a higher
-        attempt has come, or takes this grant, the block raises `AttemptReplaced`. They default to
-        those of the enclosing `epochd.attempt` or activity, else to the client's.
+        attempt has already started, or starts during the block, the block raises `AttemptReplaced`.
+        Both options default to those of the enclosing `epochd.attempt` or Temporal activity, else
+        to the client's.
 
-        If a transaction that the block admitted is open at its end, the scope stays held until
-        that transaction ends. Meanwhile the same thread or task gets the same grant again.
+        A loss of the grant cancels an `async with` block, which then raises `GrantLost`. Your own
+        cancellation stays a `CancelledError`, except that on Python 3.9 and 3.10 it becomes
+        `GrantLost` if it comes just after a loss.
+
+        If the block ends while a transaction that it admitted is open, the scope is kept until that
+        transaction ends, even if the client is closed. A `stall_limit` keeps running, and a warning
+        is logged after a minute. While the scope is kept:
+
+        - The same thread or task gets the same grant again. It must give the same `task`,
+          `audience`, `proof` and `signatures`. If it then admits or raises a barrier on another
+          connection to the same PostgreSQL database, the call waits for at most `wait` for the open
+          transaction, and raises `UsageError`.
+        - Any other thread or task queues. Note that `asyncio.gather` starts new tasks, and so does
+          `wait_for` before Python 3.12.
+        - If the scope is lost, a SQLAlchemy commit raises `GrantLost`. With other drivers the
+          commit succeeds, unless the successor has ended the transaction.
+        - When the transaction ends, the release starts in the background: at once with psycopg 3
+          and SQLAlchemy, else within 50 ms. So give the next worker a `wait`.
         """
         arguments = GrantArguments(
             scope=_settings.scope(scope),
@@ -144,7 +167,7 @@ class Client(ClientRecords):
         wait_for_all(undos_of(cluster), RELEASE_SECONDS)
 
     async def aclose(self) -> None:
-        """As `close`, without blocking the event loop."""
+        """Does what `close` does, without blocking the event loop."""
         cluster = self._cluster
         await release_async(self._close())
         await wait_for_all_async(undos_of(cluster), RELEASE_SECONDS)
@@ -176,7 +199,8 @@ class Client(ClientRecords):
 
 
 def _targets(barriers: object) -> list[object]:
-    # A SQLAlchemy Session is iterable too, over its objects: it would count as no barrier at all.
+    # Refuse a bare connection or Session. A SQLAlchemy Session is iterable, so it would pass for a
+    # list, usually an empty one, and no barrier would be raised.
     is_one = isinstance(barriers, (str, bytes)) or hasattr(barriers, "execute")
     if is_one or not isinstance(barriers, Iterable):
         raise UsageError(
@@ -194,7 +218,7 @@ def _default_client() -> Client:
 
 
 def ambient_client() -> Client:
-    """The client of the enclosing `with connect()`, else the only one, else one by the defaults."""
+    """Returns the enclosing `with` block's client, else the only open one, else a default one."""
     if _entered.get():
         return _entered.get()[-1]
     clients = list(_connected)

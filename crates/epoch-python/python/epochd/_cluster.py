@@ -1,4 +1,4 @@
-"""The native client, made again in each process that uses it."""
+"""Wraps the native client, and creates a new one after a fork."""
 
 from __future__ import annotations
 
@@ -14,18 +14,20 @@ from ._errors import translated
 from ._reply import Reply
 from ._settings import Settings
 
-#: The endpoints of the running clusters of `epochd.testing`. Every client uses the last.
+#: The endpoints of each running `epochd.testing` cluster. All clients use the last entry in place
+#: of their own endpoints.
 redirects: list[list[str]] = []
 
 
 class Cluster:
-    """What a client and its grants share."""
+    """The connection to a cluster, shared by a client and its grants."""
 
     def __init__(self, settings: Settings, schema: str) -> None:
         self._settings = settings
         #: The schema of the PostgreSQL guard, quoted for SQL.
         self.schema = schema
-        #: The routes whose PostgreSQL guard has `admit_at_once`.
+        #: The connections and engines (see `Driver.route`) whose PostgreSQL guard has the function
+        #: `admit_at_once`.
         self.routes_at_once: weakref.WeakSet[object] = weakref.WeakSet()
         self._follow_redirect()
         self._made = self._make()
@@ -36,24 +38,24 @@ class Cluster:
 
     @property
     def native(self) -> _native.Client:
-        """After a fork, the child gets connections of its own."""
+        """The native client. A forked child gets a new one, with its own connections."""
         self._follow_redirect()
         if self._made[0] is not calls() or self._made[2] is not self.endpoints:
             self._made = self._make()
         return self._made[1]
 
     def is_like(self, other: Cluster) -> bool:
-        """Whether both connect to the same cluster as the same holder."""
+        """Whether `other` connects to the same cluster with the same settings, holder included."""
         return self._settings == other._settings
 
     def fetch_chain(self) -> Future[str]:
-        """The trust bundles as JSON. The native client verifies with their keys from then on."""
+        """Fetches the trust bundles as JSON. Later calls of `verify` use their keys."""
         ticket, chain = calls().expect()
         self.native.fetch_chain(ticket)
         return chain
 
     def replaced_by(self, task: str, number: int) -> Reply:
-        """The number of a higher attempt of the task, or empty text."""
+        """Queries for a higher attempt of `task`. The reply is its number, or "" if none exists."""
         ticket, higher = calls().expect()
         with translated():
             self.native.replaced_by(task, number, ticket)
@@ -64,7 +66,10 @@ class Cluster:
             return self.native.verify(certificate, now_ms)
 
     def _follow_redirect(self) -> None:
-        """It is never undone: a thread that outlives the tests must not reach a real cluster."""
+        """Points this client at the running test cluster, if there is one.
+
+        This is never undone, so that a thread that outlives the tests cannot reach a real cluster.
+        """
         if redirects and self.endpoints is not redirects[-1]:
             self._settings = dataclasses.replace(
                 self._settings,

@@ -1,4 +1,4 @@
-"""The grants whose blocks the caller is in."""
+"""Tracks the grants whose `with` blocks enclose the caller."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from ._errors import UsageError
 from ._grant import Grant
 from ._lease import Lease
 
-#: The blocks that the caller is in, the innermost first. An interrupt can leave one behind here,
-#: so nothing in it may own a lease.
+#: The grant blocks that enclose the caller, the innermost first. Ctrl-C can leave a stale entry
+#: here, so an entry holds its `Grant` weakly: a strong reference could keep the scope held.
 _current: ContextVar[tuple[tuple[Lease, weakref.ref[Grant]], ...]] = ContextVar(
     "epochd.grants", default=()
 )
@@ -19,7 +19,8 @@ _current: ContextVar[tuple[tuple[Lease, weakref.ref[Grant]], ...]] = ContextVar(
 def current_grant(scope: str | None = None) -> Grant:
     """The grant of the innermost `grant()` block or `@fenced` function, or the one for `scope`.
 
-    Tasks and `asyncio.to_thread` inherit it. A plain thread or greenlet does not.
+    Tasks of asyncio and `asyncio.to_thread` inherit the grant. A plain thread or greenlet does not.
+    Without a grant, this raises `UsageError`.
     """
     for lease, grant in _current.get():
         if scope in (None, lease.arguments.scope) and not lease.is_abandoned:
@@ -43,5 +44,5 @@ def set_current(lease: Lease, grant: Grant) -> None:
 
 
 def unset_current(lease: Lease) -> None:
-    # Not ContextVar.reset, which fails where a framework leaves the block in another task.
+    # ContextVar.reset would fail if a framework leaves the block in another asyncio task.
     _current.set(tuple(block for block in _current.get() if block[0] is not lease))

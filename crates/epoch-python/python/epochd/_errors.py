@@ -9,7 +9,8 @@ from typing import Any
 
 from . import _native
 
-#: PostgreSQL answers the COMMIT of such a transaction with a rollback, and with no error.
+#: The message for an aborted transaction. PostgreSQL answers its COMMIT with a rollback and no
+#: error, so this package has to raise one.
 ABORTED = (
     "an error that was caught has aborted the transaction, and nothing of it is stored; let the "
     "error leave the block, or run the statement that may fail in a savepoint"
@@ -17,14 +18,14 @@ ABORTED = (
 
 
 class Error(Exception):
-    """Anything that epochd reports. Its text says what happened and what to do next."""
+    """The base class of epochd's errors. The text says what happened and what to do next."""
 
     #: Whether the same call can succeed later.
     retryable = False
 
     def __init__(self, message: str, detail: Mapping[str, Any] | None = None) -> None:
         super().__init__(message)
-        #: What the cluster or the guard said, such as `scope`, `epoch` and `fence_epoch`.
+        #: The error's fields from the cluster or the guard, such as `scope` and `epoch`.
         self.detail: dict[str, Any] = dict(detail or {})
         #: The stable name of the cause, such as `EPOCH_SUPERSEDED`, if there is one.
         self.reason: str | None = self.detail.get("reason")
@@ -47,7 +48,7 @@ class ScopeHeld(Error):
 
 
 class Denied(Error):
-    """The cluster does not know this client, or does not allow it the scope."""
+    """The cluster could not authenticate this client, or does not permit it to use the scope."""
 
 
 class NotReady(Error):
@@ -59,7 +60,10 @@ class GrantLost(Error, RuntimeError):
 
     @property
     def committed(self) -> int:
-        """How often `Grant.transaction` had committed, in the blocks that this error has left."""
+        """How many `Grant.transaction` blocks had committed before the grant's block raised.
+
+        Those writes stay stored. Your own commits after `Grant.admit` are not counted.
+        """
         return int(self.detail.get("committed", 0))
 
     def __str__(self) -> str:
@@ -70,7 +74,7 @@ class GrantLost(Error, RuntimeError):
 
 
 class Refused(Error):
-    """The guard refused. The whole transaction was rolled back."""
+    """The guard refused the write, and the whole transaction was rolled back."""
 
     #: Whether the refusal is in the guard's table of refusals.
     recorded = False
@@ -82,17 +86,19 @@ class Refused(Error):
 class Superseded(Refused, GrantLost):
     """A guard has seen a later holder. Save the unwritten work elsewhere; do not retry.
 
-    In a program that uses a gateway, a block also raises it if its grant expires or is revoked.
+    Once a program has made a `Gateway` or called `fence_tools`, a block also raises this error if
+    its grant expires or is revoked. If no guard has refused, `reason` can then be
+    `SESSION_EXPIRED`, and `intent_recorded` is false.
     """
 
     @property
     def intent_recorded(self) -> bool:
-        """Whether this very write took effect earlier, so that it needs no saving."""
+        """Whether the refused write's intent had taken effect earlier, so that no work is lost."""
         return bool(self.detail.get("intent_recorded"))
 
 
 class AttemptReplaced(Superseded):
-    """A higher attempt has taken the task. Stop, and report nothing to the job system."""
+    """A higher attempt of the task has started. Stop, and report nothing to the job system."""
 
     @property
     def replaced_by(self) -> int:
@@ -121,17 +127,20 @@ class RevisionMismatch(Refused):
 
 
 class CallInFlight(Refused):
-    """The gateway waits for a call with the same intent, or for one of an earlier holder."""
+    """A call with the same intent, or from an earlier holder, is still running at the gateway."""
 
     retryable = True
 
 
 class CallInDoubt(Error):
-    """This call, or one that blocks it, may have taken effect. Do not repeat it another way."""
+    """The outcome of this call, or of an earlier one that blocks it, is unknown.
+
+    The call may have taken effect, so do not repeat it under another intent or past the gateway.
+    """
 
     @property
     def call(self) -> str | None:
-        """The id for `epoch-gateway resolve`."""
+        """The call's id, to pass to `epoch-gateway resolve`."""
         return self.detail.get("call")
 
 
@@ -177,7 +186,7 @@ _BY_REASON: dict[str | None, type[Error]] = {
 
 
 def from_json(text: str) -> Error:
-    """The exception for an error detail of the native module or of the PostgreSQL guard."""
+    """Builds the exception for a JSON error from the native module or the PostgreSQL guard."""
     detail = json.loads(text)
     kind = _BY_KIND.get(detail.pop("kind", None)) or _BY_REASON.get(detail.get("reason"), Error)
     parts = [detail["message"]]
@@ -194,14 +203,17 @@ def from_json(text: str) -> Error:
 
 
 def from_gateway(gateway: str, reason: str, message: object, **detail: object) -> Error:
-    """The exception for a gateway's refusal. Only these have `gateway` in their detail."""
+    """Builds the exception for a gateway's refusal. No other error has `detail["gateway"]`."""
     kind = _BY_REASON.get(reason, Error)
     return kind(f"{reason}: {message}", {**detail, "reason": reason, "gateway": gateway})
 
 
 @contextmanager
 def translated() -> Iterator[None]:
-    """For calls of the native module, which must not run Python code to make its exceptions."""
+    """Converts the native module's `Failed` into this package's exceptions.
+
+    The native module cannot raise them itself, because it must not run Python code.
+    """
     try:
         yield
     except _native.Failed as failure:

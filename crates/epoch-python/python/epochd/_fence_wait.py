@@ -1,8 +1,9 @@
 """Bounds a wait in PostgreSQL for a fence that another transaction of the same grant has locked.
 
-If that transaction waits for the caller in turn, as for a thread's result, PostgreSQL sees no
-deadlock, and keepalives hold the scope for good. The only sign is that it sends nothing. The wait
-itself stays in the server, which serves waiters in order and finds real deadlocks.
+That transaction may in turn be waiting for the caller in the application, for example for a
+thread's result. PostgreSQL sees no deadlock then, and keepalives hold the scope forever. The only
+sign is that the transaction stays idle. The wait itself remains a lock wait in the server, which
+serves waiters in order and detects real deadlocks.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ from ._errors import UsageError
 from ._lease import Lease
 from ._transactions import Admitted, TransactionIdentity
 
-#: How long a transaction may be idle while a call waits that was started inside it.
+#: How long the blocking transaction may be idle if the waiting call was started inside it.
 _IDLE_SECONDS_AROUND = 10.0
-#: The same for any other call, which more likely just runs beside it.
+#: How long the blocking transaction may be idle otherwise, when a deadlock is less likely.
 _IDLE_SECONDS_BESIDE = 30.0
 
 _QUERY_CANCELED = "57014"
@@ -33,7 +34,7 @@ _IDLE_SECONDS = """SELECT CASE WHEN state = 'active' THEN 0
 async def wait_for_fence(
     driver: Driver, lease: Lease, identity: TransactionIdentity, lock: Callable[[], Awaitable[Row]]
 ) -> Row:
-    """Runs `lock` until it returns. Each attempt that times out is rolled back."""
+    """Calls `lock`. Raises `UsageError` if the transaction that blocks it stays idle too long."""
     idle_seconds = 0.0
     while (holder := lease.transactions.blocker_of(identity)) is not None:
         limit = _IDLE_SECONDS_AROUND if holder.encloses_caller() else _IDLE_SECONDS_BESIDE
@@ -52,18 +53,22 @@ async def wait_for_fence(
 async def _try_lock(
     driver: Driver, lock: Callable[[], Awaitable[Row]], seconds: float
 ) -> Row | None:
-    """None after a time-out. A `statement_timeout` of the caller's own takes its place."""
+    """Calls `lock` with a time-out of `seconds`, after which it rolls back and returns None.
+
+    If the application has set a `statement_timeout`, that applies instead.
+    """
     if await driver.row(_HAS_TIMEOUT) == (True,):
         return await lock()
     await driver.run("SAVEPOINT epochd_wait")
-    # Not less than a second, in which the statements that wait for nothing must succeed.
+    # Round up to at least a second, so that statements that wait for no lock do not time out.
     seconds = math.ceil(seconds)
     await driver.row(_SET_TIMEOUT, {"ms": str(seconds * 1000)})
     started = time.monotonic()
     try:
         row = await lock()
     except Exception as error:
-        # A cancellation has the same SQLSTATE. The margin is for the drift of the server's clock.
+        # A cancelled query has the same SQLSTATE as a time-out, so the elapsed time decides. The 1
+        # % margin allows for drift of the server's clock.
         if diagnose(error)[0] != _QUERY_CANCELED or time.monotonic() - started < 0.99 * seconds:
             raise
         row = None
@@ -74,7 +79,10 @@ async def _try_lock(
 
 
 async def _idle_seconds(driver: Driver, holder: Admitted) -> float:
-    """A transaction whose activity the server hides, as that of another role, counts as idle."""
+    """Returns how long `holder` has been idle.
+
+    If the server hides its activity, as it does for another role, the result is infinite.
+    """
     assert holder.identity is not None
     await driver.run("SELECT pg_catalog.pg_stat_clear_snapshot()")
     row = await driver.row(_IDLE_SECONDS, {"backend": holder.identity.backend})

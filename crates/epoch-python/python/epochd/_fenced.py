@@ -17,7 +17,7 @@ from ._template import Template
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
-#: The code of the functions that @contextmanager and @asynccontextmanager return.
+#: The code objects by which a function under @contextmanager or @asynccontextmanager is recognised.
 _MANAGER_CODE = tuple(
     decorator(cast(Any, print)).__code__
     for decorator in (contextlib.contextmanager, contextlib.asynccontextmanager)
@@ -44,11 +44,14 @@ def fenced(
     """Runs each call of a function or coroutine function inside `client.grant(scope, ...)`.
 
     `scope` is a template over the function's parameters, such as `"reports/{id}"`: see
-    `epochd.scope`. The function finds its grant with `current_grant()`, and should admit before it
-    reads. Without a `client`, it uses that of the enclosing `with connect()`, else the only open
-    one, else `connect()` with its defaults.
+    `epochd.scope`. The function gets its grant from `current_grant()`, and should admit before it
+    reads. Without a `client`, the decorator uses the client of the enclosing `with connect()`, else
+    the only open client, else `connect()` with its defaults.
 
     `task` and `attempt` are templates too, as in `task="mail/{job.id}", attempt="{job.count}"`.
+
+    A generator or a `@contextmanager` raises `UsageError`, because its body would run after the
+    grant has ended.
     """
     if not isinstance(scope, str):
         raise UsageError('@fenced needs a scope, as in @fenced("reports/{id}")')
@@ -117,13 +120,17 @@ def _check(template: Template, function: Callable[..., Any], signature: inspect.
 
 
 def _finished(function: Callable[..., Any], result: Any) -> Any:
-    """Only its result shows whether a wrapper has run its generator, or has left that for later."""
+    """Returns `result`, unless it is a generator that would run after the grant has ended.
+
+    If `function` wraps a generator, only the result shows whether the wrapper has consumed it.
+    """
     if _is_generator(inspect.unwrap(function)):
         is_pending = isinstance(result, (Iterator, AsyncIterator, *_MANAGERS))
     else:
         generator: Any = getattr(result, "gen", result) if isinstance(result, _MANAGERS) else result
         is_generator = inspect.isgenerator(generator) or inspect.isasyncgen(generator)
-        # An expression over rows that were read is an ordinary result.
+        # A generator expression is allowed, since it usually iterates over rows that were already
+        # read.
         is_pending = is_generator and getattr(generator, "__name__", "") != "<genexpr>"
     if is_pending:
         raise _runs_later(function)

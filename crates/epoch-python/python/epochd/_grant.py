@@ -1,4 +1,4 @@
-"""One scope that is held, and the writes made under it."""
+"""`Grant`: a held scope, and the methods that write under it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ._write import Admission, Write, as_bytes, intent_id
 
 
 class Grant(GrantRecords):
-    """A scope that this worker holds, as `with client.grant(...)` gives it.
+    """A scope that this worker holds: the `g` of `with client.grant(...) as g`.
 
     The methods that take a connection accept psycopg 3, psycopg2, asyncpg, sqlite3, Django and
     SQLAlchemy. With an async connection, await them.
@@ -30,7 +30,7 @@ class Grant(GrantRecords):
         self._lease = lease
         self._stores: dict[Path, ObjectStore] = {}
         incarnation, epoch = lease.rank()
-        #: The name of what is held.
+        #: The name of the held scope.
         self.scope: str = lease.arguments.scope
         #: The fencing token: higher than that of every earlier grant of the scope.
         self.epoch: int = epoch
@@ -60,7 +60,9 @@ class Grant(GrantRecords):
     def task_intent(self, step: str = "") -> str:
         """An intent id that all attempts of the task share, so that a retry repeats no effect.
 
-        Give each effect of the task its own `step`. Otherwise the second is a replay of the first.
+        Give each effect of the task its own `step`. Otherwise the second effect counts as a replay
+        of the first. If attempts can write different content, pass no `payload` with this intent,
+        or the retry gets `IntentReused`.
         """
         if self._lease.attempt is None:
             raise UsageError(
@@ -101,18 +103,35 @@ class Grant(GrantRecords):
         expected_revision: int | None = None,
         scope: str | None = None,
     ) -> Any:
-        """Has the guard admit a write in the caller's transaction. Admit before you read.
+        """Checks this grant with the guard inside your open transaction. Admit before you read.
 
-        What the transaction reads after this call, no other holder changes until it ends. The scope
-        is kept until then, also if the grant's block ends first. A SQLAlchemy session's objects
-        are reloaded, apart from their pending changes.
+        No other holder can change what the transaction reads after this call, until the transaction
+        ends. The scope is kept until then, even if the grant's block ends first. A SQLAlchemy
+        session's objects are reloaded, apart from their pending changes.
 
-        `intent` names the action, so that a retry is a replay and no second effect. `payload` is
-        what the action writes; only its hash is sent. `expected_revision` is the revision that the
-        change is based on. `scope` is the resource's own, if the caller derives it from the data.
+        `intent` names the action, so that a retry is a replay and has no second effect. `payload`
+        is what the action writes; only its hash is sent. `expected_revision` is the revision that
+        the change is based on. If you derive the scope from the data that you change, pass it as
+        `scope`, and the guard checks that the grant matches it.
 
-        A refusal raises a subclass of `Refused`, and a lost grant `GrantLost`. The whole
-        transaction is then undone, savepoints included. Roll it back: its commit raises.
+        A refusal raises a subclass of `Refused`, and a lost grant raises `GrantLost`. The whole
+        transaction is then undone, savepoints included. Roll it back, because its commit raises.
+        Exception: with plain sqlite3 and without `PRAGMA foreign_keys`, that commit succeeds, and
+        stores only what followed the refusal.
+
+        In autocommit mode, begin a transaction first. The commit is yours, and drivers report the
+        commit of an aborted transaction as a success. So prefer `transaction`. If you catch a
+        database error after `admit`, this package detects the abort only in some cases:
+
+        - psycopg 3: the commit raises, or the end of the grant's block if that comes first. A
+          `db.transaction()` block inside an `except` clause raises nothing.
+        - psycopg2: the end of the grant's block raises if the transaction is still open. The commit
+          raises nothing.
+        - asyncpg: the end of the grant's block raises, except after an error of a cursor, a
+          prepared statement or `COPY`.
+        - SQLAlchemy: the commit raises. After a failed flush, the end of a grant's block inside
+          `session.begin()` raises, but the rollback of `with session.begin()` does not.
+        - Django: its driver decides. The rollback of `atomic()` after a failed save raises nothing.
         """
         write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
         guard = self._guard(connection)
@@ -151,12 +170,21 @@ class Grant(GrantRecords):
     ) -> Any:
         """A block that begins a transaction, calls `admit`, and commits or rolls back at its end.
 
-        Read inside the block what the write depends on. If an earlier read made the driver begin a
-        transaction, the block takes that over. It is the only way to change a protected table in
-        SQLite.
+        Read inside the block whatever the write depends on. If an earlier read made the driver
+        begin a transaction, the block continues that transaction. If you began the open
+        transaction, or it has changes, this raises `UsageError` and leaves it as it is. With
+        sqlite3's `autocommit=False`, the block commits whatever the open transaction holds. In
+        SQLite, this block is the only way to change a protected table.
 
-        If the block ends without an error, its transaction is committed. If an error that was
-        caught has aborted it, or it was rolled back inside the block, the end raises `UsageError`.
+        If the block ends without an error, its transaction is committed, with these exceptions:
+
+        - If a caught error has aborted the transaction, or you rolled it back inside the block, the
+          end raises `UsageError`. To continue after an error, run the statement in a savepoint, and
+          catch the error outside it. SQLite also continues after an error that undoes only its
+          statement.
+        - Django's `set_rollback(True)` and `psycopg.Rollback` roll back without an error.
+        - If you commit inside the block, the earlier writes are stored. The end raises `UsageError`
+          if a write may have followed, and always on SQLite.
         """
         write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
         guard = self._guard(connection)
@@ -171,7 +199,10 @@ class Grant(GrantRecords):
     ) -> Coroutine[Any, Any, None]: ...
 
     def finish(self, connection: object, intent: str, outcome: bytes | str) -> Any:
-        """Stores what a replay of `intent` returns. Call it in the transaction that admitted it."""
+        """Stores the outcome that replays of `intent` return.
+
+        Call it in the intent's transaction.
+        """
         guard = self._guard(connection)
         return guard.driver.call(guard.finish(intent_id(intent), as_bytes("outcome", outcome)))
 
@@ -184,9 +215,9 @@ class Grant(GrantRecords):
     def advance(self, connection: object) -> Any:
         """The barrier: raises the fence without a write, so that no earlier holder writes again.
 
-        When it returns, the barrier is committed. If a read made the driver begin a transaction, it
-        commits that first. In any other transaction it raises `UsageError`, and changes nothing.
-        Returns whether the fence rose.
+        When this returns, the barrier is committed. If a read made the driver begin a transaction,
+        that transaction is committed first. In any other open transaction, this raises `UsageError`
+        and changes nothing. Returns whether the fence rose.
         """
         if isinstance(connection, ObjectStore):
             return self.objects(connection).advance()
@@ -194,7 +225,7 @@ class Grant(GrantRecords):
         return guard.driver.call(guard.advance())
 
     def objects(self, store: ObjectStore | Path) -> Objects:
-        """This scope's objects in a store, or at its URL. The first read raises the barrier."""
+        """Returns this scope's objects in a store or at a URL. The first read raises a barrier."""
         if not isinstance(store, ObjectStore):
             store = self._stores.get(store) or self._stores.setdefault(store, ObjectStore(store))
         return Objects(store, self._lease)

@@ -1,4 +1,4 @@
-"""What guarded writes do on every database."""
+"""The logic of guarded writes that PostgreSQL and SQLite share."""
 
 from __future__ import annotations
 
@@ -18,29 +18,33 @@ from ._lease import Lease, log
 from ._transactions import Admitted, TransactionIdentity
 from ._write import Admission, Write
 
-#: What the commit of a refused transaction says.
+#: The error message for the commit of a refused transaction.
 REFUSED = "the epochd guard refused this transaction, and all of it was rolled back"
 ROLLED_BACK = (
     "the transaction has ended with a rollback inside its block, and what it wrote is not stored; "
     "to undo a transaction, raise an error, and catch it outside the block"
 )
-#: Above READ COMMITTED, a barrier gets this if the predecessor that it waits for commits.
+#: Above READ COMMITTED, a barrier fails with this SQLSTATE if it waits for the previous holder's
+#: transaction and that transaction commits.
 _SERIALIZATION_FAILURE = "40001"
 _BARRIER_RETRIES = 5
 
 
 class KeysImported(Exception):  # noqa: N818 - no error
-    """Asks `Guard.transaction` to commit and begin again: other importers wait for that commit."""
+    """Makes `Guard.transaction` commit an import of keys, and begin a new transaction.
+
+    Otherwise all other importers would wait until the application's transaction ends.
+    """
 
 
 class Guard(ABC):
-    """One grant's calls on one connection."""
+    """Runs one grant's guard calls on one connection."""
 
-    #: Where the last admission ran, if other connections can reach that database.
+    #: The last admission's transaction. None for a database that no other connection can reach.
     identity: TransactionIdentity | None = None
     #: Whether `_admit` may raise `KeysImported`.
     _may_begin_again = False
-    #: Whether it has done so.
+    #: Whether `transaction` has already restarted after `KeysImported`.
     _has_begun_again = False
 
     def __init__(self, driver: Driver, lease: Lease) -> None:
@@ -68,8 +72,9 @@ class Guard(ABC):
             block = self.driver.transaction()
         else:
             block = await self._take_over("commit or roll it back first, or call admit() in it")
-        # A rollback that the caller requests of the driver's block is no failure. psycopg's
-        # `Rollback` is such a request: it skips the checks, and the block swallows it.
+        # A rollback that the application requests through its driver is not a failure. psycopg's
+        # `Rollback` exception is such a request: it skips the checks below, and `block` swallows
+        # it.
         has_ended_early = commits = begins_again = False
         with self._explaining_disconnect(), ExitStack() as after_block:
             async with block:
@@ -96,7 +101,10 @@ class Guard(ABC):
 
     @contextmanager
     def _explaining_disconnect(self) -> Iterator[None]:
-        """A successor ends the connection of a stalled holder, which must not try again."""
+        """Raises a lost connection as `GrantLost` if the grant is lost too.
+
+        A successor terminates a stalled holder's connection, and the holder must not retry.
+        """
         try:
             yield
         except Exception as error:
@@ -117,7 +125,10 @@ class Guard(ABC):
         return admission
 
     async def _keep_for(self, admitted: Admitted) -> None:
-        """A successor that got the scope before the commit could read what is about to change."""
+        """Keeps the scope until this transaction ends, even if the grant's block ends first.
+
+        A successor that got the scope before the commit could read rows that are about to change.
+        """
         self.lease.transactions.add(admitted)
         await self.driver.notify_end(self.lease.on_transaction_end)
         await self.driver.veto_commit(self.lease.commit_veto)
@@ -137,7 +148,8 @@ class Guard(ABC):
             "connection, or call admit() in this transaction before you read"
         )
         if not await self.driver.can_begin():
-            # Its snapshot may be older than the fence, so the barrier gets a new transaction.
+            # Commit the implicit transaction, because its snapshot may be older than the fence. The
+            # barrier gets a new one.
             async with await self._take_over(next_step):
                 pass
         if self.driver.is_joined():
@@ -153,19 +165,23 @@ class Guard(ABC):
     async def _commit_barrier(self) -> bool:
         async with self.driver.transaction(), self._all_or_nothing(None):
             has_risen = await self._advance()
-            # After the commit, this would begin a transaction that the caller does not expect.
+            # Reload before the commit. Afterwards, the queries would begin a transaction that the
+            # application does not expect.
             await self.driver.reload()
             return has_risen
 
     async def advance_for_read(self) -> bool:
-        """For a read on this connection: in an open transaction, the fence's lock protects it."""
+        """Raises the fence before a read on this connection.
+
+        In an open transaction the barrier is not committed, but the fence's lock protects the read.
+        """
         if not await self.driver.in_transaction():
             return await self.advance()
         async with self._all_or_nothing(None):
             return await self._advance()
 
     async def _take_over(self, next_step: str) -> AbstractAsyncContextManager[object]:
-        """The block that ends the open transaction, if only a read has begun it."""
+        """Returns a block that will end the open transaction. Raises unless a read began it."""
         if not await self.driver.is_implicit() or await self._has_written():
             raise UsageError(
                 "the connection is in a transaction already, which you or another task began, or "
@@ -174,7 +190,10 @@ class Guard(ABC):
         return self.driver.take_over()
 
     async def _renew_certificate(self) -> None:
-        """For a certificate whose key was retired. If that fails, the guard refuses the old one."""
+        """Fetches a new certificate, because the key that signed the current one was retired.
+
+        A failure is ignored, since the guard then refuses the old certificate.
+        """
         with suppress(Error):
             self.certificate = await self.driver.result(self.lease.certify())
 
@@ -187,14 +206,14 @@ class Guard(ABC):
             )
 
     async def _is_intact(self) -> bool:
-        """Whether the block's commit will store the admitted transaction. False if that has ended.
+        """Whether the admitted transaction is still open, so that the block's commit stores it.
 
-        It raises if what is open now must not commit.
+        Raises if the transaction that is open now must not commit.
         """
         return True
 
     async def _require_committed(self) -> None:
-        """After a block whose transaction was not intact, raises unless its caller committed it."""
+        """Raises unless the transaction that ended inside the block was committed."""
         raise UsageError(ROLLED_BACK)
 
     async def _require_transaction(self) -> None:
@@ -208,8 +227,8 @@ class Guard(ABC):
     async def _all_or_nothing(self, write: Write | None) -> AsyncIterator[None]:
         """Undoes the transaction unless the guard agrees and the grant is still held.
 
-        The database is asked even if the grant is known to be lost: only its refusal says whether
-        the intent took effect, and leaves a record of the late write.
+        The guard is called even if the grant is known to be lost. Only the guard's refusal reports
+        whether the intent took effect, and leaves a record of the late write.
         """
         try:
             yield
@@ -230,9 +249,10 @@ class Guard(ABC):
     async def _abort(self, refusal: Refused | None) -> None:
         """Rolls the whole transaction back, and records a refusal in a transaction of its own.
 
-        The driver's blocks still expect their transaction and savepoints, so it gets empty ones to
-        roll back. A caller that catches the error and commits would believe that its earlier work
-        is stored, so that commit fails. No failure here may hide the caller's error.
+        The driver's open blocks still expect their transaction and savepoints, so empty ones are
+        created for them to roll back. The commit of that empty transaction is made to fail:
+        otherwise an application that catches the error and commits would believe that its earlier
+        work is stored. Failures here are only logged, so that they do not hide the original error.
         """
         if self.driver.spare_test_transaction():
             return
@@ -246,7 +266,8 @@ class Guard(ABC):
                 except Exception as failure:
                     log.warning("the refusal was not recorded: %s", failure)
                     await self._roll_back()
-            # Before the savepoints, so that a rollback to one of them does not undo it.
+            # Arm the failing commit first, so that a rollback to one of the savepoints cannot undo
+            # it.
             await self._fail_at_commit()
             for name in savepoints:
                 await self.driver.run(f"SAVEPOINT {name}")

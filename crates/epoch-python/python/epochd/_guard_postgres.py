@@ -22,9 +22,11 @@ from ._guard import REFUSED, ROLLED_BACK, Guard, KeysImported
 from ._transactions import TransactionIdentity
 from ._write import Admission, Write
 
-#: The guard's step that these calls need. What later steps add is used only where it is installed.
+#: The lowest schema version (step) of the guard that these calls need. Functions of later steps are
+#: used only where they are installed.
 _VERSION = 6
-#: An import, a fresh certificate, and three answers: a challenge can change before it is answered.
+#: How often `_remedy` may run for one call: one import of keys, one fresh certificate, and three
+#: answers to a challenge, which can change before it is answered.
 _REMEDIES_MAX = 5
 
 _CERTIFICATE = "CAST(:certificate AS text)"
@@ -35,14 +37,15 @@ _NEEDS_BUNDLES = f"needs_bundles({_CERTIFICATE})"
 _CHALLENGE = f"challenge({_CERTIFICATE}, CAST(:scope AS text))"
 _IS_VERIFIED = f"is_verified({_CERTIFICATE}, CAST(:scope AS text))"
 _FINISH = "finish(CAST(:scope AS text), CAST(:intent AS text), CAST(:outcome AS bytea))"
-# JSON goes as text, whatever codec the caller has set for jsonb.
+# JSON is sent as text, so that the application's codec for jsonb does not matter.
 _IMPORT = "import_bundles(CAST(CAST(:chain AS text) AS jsonb))"
 _RECORD = f"record_refusal(CAST(CAST(:detail AS text) AS jsonb), {_CERTIFICATE})"
 
 _IDENTITY = """pg_catalog.concat(pg_catalog.current_database(), ' ',
     CAST(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) AS numeric)),
     pg_catalog.pg_backend_pid()"""
-# The round trip that sets the certificate also says what a first call needs to know.
+# Stores the certificate in a transaction-local setting. The same round trip finds out which
+# optional functions the guard has, and the transaction's identity.
 _SET_CERTIFICATE = f"""SELECT
     pg_catalog.set_config('epochd.certificate', {_CERTIFICATE}, true) = '',
     pg_catalog.to_regprocedure(CAST(:challenge AS text)) IS NOT NULL,
@@ -50,21 +53,24 @@ _SET_CERTIFICATE = f"""SELECT
     pg_catalog.has_function_privilege(
         pg_catalog.to_regprocedure(CAST(:once AS text)), 'EXECUTE') IS TRUE, {_IDENTITY}"""
 _CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
-#: Each admission locks the fence's row, so its transaction has an id.
+#: The current transaction's id. An admitted transaction always has one, because it has locked the
+#: fence's row.
 _TRANSACTION_ID = "CAST(pg_catalog.pg_current_xact_id_if_assigned() AS text)"
-# A session that has joined a test's transaction commits into that, which stays the current one.
+# Whether the transaction `:id` has committed. A session inside a test's outer transaction never
+# really commits, so the id also counts if it is still the current one.
 _HAS_COMMITTED = f"""pg_catalog.pg_xact_status(CAST(CAST(:id AS text) AS xid8)) = 'committed'
     OR {_TRANSACTION_ID} = CAST(:id AS text)"""
 
-# The COMMIT of a failed transaction reports no error. But that of a live one runs the query of a
-# held cursor, and this one fails with the text in its message.
+# Makes the transaction's COMMIT raise. Aborting the transaction would not work, because its COMMIT
+# reports no error. But a COMMIT runs the query of a WITH HOLD cursor, and this query fails with
+# `REFUSED` in its message.
 _FAIL_AT_COMMIT = (
     f"DECLARE epochd_refused CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('{REFUSED}')"
 )
 _HAS_WRITTEN = """SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL
     OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'epochd_refused')"""
 
-#: What PostgreSQL's own errors mean for a call to the guard, by SQLSTATE.
+#: The messages of `NotReady`, by the SQLSTATE with which PostgreSQL fails a call to the guard.
 _NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl guard install`"
 _CAUSES = {
     "3F000": _NOT_INSTALLED + ", or give connect() the guard_schema that it has",
@@ -74,14 +80,14 @@ _CAUSES = {
 
 
 class _Secret(str):
-    """SQLAlchemy shows the repr of each parameter in its errors and its log."""
+    """A certificate that hides its repr, which SQLAlchemy prints in its errors and its log."""
 
     def __repr__(self) -> str:
         return "<certificate>"
 
 
 class _Installed(NamedTuple):
-    """Which functions of later steps the guard has."""
+    """Which optional functions the installed guard has. Old schema versions lack them."""
 
     challenge: bool = True
     is_verified: bool = True
@@ -91,13 +97,13 @@ class PostgresGuard(Guard):
     #: The trust bundles, if this call has imported them.
     _chain: str | None = None
     _has_renewed = False
-    #: Why the cluster did not answer the guard's challenge.
+    #: The error of the request to the cluster for an answer to the guard's challenge.
     _unanswered: Error | None = None
-    #: Whether the next call may wait for a predecessor's transaction.
+    #: Whether the next statement may have to wait for the previous holder's transaction.
     _may_wait = False
-    #: The certificate that this call has set in the open transaction.
+    #: The certificate that `_set_certificate` has stored in the open transaction.
     _set: str | None = None
-    #: What this call has learned by setting it.
+    #: The result of the last `_set_certificate`.
     _found: tuple[_Installed, TransactionIdentity] | None = None
     #: The id of the transaction that this call has admitted.
     _transaction_id: str | None = None
@@ -120,7 +126,7 @@ class PostgresGuard(Guard):
         return bool((await self._present("advance", _ADVANCE, scope=self.lease.arguments.scope))[0])
 
     async def _is_intact(self) -> bool:
-        """Asks the server: a driver's status cannot tell this transaction from a later one."""
+        """Compares transaction ids, since a driver cannot tell this transaction from the next."""
         is_open = await self.driver.in_transaction()
         if not is_open and not await self.driver.runs_without_begin():
             return False
@@ -136,7 +142,7 @@ class PostgresGuard(Guard):
         if not await self._has_committed():
             raise UsageError(ROLLED_BACK)
         if is_open and current == (None,) and not await self.driver.runs_without_begin():
-            # Only reads have followed the caller's commit.
+            # The application committed inside the block, and has only read since.
             return False
         raise UsageError(
             "the transaction has ended with a commit inside its block: what came before is stored, "
@@ -160,10 +166,11 @@ class PostgresGuard(Guard):
             raise KeysImported
 
     async def _present(self, name: str, arguments: str, **values: Any) -> Row:
-        """Calls a function that takes the certificate.
+        """Calls the guard's function `name` (admit or advance) with the certificate.
 
-        That usually takes one round trip. It takes two for the client's first call on a route, and
-        for the grant's first call on each further route. A remedy or a wait takes more.
+        This usually takes one round trip. It takes two for the client's first call on a connection
+        or engine, and for the grant's first call on each further one. A key import, a challenge or
+        a wait for the fence takes more.
         """
         route = await self.driver.route()
         self._set = self._found = None
@@ -171,13 +178,15 @@ class PostgresGuard(Guard):
             answer = await self._call_at_once(route, f"{name}_at_once{arguments}", values)
             answer = answer or await self._call_in_turn(route, name + arguments, values)
         except NotReady:
-            # After a restore, the route may lead to an older guard.
+            # Forget what is cached about this database: a restore may have brought an older guard
+            # back.
             self.lease.routes.discard(route)
             self.lease.cluster.routes_at_once.discard(route)
             raise
         *row, self._transaction_id, database, backend = answer
         self.identity = TransactionIdentity(database, backend)
-        # An older guard is asked each time, since it may be upgraded while the grant is held.
+        # Cache the route only if its guard has all optional functions. An older guard is probed on
+        # each call, because it may be upgraded while the grant is held.
         if self._found is None or all(self._found[0]):
             self.lease.routes.add(route)
         return tuple(row)
@@ -185,7 +194,10 @@ class PostgresGuard(Guard):
     async def _call_at_once(
         self, route: object, function: str, values: dict[str, Any]
     ) -> Row | None:
-        """A grant's first call. None if it needs a remedy or a wait, or would be refused."""
+        """Tries the guard's non-waiting function, if this is the grant's first call.
+
+        Returns None if the call needs keys, a challenge's answer or a wait, or would be refused.
+        """
         if self.lease.routes:
             return None
         self._may_wait = route not in self.lease.cluster.routes_at_once
@@ -196,7 +208,7 @@ class PostgresGuard(Guard):
         return await self._call(function, **values)
 
     async def _call_in_turn(self, route: object, function: str, values: dict[str, Any]) -> Row:
-        """Waits for the fence if it has to."""
+        """Calls the guard's function, and waits for the fence's lock if necessary."""
         others = self.lease.transactions.apart_from(await self.driver.connection_id())
         may_wait_for_itself = self.lease.earlier.any_open() or others.any_open()
         self._may_wait = route not in self.lease.routes or may_wait_for_itself
@@ -209,7 +221,8 @@ class PostgresGuard(Guard):
                 return await self._call_when_ready(function, installed, values)
             except Exception as error:
                 if not isinstance(error, (Error, KeysImported)):
-                    # The rollback before another attempt undoes both.
+                    # The rollback before the next try undoes the stored certificate and the import
+                    # of keys.
                     self._set = self._chain = None
                 raise
 
@@ -220,8 +233,11 @@ class PostgresGuard(Guard):
     async def _call_when_ready(
         self, function: str, installed: _Installed, values: dict[str, Any]
     ) -> Row:
-        """A refusal would abort the caller's transaction. So while a remedy is left, the function
-        runs only if the guard knows the certificate's key and has no challenge for it."""
+        """Calls the guard's function, after importing keys or answering a challenge if needed.
+
+        A refusal would abort the application's transaction. So while a remedy is left, the function
+        runs only if the guard knows the certificate's key and has no challenge for it.
+        """
         schema = self.lease.cluster.schema
         challenge = f"{schema}.{_CHALLENGE}" if installed.challenge else "NULL"
         needs_bundles = f"{schema}.{_NEEDS_BUNDLES}"
@@ -235,7 +251,8 @@ class PostgresGuard(Guard):
             assert needs is not None
             if not await self._remedy(*needs):
                 break
-        # Also for a grant that is lost: the guard's refusal is what gets recorded.
+        # Call the function unconditionally, even for a lost grant, so that the guard's refusal is
+        # recorded.
         row = await self._call(function, **values)
         if isinstance(self._unanswered, GrantLost):
             raise self._unanswered
@@ -243,7 +260,7 @@ class PostgresGuard(Guard):
         return row
 
     async def _remedy(self, needs_bundles: bool, challenge: str | None) -> bool:
-        """Returns whether another try may help."""
+        """Answers a challenge, imports keys or renews the certificate. Returns whether to retry."""
         if challenge is not None and self._unanswered is None:
             try:
                 self.certificate = await self.driver.result(self.lease.answer(challenge))
@@ -267,8 +284,12 @@ class PostgresGuard(Guard):
         return await self._query(sql, values)
 
     async def _query(self, sql: str, values: dict[str, Any]) -> Row | None:
-        """The server logs a slow statement with its parameters, and the text of one that fails. So
-        if the certificate could get there, it goes ahead in a statement that is neither."""
+        """Runs a query, and keeps the certificate out of the server's log.
+
+        The server logs the parameters of a slow statement, and the text of a failed one. If the
+        query may wait, or the driver puts parameters into the text, the certificate is sent first
+        in a separate, quick statement.
+        """
         if _CERTIFICATE in sql and (self._may_wait or await self.driver.interpolator() is not None):
             if self._set != self.certificate:
                 await self._set_certificate()
@@ -282,7 +303,7 @@ class PostgresGuard(Guard):
         except Exception as error:
             state, detail = diagnose(error)
             if state.startswith("ZE") and detail:
-                # The driver's error adds nothing.
+                # The guard's DETAIL has all the information, so the driver's error is dropped.
                 raise self._explained(from_json(detail)) from None
             if state in _CAUSES:
                 message = _CAUSES[state].format(schema=self.lease.cluster.schema)
@@ -290,9 +311,10 @@ class PostgresGuard(Guard):
             raise
 
     async def _set_certificate(self) -> tuple[_Installed, TransactionIdentity]:
-        """Returns what the guard has, and where the transaction runs."""
+        """Stores the certificate. Returns the guard's optional functions and the transaction."""
         connection = await self.driver.interpolator()
-        # Then this statement fails too, and its text is logged.
+        # In an aborted transaction this statement fails too, and the server logs its text. So the
+        # certificate is left out.
         fails = connection is not None and connection.info.transaction_status == TRANSACTION_FAILED
         schema = self.lease.cluster.schema
         values = {
@@ -314,7 +336,7 @@ class PostgresGuard(Guard):
         return self._found
 
     def _explained(self, error: Error) -> Error:
-        """An open challenge is no fault of the database: the cause is why it has no answer."""
+        """Replaces a refusal for an unanswered challenge by the reason that it has no answer."""
         if isinstance(error, GrantLost) or not error.detail.get("challenge"):
             return error
         if self._unanswered is not None and not self._unanswered.retryable:
@@ -327,7 +349,7 @@ class PostgresGuard(Guard):
         )
 
     async def _roll_back(self) -> None:
-        # With AND CHAIN the driver never sees the connection outside of a transaction.
+        # AND CHAIN begins the next transaction at once, so the driver does not notice the rollback.
         await self.driver.run("ROLLBACK AND CHAIN")
         self._set = None
 
@@ -335,7 +357,7 @@ class PostgresGuard(Guard):
         await self.driver.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
         self._may_wait = True
         if self._chain is not None:
-            # The import was rolled back too.
+            # The rollback has also undone the import of keys, so repeat it.
             await self._call(_IMPORT, chain=self._chain)
         await self._call(_RECORD, detail=json.dumps(refusal.detail))
         await self.driver.run("COMMIT AND CHAIN")

@@ -1,4 +1,4 @@
-"""The Rust SQLite guard's tables, statements and decisions, on the caller's own connection."""
+"""Runs the Rust SQLite guard's statements and decisions on the application's own connection."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _FENCE_COLUMNS = [
 async def lock(driver: Driver) -> None:
     """Takes the write lock before anything is read, so that what is read cannot change.
 
-    It also completes the tables of an older program.
+    If the file lacks the retention tables, this also creates them.
     """
     await check_tables(driver, takes_lock=True)
     if not await driver.row(SQL["HAS_RETENTION"]):
@@ -73,8 +73,8 @@ async def check_tables(driver: Driver, *, takes_lock: bool) -> None:
 
 
 async def run_script(driver: Driver, script: str) -> None:
-    """Unlike executescript(), it does not commit first."""
-    # Here, since an interpreter may be built without it.
+    """Runs a SQL script in the open transaction. `executescript` would commit it first."""
+    # sqlite3 is imported late, because Python can be built without it.
     import sqlite3
 
     statement = ""
@@ -90,12 +90,16 @@ class SqliteGuard(Guard):
     _verified: _native.Certificate | None = None
     #: The scope and the operation that a refusal is recorded under.
     _scope = _operation = ""
-    #: Whether this call owns the transaction, and so can close protected tables before its commit.
+    #: Whether `transaction` runs this call. Only then can the guard lock the protected tables again
+    #: before the commit.
     _owns_transaction = False
 
     @asynccontextmanager
     async def transaction(self, write: Write) -> AsyncIterator[Admission]:
-        """Protected tables are open while there is an admission row, which no commit may keep."""
+        """Makes the protected tables writable for the block, by inserting an admission row.
+
+        The row is deleted before the commit, or the tables would stay writable for everyone.
+        """
         self._owns_transaction = True
         was_opened = False
         try:
@@ -252,7 +256,8 @@ class SqliteGuard(Guard):
 
     async def _record(self, refusal: Refused) -> None:
         await lock(self.driver)
-        # The rollback gave the lock away, so the fence is compared again.
+        # The rollback has released the write lock, so the fence may have changed, and is compared
+        # again.
         if self._verified is not None and (await self._decide_advance(self._verified))[0]:
             await self._raise_fence(self._verified)
         known = ("reason", "message", "holder", "incarnation", "epoch")
@@ -265,7 +270,10 @@ class SqliteGuard(Guard):
         await self.driver.run("BEGIN")
 
     async def _fail_at_commit(self) -> None:
-        """By SQLAlchemy's hook, or by a deferred foreign key, which Django has SQLite check."""
+        """Makes the commit raise, through SQLAlchemy's hook or a violated deferred foreign key.
+
+        The foreign key works only with `PRAGMA foreign_keys`, which Django turns on.
+        """
         await self.driver.veto_commit(lambda: Refused(REFUSED))
         if await self.driver.row("PRAGMA foreign_keys") == (1,):
             for statement in _FAIL_AT_COMMIT:

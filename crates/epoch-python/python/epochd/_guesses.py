@@ -1,13 +1,14 @@
-"""The intent ids of calls for which the caller gives none. TypeScript's `guesses.ts` is the same.
+"""Generates intent ids for gateway calls that have none. TypeScript's `guesses.ts` matches this.
 
-A model repeats a call that timed out, and says nothing of that. With the first call's intent id,
-the tool runs only once. But after another write, the same call is a new action: a replay of
-`scale(3)` after `scale(0)` would report 3 and leave 0.
+A model repeats a call that timed out, without marking it as a retry. If the repetition gets the
+first call's intent id, the tool runs only once. But after another write, the same call is a new
+action: a replay of `scale(3)` after `scale(0)` would report 3 and leave 0.
 
-The retry of a whole task repeats calls too. So under a task, the n-th equal call has the same id in
-each attempt. No id may be skipped, or the task's retry would run the call under it. If it is
-unknown whether a call has used its id, the next equal call borrows it. A replay shows that it was
-used, and that call is then sent again with the next id.
+A retry of the whole job repeats calls too. So if the grant has a task, the n-th equal call gets the
+same id in each attempt. No id may be skipped, or the next attempt would run the call again under
+the skipped id. If it is unknown whether a call has used up its id, the next equal call reuses
+("borrows") that id. A replay then shows that the id was used up, and the call is resent with the
+next id.
 
 `tests/guesses.txt` has the cases.
 """
@@ -20,17 +21,18 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 Outcome = Literal[
-    # The call has used its id.
+    # These outcomes use up the call's intent id.
     "written",
     "replayed",
-    # It has not. Unlike a read, a refusal or a call that was not done, a failed one may have acted.
+    # These outcomes leave the id unused. `no_effect` is a read, a refusal or a call that was not
+    # done. A `failed` call may have had an effect.
     "no_effect",
     "failed",
-    # An error without the gateway's mark, which has used the id if it is stored as done. After
-    # `error` the upstream may have acted, unlike after `rejected`.
+    # These are errors that the gateway has not marked as failed. They use up the id if the gateway
+    # stored them as done. After `error` the upstream may have acted; after `rejected` it has not.
     "error",
     "rejected",
-    # The call has started an MCP task, and the caller sees to its result.
+    # The call has started an MCP task, whose result the application fetches itself.
     "delegated",
     "unanswered",
 ]
@@ -38,15 +40,15 @@ Outcome = Literal[
 
 @dataclass(frozen=True)
 class Sending:
-    """One sending of a call. Its times are ticks of its `Guesses`."""
+    """One try of a call. Its times are values of the logical clock in `Guesses`."""
 
     #: The server and the digest. None if the call needs no id.
     call: tuple[str, str] | None
     intent: str
     begun_at: int
-    #: For a retry, when the first sending went unanswered.
+    #: If this try is a retry, the time at which the first try was found unanswered.
     unanswered_at: int | None = None
-    #: The replays that answer an earlier call, whose id this one has borrowed.
+    #: If this try has borrowed an earlier call's id: which replays are results of that call.
     foreign: Literal["none", "errors", "all"] = "none"
 
     def owns_replay(self, *, is_error: bool) -> bool:
@@ -54,25 +56,29 @@ class Sending:
 
 
 class Guesses:
-    """The tool calls or the HTTP requests of one block, or of one attempt in one scope.
+    """Assigns ids to the tool calls or HTTP requests of one block, or of one attempt and scope.
 
-    Threads share it without a lock: `pop` and `setdefault` decide which of them gets an id.
+    Threads share this object without a lock: the atomic `pop` and `setdefault` decide which thread
+    gets an id.
     """
 
     def __init__(self, task_prefix: str | None) -> None:
         self._task_prefix = task_prefix
         self._ticks = itertools.count()
-        #: The task's ids that are used, or may be.
+        #: The task's intent ids that are used up, or may be.
         self._taken: dict[str, int] = {}
-        #: For each call, the sendings that may have used their id, by that id.
+        #: For each call, the tries that may or may not have used up their id, by that id.
         self._unclear: dict[tuple[str, str], dict[str, Sending]] = {}
-        #: When the new calls began that are still running. Each may turn out to be a write.
+        #: The start times of the running calls, except retries. Each may turn out to be a write.
         self._running: set[int] = set()
-        #: When the latest call began that has written, or that may have.
+        #: The start time of the latest call that has written, or may have.
         self._written_at = -1
 
     def begin(self, server: str, digest: str | None) -> Sending:
-        """Ids do not cover `server`, because a server has no name that workers share."""
+        """Starts a try, and picks its id.
+
+        The id does not depend on `server`, because workers have no common name for a server.
+        """
         now = next(self._ticks)
         call = None if digest is None else (server, digest)
         unclear = self._unclear.get(call, {}) if call else {}
@@ -95,7 +101,10 @@ class Guesses:
                 return Sending(call, intent, now)
 
     def end(self, sending: Sending, outcome: Outcome) -> None:
-        """A call that has started an MCP task can end twice. The later outcome counts."""
+        """Records a try's outcome.
+
+        A call that starts an MCP task can end twice; the last counts.
+        """
         is_retry = sending.unanswered_at is not None
         if outcome in ("written", "failed", "error", "delegated") or (
             outcome == "unanswered" and not is_retry
@@ -106,7 +115,7 @@ class Guesses:
             return
         is_all_foreign = sending.foreign == "all"
         if outcome == "unanswered":
-            # A replayed error may now be its own.
+            # This try may have stored an error, so a replayed error may now be its own result.
             since = sending.unanswered_at if is_retry else next(self._ticks)
             left = replace(
                 sending, unanswered_at=since, foreign="all" if is_all_foreign else "none"
@@ -118,10 +127,11 @@ class Guesses:
                 sending, unanswered_at=None, foreign="all" if is_all_foreign else "errors"
             )
         elif is_retry or sending.foreign != "none":
-            # This outcome says nothing about the earlier sending with this id.
+            # This outcome does not show whether the earlier try with the same id used it up.
             left = sending
         else:
-            # The call must not count, since another attempt of the task may not make it.
+            # Free the id of a call that had no effect, because the job's next attempt may not make
+            # this call.
             self._taken.pop(sending.intent, None)
             return
         if self._task_prefix is not None or left.unanswered_at is not None:

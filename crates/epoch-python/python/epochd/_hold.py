@@ -1,4 +1,4 @@
-"""The block in which a scope is held."""
+"""`Hold`: the context manager that acquires a scope and releases it."""
 
 from __future__ import annotations
 
@@ -25,11 +25,12 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 class _Exit:
-    """An exit method whose bound form stands for the `with` statement.
+    """A descriptor for `__exit__` whose bound method lives exactly as long as the `with` statement.
 
-    Ctrl-C can arrive before the first line of `__exit__`, so no code in it can promise a release.
-    But the statement looks the method up before it enters, holds the only reference to the result,
-    and drops that however it ends. A traceback keeps the `Hold` alive, but not this object.
+    Ctrl-C can arrive before the first line of `__exit__`, so code there cannot guarantee a release.
+    But the `with` statement looks `__exit__` up before it enters, holds the only reference to the
+    bound method, and drops it however the block ends. So the lease is tied to that method's
+    lifetime. A traceback keeps the `Hold` alive, but not the bound method.
     """
 
     def __init__(self, method: Callable[..., Any]) -> None:
@@ -48,7 +49,7 @@ def _marks_statement(method: Method) -> Method:
 
 
 class Hold:
-    """What `Client.grant` returns. `with` or `async with` acquires and releases the scope."""
+    """The result of `Client.grant`. `with` or `async with` acquires and releases the scope."""
 
     def __init__(self, new_lease: Callable[[], Lease], barriers: Sequence[object] = ()) -> None:
         self._new_lease = new_lease
@@ -123,7 +124,8 @@ class Hold:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> Coroutine[Any, Any, None]:
-        # The statement drops this method before it awaits the result, so the lease ends here.
+        # `async with` drops the bound method before it awaits the result, which would abandon the
+        # lease. So the lease is ended here, outside the coroutine.
         lease = self._leave()
         if lease.is_inherited:
             return _nothing()
@@ -147,19 +149,25 @@ class Hold:
         if self._lease is not None:
             raise UsageError("this grant() was entered before; call client.grant() for each block")
         self._lease = self._new_lease()
-        # No variable holds the statement or the tripwire: a traceback would keep them alive.
+        # Attach the tripwire, which releases the scope when freed, to the bound exit method. No
+        # local variable may refer to either, because a traceback would keep it alive.
         vars(self._statement() or self)["_tripwire"] = self._lease.tripwire()
         return self._lease
 
     def _take_grant(self, lease: Lease) -> Grant:
         lease.require_granted()
         self._grant = Grant(lease)
-        # Without a statement, as in an ExitStack, the lease lasts while either object does.
+        # Without a `with` statement, as in an ExitStack, the lease lasts as long as the `Hold` or
+        # the `Grant` is alive.
         vars(self._grant)["_tripwire"] = vars(self).get("_tripwire")
         return self._grant
 
     def _missing_barriers(self, lease: Lease) -> list[object]:
-        """A block that takes a grant over must not wait for its own transaction's locks."""
+        """Returns the barriers that have not committed under this grant yet.
+
+        If a block that resumes a kept grant repeated a barrier, it would wait for the locks of its
+        own open transaction.
+        """
         return [new for new in self._barriers if all(new is not old for old in lease.barriers)]
 
     def _leave(self) -> Lease:
@@ -172,27 +180,34 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
     """Ends the lease, and returns the loss that the block had suffered."""
     loss = lease.loss()
     if loss is None and error is not None and is_disconnect(error):
-        # The database may have learned of a successor before this worker has.
+        # A successor may have terminated the connection before this worker noticed the loss, so
+        # check with the cluster.
         lease.doubt()
     lease.end()
     return loss
 
 
 def _note_commits(lease: Lease, error: BaseException | None) -> None:
-    """Otherwise the caller would take the whole block for undone, and repeat it."""
+    """Adds the block's commits to a `GrantLost`, so that the caller does not repeat that work."""
     if lease.commits and isinstance(error, GrantLost):
         error.detail["committed"] = error.committed + lease.commits
 
 
 def _attempt_to_ask(lease: Lease) -> Attempt | None:
-    """A replacement looks like an expiry. Only the cluster can tell them apart."""
+    """Returns the attempt of a lost grant, which the caller must check for a replacement.
+
+    To the worker a replacement looks like an expiry, and only the cluster can distinguish them.
+    """
     if lease.attempt is None or not lease.granted.done() or lease.granted.exception():
         return None
     return None if lease.real_loss() is None else lease.attempt
 
 
 def _raise_replacement(lease: Lease, error: BaseException | None) -> None:
-    """Names the cause of a loss. A restore or a fork of the cluster keeps its own error."""
+    """Raises a loss as `AttemptReplaced` if a higher attempt caused it.
+
+    `IncarnationVoid` and `EpochForked` are left as they are.
+    """
     attempt = lease.attempt
     if attempt and attempt.replaced_by is not None and type(error) in (GrantLost, Superseded):
         raise attempt.replacement(error) from error
@@ -212,7 +227,10 @@ def _raise_explained_loss(
 
 
 def _raise_loss(lease: Lease, loss: GrantLost | None, error: BaseException | None) -> None:
-    """The block's own error comes first, unless the guard caused it by ending the connection."""
+    """Raises the grant's loss, unless the block has an error of its own.
+
+    A lost connection does not count as such an error, because the guard may have terminated it.
+    """
     raise_ending(lease, loss, error)
     if error is None:
         if loss is not None:
@@ -222,13 +240,13 @@ def _raise_loss(lease: Lease, loss: GrantLost | None, error: BaseException | Non
 
 
 def _raise_abort(admitted: Transactions, error: BaseException | None) -> None:
-    """Not every driver lets the commit raise, and the block must not report its work as done."""
+    """Raises if an admitted transaction was aborted, since not every driver's commit raises."""
     if error is None and admitted.any_failed():
         raise UsageError(ABORTED)
 
 
 def _release_timeout(error: BaseException | None) -> float | None:
-    """Ctrl-C and cancellation do not wait long for an unreachable cluster."""
+    """Returns how long to wait for the release. Ctrl-C and cancellation get a short time-out."""
     return None if error is None or isinstance(error, Exception) else RELEASE_SECONDS
 
 

@@ -1,4 +1,4 @@
-"""One block's share of a session, from its acquire until the block ends."""
+"""`Lease`: one block's use of a session, from the acquire until the block ends."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ from ._settings import Duration, GrantArguments, seconds
 from ._threads import Caller, caller, refuse_eventlet
 from ._transactions import TransactionIdentity, Transactions
 
-#: How long a call waits for a SQLite transaction inside which it runs, if another task or thread
-#: may end that. Nothing shows whether the transaction waits for the call in turn.
+#: How long a call that was started inside a SQLite transaction waits for that transaction, if
+#: another task or thread may end it. The wait is bounded because a deadlock cannot be detected.
 _NESTED_WAIT_SECONDS = 10.0
 
 #: The leases of this process that have started, and that are not released or kept yet.
@@ -43,10 +43,10 @@ _started: set[Lease] = set()
 
 
 class Lease:
-    """What a block and its grant see of a session.
+    """The view that one block and its `Grant` have of a session.
 
-    It ends with `end`, or when the object that `tripwire` returned is freed. The results thread
-    runs `_begin`, `_leave` and what they call.
+    The lease ends with `end`, or when the object that `tripwire` returned is freed. `_begin`,
+    `_leave` and the methods that they call run in the results thread.
     """
 
     _session: Session
@@ -62,36 +62,41 @@ class Lease:
         self.attempt = attempt
         self.cluster = cluster
         self.arguments = arguments
-        #: What earlier blocks had admitted when this one took their kept grant over.
+        #: If this block resumed a kept grant, the transactions that earlier blocks had admitted.
         self.earlier = Transactions()
-        #: The call to a gateway that has ended this block's writes.
+        #: The error of a gateway call whose outcome is unknown. Once it is set, the gateway refuses
+        #: this block's writes.
         self.call_in_doubt: CallInDoubt | None = None
         self.guesses = attempt.guesses("tool", arguments.scope) if attempt else Guesses(None)
-        #: HTTP requests get a default intent only under a task.
+        #: HTTP requests get a generated intent id only if the grant has a task.
         self.request_guesses = attempt.guesses("post", arguments.scope) if attempt else None
         #: How many blocks of `Grant.transaction` have committed.
         self.commits = 0
-        #: The loss of a grant whose block has outlived its attempt.
+        #: The error to raise if the job's attempt has ended while this block still runs.
         self.outlived: GrantLost | None = None
         self.granted = Reply()
-        #: The cluster has taken the grant, or the lease has ended.
+        #: Settled when the cluster has ended the grant, or the lease has ended.
         self.lost = Reply()
-        #: As `lost`, or a guard has refused the grant.
+        #: Settled together with `lost`, and also when a guard refuses the grant.
         self.over = Reply()
-        #: The scope is free, or is kept for a transaction.
+        #: Settled when the scope is released, or is kept for an open transaction.
         self.released = Reply()
         self._process_id = os.getpid()
         self._is_ended = self._is_in_doubt = self._has_left = self._was_kept = False
         self._has_session = False
 
     def tripwire(self) -> _native.Tripwire:
-        """Call it before `start`, and store the result in the lease's owner only."""
+        """Returns an object that ends this lease when it is freed.
+
+        Call this before `start`, and store the result only in the object that owns the lease.
+        """
         tripwire = calls().tripwire(self._leave)
         self._tripwire = weakref.ref(tripwire)
         return tripwire
 
     def start(self) -> None:
-        # An exit handler may still take scopes. Nobody would release those of a daemon thread.
+        # During the interpreter's exit, an exit handler may still acquire scopes. A daemon thread
+        # may not, because nobody would release them.
         is_exit_handler = calls().is_exiting and not threading.current_thread().daemon
         _started.add(self)
         calls().post(functools.partial(self._begin, caller(), is_exit_handler))
@@ -115,7 +120,8 @@ class Lease:
             self.attempt.replaced_by = refusal.replaced_by
             raise self.attempt.replacement(refusal) from None
         except ScopeHeld as held:
-            # The cluster's message is about request ids, and does not name the scope.
+            # Replace the cluster's message, which does not know why this process may be keeping the
+            # scope.
             is_delayed = held.reason == "LOCK_DELAYED"
             state = "is in its last holder's lock delay" if is_delayed else "has another holder"
             next_step = "try again later, or give more `wait`"
@@ -132,7 +138,7 @@ class Lease:
             ) from None
         except UsageError:
             if calls().is_exiting:
-                # It ends a daemon thread without a traceback.
+                # SystemExit ends a daemon thread without printing a traceback.
                 raise SystemExit from None
             raise
         if self.attempt is not None:
@@ -141,7 +147,10 @@ class Lease:
                 raise self.outlived
 
     def _outlive(self) -> None:
-        """The scope stays held until the block ends, since its work still runs."""
+        """Marks the grant as lost because its attempt has ended.
+
+        The scope stays held until the block ends, since the block's work still runs.
+        """
         if self._is_ended or self.is_inherited:
             return
         self.outlived = self.real_loss() or GrantLost(
@@ -158,12 +167,12 @@ class Lease:
 
     @property
     def routes(self) -> weakref.WeakSet[object]:
-        """The routes by which a guard with challenges has accepted this grant."""
+        """The connections and engines on which an up-to-date guard has accepted this grant."""
         return self._session.routes
 
     @property
     def on_transaction_end(self) -> Callable[[], None]:
-        """For a driver's hook. It is equal for all blocks of one grant."""
+        """The callback for a transaction's end. Every block of a grant gets an equal callback."""
         return self._session.hurry
 
     @property
@@ -184,7 +193,7 @@ class Lease:
             return self._session.native.certificate()
 
     def proof(self, method: str, url: str, certificate: str) -> str | None:
-        """A new proof of possession, if the grant has a key."""
+        """Signs a new proof of possession for a request. Returns None if the grant has no key."""
         now_s, unique = int(time.time()), os.urandom(16).hex()
         with translated():
             return self._session.native.proof(method, url, certificate, now_s, unique)
@@ -193,7 +202,10 @@ class Lease:
         return self._session.certify()
 
     def answer(self, challenge: str) -> Future[str]:
-        """A certificate that answers a guard's challenge. A superseded answer loses the grant."""
+        """Requests a certificate that answers a guard's challenge.
+
+        If the cluster replies that the grant is superseded, the grant is lost.
+        """
         ticket, certificate = calls().expect()
         with translated():
             self.cluster.native.answer(self._session.native, challenge, ticket)
@@ -205,14 +217,15 @@ class Lease:
 
     @property
     def transactions(self) -> Transactions:
-        """The scope is kept after the block's end, for as long as one of these is open."""
+        """The admitted transactions. While one is open, the scope is kept after the block's end."""
         return self._session.transactions
 
     def unblocked(self, identity: TransactionIdentity) -> Future[str]:
-        """Done when no earlier block's transaction holds the fence that `identity` needs.
+        """Returns a future for the end of earlier blocks' transactions that block `identity`.
 
-        Usually only the caller can end that transaction, so it would wait in the database for good.
-        But a thread pool may commit it in another thread, so it gets the block's `wait`.
+        Usually only the caller can end such a transaction, so a wait in the database would never
+        end. But another thread of a pool may commit it, so the future fails only after the block's
+        `wait`.
         """
         message = (
             f"{self.arguments.scope!r} is kept for a transaction that this thread or task admitted "
@@ -222,7 +235,7 @@ class Lease:
         return self._when_ended(self.earlier, identity, self.arguments.wait, message)
 
     def unnested(self, around: Transactions, identity: TransactionIdentity) -> Future[str]:
-        """As `unblocked`, for the transactions inside which the caller runs."""
+        """Like `unblocked`, but waits for `around`: the transactions that enclose the caller."""
         message = (
             f"this call runs inside a transaction that has admitted {self.arguments.scope!r} on "
             "another connection to this database, and would wait for it; write on that "
@@ -249,7 +262,7 @@ class Lease:
         return reply
 
     def loss(self) -> GrantLost | None:
-        """Why the grant is lost for the block. Its release counts as a loss."""
+        """Returns the error for a lost or released grant, or None while the grant is held."""
         loss = self._session.loss()
         if loss is None and (self._is_ended or self.is_abandoned or self._session.is_ended):
             return GrantLost(
@@ -259,11 +272,14 @@ class Lease:
         return loss
 
     def real_loss(self) -> GrantLost | None:
-        """As `loss`, but a release does not count."""
+        """Returns the grant's loss, or None. Unlike in `loss`, a release does not count."""
         return self._session.loss()
 
     def commit_veto(self) -> GrantLost | None:
-        """A loss that stops an admitted transaction: after the block's end, or the attempt's."""
+        """Returns the loss that must fail an admitted transaction's commit, if there is one.
+
+        A commit fails if the scope was lost after the block's end, or if the attempt has ended.
+        """
         return self.real_loss() if self._was_kept and not self.is_inherited else self.outlived
 
     def check(self) -> None:
@@ -276,7 +292,7 @@ class Lease:
         self.over.settle()
 
     def doubt(self) -> None:
-        """Has the end first ask the cluster whether the grant is current, for `real_loss`."""
+        """Makes `end` check with the cluster whether the grant was lost, for `real_loss`."""
         self._is_in_doubt = True
 
     def end(self) -> None:
@@ -285,7 +301,10 @@ class Lease:
             calls().post(self._leave)
 
     def _begin(self, caller: Caller, is_exit_handler: bool) -> None:
-        """Takes the caller's kept session over, else acquires after this process's releases."""
+        """Resumes the session that is kept for this caller, if there is one.
+
+        Otherwise acquires the scope, once this process's pending releases of it have finished.
+        """
         sessions = sessions_of(self.arguments.scope)
         for session in sessions:
             session.review()
@@ -300,7 +319,10 @@ class Lease:
             calls().post(turn.settle, int(RELEASE_SECONDS * 1000))
 
     def _is_other_attempt(self, session: Session) -> bool:
-        """Between two attempts of one task, the cluster decides."""
+        """Whether `session` belongs to another attempt of the same task.
+
+        Such a session is not resumed: the cluster decides which attempt gets the scope.
+        """
         kept, wanted = session.arguments, self.arguments
         return kept.task == wanted.task and kept.attempt != wanted.attempt
 
@@ -374,7 +396,7 @@ class Lost:
         return self._lease.loss() is not None
 
     def wait(self, timeout: Duration | None = None) -> bool:
-        """Blocks until the grant is lost, at most for `timeout`. Returns whether it is."""
+        """Blocks until the grant is lost, at most for `timeout`. Returns whether it is lost."""
         limit = None if timeout is None else seconds("timeout", timeout)
         return self.is_set() or self._lease.over.wait(limit) or self.is_set()
 
@@ -399,7 +421,7 @@ def release(leases: Iterable[Lease], timeout: float | None = None) -> None:
 
 
 async def release_async(leases: Iterable[Lease], timeout: float | None = None) -> None:
-    """As `release`. If it is cancelled, the scopes are still freed in the background."""
+    """The async form of `release`. If cancelled, the scopes are still freed in the background."""
     await wait_for_all_async(_end(leases), timeout)
 
 

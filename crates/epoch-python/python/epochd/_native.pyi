@@ -1,4 +1,7 @@
-"""The native module: see the crate's `src`. Tickets are answered through `Runtime.collect`."""
+"""Types of the Rust module in this crate's `src`.
+
+A call that takes a `ticket` returns at once, and `Runtime.collect` delivers its result.
+"""
 
 from collections.abc import Sequence
 from typing import final

@@ -28,13 +28,13 @@ _TTL_DAYS_MAX = 365
 class Record:
     """A scope's record. It outlives the grant that wrote it: the next holder reads it."""
 
-    #: None if there is no record.
+    #: The stored bytes, or None if there is no record.
     value: bytes | None
-    #: 0 if there is no record.
+    #: The record's revision, or 0 if there is no record.
     revision: int
-    #: That of the grant that wrote it.
+    #: The epoch of the grant that wrote the record.
     epoch: int | None
-    #: The end of its `ttl`, if it has one.
+    #: When the record expires, if it was written with a `ttl`.
     expires: datetime | None
 
     @property
@@ -58,7 +58,7 @@ class RecordInfo:
     size: int
     written: datetime
     expires: datetime | None
-    #: The principal against whose limit it counts.
+    #: The principal whose limit on records this record counts against.
     principal: str | None
 
 
@@ -67,7 +67,7 @@ class RecordChange:
     """The result of writing or deleting a record."""
 
     revision: int
-    #: The intent had taken effect before, with this revision.
+    #: Whether the intent had taken effect before. `revision` is then that of the earlier write.
     replayed: bool
     #: Whether a delete found a value.
     deleted: bool = False
@@ -140,8 +140,8 @@ class GrantRecords:
     ) -> RecordChange:
         """Writes the scope's record, at most 4 KiB. The cluster checks the grant in the same step.
 
-        With a `ttl`, the record expires that long after this write, but not under a grant that is
-        held then. `intent` names the change, so that a repeat changes nothing, even from a later
+        With a `ttl`, the record expires that long after this write, but never while a grant holds
+        the scope. `intent` names the change, so that a repeat changes nothing, even from a later
         holder. `expected_revision` is the revision that the record must be at; 0 for no record.
         """
         ttl_ms = None
@@ -168,7 +168,7 @@ async def _read(cluster: Cluster, scope: str) -> Record:
 
 
 async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
-    """The cluster's refusal of the grant comes first, then a loss, then any other error."""
+    """Writes the record. Raises the cluster's `GrantLost`, else a known loss, else other errors."""
     lease.check()
     start = functools.partial(_native.write_record, lease.cluster.native, lease.native, write)
     try:
@@ -190,7 +190,8 @@ async def _call(start: Callable[[int], None]) -> Any:
         with translated():
             start(ticket)
     except Error:
-        # Nothing else would answer the ticket, and free it.
+        # The native call did not start, so settle its ticket here, or the ticket's reply would
+        # leak.
         calls().runtime.post(ticket, 0)
         raise
     return json.loads(await result(answer))

@@ -1,4 +1,4 @@
-"""A future that Ctrl-C cannot break."""
+"""A future that stays usable when Ctrl-C interrupts one of its methods."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from typing import Callable
 
 from ._threads import alarm
 
-#: A signal that arrives just before a thread sleeps does not wake it, and is handled this late.
+#: The longest single sleep. A signal that arrives just before a thread sleeps does not wake the
+#: thread, so this bounds how late the signal is handled.
 _SLEEP_SECONDS_MAX = 0.5
 
 
 class Reply(Future[str]):
     """A result that threads, greenlets and tasks can all wait for. It cannot be cancelled.
 
-    An interrupt can leave the lock of a plain `Future` held, and the results thread would then
-    block for good. So no method here takes that lock. The price: a callback may run twice.
+    Ctrl-C can leave the lock of a plain `Future` held, and the results thread would then block
+    forever. So no method here takes that lock. As a consequence, a callback may run twice.
     """
 
     def __init__(self) -> None:
@@ -28,14 +29,14 @@ class Reply(Future[str]):
         self._callbacks: set[Callable[[], object]] = set()
 
     def settle(self, outcome: str | BaseException = "") -> None:
-        """The first outcome counts."""
+        """Sets the outcome, unless one is set already, and runs the callbacks."""
         if self._outcome is None:
             self._outcome = outcome
         for callback in self._callbacks.copy():
             try:
                 callback()
             except Exception:
-                # Neither the other waiters nor the results thread may suffer from it.
+                # A failing callback must not stop the other callbacks or the results thread.
                 traceback.print_exc()
         self._callbacks.clear()
 

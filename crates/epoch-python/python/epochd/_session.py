@@ -22,11 +22,13 @@ from ._transactions import Transactions
 #: How long an interrupt or the interpreter's exit waits for scopes to be released, in seconds.
 #: A scope that is not released by then is freed when its TTL ends.
 RELEASE_SECONDS = 3.0
-#: Few drivers report a commit, so a kept session polls. The pause doubles from first to last.
+#: The first and the longest pause between polls for a transaction's end; the pause doubles each
+#: time. A kept session polls because few drivers report a commit.
 _POLL_MS_FIRST, POLL_MS_LAST = 2, 50
-#: When to look after a driver's hook, which may run just before the commit is sent.
+#: The delays at which to poll after a driver's hook, which may run just before the commit is sent.
 _HURRY_MS = (0, 1, 2, 4, 8, 16)
-#: A transaction that outlasts its block for so long was probably forgotten.
+#: A warning is logged if a transaction stays open this long after its block, since it was probably
+#: forgotten.
 _KEPT_WARNING_SECONDS = 60
 
 #: The sessions of this process that are not closed yet, by scope.
@@ -34,15 +36,15 @@ _open: dict[str, set[Session]] = {}
 
 
 class Session:
-    """A native lease. It serves a block, is kept after one, or has ended.
+    """Owns a native lease. A session is in use by a block, kept for a transaction, or ended.
 
-    Only the results thread makes one, or calls `resume`, `leave`, `review` and `end`.
+    Only the results thread creates a session, or calls `resume`, `leave`, `review` and `end`.
     """
 
     def __init__(self, cluster: Cluster, arguments: GrantArguments, caller: Caller) -> None:
         self.cluster = cluster
         self.arguments = arguments
-        #: The thread, greenlet or task that may take the session over while it is kept.
+        #: The thread, greenlet or task that may resume the session while it is kept.
         self.caller = caller
         self.transactions = Transactions()
         #: The barriers that have committed under this grant.
@@ -53,7 +55,8 @@ class Session:
         self.cause: GrantLost | None = None
         self.kept_since: float | None = None
         self.is_ended = False
-        #: Set by `epochd.testing`: the block learns nothing from the cluster's notice or the clock.
+        #: Set by `epochd.testing` to hide a loss from the block, so that only a guard's refusal
+        #: reveals it.
         self.is_unaware = False
         self._loss_at_end: GrantLost | None = None
         self.native = _native.Lease(os.urandom(32) if arguments.proof else None)
@@ -62,9 +65,10 @@ class Session:
         self.lost = Reply()
         notice.then(self._pass_notice_on)
         closed, self.closed = calls().expect()
-        #: As `closed`, but only after the undo of an open without an answer. No block waits for it.
+        #: Settled after `closed`. If the request that opened the session got no answer, this also
+        #: waits until that request is undone. No block's end waits for this reply.
         self.gone = Reply()
-        # `cluster.native` changes when a test cluster starts.
+        # Keep this native client, because `cluster.native` changes when a test cluster starts.
         self._client = cluster.native
         with translated():
             self._client.hold(self.native, arguments, (granted, lost, closed))
@@ -73,7 +77,7 @@ class Session:
         self.closed.then(self._follow_close)
 
     def loss(self) -> GrantLost | None:
-        """Why the grant was lost before its release. `cause` comes first: it says the most."""
+        """Returns why the grant was lost before its release. Prefers `cause`, which has details."""
         try:
             with translated():
                 self.native.check()
@@ -95,12 +99,15 @@ class Session:
         return certificate
 
     def resume(self) -> None:
-        """Another block takes the kept session over."""
+        """Hands the kept session to a new block."""
         self.kept_since = None
         self.native.progress()
 
     def leave(self) -> None:
-        """The block has ended. The next holder must not read before its writes are committed."""
+        """Ends the session after its block, or keeps it while an admitted transaction is open.
+
+        The next holder must not read before this holder's writes are committed.
+        """
         if self.is_ended or calls().is_exiting or not self.transactions.any_open() or self.loss():
             self.end()
         else:
@@ -112,8 +119,8 @@ class Session:
         return self.kept_since is not None and self.cluster.is_like(cluster)
 
     def hurry(self) -> None:
-        """A transaction is ending: a kept session does not wait for its next poll."""
-        # A forked child's copy is not among the open ones.
+        """Makes a kept session poll at once, because one of its transactions is ending."""
+        # The second test skips a forked child's copy of the session, which is not in `_open`.
         if self.kept_since is not None and self in sessions_of(self.arguments.scope):
             for delay_ms in _HURRY_MS:
                 calls().post(self.review, delay_ms)
@@ -163,11 +170,13 @@ class Session:
         if error := self.closed.exception():
             warn("%r may stay held until its TTL ends: %s", self.arguments.scope, error)
         elif self.closed.result():
-            # The open brought no session, but may have taken the scope.
+            # The request that opened the session got no answer, but may have acquired the scope.
+            # Wait until the native client has undone it.
             ticket, undone = calls().expect()
             self._client.finish_closes(ticket)
             undone.then(self._forget)
-            # One limit for all: a retry, the client's close and the exit may wait in turn.
+            # All waiters share one time-out, because a retry, `Client.close` and the exit handler
+            # may wait one after another.
             calls().post(undone.settle, int(RELEASE_SECONDS * 1000))
             return
         self._forget()
@@ -204,21 +213,27 @@ def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
 
 
 def undos_of(cluster: Cluster | None) -> list[Reply]:
-    """Each is settled when an open that got no answer is undone, or after `RELEASE_SECONDS`."""
+    """Returns a reply for each unanswered request to open a session that is still being undone.
+
+    Each reply is settled when the undo has finished, or after `RELEASE_SECONDS`.
+    """
     own = [session for session in all_sessions() if session.cluster is cluster]
     return [session.gone for session in own if session.closed.done()]
 
 
 @functools.cache
 def _watch_child_exit() -> None:
-    """A forked child of multiprocessing ends with `os._exit`, which skips the exit handlers."""
+    """Registers a finalizer in a child of multiprocessing, whose `os._exit` skips exit handlers."""
     util = sys.modules.get("multiprocessing.util")
     if util is not None and util.process.parent_process() is not None:
         util.Finalize(None, _release_committed, exitpriority=-sys.maxsize)
 
 
 def _release_committed() -> None:
-    """Unlike `_release_all`, this runs while the child's other threads may still hold scopes."""
+    """Releases the kept scopes whose transactions have ended.
+
+    Unlike `_release_all`, this leaves other scopes held, since the child's threads may still run.
+    """
     released = Reply()
 
     def review_all() -> None:
@@ -239,7 +254,7 @@ def _release_all() -> None:
         sessions = all_sessions()
         for session in sessions:
             if session.kept_since is not None:
-                # A later exit handler might still commit.
+                # Mark the grant as lost, because a later exit handler might still try to commit.
                 session.cause = GrantLost(f"{session.arguments.scope!r} was released at exit")
             session.end()
         when_closed(sessions, released.settle)

@@ -18,22 +18,23 @@ Path = Union[str, "os.PathLike[str]"]
 ENDPOINTS_DEFAULT = "127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602"
 #: The cluster's bound for TTLs, waits, stall limits and lock delays.
 _SECONDS_MAX = 24 * 3600
-#: More than any chain of certificates or set of CAs has.
+#: How much of a PEM file is read. No certificate chain or set of CAs is this large.
 _FILE_BYTES_MAX = 1 << 20
 
 
 @dataclass(frozen=True)
 class PemFile:
-    """A file that each new connection reads again."""
+    """A PEM file, which each new connection reads again."""
 
     path: str
-    #: What it held at `connect`. A forked child starts from this, since it may have fewer rights.
+    #: The file's content at `connect`. A forked child starts from this copy, because it may have
+    #: dropped the right to read the file.
     content: bytes = field(repr=False, compare=False)
 
 
 @dataclass(frozen=True)
 class Settings:
-    """How a client connects."""
+    """The validated arguments of `connect`."""
 
     endpoints: list[str]
     holder: str
@@ -63,7 +64,7 @@ class GrantArguments:
 
 
 def seconds(name: str, value: Duration, least: float = 0, days_max: int = 1) -> float:
-    """The seconds of a duration. A number without a unit is seconds, in text too."""
+    """Converts a duration to seconds, and checks its range. Text without a unit is in seconds."""
     if isinstance(value, timedelta):
         result = value.total_seconds()
     elif isinstance(value, str):
@@ -93,7 +94,7 @@ def text(name: str, value: object) -> str:
 
 
 def texts(name: str, value: str | Iterable[str]) -> list[str]:
-    """One text or several, as a list."""
+    """Converts a string, or an iterable of strings, to a validated list."""
     values = value if isinstance(value, Iterable) and not isinstance(value, str) else [value]
     return [text(name, item) for item in values]
 
@@ -119,11 +120,11 @@ def endpoints(given: str | Iterable[str] | None) -> list[str]:
 
 
 def path(name: str, given: Path | None) -> str | None:
-    """The file that an argument names, or else epochctl's variable of that name."""
+    """Returns the path in `given`, or else the path in the variable `EPOCHCTL_<NAME>`."""
     if given is not None and not isinstance(given, (str, bytes, os.PathLike)):
         raise UsageError(f"{name} must be a path, not {type(given).__name__}")
     found = _variable(name.upper()) if given is None else os.fsdecode(given)
-    # Absolute, since the files are read again, also after a chdir.
+    # The path is made absolute, because the file is read again later, perhaps after a chdir.
     return None if found is None else os.path.abspath(os.path.expanduser(found))
 
 
@@ -135,7 +136,8 @@ def pem_file(name: str, given: Path | None) -> PemFile | None:
         with open(found, "rb") as file:
             return PemFile(found, file.read(_FILE_BYTES_MAX))
     except OSError as error:
-        # The value may be a key that was given in place of its file's name.
+        # Do not print the value if it is PEM text: it may be a private key given in place of a
+        # path.
         shown = "that text" if "-----BEGIN" in found else repr(found)
         raise UsageError(
             f"cannot read {shown}: {error.strerror}; "
@@ -156,5 +158,5 @@ def identity(cert: Path | None, key: Path | None) -> tuple[PemFile, PemFile] | N
 
 
 def _variable(name: str) -> str | None:
-    """An empty variable counts as unset, as it does for epochctl."""
+    """Reads `EPOCHCTL_<name>`. An empty variable counts as unset, as it does for epochctl."""
     return os.environ.get(f"EPOCHCTL_{name}", "").strip() or None

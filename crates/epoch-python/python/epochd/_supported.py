@@ -1,7 +1,8 @@
-"""Checks the unpublished parts of other libraries that this package cannot do without.
+"""Checks that other libraries still have the private attributes that this package relies on.
 
-Architecture invariant: code that uses such a part calls a check here before anything is admitted or
-sent. A hook that is never called would otherwise lose a guarantee in silence.
+Architecture invariant: code that uses such an attribute calls a check here before anything is
+admitted or sent. Otherwise a library could stop calling a hook, and a guarantee would be lost
+without any error.
 """
 
 from __future__ import annotations

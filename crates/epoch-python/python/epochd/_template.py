@@ -1,4 +1,4 @@
-"""Scope templates. A value is spelled as the PostgreSQL guard spells the same value of a column."""
+"""Scope templates. Values are formatted as the PostgreSQL guard formats the matching columns."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ._errors import UsageError
 
 _FORMATTER = string.Formatter()
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
-#: Their text has one length, so it needs no separator after it.
+#: Values of these types have a fixed length, so a template needs no separator after them.
 _FIXED_WIDTH = (UUID, date)
 
 
@@ -47,7 +47,7 @@ class Template:
     """A format string whose fields are named."""
 
     def __init__(self, text: str, option: str = "scope") -> None:
-        #: What errors call it.
+        #: How error messages name this template.
         self.title = f"the {option} {_settings.text(option, text)!r}"
         self._prefix = ""
         self._placeholders: list[_Placeholder] = []
@@ -62,7 +62,7 @@ class Template:
                 self._prefix += literal
             if field is not None:
                 self._placeholders.append(_Placeholder(field, spec or "", conversion))
-        #: The values that it needs: `report` for `{report.id}`.
+        #: The names of the values that `fill` needs, such as `report` for `{report.id}`.
         self.names = [re.split(r"[.\[]", each.field)[0] for each in self._placeholders]
 
     def fill(self, values: Mapping[str, Any]) -> str:
@@ -130,10 +130,11 @@ def _spelled(value: object) -> str:
 
 
 def _require_clear_end(placeholder: _Placeholder, value: object, text: str) -> None:
-    """Otherwise (acme, eu/1) and (acme/eu, 1) would share a scope."""
+    """Raises if a value's end is ambiguous: (acme, eu/1) and (acme/eu, 1) would share a scope."""
     separator = placeholder.separator
     is_number = isinstance(value, (int, float, Decimal))
-    # A number's sign is no separator: the first character of a value never ends it.
+    # A number may be followed by "-": its own minus sign comes first, so it cannot be mistaken for
+    # that separator.
     if isinstance(value, _FIXED_WIDTH) or (is_number and separator.startswith("-")):
         return
     if not separator and not placeholder.spec:

@@ -1,6 +1,7 @@
 """Threads and waiting, with and without gevent. Only this module knows about greenlets.
 
-gevent may patch the standard library after this package is imported, so each call looks again.
+gevent may patch the standard library after this package is imported, so each call checks for it
+again.
 """
 
 from __future__ import annotations
@@ -16,20 +17,21 @@ from typing import Any, Callable
 
 from ._errors import UsageError
 
-#: A weak reference: a task that nobody can resume must be freed, and its lease with it.
+#: A weak reference to a task, greenlet or thread. It is weak so that an unreachable task is freed
+#: together with its lease.
 Caller = Callable[[], object]
 
 
 def _gevent() -> Any:
     """The gevent package if it has patched this process, else None."""
-    # Another thread may be in the middle of importing it.
+    # Use getattr with defaults, because another thread may be in the middle of importing gevent.
     gevent = sys.modules.get("gevent")
     is_patched = getattr(getattr(gevent, "monkey", None), "is_anything_patched", None)
     return gevent if is_patched is not None and is_patched() else None
 
 
 def refuse_eventlet() -> None:
-    """Under eventlet, each wait of this package would stop all green threads, the holder's too."""
+    """Raises under eventlet, where each wait of this package would block all green threads."""
     is_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
     if is_patched is not None and any(map(is_patched, ("thread", "socket", "select", "time"))):
         raise UsageError(
@@ -53,7 +55,7 @@ def os_thread_id() -> int:
 
 
 def caller() -> Caller:
-    """The running task, else the greenlet, else the thread."""
+    """Returns a weak reference to the running asyncio task, else the greenlet, else the thread."""
     with contextlib.suppress(RuntimeError):
         task = asyncio.current_task()
         if task is not None:
@@ -63,15 +65,15 @@ def caller() -> Caller:
 
 
 def is_in_hub() -> bool:
-    """Whether this is gevent's event loop itself, which must not wait."""
+    """Whether the caller runs in gevent's event loop (the hub), which must not block."""
     gevent = _gevent()
     return gevent is not None and isinstance(gevent.getcurrent(), gevent.hub.Hub)
 
 
 def alarm() -> tuple[Callable[[float], object], Callable[[], object]]:
-    """A function that sleeps for at most so many seconds, and one that wakes it from any thread.
+    """Returns a function that sleeps with a time-out, and one that wakes it from any thread.
 
-    The pair serves one wait, so an interrupt cannot leave a lock held that anyone else needs.
+    Each pair serves a single wait, so Ctrl-C cannot leave a lock held that anyone else needs.
     """
     gevent = _gevent()
     if gevent is not None:

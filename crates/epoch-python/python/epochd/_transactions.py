@@ -10,20 +10,26 @@ from typing import Callable, NamedTuple
 from ._threads import Caller, caller
 
 _numbers = itertools.count()
-#: The number of the latest admission by this thread or task, and by each one that started it. A new
-#: task inherits it, and so knows inside which transactions it was started.
+#: The number of the latest admission by this thread or task, and by each of its ancestors. A new
+#: task inherits the mapping, which shows inside which transactions the task was started.
 _latest: ContextVar[dict[Caller, int]] = ContextVar("epochd.admissions")
 
 
 class TransactionIdentity(NamedTuple):
-    """Where a transaction runs, as the database says: a pooler hides that from drivers."""
+    """Identifies an open transaction by its database and its server process or SQLite connection.
+
+    PostgreSQL itself supplies both values, because a pooler hides them from the driver.
+    """
 
     database: str
     backend: int
 
 
 class Admitted:
-    """One transaction. The thread or task that admitted it makes this, and any may call it."""
+    """An admitted transaction.
+
+    The admitting thread or task creates it, and any thread may use it.
+    """
 
     def __init__(
         self,
@@ -35,7 +41,7 @@ class Admitted:
         is_block: bool = False,
     ) -> None:
         self.connection_id = connection_id
-        #: Whether `Grant.transaction` began it. Then nobody but `caller` can end it.
+        #: Whether `Grant.transaction` began the transaction. If so, only `caller` can end it.
         self.is_block = is_block
         self.caller = caller()
         self.identity = identity
@@ -46,7 +52,7 @@ class Admitted:
         _latest.set({**alive, self.caller: self._number})
 
     def end(self) -> None:
-        """For a block. Some drivers cannot tell the connection's next transaction from this one."""
+        """Marks a `Grant.transaction` as ended. Some drivers cannot tell it from the next one."""
         self._is_open = None
 
     def is_open(self) -> bool:
@@ -59,7 +65,7 @@ class Admitted:
         return _latest.get({}).get(self.caller, -1) >= self._number and self.is_open()
 
     def blocks(self, identity: TransactionIdentity) -> bool:
-        """Whether it has locked the fence for which an admission at `identity` would wait."""
+        """Whether this transaction holds the fence's lock that transaction `identity` needs."""
         own = self.identity
         return bool(
             own and own.database == identity.database and own != identity and self.is_open()
@@ -67,13 +73,16 @@ class Admitted:
 
 
 class Transactions:
-    """Any thread may call the methods."""
+    """A set of admitted transactions. Any thread may call the methods."""
 
     def __init__(self, admitted: Iterable[Admitted] = ()) -> None:
         self._all = set(admitted)
 
     def add(self, new: Admitted) -> None:
-        """Forgets those that have ended. Many admissions in one transaction count once."""
+        """Adds `new`, and drops ended transactions.
+
+        Many admissions in one transaction count once.
+        """
         is_known = False
         for old in self._all.copy():
             if old.is_open():
@@ -90,7 +99,7 @@ class Transactions:
         return Transactions(one for one in self._all.copy() if one.connection_id != connection_id)
 
     def around_caller(self) -> Transactions:
-        """The open ones inside which the caller runs."""
+        """Returns the open transactions inside which the calling thread or task runs."""
         return Transactions(one for one in self._all.copy() if one.encloses_caller())
 
     def callers_blocks(self) -> Transactions:
@@ -111,5 +120,5 @@ def _ask(probe: Callable[[], bool] | None) -> bool:
     try:
         return probe is not None and probe()
     except Exception:
-        # As drivers answer for a closed connection, which has no transaction.
+        # Drivers raise for a closed connection, which has no transaction.
         return False

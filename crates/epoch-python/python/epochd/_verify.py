@@ -15,7 +15,11 @@ from ._lease import Lease
 async def verified(
     lease: Lease, result: Callable[[Future[str]], Awaitable[str]]
 ) -> _native.Certificate:
-    """If the key is unknown, it fetches the trust bundles, and then a fresh certificate."""
+    """Verifies the lease's certificate.
+
+    If its signing key is unknown, this fetches the trust bundles, and then if necessary a fresh
+    certificate.
+    """
     certificate = lease.certificate()
     for has_bundles in (False, True):
         try:

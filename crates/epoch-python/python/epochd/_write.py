@@ -1,4 +1,4 @@
-"""One guarded write as the caller states it, and its answer."""
+"""The validated arguments of a guarded write, and the guard's answer."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ class Admission:
     replayed: bool
     #: How many writes the scope has admitted, this one included.
     revision: int
-    #: On a replay, what `Grant.finish` stored the first time.
+    #: On a replay, the outcome that `Grant.finish` stored the first time. SQLite returns an empty
+    #: outcome as None.
     outcome: bytes | None = None
 
 
@@ -52,7 +53,7 @@ def intent_id(value: object) -> str:
 
 
 def as_bytes(name: str, value: object) -> bytes:
-    """Bytes as they are, and text as UTF-8."""
+    """Converts `value` to bytes, encoding text as UTF-8."""
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
     if isinstance(value, str):

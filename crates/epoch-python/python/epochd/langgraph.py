@@ -3,11 +3,11 @@
     with FencedSaver.from_conn_string(url) as saver, client.grant("threads/7"):
         builder.compile(checkpointer=saver).invoke(state, {"configurable": {"thread_id": "7"}})
 
-Each write opens a transaction, has the guard admit the thread's scope, and lets LangGraph's own
-saver write in that transaction. Its tables and its format are unchanged.
+Each write opens a transaction, calls `Grant.admit` for the thread's scope, and lets LangGraph's own
+saver write in that transaction. LangGraph's tables and format are unchanged.
 
-LangGraph saves from background threads and tasks. They find the grant that the graph was started
-under in a copy of the caller's context, made by LangGraph or by `keeps_context`.
+LangGraph saves from background threads and tasks. These find the graph's grant in a copy of the
+caller's context, which LangGraph or `keeps_context` makes.
 """
 
 from __future__ import annotations
@@ -48,12 +48,13 @@ _SCOPE = "threads/{thread_id}"
 class FencedSaver(PostgresSaver):
     """A `PostgresSaver` that changes a thread only under a grant of the thread's scope.
 
-    `scope` is the template that gives a thread's scope. The grant is that of an enclosing block,
-    unless `grant_for` is given: it returns the grant of a scope, or None.
+    `scope` is the template that gives a thread's scope. By default the saver uses the grant of an
+    enclosing block. To override that, pass `grant_for`: a function that returns the grant of a
+    scope, or None.
 
     A write raises `Superseded` or `GrantLost` if the grant has ended, and `UsageError` if there is
-    none. It then stores nothing. A read needs no grant. Under one, it first raises the fence, so
-    that no earlier worker can add to what it returns.
+    no grant. It then stores nothing. A read needs no grant. If a grant is held, a read first raises
+    the fence, so that no earlier worker can add checkpoints after it.
     """
 
     def __init__(
@@ -85,11 +86,14 @@ class FencedSaver(PostgresSaver):
             yield cls(plain.conn, plain.pipe, serde, scope=scope, grant_for=grant_for)
 
     def scope_of(self, thread_id: object) -> str:
-        """The scope to hold while this thread runs."""
+        """Returns the scope that a worker must hold while it runs this LangGraph thread."""
         return self._scopes.scope_of(thread_id)
 
     def protect(self, guard_schema: str = "epoch_guard") -> None:
-        """Makes the database refuse plain savers. The tables' owner calls it after `setup`."""
+        """Makes the tables refuse writes of unfenced savers.
+
+        Call it as their owner after `setup`.
+        """
         with self._admitted([]) as db:
             db.execute(*self._scopes.protection(guard_schema))
 
@@ -127,7 +131,7 @@ class FencedSaver(PostgresSaver):
             self._plain(db).delete_thread(thread_id)
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
-        """Prunes all the threads or none. It needs the grant of each."""
+        """Prunes all the threads in one transaction. The caller must hold each thread's scope."""
         for tries in itertools.count(1):
             try:
                 with self._admitted(shared.ids("thread_ids", thread_ids), shared.FOR_PRUNE) as db:
@@ -137,7 +141,7 @@ class FencedSaver(PostgresSaver):
                     raise
 
     def delete_for_runs(self, run_ids: Sequence[str]) -> None:
-        """Deletes the runs' checkpoints. It needs the grant of each thread that has one."""
+        """Deletes the runs' checkpoints. The caller must hold the scope of each affected thread."""
         runs = shared.ids("run_ids", run_ids)
         with self._admitted([]) as db, db.cursor(row_factory=dict_row) as cursor:
             threads = [row["thread_id"] for row in cursor.execute(shared.THREADS_OF_RUNS, [runs])]
@@ -149,7 +153,7 @@ class FencedSaver(PostgresSaver):
                 cursor.execute(statement, values)
 
     def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
-        """Copies a thread to an empty one. It needs the grant of the target only."""
+        """Copies a thread to an empty thread. The caller must hold only the target's scope."""
         values = {"source": str(source_thread_id), "target": str(target_thread_id)}
         with self._admitted([target_thread_id]) as db:
             if db.execute(shared.HAS_CHECKPOINTS, values).fetchone():
@@ -183,13 +187,14 @@ class FencedSaver(PostgresSaver):
                     self.pipe.sync()
                 yield self.conn
         else:
-            # Without the saver's lock: a wait for one thread's fence must not hold up the others.
+            # A pool needs no saver lock. With it, a wait for one thread's fence would block all
+            # other threads.
             with self.conn.connection() as db:
                 yield db
 
 
 class AsyncFencedSaver(AsyncPostgresSaver):
-    """As `FencedSaver`, for `ainvoke` and `astream`."""
+    """The async form of `FencedSaver`, for `ainvoke` and `astream`."""
 
     put_writes = shared.keeps_context(AsyncPostgresSaver.put_writes)
 
@@ -222,11 +227,11 @@ class AsyncFencedSaver(AsyncPostgresSaver):
             yield cls(plain.conn, plain.pipe, serde, scope=scope, grant_for=grant_for)
 
     def scope_of(self, thread_id: object) -> str:
-        """The scope to hold while this thread runs."""
+        """Returns the scope that a worker must hold while it runs this LangGraph thread."""
         return self._scopes.scope_of(thread_id)
 
     async def protect(self, guard_schema: str = "epoch_guard") -> None:
-        """As `FencedSaver.protect`."""
+        """The async form of `FencedSaver.protect`."""
         async with self._admitted([]) as db:
             await db.execute(*self._scopes.protection(guard_schema))
 
@@ -238,7 +243,8 @@ class AsyncFencedSaver(AsyncPostgresSaver):
         self, config: RunnableConfig | None, **criteria: Any
     ) -> AsyncIterator[CheckpointTuple]:
         await self._barrier(config)
-        # Read to the end: LangGraph's generator holds the saver's lock until it is closed.
+        # Read all checkpoints first, because LangGraph's generator holds the saver's lock until it
+        # is closed.
         for saved in [saved async for saved in super().alist(config, **criteria)]:
             yield saved
 
@@ -267,7 +273,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
             await self._plain(db).adelete_thread(thread_id)
 
     async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
-        """As `FencedSaver.prune`."""
+        """The async form of `FencedSaver.prune`."""
         threads = shared.ids("thread_ids", thread_ids)
         for tries in itertools.count(1):
             try:
@@ -278,7 +284,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
                     raise
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
-        """As `FencedSaver.delete_for_runs`."""
+        """The async form of `FencedSaver.delete_for_runs`."""
         runs = shared.ids("run_ids", run_ids)
         async with self._admitted([]) as db, db.cursor(row_factory=dict_row) as cursor:
             await cursor.execute(shared.THREADS_OF_RUNS, [runs])
@@ -292,7 +298,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
                 await cursor.execute(statement, values)
 
     async def acopy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
-        """As `FencedSaver.copy_thread`."""
+        """The async form of `FencedSaver.copy_thread`."""
         values = {"source": str(source_thread_id), "target": str(target_thread_id)}
         async with self._admitted([target_thread_id]) as db:
             if await (await db.execute(shared.HAS_CHECKPOINTS, values)).fetchone():
@@ -333,7 +339,10 @@ class AsyncFencedSaver(AsyncPostgresSaver):
 
 
 def _require_connected(db: Connection[DictRow] | AsyncConnection[DictRow]) -> None:
-    """If another user of the connection has met its loss, psycopg's block ends in silence."""
+    """Raises if the connection is closed, where psycopg's transaction block would raise nothing.
+
+    That happens if another user of the connection has already received the connection's error.
+    """
     if db.closed:
         raise OperationalError("the connection is closed, and nothing was stored; connect again")
 

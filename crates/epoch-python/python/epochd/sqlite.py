@@ -29,25 +29,26 @@ __all__ = [
     "stop_forgetting",
 ]
 
-#: The guard's tables are STRICT.
+#: The guard's tables are STRICT, which needs this version of SQLite.
 _SQLITE_VERSION_MIN = (3, 37)
 _AGE_DAYS_MAX = 36_525
 
 
 @dataclass(frozen=True)
 class Forgetting:
-    """A prefix's rule and floor."""
+    """The rule by which unused scopes under one prefix are deleted ("forgotten")."""
 
     prefix: str
-    #: None once forgetting has stopped.
+    #: How long a scope must be unused before it is forgotten. None after `stop_forgetting`.
     after: timedelta | None
-    #: The highest (incarnation, epoch) that was forgotten.
+    #: The highest (incarnation, epoch) among the forgotten scopes. For a scope without a fence, the
+    #: guard refuses certificates up to this floor.
     floor: tuple[str, int] | None
 
 
 @dataclass(frozen=True)
 class Retention:
-    """What a file keeps, and for how long."""
+    """How long a database keeps intents and unused scopes."""
 
     intent_age: timedelta
     forgetting: list[Forgetting]
@@ -70,7 +71,8 @@ def protect(connection: AsyncConnection, table: str) -> Coroutine[Any, Any, None
 def protect(connection: object, table: str) -> Any:
     """Makes `table` refuse every change outside of `Grant.transaction`, and commits.
 
-    It does not tell scopes apart: a write admitted for one scope may change any protected table.
+    The protection does not distinguish scopes: a write admitted for one scope may change any
+    protected table. A second call changes nothing.
     """
     driver = _sqlite(connection)
     return driver.call(_protect(driver, text("table", table)))
@@ -96,10 +98,11 @@ def forget(
     connection: AsyncConnection, prefix: str, after: Duration
 ) -> Coroutine[Any, Any, None]: ...
 def forget(connection: object, prefix: str, after: Duration) -> Any:
-    """Lets later writes delete each scope under `prefix` that is unused for `after`, and commits.
+    """Sets a rule that deletes scopes under `prefix` once they are unused for `after`, and commits.
 
-    Late writes stay refused. A forgotten scope's revision starts again at 0, so name only scopes
-    that are used once. `after` must be at least the lifetime of intents.
+    Later writes do the deleting. A replaced holder's writes are still refused. A forgotten scope's
+    revision starts again at 0, so name only scopes that are used once. `after` must be at least the
+    lifetime of intents.
     """
     driver = _sqlite(connection)
     with translated():
@@ -112,7 +115,7 @@ def stop_forgetting(connection: Connection, prefix: str) -> None: ...
 @overload
 def stop_forgetting(connection: AsyncConnection, prefix: str) -> Coroutine[Any, Any, None]: ...
 def stop_forgetting(connection: object, prefix: str) -> Any:
-    """Ends the rule for exactly this prefix, and commits. Its floor stays."""
+    """Ends the `forget` rule for exactly this prefix, and commits. The prefix keeps its floor."""
     driver = _sqlite(connection)
     return driver.call(_stop_forgetting(driver, text("prefix", prefix)))
 
@@ -122,7 +125,7 @@ def retention(connection: Connection) -> Retention: ...
 @overload
 def retention(connection: AsyncConnection) -> Coroutine[Any, Any, Retention]: ...
 def retention(connection: object) -> Any:
-    """The lifetime of intents, and each prefix's rule and floor. It only reads."""
+    """Returns the lifetime of intents and each prefix's `forget` rule. This writes nothing."""
     driver = _sqlite(connection)
     return driver.call(_retention(driver))
 
@@ -144,14 +147,14 @@ async def _require_no_transaction(driver: Driver) -> None:
 
 
 async def _install(driver: Driver) -> None:
-    # Here, since an interpreter may be built without it.
+    # sqlite3 is imported late, because Python can be built without it.
     import sqlite3
 
     if sqlite3.sqlite_version_info < _SQLITE_VERSION_MIN:
         raise UsageError(f"the guard needs SQLite 3.37 or later, not {sqlite3.sqlite_version}")
     await _require_no_transaction(driver)
     async with driver.transaction():
-        # The write lock first, so that two installers do not both find the tables missing.
+        # Take the write lock first, so that two installers do not both find the tables missing.
         if await driver.sqlite_is_in_transaction():
             await driver.run("COMMIT")
         await driver.run("BEGIN IMMEDIATE")

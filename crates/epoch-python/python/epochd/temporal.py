@@ -2,9 +2,9 @@
 
     Worker(client, task_queue="reports", activities=[write], plugins=[EpochdPlugin()])
 
-Each grant that an activity takes then belongs to its attempt. A replaced attempt reports nothing to
-Temporal, whatever it returns or raises: after an activity reset, the server would take its report
-for that of the newer attempt.
+Each grant that an activity takes then belongs to the activity's attempt. A replaced attempt reports
+nothing to Temporal, whatever it returns or raises. Otherwise, after an activity reset, the server
+would mistake that report for the newer attempt's.
 """
 
 from __future__ import annotations
@@ -33,18 +33,19 @@ from ._calls import log
 
 __all__ = ["EpochdPlugin", "attempt_of"]
 
-#: Three such parts fit into a task's name.
+#: The longest namespace, run id or activity id in a task's name. Three of them fit into the name.
 _PART_BYTES_MAX = 256
-#: A number's last three digits are Temporal's own count.
+#: The last three digits of an attempt's number are Temporal's own attempt count.
 _COUNTS = 1000
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
 class EpochdPlugin(SimplePlugin):
-    """For `plugins` of a `Worker`, or of the `Client` that workers use.
+    """Assigns each activity's grants to its attempt. Put it in a worker's or client's `plugins`.
 
-    It intercepts async activities, and those in threads or processes. It also passes this package
-    through the workflow sandbox.
+    The plugin intercepts async activities, and activities in thread or process pools. It also
+    passes this package through the workflow sandbox. Work that continues after
+    `raise_complete_async()` must pass the result of `attempt_of` to its new grants.
     """
 
     def __init__(self) -> None:
@@ -52,21 +53,25 @@ class EpochdPlugin(SimplePlugin):
 
 
 def attempt_of(info: activity.Info) -> tuple[str, int] | None:
-    """An activity's task and number. None for a local activity, whose attempts have no order.
+    """Returns an activity's task and attempt number.
 
-    The task ends with the time at which the activity was first scheduled, because a run can use an
-    activity id again. A reset sets Temporal's count back, so the number begins with the
-    milliseconds since that time: 31250002 is Temporal's attempt 2, scheduled after 31.25 s.
+    Returns None for a local activity, whose attempts have no order.
+
+    The task's name ends with the time at which the activity was first scheduled, because a run can
+    reuse an activity id. An activity reset restarts Temporal's attempt count, so the number begins
+    with the milliseconds since that time: 31250002 is Temporal's attempt 2, scheduled after 31.25
+    s.
     """
-    # Workers in TypeScript, and of other releases, must compute the same.
+    # TypeScript workers and other releases of this package must compute the same task and number.
     if info.is_local:
         return None
     run_id = info.workflow_run_id or info.activity_run_id or ""
     first_ms = _unix_ms(info.scheduled_time)
     later_ms = _unix_ms(info.current_attempt_scheduled_time) - first_ms
     if later_ms < 0:
-        # If options change after a time-out, Temporal 1.31 schedules the retry in 1970. The start
-        # is on the server's clock too, and precedes the scheduling of the next attempt.
+        # If an activity's options change after a time-out, Temporal 1.31 reports the retry as
+        # scheduled in 1970. Use the start time instead: it is also on the server's clock, and
+        # precedes the scheduling of the next attempt.
         later_ms = max(_unix_ms(info.started_time) - first_ms, 0)
     task = f"temporal/{_part(info.namespace)}/{_part(run_id)}/{_part(info.activity_id)}/{first_ms}"
     return task, later_ms * _COUNTS + min(info.attempt, _COUNTS - 1)
@@ -99,7 +104,7 @@ class _Inbound(worker.ActivityInboundInterceptor):
 
 
 def _run_in_process(attempt: Attempt, started: float, run: Callable[..., Any], *args: Any) -> Any:
-    """Temporal copies the context to a pool's threads, but not to its processes."""
+    """Runs an activity under `attempt` in a process pool, which does not inherit the context."""
     with _silent_if_replaced(attempt, started), attempt.applied():
         try:
             with _abandoning_grants(attempt):
@@ -120,7 +125,7 @@ def _abandoning_grants(attempt: Attempt) -> Iterator[None]:
 
 
 def _completes_later(error: BaseException) -> bool:
-    """Such an activity goes on in the background. The SDK does not export the error's class."""
+    """Whether `error` comes from `raise_complete_async`, whose class the SDK does not export."""
     try:
         activity.raise_complete_async()
     except BaseException as sample:
@@ -148,15 +153,23 @@ def _reason_for_silence(attempt: Attempt, started: float) -> str | None:
 
 
 def _may_have_timed_out(info: activity.Info, started: float) -> bool:
-    """Before a time-out there is no retry, and silence could delay the workflow for hours."""
-    # The first clock misses a pause before the interceptor ran. The second can be behind.
+    """Whether the activity has run long enough for Temporal to have timed it out and retried it.
+
+    If not, it cannot have been replaced, and withholding its result could delay the workflow for
+    hours.
+    """
+    # Take the larger of two measurements. The monotonic clock misses a pause before the interceptor
+    # ran, and the wall clock can be behind the server's.
     ran = max(time.monotonic() - started, time.time() - info.started_time.timestamp())
     limits = (info.start_to_close_timeout, info.heartbeat_timeout)
     return any(ran >= limit.total_seconds() for limit in limits if limit)
 
 
 def _passed_through(runner: worker.WorkflowRunner | None) -> worker.WorkflowRunner:
-    """The sandbox would import a copy for each run, which its fork handlers would keep for good."""
+    """Exempts this package from the workflow sandbox.
+
+    The sandbox would import a copy for each run, and the package's fork handlers would leak it.
+    """
     runner = runner or SandboxedWorkflowRunner()
     if not isinstance(runner, SandboxedWorkflowRunner):
         return runner

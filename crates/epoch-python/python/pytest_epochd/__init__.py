@@ -1,7 +1,8 @@
 """The pytest fixture `epochd_cluster`.
 
-pytest loads this module in every suite of the environment. So it is outside the package `epochd`,
-and neither imports that nor hooks into tests until one asks for the fixture.
+pytest loads this module for every test suite in the environment. So the module is outside the
+package `epochd`, and neither imports that package nor installs a hook until a test requests the
+fixture.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 class _ResetBeforeEachTest:
-    """Not a finalizer: the last test's other fixtures must have ended their transactions."""
+    """Resets the cluster before each test.
+
+    A finalizer would run too early, before the previous test's fixtures end their transactions.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -36,7 +40,8 @@ def epochd_cluster(pytestconfig: pytest.Config) -> Cluster:
 
     nodes = pytestconfig.getini("epochd_nodes")
     cluster = Cluster(nodes=int(nodes) if str(nodes).strip().isdecimal() else nodes)
-    # After all other fixtures, whose teardown must not see the developer's variables again.
+    # Stop the cluster after all other fixtures, whose teardown must not see the developer's
+    # variables restored.
     pytestconfig.add_cleanup(cluster.stop)
     pytestconfig.pluginmanager.register(_ResetBeforeEachTest(cluster))
     return cluster

@@ -1,4 +1,4 @@
-"""The database drivers behind one interface. None of them is imported unless the caller uses it."""
+"""One interface over the database drivers. A driver is imported only if the caller uses it."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def kinds_of(value: object) -> set[tuple[str, str]]:
 
 
 def driver_for(connection: object) -> Driver:
-    # OpenTelemetry puts a proxy around a connection of sqlite3.
+    # Unwrap the proxy that OpenTelemetry puts around a sqlite3 connection.
     connection = getattr(connection, "__wrapped__", connection)
     kinds = kinds_of(connection)
     if kinds & {("psycopg", "Connection"), ("psycopg", "AsyncConnection")}:

@@ -1,4 +1,4 @@
-"""asyncpg."""
+"""The `Driver` for asyncpg."""
 
 from __future__ import annotations
 
@@ -50,19 +50,21 @@ class Asyncpg(Driver):
         return self._entered(self._connection.transaction())
 
     async def savepoints(self) -> list[str]:
-        # A nested block whose savepoint is gone raises an error that hides the refusal. Only the
-        # block knows that name, and the connection keeps no list of blocks: so they are looked up.
+        # After a refusal, the savepoints of nested transaction blocks must be recreated, or those
+        # blocks raise an error that hides the refusal. Only a block knows its savepoint's name, and
+        # the connection keeps no list of blocks, so the garbage collector finds them.
         blocks: list[Any] = [
             found for found in gc.get_referrers(self._raw()) if isinstance(found, Transaction)
         ]
         names = [b._id for b in blocks if b._nested and b._state.name == "STARTED"]
-        # The names end in a rising hexadecimal number.
+        # The names end in a rising hexadecimal number, so this order puts the outermost first.
         return sorted(names, key=lambda name: (len(name), name))
 
     async def watch(self) -> IsOpen:
         alive, block = weakref.ref(self._raw()), self._raw()._top_xact
-        # The block holds the connection, and has no weak references. So it gets a mark, in a field
-        # that only nested blocks use.
+        # A reference to asyncpg's transaction block would keep the connection alive, and the block
+        # allows no weak references. So the block is recognised by a marker in `_id`, a field that
+        # asyncpg uses only for nested blocks.
         if block is not None and block._id is None:
             block._id = object()
         mark = block and block._id
@@ -71,7 +73,7 @@ class Asyncpg(Driver):
             connection = alive()
             if connection is None or connection.is_closed() or not connection.is_in_transaction():
                 return False
-            # There is no block while the COMMIT is in flight, or after a BEGIN in plain SQL.
+            # `_top_xact` is None while the COMMIT is in flight, and after a BEGIN in plain SQL.
             current = connection._top_xact
             return current is None or (mark is not None and current._id is mark)
 
@@ -79,7 +81,7 @@ class Asyncpg(Driver):
 
     async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
         connection = self._raw()
-        # Before asyncpg 0.29.
+        # asyncpg has query loggers only from version 0.29.
         if not hasattr(connection, "add_query_logger"):
             return None
         if connection not in _logs or not _logs[connection].is_open():
@@ -90,12 +92,12 @@ class Asyncpg(Driver):
         return self._raw()
 
     def _raw(self) -> Any:
-        """Not a pool's proxy."""
+        """Returns the real connection, unwrapping a pool's proxy."""
         return getattr(self._connection, "_con", self._connection)
 
 
 class _QueryLog:
-    """Follows one transaction's statements: asyncpg does not say whether it is aborted."""
+    """Detects from a transaction's statements that it is aborted, which asyncpg does not expose."""
 
     def __init__(self, connection: Any, is_open: IsOpen) -> None:
         self.is_open = is_open
@@ -114,7 +116,8 @@ class _QueryLog:
             self._has_lost_commit |= self._is_aborted and is_commit
             self._is_aborted = False
         elif getattr(logged.exception, "severity", None):
-            # Only the server's errors have a severity. The client's own abort nothing.
+            # Only a server error has a severity. A client-side error does not abort the
+            # transaction.
             self._is_aborted = True
         connection = self._connection()
         if connection is not None and not self.is_open():
@@ -123,5 +126,5 @@ class _QueryLog:
                 del _logs[connection]
 
 
-#: One log for each connection, however many grants its transaction admits.
+#: Each connection has one `_QueryLog`, however many grants are admitted in its transaction.
 _logs: weakref.WeakKeyDictionary[Any, _QueryLog] = weakref.WeakKeyDictionary()

@@ -1,4 +1,4 @@
-"""What a guard needs of a driver.
+"""The interface through which the guards use a database driver.
 
 The guards are written once, as coroutines. With a blocking driver they never suspend, so they run
 to their end in the caller's thread without an event loop.
@@ -19,28 +19,28 @@ from .._calls import awaitable
 T = TypeVar("T")
 Row = tuple[Any, ...]
 Values = Mapping[str, Any]
-#: Whether one particular transaction has not ended yet. Any thread may call it. It does no I/O, and
-#: does not keep a connection alive that the caller has dropped.
+#: A probe that returns whether one particular transaction is still open. Any thread may call it. It
+#: does no I/O, and does not keep a connection alive that the caller has dropped.
 IsOpen = Callable[[], bool]
-#: Whether an error has aborted that transaction, and no rollback or failed commit has shown that
-#: the caller knows. It has the same constraints.
+#: A probe that returns whether an error has aborted a transaction without the caller noticing, that
+#: is, without a rollback or a failed commit. The constraints of `IsOpen` apply.
 HasFailed = Callable[[], bool]
-#: The error that a commit must raise, if any.
+#: A check before a commit. It returns the error that the commit must raise, or None.
 Veto = Callable[[], Optional[Exception]]
 
-#: How the guards' statements name a value.
+#: Matches a named parameter, such as `:scope`, in the guards' statements.
 PLACEHOLDER = re.compile(r":([a-z]+)")
 
 
 class Driver(ABC):
-    """One connection of the caller's."""
+    """Wraps one of the application's database connections."""
 
     is_async = False
     is_sqlite = False
 
     @abstractmethod
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
-        """The first row of a query."""
+        """Runs a query, and returns its first row or None."""
 
     @abstractmethod
     async def run(self, sql: str, values: Values | None = None) -> int:
@@ -60,18 +60,18 @@ class Driver(ABC):
 
     @abstractmethod
     async def watch(self) -> IsOpen | None:
-        """Watches the open transaction. None if nothing needs to wait for its end."""
+        """Returns a probe for the open transaction, or None if its end need not be awaited."""
 
     async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
-        """Watches a transaction that the caller will commit, for an error that aborts it."""
+        """Returns a probe for an abort of the open transaction, or None if there is no way."""
         return None
 
     def is_marked_for_rollback(self) -> bool:
-        """Whether a framework will roll the transaction back at its block's end, in silence."""
+        """Whether Django or SQLAlchemy will roll the transaction back without raising an error."""
         return False
 
     def is_rollback_requested(self) -> bool:
-        """Whether the caller itself has marked the block of `transaction` for rollback."""
+        """Whether the application has requested a rollback of the `transaction` block."""
         return False
 
     async def runs_without_begin(self) -> bool:
@@ -79,47 +79,54 @@ class Driver(ABC):
         return False
 
     async def connection_id(self) -> int:
-        """Tells the open transaction's connection from all others that are open."""
+        """Returns a number that distinguishes this connection from all other open ones."""
         return id(await self.route())
 
     async def is_implicit(self) -> bool:
-        """Whether the driver began the open transaction by itself, and holds no changes back."""
+        """Whether the driver began the transaction implicitly, and has no unflushed changes."""
         return False
 
     def take_over(self) -> AbstractAsyncContextManager[object]:
-        """Commits an implicit transaction at the block's end, or rolls it back."""
+        """Returns a block that commits the implicit transaction, or rolls it back on an error."""
         return self._ended(self._owner().commit, self._owner().rollback)
 
     def is_joined(self) -> bool:
-        """Whether the driver's commits stay inside somebody else's transaction."""
+        """Whether this session has joined an outer transaction, so that it cannot really commit."""
         return False
 
     async def veto_commit(self, veto: Veto) -> None:
-        """Asks `veto` before the open transaction commits, if the driver has a hook for that."""
+        """Calls `veto` before the open transaction commits, if the driver has a hook for that."""
         return
 
     async def notify_end(self, callback: Callable[[], None]) -> None:
-        """Calls `callback` about when the watched transaction ends, if the driver has a hook."""
+        """Calls `callback` just before or after the transaction ends, if the driver has a hook."""
         return
 
     async def route(self) -> object:
-        """An object that always leads to this PostgreSQL database. It allows weak references."""
+        """Returns the connection or engine by which this PostgreSQL database is reached.
+
+        This "route" is the key under which facts about the database are cached. It must always lead
+        to the same database, and allow weak references.
+        """
         return self._owner()
 
     async def reload(self) -> None:
-        """Reads again what an ORM has cached, and keeps the changes that it has held back."""
+        """Reloads the objects that an ORM has cached, and keeps their unflushed changes."""
         return
 
     def spare_test_transaction(self) -> bool:
-        """Inside a test framework's transaction, marks only the caller's block for rollback."""
+        """Inside a test's transaction, marks only the application's own block for rollback.
+
+        Returns whether there is such a transaction.
+        """
         return False
 
     async def interpolator(self) -> Any:
-        """The psycopg connection, if it writes values into the text of statements."""
+        """Returns the psycopg connection if it puts parameters into the SQL text, else None."""
         return None
 
     async def can_begin(self) -> bool:
-        """Whether `transaction` would be the outermost one."""
+        """Whether `transaction` would begin a real transaction, and not a nested one."""
         return not await self.in_transaction()
 
     async def savepoints(self) -> list[str]:
@@ -127,19 +134,19 @@ class Driver(ABC):
         return []
 
     async def flush(self) -> None:
-        """Sends the changes that an ORM has held back."""
+        """Sends an ORM's unflushed changes to the database."""
         return
 
     async def sqlite_is_in_transaction(self) -> bool:
-        """What SQLite itself says, which a driver that begins lazily may not."""
+        """Whether SQLite itself has an open transaction. A driver may delay its BEGIN."""
         raise NotImplementedError
 
     def call(self, steps: Coroutine[Any, Any, T]) -> T | Coroutine[Any, Any, T]:
-        """What the caller gets: the result, or the coroutine to await."""
+        """Returns the coroutine for an async driver. For a blocking one, returns its result."""
         return steps if self.is_async else _run(steps)
 
     def block(self, manager: AbstractAsyncContextManager[T]) -> object:
-        """What the caller gets: a manager for `with`, or for `async with`."""
+        """Adapts `manager` to `with` for a blocking driver. An async driver gets it unchanged."""
         return manager if self.is_async else _Blocking(manager)
 
     async def result(self, future: Future[str]) -> str:
@@ -148,7 +155,7 @@ class Driver(ABC):
         return future.result()
 
     async def shielded(self, steps: Coroutine[Any, Any, None]) -> None:
-        """Delays a cancellation until a clean-up has finished, since that uses the connection."""
+        """Runs the clean-up `steps` to the end even if cancelled, since it uses the connection."""
         if not self.is_async:
             return await steps
         task = asyncio.ensure_future(steps)
@@ -159,7 +166,7 @@ class Driver(ABC):
             raise
 
     def _owner(self) -> Any:
-        """What has the methods commit() and rollback()."""
+        """Returns the driver's object that has the methods commit() and rollback()."""
         raise NotImplementedError
 
     @asynccontextmanager
@@ -170,13 +177,14 @@ class Driver(ABC):
             yield
             await self._done(commit())
         except BaseException:
-            # A connection that is lost has rolled back, and the first error says why.
+            # Ignore a failed rollback: a lost connection has rolled back already, and the original
+            # error gives the cause.
             with suppress(Exception):
                 await self._done(rollback())
             raise
 
     async def _done(self, result: Any) -> Any:
-        """The result of a method that is a coroutine in the driver's async flavour only."""
+        """Awaits `result` if the driver is async, and otherwise returns it as it is."""
         return await result if self.is_async else result
 
     @asynccontextmanager
@@ -199,7 +207,7 @@ def _run(steps: Coroutine[Any, Any, T]) -> T:
 
 
 class _Blocking(Generic[T]):
-    """An async context manager that never suspends, for `with`."""
+    """Adapts an async context manager that never suspends to a plain `with` statement."""
 
     def __init__(self, manager: AbstractAsyncContextManager[T]) -> None:
         self._manager = manager

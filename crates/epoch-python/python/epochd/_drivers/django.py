@@ -48,7 +48,7 @@ class Django(Driver):
         return await self._raw().interpolator()
 
     async def in_transaction(self) -> bool:
-        """The blocks that TestCase puts around a test do not count, as for a durable block."""
+        """Ignores the atomic blocks that TestCase puts around a test, as `durable=True` does."""
         if self._connection.in_atomic_block:
             return len(self._connection.atomic_blocks) > self._test_blocks()
         return await self._raw().in_transaction()
@@ -73,14 +73,17 @@ class Django(Driver):
 
     @contextmanager
     def _atomic(self) -> Iterator[None]:
-        """Follows `set_rollback`: a failed save sets the same flag, but not through that method."""
+        """Runs a durable `atomic` block, and records the application's `set_rollback` calls.
+
+        A failed save sets the same flag without calling that method, and must count as an error.
+        """
         set_rollback = self._connection.set_rollback
         with transaction.atomic(self._connection.alias, durable=True):
             own_savepoints = self._savepoints()
 
             def follow(rollback: bool) -> None:
                 set_rollback(rollback)
-                # In an inner block with a savepoint, the request ends with that block.
+                # A rollback requested in an inner block with a savepoint affects only that block.
                 self._is_rollback_requested = rollback and self._savepoints() == own_savepoints
 
             self._connection.set_rollback = follow
@@ -100,7 +103,7 @@ class Django(Driver):
 
     def spare_test_transaction(self) -> bool:
         if self._test_blocks():
-            # Through the class, since this is no request of the caller's.
+            # Bypass the wrapper of `_atomic`, which would record this as the application's request.
             type(self._connection).set_rollback(self._connection, True)
         return bool(self._test_blocks())
 
@@ -108,7 +111,8 @@ class Django(Driver):
         tests = self._test_blocks()
         if not tests:
             return await self._raw().watch()
-        # A test never commits. The application's outermost block stands in for its transaction.
+        # A TestCase never commits, so the application's outermost atomic block counts as the
+        # transaction.
         alive, savepoints = weakref.ref(self._connection), self._connection.savepoint_ids[:tests]
 
         def is_open() -> bool:
@@ -118,7 +122,8 @@ class Django(Driver):
         return is_open if await self.in_transaction() else None
 
     async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
-        # In a test's transaction, a refusal that was reported leaves the same state.
+        # A test's transaction is not watched for aborts: a refusal that the application has already
+        # seen would look the same.
         return None if self._test_blocks() else await self._raw().watch_failure(is_open)
 
     def is_marked_for_rollback(self) -> bool:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 #: libpq's PQTRANS_INERROR.
 TRANSACTION_FAILED = 3
-#: The server ended the session: it was terminated, it crashed, or a time-out ran out.
+#: The SQLSTATEs with which the server ends a session: a termination, a crash or a time-out.
 _SESSION_ENDED = ("57P01", "57P02", "57P05", "25P03", "25P04")
 _IN_FAILED_TRANSACTION = "25P02"
 _CONNECTION_EXCEPTION_CLASS = "08"
-#: What drivers say of a lost connection where they have no SQLSTATE for it.
+#: Parts of the messages with which drivers report a lost connection that has no SQLSTATE.
 _LOST = (
     "already closed",
     "connection is closed",
     "connection is lost",
     "network error",
-    # psycopg's COMMIT behind PgBouncer, which adds an error of its own to the server's.
+    # psycopg reports this for a COMMIT behind PgBouncer, which adds its own error to the server's.
     "results from command",
     "server closed the connection",
 )
@@ -45,7 +45,8 @@ def is_disconnect(error: BaseException) -> bool:
         return False
     if state := diagnose(error)[0]:
         return state in _SESSION_ENDED or state.startswith(_CONNECTION_EXCEPTION_CLASS)
-    # libpq's own failures, whose words depend on its version and the locale.
+    # libpq's own failures are recognised by their class, because their text depends on its version
+    # and the locale.
     return type(error).__name__ == "OperationalError" or any(s in str(error) for s in _LOST)
 
 

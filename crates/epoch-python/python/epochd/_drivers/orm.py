@@ -1,8 +1,8 @@
-"""Reloads a SQLAlchemy session's objects, which may date from before an admission.
+"""Reloads a SQLAlchemy session's objects, which may have been read before an admission.
 
-Queries and `Session.get` return what the identity map has, so a correct read would still be stale.
-Expiring is not enough: an AsyncSession cannot load on access, nor can a closed session. And
-`populate_existing` discards changes that are not flushed.
+Queries and `Session.get` return objects from the identity map, so even a read after the admission
+could be stale. Expiring the objects is not enough: neither an AsyncSession nor a closed session can
+load on access. `populate_existing` would discard unflushed changes.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from sqlalchemy import orm
 
 from .._supported import require_parts
 
-#: Objects per query, which keeps its parameters within the limits of the drivers.
+#: How many objects one query reloads. The bound keeps the parameter count within drivers' limits.
 _BATCH = 500
 
 
 def sessions_on(connection: Any) -> list[Any]:
-    """The sessions whose transaction uses `connection`. A connection does not know them."""
+    """Finds the sessions that use `connection` among all sessions, since it keeps no list."""
     require_parts("sqlalchemy", orm.session, "_sessions")
     sessions = [alive() for alive in orm.session._sessions.valuerefs()]
     roots = [session.get_transaction() for session in sessions if session is not None]
@@ -30,24 +30,27 @@ def sessions_on(connection: Any) -> list[Any]:
 
 
 def reload(session: Any, engine: Any) -> None:
-    """Reads again what is loaded from `engine` and has no pending change. It flushes nothing."""
+    """Reloads the unmodified attributes of objects that came from `engine`, without a flush."""
     require_parts("sqlalchemy", session, "_warn_on_events")
     if session._warn_on_events:
-        # Called from a mapper event. The flush has planned its statements from these objects.
+        # The caller is a mapper event inside a flush. The flush has already planned its statements
+        # from these objects, so they must not change.
         return
-    # The session's own references are weak, and expiring a relationship drops the others.
+    # Keep strong references to all objects. The session holds them weakly, so expiring a
+    # relationship could free them.
     objects = session.identity_map.values()
     deleted = session.deleted
     by_mapper: dict[Any, dict[Any, set[str]]] = {}
     for state in (sqlalchemy.inspect(one) for one in objects if one not in deleted):
-        # A token names a shard, which a mapper alone does not lead to.
+        # Skip objects with an identity token: they belong to a shard, which a query by mapper alone
+        # would not reach.
         if state.identity_token is None and not state.unloaded.issuperset(state.attrs.keys()):
             by_mapper.setdefault(state.mapper, {})[state] = _unchanged(state)
     stale = {mapper: keys for mapper, keys in by_mapper.items() if _is_on(session, mapper, engine)}
     with session.no_autoflush:
         for keys_of in stale.values():
             for state, keys in keys_of.items():
-                # Without names, the expiry would cascade, and discard changes.
+                # With no attribute names, `expire` would cascade and discard pending changes.
                 if keys:
                     session.expire(state.obj(), keys)
         for mapper, keys_of in stale.items():
@@ -67,9 +70,10 @@ def _unchanged(state: Any) -> set[str]:
     mapper = state.mapper
     kept = list(mapper.primary_key)
     if state.modified and mapper.version_id_col is not None:
-        # The flush must compare the version on which the pending change is based.
+        # Keep the old version number: the flush must check the version on which the pending change
+        # is based.
         kept.append(mapper.version_id_col)
-    # Only the query that gave a query_expression its value knows how to compute it.
+    # Skip query_expression attributes, because only the original query can compute them.
     columns = [c for c in mapper.column_attrs if ("query_expression", True) not in c.strategy_key]
     keys = {attribute.key for attribute in (*columns, *mapper.relationships)}
     keys -= {mapper.get_property_by_column(column).key for column in kept}
@@ -77,7 +81,7 @@ def _unchanged(state: Any) -> set[str]:
 
 
 def _load(session: Any, mapper: Any, keys_of: dict[Any, set[str]]) -> None:
-    """A query fills the expired attributes of the objects that it finds, and no others."""
+    """Queries the objects again. SQLAlchemy fills in only their expired attributes."""
     wanted = set().union(*keys_of.values())
     options = [
         orm.selectinload(related.class_attribute)
@@ -93,9 +97,11 @@ def _load(session: Any, mapper: Any, keys_of: dict[Any, set[str]]) -> None:
     found = {sqlalchemy.inspect(one) for one in session.scalars(query).unique()}
     for state, keys in keys_of.items():
         if state not in found:
-            # `Session.get` then looks for the row, and returns None if it is gone.
+            # Marking the object as expired makes `Session.get` query the row, and return None if it
+            # was deleted.
             state.expired = True
-        # Deferred columns, and objects that a filter of the application's hides from queries.
+        # Refresh what the query did not load: deferred columns, and objects that an application's
+        # filter hides.
         if missing := keys & state.unloaded:
             with suppress(sqlalchemy.exc.InvalidRequestError):
                 session.refresh(state.obj(), missing)

@@ -20,9 +20,9 @@ from .._errors import ABORTED, UsageError
 from .._supported import require_parts, require_referrers
 from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
 
-# A closed connection has no status; its next statement says so.
+# A closed connection has the status UNKNOWN. It counts as idle, and its next statement raises.
 _NO_TRANSACTION = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
-#: The driver that is in `transaction`, by the id of its connection.
+#: For each connection that is inside `Psycopg.transaction`, by id, the driver that entered it.
 _blocks: dict[int, Driver] = {}
 
 
@@ -35,12 +35,12 @@ class Psycopg(Driver):
         require_referrers()
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
-        # A plain cursor, whatever factories the caller has set.
+        # Use a plain cursor, whatever cursor and row factories the application has set.
         kind: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
         async with self._entered(kind(self._connection, row_factory=tuple_row)) as cursor:
             async with self._synced():
                 query = PLACEHOLDER.sub(r"%(\1)s", sql) if values else sql
-                # Behind a pooler, a prepared statement may be on another server connection.
+                # Do not prepare the statement: a pooler may run it on another server connection.
                 await self._done(cursor.execute(query, values, prepare=False))
             row: Row | None = await self._done(cursor.fetchone()) if cursor.description else None
             return row
@@ -66,8 +66,8 @@ class Psycopg(Driver):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        # Until BEGIN is answered, the connection looks idle. A second block would then be a
-        # savepoint, whose end commits nothing.
+        # Refuse a concurrent block on the same connection, which looks idle until BEGIN is
+        # answered. The second block would become a savepoint, and its end would commit nothing.
         if _blocks.setdefault(id(self._connection), self) is not self:
             raise UsageError(
                 "the connection is in a transaction already, which another task began; give each "
@@ -80,8 +80,10 @@ class Psycopg(Driver):
             del _blocks[id(self._connection)]
 
     async def savepoints(self) -> list[str]:
-        # A block whose savepoint is gone leaves the transaction failed, and its COMMIT silent. Only
-        # the block knows the name, and the connection keeps no list of blocks: they are looked up.
+        # After a refusal, the savepoints of nested transaction blocks must be recreated. Otherwise
+        # their end aborts the transaction, whose COMMIT then raises nothing. Only a block knows its
+        # savepoint's name, and the connection keeps no list of blocks, so the garbage collector
+        # finds them.
         depth = self._connection._num_transactions
         found = gc.get_referrers(self._connection) if depth else []
         blocks = [vars(block) if isinstance(block, BaseTransaction) else block for block in found]
@@ -108,7 +110,7 @@ class Psycopg(Driver):
 
     @asynccontextmanager
     async def _synced(self) -> AsyncIterator[None]:
-        """In pipeline mode, a nested pipeline waits for all results as it begins and ends."""
+        """In pipeline mode, waits for all pending results before and after the block."""
         connection = self._connection
         if connection.closed or not connection.pgconn.pipeline_status:
             yield
@@ -118,11 +120,12 @@ class Psycopg(Driver):
 
 
 class _Watch:
-    """Stands in for the connection's `wait`, which ends every exchange, until the transaction ends.
+    """Detects a transaction's end by wrapping `connection.wait`, which runs for every exchange.
 
-    psycopg has no hook for a commit, and its status cannot tell one transaction from the next.
-    It also reports the commit of an aborted transaction as a success, so this makes that raise. The
-    error is the driver's own: after any other, Django would keep its `on_commit` hooks.
+    psycopg has no hook for a commit, and its status cannot distinguish one transaction from the
+    next. It also reports the commit of an aborted transaction as a success, so this class makes
+    such a commit raise. It raises psycopg's own error type, because after any other type Django
+    would keep its `on_commit` hooks.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -174,7 +177,8 @@ class _Watch:
             yield connection
         finally:
             self._note(connection)
-        # The outermost block has ended. Without an exception, its caller expects a commit.
+        # The outermost block of an aborted transaction has ended without an exception, so the
+        # application would wrongly assume a commit.
         if was_in_failed_block and not connection._num_transactions and sys.exc_info()[1] is None:
             raise InFailedSqlTransaction(ABORTED)
 

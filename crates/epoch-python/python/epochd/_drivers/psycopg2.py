@@ -1,4 +1,4 @@
-"""psycopg2."""
+"""The `Driver` for psycopg2."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Psycopg2(Driver):
         self._connection = connection
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
-        # A plain cursor, whatever factory the caller has set.
+        # Use a plain cursor, whatever cursor factory the application has set.
         with extensions.cursor(self._connection) as cursor:
             cursor.execute(PLACEHOLDER.sub(r"%(\1)s", sql), values)
             return cursor.fetchone() if cursor.description else None
@@ -77,13 +77,14 @@ class Psycopg2(Driver):
 
 
 class _Watch:
-    """psycopg2 counts commits and rollbacks, but shows that only by invalidating named cursors."""
+    """Detects a transaction's end by a named cursor, which a commit or a rollback invalidates."""
 
     def __init__(self, connection: Any) -> None:
         self._connection = weakref.ref(connection)
         if not connection.autocommit:
-            # A cursor holds its connection, so only the connection may hold the cursor. This dict
-            # is the one place that it has for that; psycopg2 looks up only numbers in it.
+            # A cursor keeps its connection alive, so the cursor is stored on the connection and not
+            # here. `binary_types` is the connection's only dict for that. psycopg2 looks up only
+            # numbers in it, so a text key is harmless.
             connection.binary_types[self._key] = extensions.cursor(connection, "epochd_watch")
             if not _is_valid(connection.binary_types[self._key]):
                 raise unsupported("psycopg2", "does not show when a transaction ends")
@@ -95,7 +96,8 @@ class _Watch:
         cursor = connection.binary_types.get(self._key)
         is_same = cursor is None or _is_valid(cursor)
         status = connection.info.transaction_status
-        # The count rises before COMMIT is sent, so a statement in flight may be that COMMIT.
+        # psycopg2 invalidates the cursor before it sends COMMIT. So while a statement is in flight,
+        # which may be that COMMIT, the transaction counts as open.
         is_in_flight = status == extensions.TRANSACTION_STATUS_ACTIVE
         return is_in_flight or (is_same and status not in _NO_TRANSACTION)
 
@@ -109,7 +111,10 @@ class _Watch:
 
 
 def _is_valid(cursor: Any) -> bool:
-    """Sends nothing: execute() checks the cursor first, and then the type of its argument."""
+    """Whether the named cursor is still valid. This sends nothing to the server.
+
+    `execute` checks the cursor first, and only then rejects the argument's type.
+    """
     with suppress(psycopg2.Error):
         try:
             cursor.execute(1)

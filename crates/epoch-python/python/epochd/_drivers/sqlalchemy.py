@@ -17,24 +17,27 @@ from .base import Driver, HasFailed, IsOpen, Row, Values, Veto
 from .errors import TRANSACTION_FAILED, is_aborted
 from .sqlite3 import sqlite_autocommits
 
-#: The vetoes of each open transaction, and the connections whose commits ask for them.
+#: The checks to run before each open transaction commits, and the connections that already have
+#: event listeners.
 _vetoes: weakref.WeakKeyDictionary[Any, set[Veto]] = weakref.WeakKeyDictionary()
 _listening: weakref.WeakSet[Any] = weakref.WeakSet()
-#: The PostgreSQL transactions that their callers commit, and that may be aborted by then.
+#: The PostgreSQL transactions that the application commits itself. At the commit, `_abort_of`
+#: checks whether an error has aborted them.
 _unchecked: weakref.WeakSet[Any] = weakref.WeakSet()
-#: What to call as each open transaction ends.
+#: The callbacks to run when each open transaction ends.
 _callbacks: weakref.WeakKeyDictionary[Any, set[Callable[[], None]]] = weakref.WeakKeyDictionary()
 
 
 class SqlAlchemy(Driver):
     def __init__(self, given: Any) -> None:
         require_parts("sqlalchemy", sqlalchemy.NestedTransaction, "_savepoint", "_previous_nested")
-        # A scoped session is called for its session.
+        # Calling a scoped session returns its current session.
         self._given = given() if callable(given) else given
         self.is_async = hasattr(self._given, "run_sync")
         self._is_session = hasattr(self._given, "get_bind")
         names = ("sync_session", "sync_connection")
-        #: The blocking session or connection behind an async one. It is only looked at.
+        #: The blocking session or connection behind an async one. It is inspected, but never used
+        #: for I/O.
         self._blocking = getattr(self._given, names[not self._is_session], self._given)
         self._bind = _bind_of(self._blocking) if self._is_session else self._blocking
         dialect = self._bind.dialect.name
@@ -56,8 +59,9 @@ class SqlAlchemy(Driver):
         if self._blocking.in_nested_transaction():
             return False
         if not self._is_session:
-            # A connection does not record who began. But a caller or a session that did so holds
-            # the transaction, beside the connection.
+            # A connection does not record who began its transaction. But an explicit `begin()` or a
+            # session holds a reference to the transaction, so no other reference means an
+            # autobegin.
             require_parts("sqlalchemy", self._blocking, "_transaction")
             return other_references(self._blocking, "_transaction") == 0
         session, transaction = self._blocking, self._blocking.get_transaction()
@@ -90,7 +94,8 @@ class SqlAlchemy(Driver):
         if not self.is_sqlite:
             _unchecked.add(connection.get_transaction())
             _listen(connection)
-        # After a flush has failed, `commit()` raises, but `with session.begin()` ends in silence.
+        # After a failed flush, `commit()` raises, but `with session.begin()` rolls back without an
+        # error. So only an explicitly begun session transaction needs a probe.
         if not self._is_session or self._blocking.get_transaction().origin.name == "AUTOBEGIN":
             return None
         session = weakref.proxy(self._blocking)
@@ -101,7 +106,7 @@ class SqlAlchemy(Driver):
         return self._is_session and not self._blocking.is_active
 
     async def runs_without_begin(self) -> bool:
-        # After a COMMIT in plain SQL, these two send no new BEGIN.
+        # After a COMMIT in plain SQL, asyncpg and psycopg2 send no new BEGIN.
         name = self._bind.dialect.driver
         if name not in ("asyncpg", "psycopg2") or not await self.in_transaction():
             return False
@@ -142,7 +147,8 @@ class SqlAlchemy(Driver):
 
     async def autocommits(self) -> bool:
         if not self._given.in_transaction():
-            # As the next statement would. On SQLite, a listener may send the BEGIN from here.
+            # Begin the transaction now, as the next statement would. On SQLite, an event listener
+            # of the application may send the real BEGIN at this point.
             await self._done(self._given.begin())
         pooled = await self._pooled()
         if self.is_sqlite:
@@ -160,7 +166,7 @@ class SqlAlchemy(Driver):
             yield
 
     async def savepoints(self) -> list[str]:
-        # SQLAlchemy has no public way to ask for their names.
+        # SQLAlchemy has no public API for the savepoints' names.
         names: list[str] = []
         nested = (await self._blocking_connection()).get_nested_transaction()
         while nested is not None:
@@ -182,7 +188,7 @@ class SqlAlchemy(Driver):
         return await self._done(connection.execute(sqlalchemy.text(sql), values))
 
     async def _connection(self) -> Any:
-        """Not the session itself, which would flush its changes before they are admitted."""
+        """Returns the connection. A query on the session would flush before the admission."""
         if not self._is_session:
             return self._given
         return await self._done(self._given.connection(bind_arguments={"bind": self._bind}))
@@ -200,7 +206,7 @@ def _bind_of(session: Any) -> Any:
     try:
         return session.get_bind()
     except sqlalchemy.exc.UnboundExecutionError:
-        # The attribute is public from SQLAlchemy 2.1.
+        # `Session.binds` is public only from SQLAlchemy 2.1.
         binds = set(
             (getattr(session, "_Session__binds", None) or vars(session).get("binds", {})).values()
         )
@@ -229,7 +235,8 @@ def _call_back(connection: Any) -> None:
 def _ask_vetoes(connection: Any) -> None:
     for veto in (*_vetoes.get(connection.get_transaction(), ()), lambda: _abort_of(connection)):
         if (error := veto()) is not None:
-            # After a failed commit SQLAlchemy sends no ROLLBACK, so a later commit would store it.
+            # Roll back here. SQLAlchemy sends no ROLLBACK after a failed commit, so a later commit
+            # would store the vetoed writes.
             connection.dialect.do_rollback(connection.connection)
             raise error
 
@@ -237,7 +244,7 @@ def _ask_vetoes(connection: Any) -> None:
 def _abort_of(connection: Any) -> Exception | None:
     if connection.get_transaction() not in _unchecked:
         return None
-    # psycopg and psycopg2 know without a round trip.
+    # psycopg and psycopg2 report an aborted transaction without a round trip.
     info = getattr(connection.connection.driver_connection, "info", None)
     if info is not None:
         return UsageError(ABORTED) if info.transaction_status == TRANSACTION_FAILED else None

@@ -12,7 +12,8 @@ from typing import Any
 from .._supported import other_references
 from .base import Driver, IsOpen, Row, Values
 
-#: The ids of the connections that are in `transaction`. A second block would commit the first.
+#: The ids of the connections that are inside `Sqlite3.transaction`. A nested block is refused,
+#: because its end would commit the outer block's transaction.
 _in_block: set[int] = set()
 
 
@@ -21,7 +22,8 @@ class Sqlite3(Driver):
 
     def __init__(self, connection: Any) -> None:
         self._connection: sqlite3.Connection = connection
-        # From Python 3.12: True, False, or -1 where `isolation_level` decides.
+        # The attribute exists from Python 3.12. It is True, False, or -1 if `isolation_level`
+        # decides.
         self._autocommit = getattr(connection, "autocommit", -1)
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
@@ -43,7 +45,7 @@ class Sqlite3(Driver):
     async def can_begin(self) -> bool:
         if id(self._connection) in _in_block:
             return False
-        # With autocommit=False a transaction is always open, and the block takes it over.
+        # With autocommit=False a transaction is always open, and `transaction` continues it.
         return self._autocommit is False or not self._connection.in_transaction
 
     async def autocommits(self) -> bool:
@@ -65,9 +67,11 @@ class Sqlite3(Driver):
 
     async def watch(self) -> IsOpen | None:
         if self._autocommit is False:
-            # Reads are in the transaction too, so SQLite itself refuses a write after a stale one.
+            # With autocommit=False, reads are part of the transaction. SQLite itself then refuses a
+            # write that follows a stale read, so the scope need not be kept.
             return None
-        # Now, because the watch has no caller to tell of an unsupported interpreter.
+        # Check for an unsupported interpreter now. Inside the watch, the error would reach no
+        # caller.
         _references_if_dropped()
         return _watches.setdefault(id(self._connection), _Watch(self._connection))
 
@@ -75,7 +79,7 @@ class Sqlite3(Driver):
         return self._connection
 
     async def _end(self, statement: str) -> None:
-        # Not commit() and rollback(), which do nothing with autocommit=True.
+        # Send SQL, because commit() and rollback() do nothing with autocommit=True.
         if self._connection.in_transaction:
             await self.run(statement)
         if self._autocommit is False:
@@ -83,7 +87,11 @@ class Sqlite3(Driver):
 
 
 class _Watch:
-    """A connection has no weak references. It counts as dropped when only its watch holds it."""
+    """Probes whether a connection is in a transaction and is still used by the application.
+
+    A sqlite3 connection allows no weak references, so it counts as dropped when only this object
+    refers to it.
+    """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
@@ -105,10 +113,10 @@ _watches: weakref.WeakValueDictionary[int, _Watch] = weakref.WeakValueDictionary
 
 @functools.cache
 def _references_if_dropped() -> int:
-    """Some versions of Python let a connection refer to itself."""
+    """Counts the references to a dropped connection. In some Pythons it refers to itself."""
     watch = _Watch(sqlite3.connect(":memory:"))
     with closing(watch._connection):
-        # Without the reference of `closing`.
+        # Subtract the reference that `closing` holds.
         return watch.references() - 1
 
 

@@ -1,4 +1,4 @@
-"""What a call to a gateway carries and what its refusal means, over HTTP and MCP alike."""
+"""The credentials of a gateway call and the handling of its refusal, for both HTTP and MCP."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from .._errors import CallInDoubt, Error, GrantLost
 from .._lease import Lease
 from .ending import as_superseded
 
-#: How long a barrier is repeated by default: a route's default `timeout`, and time to record it.
+#: How long a barrier is retried by default. This covers an earlier holder's call that runs for a
+#: gateway route's default `timeout`, plus the time to record its outcome.
 BARRIER_WAIT_SECONDS = 65
 BARRIER_PAUSE_SECONDS = 0.25
-#: The last attempt at a barrier still outlasts the gateway's default `wait`.
+#: The shortest time-out of one try of a barrier. It is longer than the gateway's default `wait`.
 _TRY_SECONDS_MIN = 5
-#: No scope reaches this revision, and every JSON reader keeps it exact.
+#: An expected revision that never matches. JSON parsers that use doubles still read it exactly.
 _REVISION_UNREACHABLE = 2**53 - 1
 
 
 def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | int]:
-    """The values of one call, by their names after `Epoch-` or `epochd/`."""
+    """Returns a call's credentials, named without their prefix `Epoch-` or `epochd/`."""
     if lease is None:
         return {}
     certificate = lease.certificate()
@@ -26,14 +27,18 @@ def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | i
     if proof := lease.proof(method, url, certificate):
         values["proof"] = proof
     if lease.loss() is not None or lease.call_in_doubt is not None:
-        # Only the gateway knows whether this is a write, and whether its intent took effect. But
-        # until it has seen the successor, it would forward the write. This makes it refuse.
+        # The call must not write, but it is still sent: only the gateway knows whether it is a
+        # write, and whether its intent took effect earlier. A gateway that has not seen the
+        # successor would forward it, so an impossible revision forces a refusal.
         values["expected-revision"] = _REVISION_UNREACHABLE
     return values
 
 
 def refused(lease: Lease | None, refusal: Error) -> Error:
-    """What to raise. A lost grant explains other refusals, but must not hide a doubt."""
+    """Records a refusal on the lease, and returns the error to raise.
+
+    A call in doubt comes first, then a loss of the grant, then the refusal itself.
+    """
     if lease is None:
         return refusal
     if isinstance(refusal, CallInDoubt):
@@ -48,14 +53,14 @@ def refused(lease: Lease | None, refusal: Error) -> Error:
 
 
 def raise_unless_retried(lease: Lease, refusal: Error, deadline: float) -> None:
-    """Returns if a refused barrier should be sent again. `deadline` is on the monotonic clock."""
+    """Raises unless a refused barrier should be retried. `deadline` is on the monotonic clock."""
     error = refused(lease, refusal)
     if not error.retryable or time.monotonic() >= deadline:
         raise error
-    # Waiting for the predecessor's call is not stalling.
+    # Report progress, so that a wait for the previous holder's call does not hit `stall_limit`.
     lease.progress()
 
 
 def try_seconds(deadline: float) -> float:
-    """How long one attempt at a barrier may take."""
+    """Returns the time-out for one try of a barrier."""
     return max(deadline - time.monotonic(), _TRY_SECONDS_MIN)

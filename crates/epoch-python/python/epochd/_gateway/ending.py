@@ -1,4 +1,4 @@
-"""The error with which a block ends, in a program that uses a gateway."""
+"""Chooses the error that a grant's block raises in a program that uses a gateway."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ import copy
 from .._errors import CallInDoubt, Error, GrantLost, Superseded
 from .._lease import Lease
 
-#: A worker that wakes late is stopped by the gateway or by its own clock, whichever is first. Both
-#: must raise the same error, also if the block is cancelled before its first call to the gateway.
+#: Whether this program uses a gateway. If so, every expiry is raised as `Superseded`. After a
+#: pause, either the gateway's refusal or the worker's own clock can detect the loss first, and both
+#: must give the same error, even before the block's first call to the gateway.
 _has_gateway = False
 
 
@@ -18,13 +19,16 @@ def note_gateway() -> None:
 
 
 def as_superseded(loss: GrantLost, **detail: object) -> GrantLost:
-    """An expiry or a revocation as `Superseded`. The worker's own release has no reason."""
+    """Copies `loss`, turning an expiry or a revocation into `Superseded`.
+
+    The worker's own release has no `reason`, and stays a plain `GrantLost`.
+    """
     kind = Superseded if type(loss) is GrantLost and loss.reason else type(loss)
     return kind(loss.args[0], {**loss.detail, **detail})
 
 
 def ending_in(error: BaseException) -> Error | None:
-    """The gateway's error that ends a run, among the causes of `error` and in its groups."""
+    """Finds a gateway's `GrantLost` or `CallInDoubt` in `error`, its causes and its groups."""
     pending, seen = [error], set()
     while pending:
         found = pending.pop()
@@ -38,12 +42,12 @@ def ending_in(error: BaseException) -> Error | None:
 
 
 def raise_ending(lease: Lease, loss: GrantLost | None, error: BaseException | None) -> None:
-    """Raises what an SDK or a framework has wrapped or swallowed within the block."""
+    """Raises the gateway error that an SDK or a framework has wrapped or swallowed in the block."""
     if error is None:
         if lease.call_in_doubt is not None:
             raise lease.call_in_doubt
         if _has_gateway and type(loss) is GrantLost:
             raise as_superseded(loss)
     elif isinstance(error, Exception) and (ending := ending_in(error)) and ending is not error:
-        # The original would be its own cause.
+        # Raise a copy, because the original is already among the causes of `error`.
         raise copy.copy(ending) from error

@@ -1,4 +1,4 @@
-"""The client of FastMCP, which Pydantic AI and LangChain use."""
+"""Fences the client of FastMCP, which Pydantic AI and LangChain use."""
 
 from __future__ import annotations
 

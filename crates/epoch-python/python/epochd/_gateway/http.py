@@ -13,7 +13,7 @@ from .._errors import Error, UsageError, from_gateway
 from .._grant import Grant
 from .._lease import Lease
 from .._settings import Duration, seconds, text
-from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, try_seconds, raise_unless_retried
+from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, raise_unless_retried, try_seconds
 from .ending import note_gateway
 from .http_clients import origins_of, view_of
 from .http_wire import headers_for, json_object, origin_of, refusal_of
@@ -22,16 +22,16 @@ from .source import bound_to
 HttpClient = TypeVar("HttpClient")
 
 _BARRIER_PATH = "/.epoch/barrier"
-#: Far more than a receipt or a refusal takes.
+#: How much of a barrier's response is read. A receipt or a refusal is far smaller.
 _ANSWER_BYTES_MAX = 64 * 1024
 
 
 class Gateway:
-    """An `epoch-gateway` that serves HTTP. It fences clients, and can be one of `barriers`.
+    """An `epoch-gateway` that serves HTTP. It adds grants to clients, and can be in `barriers`.
 
     Only requests to the scheme, host and port of `url` carry a grant. A barrier is sent under the
-    path of `url`, and is repeated for `barrier_wait` while an earlier call is in flight or the
-    gateway cannot serve. It has its own connection, which uses `barrier_tls`.
+    path of `url`, and is retried for `barrier_wait` while an earlier call is in flight or the
+    gateway cannot serve. The barrier uses a connection of its own, with `barrier_tls`.
     """
 
     def __init__(
@@ -54,10 +54,11 @@ class Gateway:
         note_gateway()
 
     def bind(self, grant: Grant, client: HttpClient) -> HttpClient:
-        """A view of a client of httpx or httpx2, or of a `requests.Session`, for one grant.
+        """Returns a view of an httpx or httpx2 client, or a `requests.Session`, bound to `grant`.
 
-        Its requests to this gateway carry `grant`, whichever thread or task sends them, and a
-        refusal raises this package's error. After the grant's block it writes nothing.
+        The view's requests to this gateway carry `grant`, whichever thread or task sends them, and
+        a refusal raises this package's error. After the grant's block has ended, the gateway
+        refuses the view's writes.
 
         `client` stays as it is. The view shares its connections and cookies, and has a copy of its
         other settings. Closing the view closes nothing.
@@ -70,8 +71,8 @@ class Gateway:
     def fence(self, client: HttpClient) -> HttpClient:
         """Changes and returns a client, so that it takes each request's grant from the context.
 
-        That is the innermost grant whose scope begins with `scope_prefix`. Behind a shared queue or
-        pool it can be another job's, so prefer `bind`.
+        The client uses the innermost grant whose scope begins with `scope_prefix`. If the request
+        is sent from a shared queue or pool, that can be another job's grant, so prefer `bind`.
         """
         source = origins_of(client).setdefault(self._origin, self._scope_prefix)
         if source != self._scope_prefix:

@@ -1,7 +1,8 @@
-"""The hooks in httpx, httpx2 and requests.
+"""Hooks that add a grant's certificate to the requests of httpx, httpx2 and requests.
 
-They run for each hop, below the client's auth. These libraries copy a request's headers into its
-redirect, so the certificate is on a request only while it is being sent.
+The hooks run after the client's authentication, and again for each redirect. These libraries copy a
+request's headers into its redirect, so the certificate stays on a request only while that request
+is being sent.
 """
 
 from __future__ import annotations
@@ -42,17 +43,18 @@ _FOREIGN = "epochd.foreign"
 
 
 def origins_of(client: Any) -> Origins:
-    """The client's gateways. The first call installs the hooks."""
+    """Returns the gateways that `client` is fenced for. The first call installs the hooks."""
     if hasattr(client, "_epochd_origins"):
         return cast(Origins, client._epochd_origins)
     library = _library_of(client)
     origins = Origins()
     if library == "requests":
-        # Not `mount`: it matches by prefix, and would compete with the user's adapters.
+        # `Session.mount` is not used, because it matches by prefix and would compete with the
+        # application's adapters.
         get_adapter = client.get_adapter
         client.get_adapter = lambda url: _RequestsAdapter(origins, get_adapter(url))
     else:
-        # Not `event_hooks`: they do not see a request fail, and cannot send it again.
+        # `event_hooks` are not used, because they do not see a request fail and cannot resend it.
         require_parts(library, client, "_send_single_request")
         is_async = (library, "AsyncClient") in kinds_of(client)
         send: Any = _send_httpx_async if is_async else _send_httpx
@@ -62,13 +64,13 @@ def origins_of(client: Any) -> Origins:
 
 
 def view_of(client: Any) -> Any:
-    """A copy on the same connections, with hooks and gateways of its own."""
+    """Returns a copy of `client` that shares its connections, with its own hooks and gateways."""
     is_requests = _library_of(client) == "requests"
     kind: type = type(client)
     view: Any = object.__new__(kind if isinstance(client, _View) else _view_class(kind))
-    # Some clients close their connections when they are freed.
+    # The view keeps `client` alive, because some clients close their connections when freed.
     vars(view).update(vars(client), _epochd_owner=client)
-    # A header that one job sets, such as an idempotency key, must not reach another's requests.
+    # Copy the headers, so that one job's idempotency key does not reach another job's requests.
     view.headers = client.headers.copy()
     if is_requests:
         for name in ("adapters", "params", "proxies"):
@@ -77,7 +79,7 @@ def view_of(client: Any) -> Any:
     setattr(view, hooks, {event: copy.copy(own) for event, own in getattr(client, hooks).items()})
     inherited = vars(view).pop("_epochd_origins", None)
     if inherited is not None:
-        # The client's hook would put its own grant in place of the view's.
+        # Remove the hook copied from `client`, which would replace the view's grant with its own.
         delattr(view, "get_adapter" if is_requests else "_send_single_request")
         origins_of(view).update(inherited)
     return view
@@ -93,7 +95,10 @@ def _library_of(client: object) -> str:
 
 
 class _View:
-    """An SDK closes the client that it was given, while other jobs still use the connections."""
+    """The base class of views, whose `close` does nothing.
+
+    An SDK closes the client that it was given, while other jobs still use the connections.
+    """
 
 
 class _BlockingView(_View):
@@ -125,13 +130,13 @@ def _view_class(kind: type) -> type:
 
 
 class _Hop:
-    """One request to a gateway, which is sent again while its first attempt is in flight."""
+    """One request to a gateway, which is resent while an earlier try is still in flight there."""
 
     def __init__(self, source: Source, request: Any, body: bytes | None) -> None:
-        """`body` is None if it is streamed, and so cannot be sent again."""
+        """`body` is None for a streamed request, which cannot be resent."""
         self._lease, self._request, self._url = lease_from(source), request, str(request.url)
         self._intent = RequestIntent(self._lease, request, body)
-        #: The answer to the latest sending.
+        #: The response to the latest try.
         self.response: Any = None
         has_key = "idempotency-key" in request.headers or bool(self._intent.headers)
         is_repeatable = body is not None and has_key
@@ -146,7 +151,8 @@ class _Hop:
         if "idempotent-replayed" not in marks:
             return
         call = f"a {self._request.method} to {origin_of(self._url)}"
-        # Not `epoch-outcome`, which is also on an error that the API itself has replayed.
+        # Test `epoch-detail`, because `epoch-outcome` is also set on an error that the upstream API
+        # replayed itself.
         if "epoch-detail" in marks:
             warn_of_failure(self._lease, call, marks.get("epoch-detail"))
         elif "epoch-guessed" in marks:
@@ -169,7 +175,7 @@ class _Hop:
         return not is_refusal and not self._intent.is_for_earlier_request(response)
 
     def prepare_repetition(self, response: Any, body: bytes) -> float:
-        """Returns the seconds until the next sending, or raises the refusal."""
+        """Returns the seconds to wait before the next try, or raises the refusal."""
         if "epoch-reason" not in response.headers:
             self._intent.take_next_key(response)
             self.response = None
@@ -177,7 +183,8 @@ class _Hop:
         origin = str(origin_of(self._url))
         refusal = refusal_of(origin, response.status_code, response.headers, body)
         error = refused(self._lease, refusal)
-        # An SDK does not know our exception, and would give up a retry that is safe.
+        # `CallInFlight` is retried here, because an SDK does not know that this exception is safe
+        # to retry.
         if not isinstance(error, CallInFlight) or time.monotonic() >= self._deadline:
             raise error
         return BARRIER_PAUSE_SECONDS
@@ -248,7 +255,8 @@ class _RequestsAdapter:
             while True:
                 with hop.credentials():
                     response = hop.response = self._inner.send(sent, **options)
-                # Digest auth answers a challenge through these two.
+                # Digest authentication resends the request through these two attributes of the
+                # response.
                 response.request, response.connection = request, self
                 if hop.is_answered_by(response):
                     return response

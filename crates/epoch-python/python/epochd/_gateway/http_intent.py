@@ -1,6 +1,7 @@
-"""The `Idempotency-Key` of a POST under a task, so that the task's retry does not repeat it.
+"""Gives a job's POST an `Idempotency-Key`, so that a retry of the job does not repeat it.
 
-PUT, PATCH and DELETE get none. They usually set a state, which a replay would not set again.
+PUT, PATCH and DELETE get no key. They usually set a state, and a replay would skip setting it
+again.
 """
 
 from __future__ import annotations
@@ -13,14 +14,15 @@ from .._guesses import Outcome
 from .._lease import Lease
 
 _READS = ("GET", "HEAD", "OPTIONS")
-#: These redirects can point to a write's result. The others ask for the request again.
+#: 302 and 303 can follow a completed write and point to its result. Other redirects ask the client
+#: to repeat the request.
 _SEE_RESULT = (302, 303)
-#: The gateway knows a guess by the form of its id.
+#: The hex digits of the digest in a generated key. The gateway recognises such keys by their form.
 _DIGEST_DIGITS = 16
 
 
 class RequestIntent:
-    """One request's entry in the guesses of its block. `body` is None if it is streamed."""
+    """Tracks one request in its block's `Guesses`. `body` is None for a streamed request."""
 
     def __init__(self, lease: Lease | None, request: Any, body: bytes | None) -> None:
         #: The header to add, if any.
@@ -33,7 +35,7 @@ class RequestIntent:
         self._digest = None
         needs_key = request.method == "POST" and "idempotency-key" not in request.headers
         if needs_key and body is not None:
-            # Ledgers store the digest, so it never changes.
+            # Gateways store this digest in their ledgers, so its computation must never change.
             head = f"{lease.arguments.scope}\n{url.path or '/'}\n{url.query}\n"
             self._digest = hashlib.sha256(head.encode() + body).hexdigest()[:_DIGEST_DIGITS]
         self._begin()
@@ -45,7 +47,7 @@ class RequestIntent:
             self.headers["Idempotency-Key"] = self._sending.intent
 
     def is_for_earlier_request(self, response: Any) -> bool:
-        """Whether `response` replays the request whose key this one has borrowed."""
+        """Whether `response` replays an earlier request, whose key this request has reused."""
         if self._guesses is None or "idempotent-replayed" not in response.headers:
             return False
         return not self._sending.owns_replay(is_error=response.status_code >= 300)
@@ -55,7 +57,7 @@ class RequestIntent:
         self._begin()
 
     def end(self, response: Any) -> None:
-        """`response` is None if there was none."""
+        """Records the request's outcome. `response` is None if no response arrived."""
         if self._guesses is not None:
             self._guesses.end(self._sending, _outcome_of(response))
 
@@ -73,6 +75,7 @@ def _outcome_of(response: Any) -> Outcome:
     if status < 300:
         return "written"
     if status >= 500 and "epoch-revision" not in headers:
-        # A proxy may have given up on a call that the gateway completes.
+        # A 5xx without the gateway's header may come from a proxy that timed out, while the gateway
+        # still completes the call.
         return "unanswered"
     return "error" if status in _SEE_RESULT else "rejected"

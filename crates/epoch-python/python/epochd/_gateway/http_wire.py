@@ -1,4 +1,4 @@
-"""Origins, headers and refusals, for any HTTP library."""
+"""Parses origins and gateway refusals, and builds headers, independently of the HTTP library."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _PORTS = {"http": 80, "https": 443}
 
 
 def origin_of(url: str) -> str | None:
-    """`scheme://host:port` in one spelling, or None if this is no HTTP URL."""
+    """Returns the normalised `scheme://host:port` of `url`, or None if it is not an HTTP URL."""
     try:
         parts = urlsplit(url)
         port = _PORTS[parts.scheme]
@@ -33,7 +33,10 @@ def headers_for(lease: Lease | None, method: str, url: str) -> dict[str, str]:
 
 
 def refusal_of(origin: str, status: int, headers: Mapping[str, str], body: bytes) -> Error:
-    """The error for an answer with `Epoch-Reason`. After a 5xx, the body is the upstream's."""
+    """Builds the error for a response that has `Epoch-Reason`.
+
+    If the upstream answered 5xx, `body` is the upstream's and not a problem from the gateway.
+    """
     reason, call, problem = headers["epoch-reason"], headers.get("epoch-call"), json_object(body)
     if problem.get("reason") != reason:
         advice = f"; find out whether call {call} took effect, and run `epoch-gateway resolve`"
@@ -44,7 +47,7 @@ def refusal_of(origin: str, status: int, headers: Mapping[str, str], body: bytes
 
 
 def json_object(body: bytes) -> dict[str, Any]:
-    """Empty unless `body` is a JSON object."""
+    """Parses `body` as a JSON object. Returns an empty dict for anything else."""
     try:
         value = json.loads(body)
     except ValueError:

@@ -1,4 +1,7 @@
-"""LangChain. An error of its MCP client that is not the transport's ends the run."""
+"""Fences LangChain's MCP adapter.
+
+LangChain ends the run on any client error except a transport error, so a refusal needs no hook.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,8 @@ class FencedAdapter(MCPAdapter):
 
     async def list_tools(self, **options: Any) -> list[BaseTool]:
         if isinstance(self._epochd.source, Lease):
-            # An adapter's tools call the client that it was made with, which views share.
+            # Tools call the client that their adapter was created with, which all views share. A
+            # new adapter makes them call this view's client.
             return await MCPAdapter(self.client).list_tools(**options)
         return await super().list_tools(**options)
 

@@ -1,4 +1,4 @@
-"""Tool calls and the barrier in the `mcp` package, on which every framework builds."""
+"""Fenced tool calls and barriers for the `mcp` package, on which every framework builds."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from pydantic_core import to_jsonable_python
 from .._errors import CallInDoubt, Error, GrantLost, UsageError, from_gateway
 from .._guesses import Guesses, Outcome, Sending
 from .._lease import Lease
-from .call import BARRIER_PAUSE_SECONDS, try_seconds, credentials, raise_unless_retried, refused
+from .call import BARRIER_PAUSE_SECONDS, credentials, raise_unless_retried, refused, try_seconds
 from .replays import warn_of_failure, warn_of_guess
 from .source import lease_from
 from .tools import ToolSettings, fence_part
@@ -45,7 +45,7 @@ _collectors: ContextVar[tuple[list[Answer], ...]] = ContextVar("epochd.answers",
 
 @contextmanager
 def collected_answers() -> Iterator[list[Answer]]:
-    """What the gateway answers within a framework's method, which does not return all of it."""
+    """Collects the gateway's raw results inside the block, since frameworks drop their metadata."""
     answers: list[Answer] = []
     token = _collectors.set((*_collectors.get(), answers))
     try:
@@ -56,7 +56,7 @@ def collected_answers() -> Iterator[list[Answer]]:
 
 @contextmanager
 def awaiting_tasks() -> Iterator[None]:
-    """If the wait for a task fails, the call that began the task has no answer."""
+    """If the block fails, records each call in it that started an MCP task as unanswered."""
     with collected_answers() as answers:
         try:
             yield
@@ -78,10 +78,11 @@ async def call_fenced(
     meta: Any,
     send: Callable[..., Awaitable[Result]],
 ) -> Result:
-    """Calls `send(meta=...)` under the client's grant, and raises the refusals that end a run."""
+    """Calls `send(meta=...)` with the grant's credentials. Raises `GrantLost` or `CallInDoubt`."""
     lease = lease_from(settings.source)
     if lease is not None and lease.call_in_doubt is not None:
-        # Middleware has swallowed the error. The model would repeat the call in other words.
+        # Middleware has swallowed an earlier `CallInDoubt`. Raise it again, or the model could
+        # repeat that call with other arguments, and so under a new intent id.
         raise lease.call_in_doubt
     call = f"a call of the tool {tool!r}"
     try:
@@ -106,7 +107,7 @@ async def call_fenced(
 
 
 def _digest_of(tool: str, arguments: object) -> str:
-    """Ledgers store it in intent ids, so it never changes."""
+    """Hashes a tool call for its intent id. Ledgers store these ids, so this must never change."""
     call = [tool, to_jsonable_python(arguments or {})]
     text = json.dumps(call, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
     return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()
@@ -143,7 +144,7 @@ async def _send_with_intent(
 def _outcome_of_error(error: BaseException) -> Outcome:
     if not isinstance(error, MCPError):
         return "unanswered"
-    # A JSON-RPC error has no `_meta`, so the notice is its only mark.
+    # A JSON-RPC error has no `_meta`, so only the appended text marks it as a replay.
     if error.message.endswith(REPLAYED):
         return "replayed"
     return "unanswered" if error.code in _UNANSWERED_CODES else "error"
@@ -169,7 +170,8 @@ async def raise_barrier(
         raise UsageError("the barrier's MCP server is not connected; enter it before the grant")
     deadline = time.monotonic() + settings.barrier_wait
     while True:
-        # Not `call_tool`, which would look for the tool in the server's list.
+        # Send a raw request, because `call_tool` would look the barrier up in the server's list of
+        # tools.
         meta = _meta_for(lease, _BARRIER_TOOL)
         params = types.CallToolRequestParams(name=_BARRIER_TOOL, arguments={}, _meta=meta)
         request = types.CallToolRequest(params=params)
@@ -224,7 +226,8 @@ class FencedClient(Client):
 
     @property
     def session(self) -> ClientSession:
-        # Not `call_tool`: one call can take several rounds, and each needs a proof of its own.
+        # The session is fenced instead of `Client.call_tool`, because one such call can send
+        # several requests, and each needs its own proof.
         return fence_part(self, super().session)
 
     async def call_tool(self, *args: Any, **options: Any) -> types.CallToolResult:

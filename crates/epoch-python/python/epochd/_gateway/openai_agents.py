@@ -1,4 +1,8 @@
-"""OpenAI Agents. By default it turns every error of a tool into text for the model."""
+"""Fences an MCP server of OpenAI Agents.
+
+By default that SDK turns every tool error into text for the model, but a lost grant must end the
+run.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +28,15 @@ class FencedServer(MCPServer):
     async def call_tool(
         self, tool_name: str, arguments: dict[str, Any] | None, meta: dict[str, Any] | None = None
     ) -> CallToolResult:
-        # The server's own class comes next in the method order, not the abstract one.
+        # At run time, `super()` is the concrete server class and not the abstract `MCPServer`.
         own: Any = super()
         send = functools.partial(own.call_tool, tool_name, arguments)
         result: CallToolResult = await call_fenced(self._epochd, tool_name, arguments, meta, send)
         structured = result.structured_content
         hides_content = self.use_structured_content and structured is not None
         if is_replay(result) and hides_content and not result.is_error:
-            # The model would read only the structured content, which has no room for the notice.
+            # The SDK would show the model only the structured content, which cannot carry the
+            # replay notice. So both are passed as text.
             texts = (json.dumps(structured, ensure_ascii=False), REPLAYED)
             content = [TextContent(type="text", text=text) for text in texts]
             return result.model_copy(update={"content": content, "structured_content": None})

@@ -1,4 +1,7 @@
-"""Pydantic AI. An error of its MCP client that is not the server's ends the run."""
+"""Fences Pydantic AI's MCP toolset.
+
+Pydantic AI ends the run on any error that is not from the MCP server, so a refusal needs no hook.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ class FencedToolset(MCPToolset[Any]):
         vars(self)["client"] = client
 
     async def call_tool(self, *args: Any, **options: Any) -> Any:
-        """Of a result that has structured content, the model reads nothing else."""
+        """Adds the replay notice, which Pydantic AI drops from a result with structured content."""
         with collected_answers() as answers:
             try:
                 value = await super().call_tool(*args, **options)

@@ -1,4 +1,7 @@
-"""The warnings for replays that may cost the job an action. SDKs hide the gateway's marks."""
+"""Logs a warning when a gateway's replay may have skipped an action that the job intended.
+
+SDKs hide the headers and metadata that mark a replay, so the application would not notice it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def warn_of_failure(lease: Lease | None, call: str, detail: object) -> None:
 
 
 def _warn(lease: Lease | None, call: str, cause: str) -> None:
-    """`call` must not have a URL's path or query, or a tool's arguments: they can hold secrets."""
+    """Logs the warning. `call` must omit URL paths, queries and arguments, which can be secret."""
     scope = f" in {lease.arguments.scope!r}" if lease else ""
     message = f"{call}{scope} was not sent: {cause}"
     log.warning("%s", "".join(char if char.isprintable() else " " for char in message))

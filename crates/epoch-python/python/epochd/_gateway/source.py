@@ -1,4 +1,4 @@
-"""Which grant a client's calls carry."""
+"""Chooses the grant that a fenced client's calls carry."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from .._errors import UsageError
 from .._grant import Grant
 from .._lease import Lease, held_leases, log
 
-#: The lease that a client is bound to, or the scope prefix by which it picks an enclosing block's.
+#: Where a client gets its grant: from a fixed lease, or from the innermost enclosing block whose
+#: scope has this prefix.
 Source = Union[Lease, str]
 
 _has_warned = False
@@ -35,12 +36,17 @@ def lease_from(source: Source) -> Lease | None:
 
 
 def _warn_of_unrelated(prefix: str, enclosing: list[Lease]) -> None:
-    """A queue's consumer runs every job's work in the context of the job that started it."""
+    """Warns once if this process holds another matching grant outside the caller's context.
+
+    A queue's consumer runs every job's work in the context of the job that started it, so the
+    context's grant may be the wrong one.
+    """
     global _has_warned
     for other in held_leases():
         if other not in enclosing and other.arguments.scope.startswith(prefix):
             _has_warned = True
-            # Not `warnings.warn`, which a filter can turn into an error of a correct program.
+            # Log instead of `warnings.warn`, which a filter could turn into an error in a correct
+            # program.
             log.warning(
                 "a fenced client took the grant of %r from its context, while this process also "
                 "holds %r; work that passes through a shared queue or pool can carry another "

@@ -1,4 +1,4 @@
-"""`fence_tools`, and how it changes a library's object or makes a view of it."""
+"""`fence_tools`, which fences a library's MCP client in place or returns a fenced view of it."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _SUBCLASSES = {
 class ToolSettings:
     source: Source
     barrier_wait: float
-    #: Tells the server from others. It outlasts sessions, and all views of one client share it.
+    #: Identifies the MCP server. The id survives reconnects, and all views of one client share it.
     server_id: str = field(compare=False)
 
 
@@ -46,16 +46,18 @@ def fence_tools(
     scope_prefix: str = "",
     barrier_wait: Duration = BARRIER_WAIT_SECONDS,
 ) -> Server:
-    """A view of the client of one MCP server behind `epoch-gateway`, whose calls carry `grant`.
+    """Returns a view of an MCP client whose tool calls carry `grant` to `epoch-gateway`.
 
     `server` is an `MCPServer` of OpenAI Agents, an `MCPToolset` of Pydantic AI, an `MCPAdapter` of
-    LangChain, or a client of `mcp` or `fastmcp`. The view shares its connection, and changes
-    nothing that it or another view sends. After the grant's block, no fenced tool runs through it.
-    `Superseded` and `CallInDoubt` end the run; the model reads all other refusals.
+    LangChain, or a client of `mcp` or `fastmcp`. The view shares the connection of `server`, and
+    does not affect the calls of `server` or of other views. After the grant's block has ended, the
+    gateway refuses the view's calls of fenced tools. `Superseded` and `CallInDoubt` end the agent's
+    run. All other refusals go to the model as tool results.
 
-    Without `grant`, it changes and returns `server` itself. As one of a block's `barriers`, that
-    waits for `barrier_wait`. Its calls carry the context's innermost grant whose scope begins with
-    `scope_prefix`. Behind a shared queue or pool, that can be another job's.
+    Without `grant`, this changes and returns `server` itself. Each call then carries the context's
+    innermost grant whose scope begins with `scope_prefix`. If the call is sent from a shared queue
+    or pool, that can be another job's grant. If such a `server` is in a block's `barriers`, the
+    barrier is retried for `barrier_wait`.
     """
     prefix = text("scope_prefix", scope_prefix)
     wait = seconds("barrier_wait", barrier_wait)
@@ -73,7 +75,10 @@ def fence_tools(
 
 
 def fence(server: Server, settings: ToolSettings) -> Server:
-    """Gives the object, or a view of it, a subclass. Frameworks copy clients with their class."""
+    """Changes the class of `server`, or of a new view of it, to a fenced subclass.
+
+    A subclass is used because it survives when a framework copies the client.
+    """
     kind: Any = type(server)
     if not _is_fenced(server):
         kind = _subclass(kind, *_require_tool_client(server))
@@ -81,7 +86,8 @@ def fence(server: Server, settings: ToolSettings) -> Server:
             kind._epochd_prepare(server, settings)
     if isinstance(settings.source, Lease):
         view: Any = object.__new__(_view_class(kind))
-        # Not a copy: either object may connect, reconnect or count its users.
+        # The view shares the server's `__dict__`, because either object may connect, reconnect or
+        # change the count of users.
         view.__dict__ = vars(server)
         view._epochd = settings
         view._epochd_part = None
@@ -94,7 +100,10 @@ def fence(server: Server, settings: ToolSettings) -> Server:
 
 
 def fence_part(owner: Any, part: Server) -> Server:
-    """Fences the client or session inside `owner` alike. Libraries compare these by identity."""
+    """Fences `part`, the client or session inside `owner`, with the settings of `owner`.
+
+    The view of `part` is cached, because libraries compare these objects by identity.
+    """
     if not isinstance(owner._epochd.source, Lease):
         return fence(part, owner._epochd)
     if owner._epochd_part is None or vars(owner._epochd_part) is not vars(part):
@@ -116,7 +125,7 @@ def _is_fenced(server: object) -> bool:
 
 
 def _require_tool_client(server: object) -> tuple[str, str]:
-    """Returns its entry of `_SUBCLASSES`."""
+    """Returns the entry of `_SUBCLASSES` for `server`, or raises `UsageError`."""
     for found in kinds_of(server) & _SUBCLASSES.keys():
         return _SUBCLASSES[found]
     known = ", ".join(".".join(name) for name in _SUBCLASSES)
@@ -125,7 +134,7 @@ def _require_tool_client(server: object) -> tuple[str, str]:
 
 @functools.cache
 def _view_class(fenced: type) -> type:
-    """A view keeps its grant in a slot, which is all that it does not share with its client."""
+    """Returns the class for views. Its slots hold the only state that a view does not share."""
     if hasattr(fenced, "_epochd_part"):
         return fenced
     members = {"__module__": fenced.__module__, "__slots__": ("_epochd", "_epochd_part")}

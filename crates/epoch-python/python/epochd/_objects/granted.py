@@ -1,4 +1,4 @@
-"""A scope's objects, for its holder."""
+"""Reads and writes a scope's objects under its grant."""
 
 from __future__ import annotations
 
@@ -21,12 +21,21 @@ from .transfer import Chunks, Start, absolute, call, chunks_of, size_of
 
 #: No scope reaches this revision, so a write that expects it is never admitted.
 _NO_REVISION = 2**64 - 1
-#: Starts a write with this certificate and expected revision.
+#: A function that prepares a native write from a certificate and an expected revision.
 _StartWrite = Callable[[_native.Certificate, "int | None"], Start]
 
 
 class Objects(ObjectReader):
-    """What `Grant.objects` returns. The grant's first read raises the barrier."""
+    """A scope's objects, as `Grant.objects` returns them. The first read raises the barrier.
+
+    Ctrl-C or a cancellation stops a running call. So do the grant's loss and the end of its block,
+    and the call then raises `GrantLost`. A stopped write stores all of its contents or nothing.
+    Each transferred chunk counts as progress for a `stall_limit`.
+
+    A write whose outcome is unknown raises `CallInDoubt`: retry it with the same `intent`. A store
+    that does not answer raises `Unavailable`, and a store that ignores conditional writes raises
+    `NotReady`.
+    """
 
     def __init__(self, store: ObjectStore, lease: Lease) -> None:
         super().__init__(store, lease.arguments.scope)
@@ -40,7 +49,10 @@ class Objects(ObjectReader):
         intent: str | None = None,
         expected_revision: int | None = None,
     ) -> Admission:
-        """Stores all of `content` or nothing. A `str` is text; name a file by a `Path`."""
+        """Stores all of `content` or nothing. A `str` is text; name a file by a `Path`.
+
+        A `Path` or a binary file is streamed. A seekable file must be at its start.
+        """
         write = Write(self._scope, intent, None, expected_revision)
         return await self._write(write, [key], chunks_of(content), size_of(content))
 
@@ -52,7 +64,10 @@ class Objects(ObjectReader):
         intent: str | None = None,
         expected_revision: int | None = None,
     ) -> Admission:
-        """Stores many objects in one write: all or none. A `str` is text; a `Path` is a file."""
+        """Stores many objects in one write: all or none. A `str` is text; a `Path` is a file.
+
+        An open file or an invalid key raises `UsageError`.
+        """
         write = Write(self._scope, intent, None, expected_revision)
         pairs = contents.items() if isinstance(contents, Mapping) else contents
         in_memory, files = _by_kind(pairs)
@@ -68,7 +83,10 @@ class Objects(ObjectReader):
         intent: str | None = None,
         expected_revision: int | None = None,
     ) -> Admission:
-        """Stores each file below `folder` as `prefix/PATH`, in one write: all or none."""
+        """Stores each file below `folder` as `prefix/PATH`, in one write: all or none.
+
+        A symbolic link raises `UsageError`, unless `follow_symlinks` is set.
+        """
         write = Write(self._scope, intent, None, expected_revision)
         path = absolute("folder", folder)
         part = text("prefix", prefix), path, bool(follow_symlinks)
@@ -81,7 +99,7 @@ class Objects(ObjectReader):
         return await self._write(Write(self._scope, intent, None, expected_revision), keys)
 
     async def _advance(self) -> bool:
-        """The barrier. Returns whether the fence rose."""
+        """Raises the fence, so that no earlier holder writes again. Returns whether it rose."""
         with self._held():
             start = partial(self._store._open().advance, await verified(self._lease, result))
             has_risen = await call(start, None if self._lease.loss() else self._lease)
@@ -90,7 +108,7 @@ class Objects(ObjectReader):
         return bool(has_risen)
 
     async def _sweep(self, *, grace: Duration = "15m") -> Swept:
-        """As `ObjectStore.sweep`, for this scope."""
+        """Frees this scope's replaced and deleted contents that are older than `grace`."""
         return await self._store._sweep(self._scope, grace=grace)
 
     put, aput = blocking(_put), awaited(_put)
@@ -139,12 +157,14 @@ class Objects(ObjectReader):
         try:
             with self._held(write.intent):
                 certificate = await verified(self._lease, result)
-                # A lost grant stores nothing, but only the store knows if its intent took effect.
+                # A lost grant's write is still sent, with a revision that cannot match. It stores
+                # nothing, but the store reports whether its intent took effect earlier.
                 lease = None if self._lease.loss() else self._lease
                 expected = write.expected_revision if lease else _NO_REVISION
                 accepted = await call(start(certificate, expected), lease, source, is_bulk=is_bulk)
         except GrantLost:
-            # The caller may be a thread or task whose result nobody looks at.
+            # Log the dropped write, because the caller may be a thread or task whose result nobody
+            # checks.
             if self._lease.real_loss() is None:
                 log.warning("the block of %r ended before its write of %s", self._scope, what)
             raise
@@ -152,7 +172,7 @@ class Objects(ObjectReader):
 
     @contextmanager
     def _held(self, intent: str | None = None) -> Iterator[None]:
-        """The store's refusal of the grant comes first, then a loss, then any other error."""
+        """Picks the error to raise: the store's `GrantLost`, else a known loss, else any other."""
         try:
             yield
         except Error as error:
@@ -167,7 +187,7 @@ class Objects(ObjectReader):
 
 
 def _by_kind(pairs: object) -> tuple[list[tuple[str, bytes]], list[tuple[str, str]]]:
-    """The keys with their bytes, and the keys with their files."""
+    """Splits `pairs` into the keys with in-memory contents and the keys with file paths."""
     usage = "give a dict of keys and contents, or such pairs; for a folder, call put_folder"
     if not isinstance(pairs, Iterable) or isinstance(pairs, (str, bytes)):
         raise UsageError(f"contents is a {type(pairs).__name__}; {usage}")

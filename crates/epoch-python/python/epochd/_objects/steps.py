@@ -1,6 +1,6 @@
-"""Makes a blocking method and an async one of the same coroutine.
+"""Derives a blocking method and an async method from one coroutine.
 
-Such a coroutine suspends only in `result` and `file_io`, and never meets the event loop itself.
+The coroutine may suspend only in `result` and `file_io`, and must not use the event loop directly.
 """
 
 from __future__ import annotations
@@ -74,7 +74,10 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
 
 
 async def _in_thread(step: Callable[[], None]) -> None:
-    """Not in the loop's executor, whose shutdown would wait for a read from a silent pipe."""
+    """Runs `step` in a new daemon thread.
+
+    The loop's executor is not used, because its shutdown would hang on a read from an idle pipe.
+    """
     done = Reply()
 
     def run() -> None:

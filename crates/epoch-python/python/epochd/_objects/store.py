@@ -1,4 +1,4 @@
-"""A bucket or a folder, and what needs no grant."""
+"""`ObjectStore`, and the reads and sweeps that need no grant."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Listing:
 
 @dataclass(frozen=True)
 class Swept:
-    """The contents that a sweep removed, and those it kept for a reader or a running write."""
+    """How many contents a sweep removed, and how many it kept for readers or running writes."""
 
     removed: int
     removed_bytes: int
@@ -55,9 +55,10 @@ class Swept:
 
 
 class ObjectStore:
-    """`s3://BUCKET/PREFIX`, `file:///FOLDER`, or a folder's `Path`. The folder must exist.
+    """A store at `s3://BUCKET/PREFIX`, `file:///FOLDER` or a `Path`. A folder must exist.
 
-    `options` override the `AWS_*` variables, and have their names, with or without that prefix.
+    `options` override the `AWS_*` environment variables. Each key is a variable's name, with or
+    without `AWS_`.
     """
 
     def __init__(self, url: Path, options: Mapping[str, str] | None = None) -> None:
@@ -70,7 +71,10 @@ class ObjectStore:
         self._open()
 
     def reader(self, scope: str) -> ObjectReader:
-        """Reads without a grant or a cluster. Read what a write depends on by `Grant.objects`."""
+        """Returns a reader that needs no grant and no cluster.
+
+        If a write depends on what you read, use `Grant.objects` instead.
+        """
         return ObjectReader(self, _settings.scope(scope))
 
     async def _sweep(self, scope: str | None = None, *, grace: Duration = "15m") -> Swept:
@@ -80,7 +84,7 @@ class ObjectStore:
         return Swept(swept["removed"], swept["removed_bytes"], swept["kept"])
 
     async def _intent_age(self, age: Duration | None = None) -> float:
-        """For how many seconds an intent is replayed. `age` sets that, for all writers."""
+        """Returns the lifetime of intents in seconds. With `age`, first sets it for all writers."""
         age_ms = None if age is None else int(_settings.seconds("age", age, 1, 3_653) * 1000)
         return float(await call(partial(self._open().intent_age, age_ms), None))
 
@@ -94,7 +98,7 @@ class ObjectStore:
         return ObjectStore, (self.url, self._options)
 
     def _open(self) -> _native.Store:
-        """After a fork, the child gets connections of its own."""
+        """Returns the native store. A forked child gets a new one, with its own connections."""
         if self._opened is None or self._opened[0] is not calls():
             with translated():
                 native = _native.Store(calls().runtime, self.url, [*self._options.items()])
@@ -135,9 +139,10 @@ class ObjectReader:
         return {key: ObjectContent(joined.read(size), revision) for key, size in zip(names, sizes)}
 
     async def _download_folder(self, prefix: str, folder: Path) -> int:
-        """Saves each object `prefix/PATH` as `folder/PATH`. Returns the revision that all are of.
+        """Saves each object `prefix/PATH` as `folder/PATH`, and returns the scope's revision.
 
-        No file is replaced before all have arrived. Without any, it raises `ObjectNotFound`.
+        All objects come from one revision. No file is replaced before all have arrived. If there is
+        no object under `prefix`, this raises `ObjectNotFound`.
         """
         arguments = self._scope, text("prefix", prefix), absolute("folder", folder)
         start = partial(self._store._open().get_folder, *arguments)

@@ -1,4 +1,4 @@
-"""One native call to a store, and the files that its content comes from or goes to."""
+"""Runs one native call to a store, and streams its content from or to a file."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .._write import as_bytes
 from .steps import file_io, result
 
 Chunks = Generator[bytes, None, None]
-#: Starts a native call that answers this ticket.
+#: A function that starts a native call. Its argument is the ticket for the call's result.
 Start = Callable[[int], _native.ObjectTransfer]
 
 
@@ -31,10 +31,10 @@ async def call(
     sink: Any = None,
     is_bulk: bool = False,
 ) -> Any:
-    """Runs a call to its answer. An exception, or the end of `lease`, cancels it.
+    """Runs a native call, and returns its result. An exception or the end of `lease` cancels it.
 
-    A bulk call moves its contents itself. Its turns only report progress, and its `sink` is a list
-    that gets all bytes at the end.
+    In a bulk call, the native module moves the contents itself, and `turn` only reports progress.
+    `sink` is then a list, which gets all bytes at the end.
     """
 
     async def turn(chunk: bytes) -> bool:
@@ -77,14 +77,16 @@ async def call(
     except BaseException as error:
         transfer.cancel()
         if not done.done() and not isinstance(error, GeneratorExit):
-            # The process may be about to exit, and a partial upload should be removed first.
+            # Wait briefly for the cancelled call to remove its partial upload, since the process
+            # may be about to exit.
             calls().post(done.settle, int(RELEASE_SECONDS * 1000))
             await _first_of(done)
         raise
     finally:
         over.forget(transfer.cancel)
         if source is not None:
-            # If a thread is still reading, the file is closed when it has finished.
+            # `close` raises ValueError if a thread is still reading. The file is then closed when
+            # that read ends.
             with suppress(ValueError):
                 source.close()
 
@@ -110,7 +112,8 @@ def chunks_of(content: Any) -> Chunks:
             content = content if isinstance(content, bytes) else memoryview(content)
         content = io.BytesIO(as_bytes("content that is no Path or file", content))
     with suppress(AttributeError):
-        # A retry with the same file would otherwise store only its rest.
+        # Refuse a file that is not at its start. Otherwise a retry with the same file object would
+        # store only the unread rest.
         if content.seekable() and (position := content.tell()):
             raise UsageError(f"the file is at byte {position}; call seek(0) to store all of it")
     while (chunk := content.read(_native.CHUNK_BYTES)) != b"":
@@ -122,21 +125,21 @@ def chunks_of(content: Any) -> Chunks:
 
 
 def absolute(name: str, path: object) -> str:
-    """Another thread opens the path, and the working folder may have changed by then."""
+    """Makes `path` absolute, since the working folder may change before another thread opens it."""
     if not isinstance(path, (str, os.PathLike)) or not os.fspath(path):
         raise UsageError(f"{name}={path!r} must be a path")
     return str(pathlib.Path(os.fsdecode(path)).absolute())
 
 
 def size_of(content: Any) -> int:
-    """A file's length, or 0. It only sets the size of the parts of a very large upload."""
+    """Returns a file's length, or 0. It is only a hint for the part size of a very large upload."""
     with suppress(Exception):
         return os.stat(content if isinstance(content, os.PathLike) else content.fileno()).st_size
     return 0
 
 
 def _write_all(file: Any, chunk: bytes) -> None:
-    # Only an unbuffered file may take a part.
+    # Only an unbuffered file may write part of a chunk.
     while (count := file.write(chunk)) != len(chunk) and isinstance(file, io.RawIOBase):
         if not count:
             raise UsageError("the file takes no more bytes; give a blocking file")
@@ -147,7 +150,11 @@ def _write_all(file: Any, chunk: bytes) -> None:
 
 @asynccontextmanager
 async def destination(target: Any) -> AsyncIterator[Any]:
-    """A file to write to. It replaces a path only if the block succeeds, with no wider mode."""
+    """Yields the file to download into.
+
+    For a path, that is a temporary file, which replaces the path only if the block succeeds. Its
+    permissions are no wider than those of the file that it replaces.
+    """
     if not isinstance(target, (str, os.PathLike)):
         if isinstance(target, io.TextIOBase) or not hasattr(target, "write"):
             raise UsageError('the target must be a path, or a file that is opened with "wb"')

@@ -22,8 +22,9 @@ _POLL_SECONDS = 0.01
 class Cluster:
     """Starts a cluster on free ports, in a temporary folder. Use `with`, or call `stop`.
 
-    With `redirect`, every client of this process uses it, whatever endpoints and credentials it
-    was given, and child processes inherit `env` in place of the developer's variables.
+    With `redirect`, every client of this process uses this cluster, whatever endpoints and
+    credentials it was given. Child processes then inherit `env` in place of the developer's
+    variables.
     """
 
     def __init__(self, *, nodes: int = 1, redirect: bool = True) -> None:
@@ -55,8 +56,8 @@ class Cluster:
     def expire(self, scope: str, *, unaware: bool = False) -> None:
         """Ends the holder's session, as if its TTL had run out. Its `lock_delay` applies.
 
-        When this returns, a holder in this process knows of its loss. With `unaware`, it goes on
-        as if it still held the scope, until a guard or a gateway refuses it.
+        When this returns, a holder in this process has noticed its loss. With `unaware`, the holder
+        continues as if it still held the scope, until a guard or a gateway refuses it.
         """
 
         def end(epoch: int) -> None:
@@ -65,7 +66,7 @@ class Cluster:
         self._end_grant(scope, unaware, end)
 
     def revoke(self, scope: str, *, unaware: bool = False) -> None:
-        """Ends the scope's grant as an operator does. Otherwise as `expire`."""
+        """Revokes the scope's grant, as an operator would. `unaware` works as in `expire`."""
 
         def end(epoch: int) -> None:
             self.epochctl("revoke", f"--epoch={epoch}", "--", scope)
@@ -73,9 +74,10 @@ class Cluster:
         self._end_grant(scope, unaware, end)
 
     def replace(self, scope: str, *, unaware: bool = False) -> None:
-        """Replaces a holder in this process by its task's next attempt, which takes no scope.
+        """Starts the next attempt of the holder's task, which ends the holder's grant.
 
-        Otherwise as `expire`.
+        The holder must be in this process. The new attempt acquires no scope. `unaware` works as in
+        `expire`.
         """
         holders = self._holders(scope, self._epoch_of(scope))
         held = holders[0].arguments if holders else None
@@ -110,9 +112,9 @@ class Cluster:
     ) -> None:
         """Installs the guard in a PostgreSQL database, and makes it trust this cluster.
 
-        The URL's role and the roles in `writers` may admit writes. A guard that an earlier test
-        run has pinned is pinned anew, and forgets that run's writes. Any other pin raises
-        `UsageError`, unless it is the one given as `replace_pin`.
+        The URL's role and the roles in `writers` may admit writes. If an earlier test run pinned
+        the guard, it is pinned to this cluster, and forgets that run's writes. If it is pinned to
+        any other cluster, this raises `UsageError`, unless `replace_pin` names that pin.
         """
         self._require_running()
         database = GuardedDatabase(url, schema, self.pin)
@@ -148,7 +150,8 @@ class Cluster:
             return
         self._is_stopped = True
         with self._cleanup:
-            # They would try to release their scopes at the interpreter's exit.
+            # End the open sessions now. Otherwise they would try to reach the stopped cluster when
+            # the interpreter exits.
             if self._sessions() or self._unaware:
                 self._end_sessions()
 
@@ -173,7 +176,7 @@ class Cluster:
         return [held for held in own if _is_granted(held) and held.native.rank()[1] == epoch]
 
     def _end_sessions(self) -> bool:
-        """Returns whether the cluster was used since the last call."""
+        """Ends all sessions in the cluster. Returns whether it was used since the last call."""
         holders = [session for session in self._sessions() if _is_granted(session)]
         was_used = self._dev.ask({"reset": {}})["was_used"]
         while self._unaware:
@@ -182,7 +185,11 @@ class Cluster:
         return bool(was_used)
 
     def _epoch_of(self, scope: str) -> int | None:
-        """The current epoch, once no answer to an acquire is on its way to this process."""
+        """Returns the scope's epoch, or None if it is free.
+
+        If the cluster has granted the scope to this process, this first waits until the answer
+        arrives.
+        """
 
         def pending() -> int:
             return sum(
@@ -217,7 +224,7 @@ class Cluster:
 
 
 def _now() -> float:
-    """A clock that tests' libraries do not freeze."""
+    """Reads a clock that time-freezing test libraries do not patch."""
     return os.times().elapsed
 
 
@@ -226,7 +233,7 @@ def _is_granted(session: Session) -> bool:
 
 
 def _wait_for_notices(holders: list[Session]) -> None:
-    """A session closes after it has seen its loss, and scheduled its task's cancellation."""
+    """Waits until each holder has noticed its loss, and has scheduled its task's cancellation."""
     for session in holders:
         if not session.closed.wait(PATIENCE_SECONDS):
             raise Unavailable(

@@ -1,7 +1,8 @@
 """The PostgreSQL guard in a test database.
 
-A comment on the guard's schema names the test cluster that pinned it. Only a guard whose pin is
-the one in that comment is ever pinned anew or emptied. The npm package writes the same comment.
+A comment on the guard's schema names the test cluster that pinned it. A guard is pinned again or
+emptied only if its pin matches that comment, which protects real databases. The npm package writes
+the same comment.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from .._settings import text
 Query = Callable[[str], Any]
 
 _MARK = "epochd test cluster "
-#: What a test's writes leave in the guard.
+#: The guard's tables that a test's writes fill, and that are emptied between tests.
 _TABLES = ("call", "intent", "proof", "refusal", "fence")
 
 
 class GuardedDatabase:
     def __init__(self, url: str, schema: str, pin: str) -> None:
-        # SQLAlchemy's URLs name the driver.
+        # Remove the driver's name from a SQLAlchemy URL, as in postgresql+psycopg://.
         self.url = re.sub(r"^(postgres\w*)\+\w+:", r"\1:", text("url", url).strip("\ufeff \t\r\n"))
         if not self.url.startswith(("postgresql://", "postgres://")):
             raise UsageError(
@@ -44,7 +45,10 @@ class GuardedDatabase:
 
     @contextmanager
     def claimed(self, pid: int, folder: str, replace_pin: str | None) -> Iterator[bool]:
-        """The block installs the guard, if that harms nobody. It gets whether there is a pin."""
+        """Reserves the database while the block installs the guard. Yields whether it has a pin.
+
+        Raises if the guard belongs to a real cluster, or to another running test cluster.
+        """
         with _connect(self.url) as query:
             query("SELECT pg_advisory_lock(hashtext('epochd.testing'))")
             pin = self._current_pin(query)
@@ -53,7 +57,8 @@ class GuardedDatabase:
             try:
                 yield pin is not None
             finally:
-                # Also if the installation failed after it had pinned.
+                # Write the schema's comment even if the installation failed after it had set the
+                # pin.
                 if self._current_pin(query) == self._pin:
                     mark = _MARK + json.dumps({"pin": self._pin, "pid": pid, "folder": folder})
                     query(f"COMMENT ON SCHEMA {self._schema} IS {_literal(mark)}")
@@ -61,7 +66,7 @@ class GuardedDatabase:
                 self._empty(query)
 
     def reset(self) -> bool:
-        """Returns false if the database, its server or its guard is gone."""
+        """Empties the guard's tables. Returns False if the server, database or guard is gone."""
         has_connected = False
         try:
             with _connect(self.url) as query:
@@ -142,7 +147,7 @@ def _connect(url: str) -> Iterator[Query]:
 
 
 def _connect_asyncpg(asyncpg: Any, url: str) -> Iterator[Query]:
-    # In a thread, since the caller's may run an event loop.
+    # The event loop runs in a separate thread, because the caller's thread may already run one.
     with closing(asyncio.new_event_loop()) as loop, ThreadPoolExecutor(1) as thread:
 
         def run(call: Any) -> Any:

@@ -17,7 +17,7 @@ from typing import IO, Any, cast
 
 from .._errors import Error, Unavailable, UsageError
 
-#: Far more than any step takes on a loaded machine: what has not happened by then has hung.
+#: The time-out of each step. Even on a loaded machine, a step that takes this long has hung.
 PATIENCE_SECONDS = 60
 _LOG_BYTES_SHOWN = 4000
 _DEV = ["dev", "--ephemeral", "--port=0", "--output=json", "--test-control"]
@@ -26,8 +26,8 @@ _DEV = ["dev", "--ephemeral", "--port=0", "--output=json", "--test-control"]
 def _private_subprocess() -> Any:
     """A copy of `subprocess` that is not in `sys.modules`.
 
-    A test may call `expire` from its stub of `subprocess.run` or `subprocess.Popen`, or while
-    pyfakefs has replaced `os` and `io` in each module that it finds.
+    The copy escapes tests' patches. A test may call `expire` from its stub of `subprocess.run` or
+    `subprocess.Popen`, or while pyfakefs has replaced `os` and `io` in every loaded module.
     """
     # gevent's `os` works only with its own `Popen`.
     if subprocess.Popen.__module__ == "gevent.subprocess":
@@ -45,7 +45,7 @@ _Popen: type[subprocess.Popen[Any]] = _subprocess.Popen
 def find(name: str) -> str:
     variable = f"{name.upper()}_BIN"
     given = os.environ.get(variable, "").strip()
-    # The environment may not be activated.
+    # Search the virtual environment's scripts too, since it may not be activated.
     path = os.pathsep.join([sysconfig.get_path("scripts"), *os.get_exec_path()])
     if found := shutil.which(os.path.expanduser(given) or name, path=path):
         return os.path.abspath(found)
@@ -58,7 +58,7 @@ def find(name: str) -> str:
 
 
 def _environment() -> dict[str, str]:
-    """Without the settings of the developer's own cluster, or of a collector of traces."""
+    """Returns the environment without the developer's epochd and OpenTelemetry variables."""
     return {k: v for k, v in os.environ.items() if not k.startswith(("EPOCH", "OTEL_"))}
 
 
@@ -84,7 +84,7 @@ def run_json(program: str, arguments: Sequence[str], variables: Mapping[str, str
 
 
 class DevProcess:
-    """`epochd dev`. It removes its folder and ends when this process does, however that ends."""
+    """A child process `epochd dev`, which removes its folder and exits when this process ends."""
 
     def __init__(self, nodes: int) -> None:
         command = [find("epochd"), *_DEV, f"--nodes={nodes}"]
@@ -92,7 +92,8 @@ class DevProcess:
         self._unanswered = 0
         with contextlib.ExitStack() as stack:
             self._log = stack.enter_context(tempfile.TemporaryFile("a+b"))
-            # In a session of its own, it survives Ctrl-C, so that fixtures can still release.
+            # A separate process session keeps Ctrl-C from the cluster, so that fixtures can still
+            # release their scopes.
             self._process = _Popen(
                 command,
                 bufsize=0,
@@ -105,19 +106,19 @@ class DevProcess:
             stack.enter_context(self._process)
             stack.callback(self._terminate)
             self.ready = self._read()
-            # It is still there if the process was killed.
+            # Remove the data folder here too, since a killed process leaves it behind.
             self._cleanup = contextlib.ExitStack()
             self._cleanup.callback(shutil.rmtree, self.ready["data_dir"], ignore_errors=True)
             self._cleanup.enter_context(stack.pop_all())
         self.pid = self._process.pid
 
     def ask(self, request: object) -> Any:
-        """See `epochd/src/dev/test_control.rs`."""
+        """Sends a request of `epochd/src/dev/test_control.rs`, and returns the answer."""
         with self._lock:
             with contextlib.suppress(BrokenPipeError):
                 cast(IO[bytes], self._process.stdin).write(f"{json.dumps(request)}\n".encode())
             self._unanswered += 1
-            # A test's time-out may have interrupted an earlier request.
+            # Skip the answers to earlier requests that a test's time-out has interrupted.
             while self._unanswered:
                 answer = self._read()
                 self._unanswered -= 1
@@ -129,7 +130,8 @@ class DevProcess:
         self._cleanup.close()
 
     def _terminate(self) -> None:
-        # Closing its input is not enough while a forked child has a copy of the pipe.
+        # Send SIGTERM: closing stdin does not end the process while a forked child has a copy of
+        # the pipe.
         self._process.terminate()
         cast(IO[bytes], self._process.stdin).close()
         try:

@@ -1,4 +1,4 @@
-"""Pointing this process, and those that it starts, at a test cluster."""
+"""Points this process and its child processes at a test cluster."""
 
 from __future__ import annotations
 
@@ -16,13 +16,14 @@ _OF_A_CLUSTER = re.compile(
     r"|EPOCH_(TASK|ATTEMPT|TASK_INTENT)"
 )
 
-#: The developer's own variables, then those of each cluster that redirects. The last are in force.
+#: A stack of environment variables: the developer's own, then those of each redirecting cluster.
+#: The top entry is in force.
 _layers: list[Mapping[str, str]] = []
 
 
 @contextmanager
 def redirected(endpoints: list[str], variables: Mapping[str, str]) -> Iterator[None]:
-    """Clusters may stop in any order."""
+    """Redirects clients to `endpoints` during the block. Nested blocks may end in any order."""
     if not redirects:
         _layers[:] = [_current()]
     redirects.append(endpoints)
