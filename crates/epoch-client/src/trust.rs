@@ -30,7 +30,7 @@ pub use self::store::TrustFileError;
 /// The pauses after failed fetches double from here to [`PAUSE_MAX`]. Jitter at most doubles them.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Stands in for the bundle's `max_age` while there is no bundle.
+/// The value that is assumed for the bundle's `max_age` while there is no bundle.
 const AGE_DEFAULT: Duration = Duration::from_secs(60);
 
 /// Verifies certificates under a pinned root key, and fetches trust bundles in the background.
@@ -118,7 +118,7 @@ impl TrustFollower {
         }
         let number = self.shared.refetch.request();
         let mut fetched = self.fetched.clone();
-        // If the task has ended, there will be no other keys.
+        // Ignore errors: if the task has ended, no newer keys will come.
         drop(fetched.wait_for(|last| *last >= number).await);
         self.verifier().verify(token, now_ms)
     }

@@ -34,7 +34,7 @@ impl GrantsDigest {
 }
 
 fn summand(scope: &str, epoch: Epoch) -> u64 {
-    // An epoch has at most 16 digits.
+    // The capacity allows for the separator and an epoch of at most 16 digits.
     let digest = sha256(sized_text(
         scope.len() + 17,
         format_args!("{scope}\0{epoch}"),

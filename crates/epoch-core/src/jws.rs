@@ -255,7 +255,7 @@ pub(crate) fn check_signers(
     if let Some(kid) = kids().find(|kid| kids().filter(|other| other == kid).count() > 1) {
         return Err(JwsError::KeyTwice { kid });
     }
-    // Header, payload, signature and two dots. All key ids have the same length.
+    // A part consists of header, payload, signature and two dots. All key ids have the same length.
     let header_len = kids().next().map_or(0, |kid| kind.header(kid).len());
     let len = header_len + encoded_len(payload_len) + encoded_len(64) + 2;
     let max = kind.part_bytes_max();

@@ -90,7 +90,7 @@
 //! | Proof of possession | `proof.rs` verifies a proof, and `proof/replay.rs` refuses its second use. `thumbprint.rs` reads the holder's public key. |
 //! | Keys | `keys.rs` has public keys and key sets. Private keys need the feature `sign`: a node's (`sign.rs`), a holder's (`holder_key.rs`), and the root key with its file (`root_key.rs`). |
 //! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); session ids (`session_id.rs`); a task's attempts and their shared intent (`task.rs`); the digest of a session's grants (`grants_digest.rs`). |
-//! | Error reasons | `reason.rs` lists those of the whole system. A new one also needs its codes in `epoch-proto`. |
+//! | Error reasons | `reason.rs` lists the reasons of the whole system. A new reason also needs its codes in `epoch-proto`. |
 //! | Parsing | `jws.rs` parses all signed texts, `json.rs` refuses duplicate keys, and `fields.rs` reads typed members. `encoding.rs` has base64url and SHA-256, and `text.rs` reads text input. |
 //! | Locks | `sync.rs` |
 //! | Tests | Fixtures (`testing.rs`), vectors for other languages (`golden.rs`, `golden_trust.rs`), and damaged input (`mutation.rs`). |

@@ -126,10 +126,10 @@ mod tests {
     use super::*;
     use crate::testing::*;
 
-    /// RFC 8037, appendix A.3.
+    /// The example key of RFC 8037, appendix A.3.
     const ED25519: &str = r#"{"kty": "OKP", "crv": "Ed25519",
         "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}"#;
-    /// RFC 9449, section 4.1. Section 6.1 has its thumbprint.
+    /// The example key of RFC 9449, section 4.1. Section 6.1 has its thumbprint.
     const P256: &str = r#"{"kty": "EC", "crv": "P-256", "use": "sig",
         "x": "l8tFrhx-34tV3hRICRDY9zCkDlpBhF42UQUfWVAWBFs",
         "y": "9VE4jf_Ok_o64zbTTlcuNJajHmt6v9TDVrU0CdvGRDA"}"#;

@@ -197,7 +197,8 @@ impl Addressee {
             None => command.as_encoded_bytes(),
         };
         let counts = |name: &str| {
-            // Kubernetes adds a host for each Service of the namespace.
+            // Leave out the `*_SERVICE_HOST` variables, which Kubernetes adds for each Service of
+            // the namespace.
             let is_workers =
                 has_prefix(name.as_bytes(), WORKER_VARIABLES) || name.ends_with("_SERVICE_HOST");
             let is_servers = has_word(name, PLACE_WORDS) || selects_party(name);

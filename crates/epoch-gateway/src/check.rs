@@ -134,7 +134,8 @@ impl CheckRule {
             } else {
                 values(name)?
             };
-            // With an empty value or `..`, the check would find something else.
+            // Refuse a value that is empty or only dots, with which the check would find another
+            // resource.
             Ok(value.filter(|text| !text.trim_matches('.').is_empty()))
         };
         let encoded = |name: &str| {

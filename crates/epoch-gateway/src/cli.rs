@@ -136,7 +136,8 @@ mod tests {
             let line = format!("epoch-gateway {arguments}").replace("ID", &id);
             let error = Cli::try_parse_from(line.split(' ')).err().expect(arguments);
             assert_eq!(error.exit_code(), 2, "{arguments}");
-            // The usage names every required argument, whichever is wrong.
+            // Look only at the text before the usage, which names every required argument,
+            // whichever is wrong.
             let text = error.to_string();
             let message = text.split("Usage:").next().unwrap();
             assert!(message.contains(cause), "{arguments}: {text}");

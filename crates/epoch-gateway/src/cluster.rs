@@ -43,7 +43,8 @@ impl RemoteCluster {
             audience: settings.audience.clone(),
             signatures: settings.signatures.map_or(1, usize::from),
             file: settings.trust_file(&pin),
-            // A gateway may start before its cluster, and should serve soon after it.
+            // Fetch again soon, because a gateway may start before its cluster and should serve
+            // soon after it.
             refetch_after: Duration::from_secs(2),
             ..TrustSettings::default()
         };
@@ -64,7 +65,8 @@ impl Cluster for RemoteCluster {
     }
 
     fn missing_trust(&self) -> Option<VerifyError> {
-        // The verifier checks its bundle before it looks at the token.
+        // An empty token is enough, because the verifier checks its bundle before it looks at the
+        // token.
         let error = self.trust.verifier().verify("", unix_ms()).err();
         error.filter(VerifyError::needs_newer_keys)
     }

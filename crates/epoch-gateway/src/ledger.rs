@@ -45,7 +45,7 @@ impl Ledger {
         let pool = Pool::new(&place, settings.schema.as_deref()).context(WrongSettings)?;
         let ledger = Self::Postgres(pool);
         let reached = match will_serve {
-            // The listing fails on a guard that lacks the step for failed calls.
+            // Also list the intents, which fails on a guard that lacks the step for failed calls.
             true => {
                 let any = Scope::parse("probe")?;
                 ledger

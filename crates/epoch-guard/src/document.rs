@@ -50,7 +50,7 @@ pub const INTENTS_MAX: usize = 256;
 const ALL_INTENTS_MAX: usize = 100_000;
 /// From this try on, a caller that would raise the fence raises the notice first.
 pub const NOTICE_ATTEMPT: u64 = 3;
-/// Reading the notice costs a request, so only one in this many writes does.
+/// One in this many writes reads the notice, because reading it costs a request.
 const NOTICE_EVERY: u64 = 8;
 /// The most characters of a scope that its stored name shows.
 const LABEL_CHARS_MAX: usize = 48;

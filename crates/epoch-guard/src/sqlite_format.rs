@@ -124,7 +124,7 @@ statements! {
         (at_ms, operation, scope, reason, message, holder, incarnation, epoch, intent)
         VALUES (:at, :operation, :scope, :reason, :message, :holder, :incarnation, :epoch, :intent)";
 
-    // Numbers have no gaps, so the bound needs no count.
+    // Refusals are numbered without gaps, so the limit can be applied without counting them.
     PRUNE_REFUSALS = "DELETE FROM main.epoch_refusal
         WHERE number <= (SELECT max(number) FROM main.epoch_refusal) - :kept";
 

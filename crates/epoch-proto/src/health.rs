@@ -36,7 +36,7 @@ pub const UNAVAILABLE: &str = "unavailable";
 /// Judges a node's status. Findings that stop grants come first.
 #[must_use]
 pub fn assess(status: &StatusResponse) -> Health {
-    // Nodes of the first release do not report their readiness.
+    // Check the clock separately, because nodes of the first release do not report their readiness.
     let is_poisoned = status.clock.as_ref().is_some_and(|clock| clock.poisoned);
     let grants = status.leader.is_some() && nodes::takes_acquires(status) && !is_poisoned;
     let grants = grants && pace::outage(status).is_none();

@@ -356,7 +356,7 @@ impl<'a> FencedPush<'a> {
         refs: PushedRefs,
     ) -> Result<GitOutput, PushError> {
         let plan = &self.plan;
-        // Of several leases on one ref, git takes the first.
+        // Put the fence's lease first: of several leases on one ref, git uses the first.
         let lease = format!("--force-with-lease={fence}:{}", old.unwrap_or_default());
         let mut command = self.remote.git.command(&["push", "--atomic", &lease]);
         let mut for_server = Vec::new();

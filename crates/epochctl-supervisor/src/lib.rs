@@ -20,7 +20,7 @@
 //! | | `watchdog.rs` | The command's parent process. |
 //! | | `link.rs` | The messages between `run` and the watchdog. |
 //! | | `descendants.rs` | Finding and signalling all that the command has started. |
-//! | | `lineage.rs` | Tracking them on macOS, where orphans leave the tree. |
+//! | | `lineage.rs` | Tracking the descendants on macOS, where orphans leave the tree. |
 //! | | `open_calls.rs` | The gateway's wrappers, which are spared while a tool call is open. |
 //! | Files | `folder.rs` | The run folder: certificate, trust bundles, lease and progress. |
 //! | | `lease_deadline.rs` | The lease file, which `epochctl held` reads. |

@@ -71,7 +71,8 @@ impl Lineage {
                 .any(|old| (old.id, old.started) == (process.id, process.started))
         };
         if self.scanned.elapsed() > GROUPS_VALID_FOR {
-            // The command is the watchdog's only child.
+            // Keep only the groups that still have a known member, or the command, which is the
+            // watchdog's only child.
             let proves =
                 |process: &Process| is_known(process) || process.parent == Some(self.watchdog);
             self.groups.retain(|group| {

@@ -82,7 +82,7 @@ pub async fn supervise(
             biased;
             event = tree.next_event() => match event {
                 TreeEvent::AllExited(code) => return CommandExit { code, ran_out },
-                // A second TERM would abort the cleanup that the first has begun.
+                // Send no second TERM, which would abort the cleanup that the first has begun.
                 TreeEvent::CommandExited if tree.was_sent_term() => {}
                 TreeEvent::CommandExited => {
                     tree.end(Signal::TERM);

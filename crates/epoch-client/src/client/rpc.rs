@@ -287,7 +287,7 @@ impl Client {
     /// `SCOPE_HELD` if another session holds the scope, `WAIT_EXPIRED` if it did for the whole
     /// wait.
     pub async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant, Error> {
-        // A malformed wait is refused by the node.
+        // Treat a malformed wait as zero here: the node refuses it anyway.
         let wait_ms = request.wait.as_ref().and_then(duration::to_ms);
         let wait = Duration::from_millis(wait_ms.unwrap_or(0));
         let attempt = |left: Duration| {

@@ -205,7 +205,8 @@ impl Grant {
         self.check_not_lost_except(GrantLoss::Released)?;
         let session = self.session().shared();
         let key = self.shared().key();
-        // Work must stop before the cluster can grant the scope to another session.
+        // Signal the loss first: work must stop before the cluster can grant the scope to another
+        // session.
         session.registry().give_up(&key, GrantLoss::Released);
         give_back::release(self.session().client(), session, &key).await
     }

@@ -62,7 +62,7 @@ impl Drop for RequestIdGuard<'_> {
     fn drop(&mut self) {
         match self.on_drop {
             RequestIdFate::Reuse => self.session.request_ids().put_back(self.key, self.first),
-            // A lost session has no waits.
+            // Cancel the wait only if the session is alive, because a lost session has no waits.
             RequestIdFate::CancelWait if self.session.loss().is_none() => {
                 let request = v1::CancelWaitRequest {
                     scope: self.key.scope_names().concat(),

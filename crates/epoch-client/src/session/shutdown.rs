@@ -27,7 +27,8 @@ impl Client {
     pub async fn shutdown(&self) -> Result<(), Error> {
         let mut open = self.sessions().shut_down();
         open.retain(|session| session.current_loss().is_none());
-        // No session may keep working while the others are being closed.
+        // Mark all sessions as lost first, so that none keeps working while the others are being
+        // closed.
         for session in &open {
             session.lose(Loss::Closed);
         }

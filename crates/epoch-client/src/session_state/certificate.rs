@@ -38,7 +38,7 @@ pub(crate) struct CertificateLifetime {
 impl CertificateLifetime {
     /// Reads the lifetime from an unverified token. `None` if that fails.
     pub(crate) fn of(token: &str, requested_ms: u64) -> Option<Self> {
-        // All parts of a quorum certificate have the same claims.
+        // Read only the first part, because all parts of a quorum certificate have the same claims.
         let token = token.split(',').next()?;
         if token.len() > TOKEN_BYTES_MAX {
             return None;

@@ -72,7 +72,7 @@ impl<S> KeepaliveHandle<S> {
     }
 
     fn send(&self, command: KeepaliveCommand<S>) {
-        // A task that has ended has no session to forget or to wake.
+        // Ignore errors: a task that has ended has no session to forget or to wake.
         drop(self.commands.send(command));
     }
 }

@@ -9,7 +9,7 @@
 //! | A grant is | when | In the digest |
 //! | --- | --- | --- |
 //! | live | the user may work under it | yes |
-//! | given up | it is lost here, and the cluster has not confirmed its end | yes |
+//! | given up | it is lost locally, and the cluster has not confirmed its end | yes |
 //! | unclaimed | the cluster lists it, and the user has not adopted it | yes |
 //! | ended | the cluster no longer has it | no |
 //!

@@ -133,7 +133,8 @@ impl Attempts {
             let message = format!(
                 "no node of the cluster that this client first reached answers at {causes}"
             );
-            // While some endpoints are silent, the cluster may still come back.
+            // Report a final refusal only if every endpoint leads to another cluster. While some
+            // are silent, the client's cluster may still come back.
             let error = match self.failures.values().all(is_wrong_cluster) {
                 true => Error::refused(Reason::WrongCluster, message),
                 false => Error::unavailable(Some(Reason::WrongCluster), message),

@@ -115,7 +115,8 @@ impl ClientTransport {
                 }
                 AttemptEnd::Answer(node, Err(status)) => {
                     let mut outcome = pool.failed(&node, &status);
-                    // The token may have expired while a frozen node held the wait.
+                    // Retry if the refusal came late: the token may have expired while a frozen
+                    // node held the wait.
                     if is_unauthenticated(&status) && now.elapsed() > self.options.attempt_timeout {
                         outcome = AttemptOutcome::NotDone;
                     }

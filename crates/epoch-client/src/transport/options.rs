@@ -39,7 +39,8 @@ pub struct Options {
     pub connector: Option<Connector>,
 }
 
-/// Practically forever, yet safe to add to any instant and to send as `grpc-timeout`.
+/// The longest duration in the options. It is practically forever, yet safe to add to any instant
+/// and to send as `grpc-timeout`.
 pub(crate) const DURATION_MAX: Duration = Duration::from_secs(366 * 86_400);
 
 impl Options {

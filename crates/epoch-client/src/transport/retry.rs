@@ -45,7 +45,7 @@ fn of_reason(reason: Reason) -> AttemptOutcome {
         }
         // Another endpoint may lead to the right cluster.
         Reason::WrongCluster => AttemptOutcome::NotDone,
-        // The grant may exist and lack only its certificate.
+        // The outcome is unknown: the grant may exist and lack only its certificate.
         Reason::NoQuorum | Reason::ClockUntrusted => AttemptOutcome::Unknown,
         Reason::Internal => AttemptOutcome::Failed,
         Reason::EpochSuperseded

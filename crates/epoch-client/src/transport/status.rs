@@ -41,7 +41,7 @@ pub(crate) fn to_error(status: &Status) -> Error {
             Error::refused(reason, status.message()).with_overtaken(overtaken)
         }
         (Some(reason), _) => Error::refused(reason, status.message()),
-        // tonic's code for a message above the server's size limit.
+        // `OutOfRange` is tonic's code for a message above the server's size limit.
         (None, Code::OutOfRange) => Error::refused(Reason::TooLarge, text),
         (None, code) if epoch_proto::is_refusal(status) => Error::protocol(code, text),
         // The endpoint may be a node's peer port, for example, or another gRPC server.
@@ -54,7 +54,8 @@ pub(crate) fn to_error(status: &Status) -> Error {
 
 /// A status with its chain of causes: the transport's own messages say almost nothing.
 pub(crate) fn describe(status: &Status) -> String {
-    // tonic reads a proxy's error page as gRPC, and blames its first byte.
+    // Report the HTTP status instead of tonic's message, which reads a proxy's error page as gRPC
+    // and blames its first byte.
     if let Some((_, http_status)) = status.message().split_once("response with status: ")
         && !epoch_proto::is_refusal(status)
         && !http_status.starts_with("200")

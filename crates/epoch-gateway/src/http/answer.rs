@@ -80,7 +80,7 @@ pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
 
 fn replayed(outcome: &[u8], kind: Replay) -> Answer {
     let mut answer = decode(outcome).unwrap_or_else(|| match kind {
-        // No client repeats a request by itself after this status.
+        // Use 422, after which no client repeats a request by itself.
         Replay::Failure => stand_in(StatusCode::UNPROCESSABLE_ENTITY, FAILED_BEFORE),
         Replay::Named | Replay::Guessed => omitted(StatusCode::OK),
     });

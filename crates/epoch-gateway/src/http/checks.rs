@@ -29,7 +29,8 @@ use crate::ledger::Ledger;
 use crate::ledger::error::LedgerError;
 use crate::library_ids;
 
-/// Between these bounds, a doubt is checked again after a quarter of its age.
+/// The bounds of the pause before a doubt is checked again. Within them, the pause is a quarter of
+/// the doubt's age.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

@@ -118,7 +118,7 @@ impl Server {
                 ));
             }
         };
-        // An MCP client's GET only listens for notifications.
+        // An MCP client's GET needs no barrier, because it only listens for notifications.
         if let Some(file) = site.certificate_file(head).filter(|_| site.tools.is_none()) {
             let certificate = read_text(file).map_err(Refusal::uncertified)?;
             let admitting = self.gate.admit_read(certificate, site.settings.rule.wait());

@@ -135,7 +135,7 @@ async fn receive(
     let is_stream = ["text/event-stream", "application/x-ndjson"].contains(&kind.as_str());
     // The body as the ledger will store it. It stops growing once it is too large to be stored.
     let mut kept = Vec::new();
-    // What the caller has not been sent yet.
+    // The part of the body that the caller has not been sent yet.
     let mut unsent = Vec::new();
     while let Some(chunk) = body.chunk().await? {
         if kept.len() <= OUTCOME_BYTES_MAX {

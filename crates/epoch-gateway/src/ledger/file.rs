@@ -93,7 +93,7 @@ impl LedgerFile {
     pub(super) fn ensure_room(&self) -> Result<()> {
         let disk = rustix::fs::statvfs(&self.path).map_err(LedgerError::FreeSpaceUnknown)?;
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-        // Some file systems report no size.
+        // Skip the check on a file system that reports no size.
         if disk.f_blocks != 0 && free_bytes < FREE_BYTES_MIN {
             return Err(LedgerError::DiskFull);
         }

@@ -134,7 +134,7 @@ impl Committer {
         }
         match timeout(ANSWER_WITHIN, commit).await {
             Ok(reply) => reply?.map_err(LedgerError::Commit),
-            // The job is still queued or running.
+            // The job is still queued or running, so it may yet commit.
             Err(elapsed) => Err(LedgerError::MayHaveCommitted(elapsed.into())),
         }
     }

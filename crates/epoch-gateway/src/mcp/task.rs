@@ -87,7 +87,7 @@ pub(super) async fn follow<T: Transport>(
             _ => continue,
         }
         is_completed = status == "completed";
-        // The newer revision has the result in the task.
+        // In the newer revision of MCP, the task itself contains the result.
         let response = Object::parse(&response)?;
         let mut ended = response.object("result").ok()?;
         ended.retain(|name| name == "result" || name == "error");

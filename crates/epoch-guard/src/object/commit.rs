@@ -65,7 +65,8 @@ impl ReadPointer {
                 .files
                 .is_empty()
         {
-            // The first write may have begun meanwhile.
+            // Read the pointer again before calling it lost, because the scope's first write may
+            // have begun meanwhile.
             let lost = || ObjectError::damaged(&path, "it is missing, but the scope has contents");
             stored = Some(store.read(&path).await?.ok_or_else(lost)?);
         }
@@ -131,7 +132,7 @@ impl ReadPointer {
             .as_ref()
             .map_or(&none, |listing| &listing.objects);
         tree::check_folders(folders, sizes.iter().map(|&(key, _)| key), stored)?;
-        // JSON can double a key's length.
+        // Count each key twice, because JSON's escapes can double its length.
         let added = sizes
             .iter()
             .map(|(key, _)| 2 * key.as_str().len() + ENTRY_BYTES_MAX);

@@ -123,7 +123,7 @@ impl Store for Folder {
                 earlier.await?;
             }
         }
-        // Linux reports a failed flush only once.
+        // Check the background flush, because Linux reports a failed flush only once.
         if let Some(earlier) = flushing {
             earlier.await?;
         }
@@ -230,7 +230,8 @@ fn if_unchanged(
     old: Option<&Bytes>,
     change: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<bool> {
-    // A writer that has lost already must not make others lose.
+    // Give up before deleting other drafts: a writer that has already lost must not make others
+    // lose.
     if read(path)?.as_ref() != old || !draft.try_exists()? {
         return Ok(false);
     }

@@ -116,7 +116,8 @@ async fn examine(
     let mut contents = Vec::new();
     if listing.objects.is_empty() {
         for file in files_in(store, &folder, DATA).await? {
-            // A file that the guard did not write is someone's data.
+            // Keep the scope if it has a file that the guard did not write, because that is
+            // someone's data.
             let Some(DataName {
                 incarnation, epoch, ..
             }) = DataName::parse(&file.name)
@@ -202,7 +203,8 @@ async fn forget(
         return Ok(None);
     }
     if !files_in(store, &folder, DATA).await?.is_empty() {
-        // An upload has arrived meanwhile.
+        // An upload has arrived meanwhile. Store a placeholder, so that the scope does not look
+        // damaged.
         store.swap(&path, None, placeholder()?).await?;
     }
     sweep::remove(store, leftovers).await?;

@@ -70,7 +70,7 @@ pub(super) async fn run(
             .buffer_unordered(PARALLEL_REQUESTS)
             .try_collect::<()>()
             .await?;
-        // A subfolder may have changed during the download.
+        // Check the subfolders again, because one may have changed during the download.
         let targets = names.clone();
         staging
             .step(root, move |own, _| own.check_subfolders(&targets))

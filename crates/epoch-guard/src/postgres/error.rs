@@ -117,7 +117,7 @@ impl GuardError {
     ) -> Self {
         let schema = schema.clone();
         match ServerError::find(&error).map(|error| (error.code, error.message)) {
-            // No such schema, function or table.
+            // These codes mean that the schema, a function or a table does not exist.
             Some(("3F000" | "42883" | "42P01", _)) => Self::NotInstalled { schema },
             Some(("42501", message)) => Self::NotAllowed {
                 schema,

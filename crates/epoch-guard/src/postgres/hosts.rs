@@ -51,7 +51,7 @@ pub fn split_hosts(url: &str, pghost: &str, pgport: &str) -> Result<Vec<String>,
         let port = own_port.or(ports.get(number).or(ports.first()).map(String::as_str));
         let mut query = others.join("&") + "&host=" + host;
         query.extend(port.map(|port| format!("&port={port}")));
-        // The parameter replaces this host, which only makes the URL well-formed.
+        // `localhost` only makes the URL well-formed. The `host` parameter overrides it.
         format!("{scheme}://{user}localhost/{database}?{query}")
     };
     Ok(hosts.iter().enumerate().map(url_of).collect())

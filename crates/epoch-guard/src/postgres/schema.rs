@@ -16,8 +16,9 @@ pub const VERSION: i32 = 19;
 /// The step that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
-/// Step 1 fills two columns from functions that managed services refuse. Step 8 makes them
-/// needless, but step 1 has to get through first. So it is sent with this statement wrapped.
+/// A statement of step 1, which fills two columns from functions that managed services refuse. Step
+/// 8 makes those columns needless, but step 1 has to succeed first. So step 1 is sent with this
+/// statement wrapped in an error handler.
 const FIRST_CONFIG: &str = "INSERT INTO epoch_guard.config DEFAULT VALUES;";
 const FIRST_CONFIG_ANYWHERE: &str = "DO $$
 BEGIN

@@ -18,7 +18,8 @@ pub fn connect_options(url: &str) -> Result<Vec<PgConnectOptions>, String> {
         return Err("is not a PostgreSQL URL".to_owned());
     }
     let parse = |url: String| match url.parse::<PgConnectOptions>() {
-        // PgBouncer refuses startup parameters that it does not know.
+        // Do not send `extra_float_digits`, because PgBouncer refuses startup parameters that it
+        // does not know.
         Ok(options) => Ok(options.extra_float_digits(None)),
         Err(error) => Err(format!("cannot be read ({error})")),
     };

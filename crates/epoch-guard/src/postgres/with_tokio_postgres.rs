@@ -5,7 +5,7 @@ use tokio_postgres::{Client, IsolationLevel};
 
 use super::driver::{Connection, Isolation, Transaction};
 
-/// No setting has this name, so reading it fails with the name in the message.
+/// The name of a setting that does not exist. Reading it fails with this name in the message.
 const ENDED: &str = "epochd: the admitted transaction has ended";
 
 impl Connection for Client {

@@ -62,7 +62,8 @@ fn bundle(status: &StatusResponse) -> Option<Finding> {
             SIGN_WITH_ROOT,
         ));
     }
-    // The leader renews a bundle after a third of its lifetime.
+    // The leader renews a bundle after a third of its lifetime, so the renewal is overdue after
+    // half of it.
     (bundle.left_s < bundle.lifetime_s / 2).then(|| {
         finding(
             "bundle_overdue",

@@ -142,7 +142,7 @@ impl FenceRepository {
             let [old, new] = [old, new].map(|commit| commit.as_deref().unwrap_or_default());
             format!("update {name} {new} {old}\n")
         });
-        // Git commits nothing if the input breaks off.
+        // With `start` and `commit`, git commits nothing if the input breaks off.
         let input = format!("start\n{}commit\n", String::from_iter(lines));
         self.git
             .text(&["update-ref", "--no-deref", "--stdin"], &input)

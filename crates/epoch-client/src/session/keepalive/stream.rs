@@ -168,7 +168,7 @@ impl KeepaliveStreams {
             current.in_flight.insert(id, sent);
             current.sent += 1;
             if let Some(requests) = &current.requests {
-                // A closed stream is reported by its `Ended` event.
+                // Ignore errors: a closed stream is reported by its `Ended` event.
                 drop(requests.send(request));
             }
         }

@@ -87,7 +87,7 @@ impl CallStream {
         drop(unanswered);
         let message = CallBatch { calls };
         self.bytes += FRAME_BYTES + message.encoded_len();
-        // If the stream has just broken, its task fails these calls.
+        // Ignore errors: if the stream has just broken, its task fails these calls.
         drop(self.messages.send(message));
     }
 }

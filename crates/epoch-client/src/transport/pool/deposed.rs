@@ -56,7 +56,7 @@ impl NodePool {
         loop {
             let others = self.configured.iter();
             for node in others.filter(|node| node.endpoint != silent.endpoint) {
-                // Without an answer there is no hint to follow.
+                // Ignore a time-out: without an answer there is no hint to follow.
                 drop(timeout(ASK_WITHIN, Box::pin(self.ask(node))).await);
             }
             sleep(ASK_INTERVAL).await;

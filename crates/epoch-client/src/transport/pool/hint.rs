@@ -121,7 +121,7 @@ impl Route {
     async fn check(&self, hinted: Arc<RemoteNode>, limit: Duration) {
         let answer = within(limit, Box::pin(check_health(hinted.channel.clone()))).await;
         let mut choice = lock(&self.choice);
-        // A newer hint may have replaced this one.
+        // Do nothing if a newer hint has replaced this one.
         let check = choice.check.as_mut();
         let Some(check) = check.filter(|check| check.endpoint == hinted.endpoint) else {
             return;

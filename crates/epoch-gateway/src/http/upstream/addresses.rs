@@ -42,7 +42,7 @@ impl UpstreamAddresses {
                     let Some(authority) = authority.upgrade() else {
                         return;
                     };
-                    // The lookup goes on without its future.
+                    // Dropping the future does not stop the lookup.
                     drop(RESOLVER.resolve(&authority));
                 }
             });

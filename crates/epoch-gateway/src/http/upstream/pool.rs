@@ -90,7 +90,8 @@ impl Pool {
             if let Some(permit) = &permit {
                 permit.check()?;
             }
-            // Some servers close after a HEAD without saying so.
+            // Do not reuse a connection after a HEAD, because some servers close it without saying
+            // so.
             let is_kept = request.method() != hyper::Method::HEAD;
             let mut error = match connection.try_send_request(request).await {
                 Ok(response) => {

@@ -148,7 +148,7 @@ impl LedgerBatch<'_> {
         let stored = recorded.as_ref().map(|record| record.payload);
         let is_same_request =
             stored.is_some_and(|stored| stored.0.starts_with(&call.payload.0[..REQUEST_BYTES]));
-        // An intent that was stored without an addressee matches any.
+        // An intent that was stored without an addressee matches any addressee.
         let payload = match stored == Some(call.payload) {
             true => call.payload,
             false => matching.stored_digest(call.payload),

@@ -96,7 +96,7 @@ impl LedgerBatch<'_> {
         // The candidates are the occurrences from `number` to `last`. The call is the first of them
         // that is not done, and is sent. If all are done, it is the last, and is replayed.
         let (mut number, last) = if last_user == epoch && (is_last_call || is_retry) {
-            // A retry.
+            // The call is a retry of the latest occurrence.
             (latest, latest)
         } else if last_writer == epoch || last_user < last_writer {
             // Another write has come between, so this is not a retry. That write was this grant's,
