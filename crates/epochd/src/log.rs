@@ -17,6 +17,8 @@ const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 /// Modules of earlier releases, which operators' filters may name, and today's targets of their
 /// lines. The first match counts.
 const ALIASES: &[(&str, &str)] = &[
+    ("epoch_consensus", "epochd_consensus"),
+    ("epoch_store", "epochd_store"),
     ("epochd::api::certify", "epochd_api::handlers::certify"),
     ("epochd::api::grants", "epochd_api::handlers::grants"),
     ("epochd::api", "epochd_api"),
@@ -170,10 +172,10 @@ fn directives(given: &str) -> String {
     parts.join(",")
 }
 
-/// A directive for `epochd` also covers `epochd_consensus`, and `epochd::raft` is an alias of that.
+/// The same directive for all of `epochd_consensus`, if it names `epochd::raft` or a module in it.
 fn consensus_directive(part: &str) -> Option<String> {
     let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
-    let covers = module == "epochd" || module.starts_with("epochd::raft");
+    let covers = module.starts_with("epochd::raft");
     covers.then(|| format!("epochd_consensus={level}"))
 }
 
@@ -225,16 +227,24 @@ mod tests {
     }
 
     #[test]
+    fn a_filter_for_a_crates_former_name_covers_its_lines() {
+        let filter = directives("warn,epoch_consensus=debug,epoch_store::checkpoint=off");
+        let log = tracing_subscriber::fmt().with_env_filter(filter).finish();
+        let _in_use = tracing::subscriber::set_default(log);
+        assert!(enabled!(target: "epochd_consensus::peers", Level::DEBUG));
+        assert!(!enabled!(target: "epochd_store::checkpoint::folder", Level::WARN));
+        assert!(enabled!(target: "epochd_store::log", Level::WARN));
+        assert!(!enabled!(target: "epochd_store::log", Level::INFO));
+    }
+
+    #[test]
     fn no_spelling_of_a_filter_hides_errors() {
         for (given, filter) in [
             ("", "info,openraft=off"),
             ("WARNING", "warn,openraft=off"),
             ("err", "error,openraft=off"),
             ("wran", "wran,warn,openraft=off"),
-            (
-                "epochd=debug",
-                "epochd_consensus=debug,epochd=debug,warn,openraft=off",
-            ),
+            ("epochd=debug", "epochd=debug,warn,openraft=off"),
             (
                 "info,epochd::raft=debug",
                 "epochd_consensus=debug,info,epochd::raft=debug,openraft=off",
