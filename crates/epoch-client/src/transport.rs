@@ -1,7 +1,6 @@
 //! Everything between a call and a node: endpoints, credentials, connections, leader following and
 //! retries. It knows nothing of sessions.
 
-pub(crate) mod attempts;
 pub(crate) mod batch;
 mod call;
 pub(crate) mod channel;
@@ -16,6 +15,7 @@ pub(crate) mod status;
 mod tcp;
 pub(crate) mod tls;
 pub(crate) mod token;
+pub(crate) mod tries;
 
 use std::sync::{Arc, Mutex};
 

@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::event::{Ending, Event};
 use crate::transport::channel::Channel;
 use crate::transport::pool::RemoteNode;
-use crate::transport::retry::{AttemptOutcome, backoff};
+use crate::transport::retry::{TryOutcome, backoff};
 use crate::transport::status::{describe, to_error, within};
 use crate::wire::{self, WireError};
 
@@ -121,7 +121,7 @@ impl Watch {
         let deadline = Instant::now() + self.client.transport().options.deadline + SILENCE_MAX;
         let mut pauses = backoff();
         loop {
-            let (node, status) = match self.attempt().await {
+            let (node, status) = match self.try_once().await {
                 Ok(answer) => {
                     // After a malformed answer, a new stream requests its events again.
                     return self.accept(answer).map_err(|fault| {
@@ -151,7 +151,7 @@ impl Watch {
             self.compaction.compacted(node, status.clone());
         } else {
             self.compaction.unserved(node);
-            if matches!(outcome, AttemptOutcome::Refused | AttemptOutcome::Failed) {
+            if matches!(outcome, TryOutcome::Refused | TryOutcome::Failed) {
                 return Err(to_error(&status));
             }
         }
@@ -175,7 +175,7 @@ impl Watch {
     }
 
     /// The stream's next answer. Opens a stream if there is none.
-    async fn attempt(&mut self) -> Result<v1::WatchResponse, (Arc<RemoteNode>, Status)> {
+    async fn try_once(&mut self) -> Result<v1::WatchResponse, (Arc<RemoteNode>, Status)> {
         let (node, stream) = match &mut self.stream {
             Some(open) => open,
             None => {

@@ -17,7 +17,7 @@ use crate::refusal::Refusal;
 
 /// One write, as a guard sees it inside its atomic step.
 #[derive(Debug, Clone, Copy)]
-pub struct Attempt<'a> {
+pub struct ProposedWrite<'a> {
     /// The resource's scope. It must come from the resource, never from the certificate.
     pub scope: &'a Scope,
     /// The stored fence. `None` before the scope's first certificate.
@@ -33,6 +33,10 @@ pub struct Attempt<'a> {
     /// The content's revision.
     pub revision: u64,
 }
+
+/// The former name of [`ProposedWrite`].
+#[deprecated = "renamed to `ProposedWrite`"]
+pub type Attempt<'a> = ProposedWrite<'a>;
 
 /// What to do with a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,15 +77,15 @@ pub enum Advance {
 /// write is a replay, or is refused for its intent, its revision or a missing holder. Otherwise an
 /// older holder could still write after the resource has seen the higher epoch.
 #[must_use]
-pub fn decide<'a>(attempt: &Attempt<'a>) -> Decision<'a> {
-    let certificate = attempt.certificate;
-    let intent = attempt.intent;
-    let actual = attempt.revision;
+pub fn decide<'a>(write: &ProposedWrite<'a>) -> Decision<'a> {
+    let certificate = write.certificate;
+    let intent = write.intent;
+    let actual = write.revision;
     // Without an intent, the record is irrelevant.
-    let recorded = intent.and(attempt.recorded);
+    let recorded = intent.and(write.recorded);
     let same_payload =
         |record: &IntentRecord| intent.is_some_and(|intent| intent.payload == record.payload);
-    let raise = match decide_advance(attempt.scope, attempt.fence, certificate) {
+    let raise = match decide_advance(write.scope, write.fence, certificate) {
         Advance::Raise(fence) => Some(fence),
         Advance::Unchanged => None,
         Advance::Refuse(mut refusal) => {
@@ -98,7 +102,7 @@ pub fn decide<'a>(attempt: &Attempt<'a>) -> Decision<'a> {
             };
         }
     };
-    let verdict = match (recorded, attempt.expected_revision) {
+    let verdict = match (recorded, write.expected_revision) {
         _ if certificate.grant().is_none() => Verdict::Refuse(Refusal::Holderless),
         (Some(record), _) if same_payload(record) => Verdict::Replay(record),
         (Some(_), _) => Verdict::Refuse(Refusal::IntentReused),
@@ -221,7 +225,7 @@ mod tests {
                 (Some(&same), Some(&record), &replay),
                 (Some(&other), Some(&record), &reused),
             ] {
-                let attempt = Attempt {
+                let write = ProposedWrite {
                     scope,
                     fence,
                     certificate,
@@ -230,23 +234,23 @@ mod tests {
                     expected_revision,
                     revision: 8,
                 };
-                let decision = decide(&attempt);
-                assert_eq!(decision.raise, raise, "{attempt:?}");
+                let decision = decide(&write);
+                assert_eq!(decision.raise, raise, "{write:?}");
                 let Verdict::Refuse(why) = &decision.verdict else {
                     assert_eq!((&decision.verdict, refusal), (if_not_fenced, None));
                     assert!(presented.grant.is_some());
                     continue;
                 };
                 match refusal {
-                    Some(reason) => assert_eq!(why.reason(), reason, "{attempt:?}"),
+                    Some(reason) => assert_eq!(why.reason(), reason, "{write:?}"),
                     None if presented.grant.is_none() => assert_eq!(why, &Refusal::Holderless),
-                    None => assert_eq!(&decision.verdict, if_not_fenced, "{attempt:?}"),
+                    None => assert_eq!(&decision.verdict, if_not_fenced, "{write:?}"),
                 }
                 if let Refusal::Superseded {
                     intent_recorded, ..
                 } = why
                 {
-                    assert_eq!(*intent_recorded, if_not_fenced == &replay, "{attempt:?}");
+                    assert_eq!(*intent_recorded, if_not_fenced == &replay, "{write:?}");
                 }
             }
         }

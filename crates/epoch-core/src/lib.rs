@@ -17,7 +17,9 @@
 //! ```
 //! use std::error::Error;
 //!
-//! use epoch_core::{Attempt, Certificate, Fence, KeySet, Refusal, Scope, Verdict, Verifier, decide};
+//! use epoch_core::{
+//!     Certificate, Fence, KeySet, ProposedWrite, Refusal, Scope, Verdict, Verifier, decide,
+//! };
 //!
 //! struct Report {
 //!     scope: Scope,
@@ -28,7 +30,7 @@
 //! impl Report {
 //!     fn write(&mut self, certificate: &Certificate, text: &str) -> Result<(), Refusal> {
 //!         let fence = self.fence.clone();
-//!         let decision = decide(&Attempt {
+//!         let decision = decide(&ProposedWrite {
 //!             scope: &self.scope, // the resource's own, never the certificate's
 //!             fence: fence.as_ref(),
 //!             certificate,
@@ -163,7 +165,9 @@ pub use bundle::{
 pub use cached_verifier::{CACHED_BYTES_MAX, CACHED_CERTIFICATES_MAX, CachedVerifier};
 pub use certificate::Certificate;
 pub use claims::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Claims, ClaimsError, TOKEN_BYTES_MAX, issuer};
-pub use decide::{Advance, Attempt, Decision, Verdict, decide, decide_advance};
+#[expect(deprecated, reason = "released programs name it")]
+pub use decide::Attempt;
+pub use decide::{Advance, Decision, ProposedWrite, Verdict, decide, decide_advance};
 pub use fence::{Fence, Grant};
 pub use fields::FieldError;
 pub use grants_digest::GrantsDigest;

@@ -79,7 +79,7 @@ fn digest_of<'a>(values: impl Iterator<Item = (&'a str, &'a [u8])>) -> PayloadDi
     let one = |(name, value): (&str, &[u8])| {
         PayloadDigest::of(&[name.as_bytes(), b"=", value].concat()).0
     };
-    let mut digests = Vec::from_iter(values.map(one));
+    let mut digests: Vec<_> = values.map(one).collect();
     digests.sort_unstable();
     PayloadDigest::of(digests.as_flattened())
 }
@@ -204,7 +204,7 @@ impl Addressee {
             let is_servers = has_word(name, PLACE_WORDS) || selects_party(name);
             is_listed(settings, name).unwrap_or(is_servers && !is_workers)
         };
-        let environment = Vec::from_iter(environment);
+        let environment: Vec<_> = environment.into_iter().collect();
         let variables = environment
             .iter()
             .filter_map(|(name, value)| Some((name.to_str()?, value.as_encoded_bytes())));

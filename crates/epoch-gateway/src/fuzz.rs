@@ -80,7 +80,10 @@ fn events(input: &[u8]) -> Option<()> {
     let mut reader = EventReader::default();
     assert_eq!(
         whole,
-        Vec::from_iter(input.chunks(1).flat_map(|chunk| reader.push(chunk)))
+        input
+            .chunks(1)
+            .flat_map(|chunk| reader.push(chunk))
+            .collect::<Vec<_>>()
     );
     whole.first().map(drop)
 }

@@ -127,7 +127,7 @@ pub(crate) fn digest(json: &[u8]) -> Result<PayloadDigest> {
     // The parser may round numbers beyond 15 digits, so also hash longer numbers as they are
     // written.
     let numbers = json.split(|byte| !byte.is_ascii_digit() && *byte != b'.');
-    let mut long = Vec::from_iter(numbers.filter(|number| number.len() > 15));
+    let mut long: Vec<_> = numbers.filter(|number| number.len() > 15).collect();
     long.sort_unstable();
     let add = |all: PayloadDigest, number| PayloadDigest::of(&[&all.0[..], number].concat());
     Ok(long.into_iter().fold(PayloadDigest(hash), add))

@@ -224,17 +224,25 @@ fn table(rows: &[Value], columns: &str) -> String {
         .filter(|name| rows.iter().any(|row| !row[name].is_null()));
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::NOTHING);
-    table.add_row(Vec::from_iter(
+    table.add_row(
         columns
             .clone()
-            .map(|name| name.trim_end_matches("_ms").to_uppercase()),
-    ));
+            .map(|name| name.trim_end_matches("_ms").to_uppercase())
+            .collect::<Vec<_>>(),
+    );
     for row in rows {
-        table.add_row(Vec::from_iter(
-            columns.clone().map(|name| cell(name, &row[name])),
-        ));
+        table.add_row(
+            columns
+                .clone()
+                .map(|name| cell(name, &row[name]))
+                .collect::<Vec<_>>(),
+        );
     }
-    Vec::from_iter(table.lines().map(|line| line.trim().to_owned())).join("\n")
+    table
+        .lines()
+        .map(|line| line.trim().to_owned())
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn cell(name: &str, value: &Value) -> String {

@@ -24,8 +24,9 @@ mod retention;
 use std::time::Duration;
 
 use epoch_core::{
-    Advance, Attempt, Certificate, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Incarnation,
-    Intent, PayloadDigest, Position, Reason, Refusal, Scope, Verdict, decide, decide_advance,
+    Advance, Certificate, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Incarnation, Intent,
+    PayloadDigest, Position, ProposedWrite, Reason, Refusal, Scope, Verdict, decide,
+    decide_advance,
 };
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -49,7 +50,11 @@ pub const INTENTS_MAX: usize = 256;
 /// stores them all again.
 const ALL_INTENTS_MAX: usize = 100_000;
 /// From this try on, a caller that would raise the fence raises the notice first.
-pub const NOTICE_ATTEMPT: u64 = 3;
+pub const NOTICE_TRY: u64 = 3;
+
+/// The former name of [`NOTICE_TRY`].
+#[deprecated = "renamed to `NOTICE_TRY`"]
+pub const NOTICE_ATTEMPT: u64 = NOTICE_TRY;
 /// One in this many writes reads the notice, because reading it costs a request.
 const NOTICE_EVERY: u64 = 8;
 /// The most characters of a scope that its stored name shows.
@@ -69,7 +74,11 @@ pub fn stored_name(scope: &Scope) -> String {
 fn label(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
     let words = words.filter(|word| !word.is_empty());
-    let mut label = Vec::from_iter(words).join("-").to_ascii_lowercase();
+    let mut label = words
+        .into_iter()
+        .collect::<Vec<_>>()
+        .join("-")
+        .to_ascii_lowercase();
     label.truncate(LABEL_CHARS_MAX);
     label
 }
@@ -81,8 +90,8 @@ pub(crate) fn is_stored_name(name: &str) -> bool {
 
 /// A random pause after a failed try. Its bound doubles from 16 ms to a second.
 #[must_use]
-pub fn backoff(attempt: u64) -> Duration {
-    Duration::from_millis(fastrand::u64(..8 << attempt.min(7)))
+pub fn backoff(try_number: u64) -> Duration {
+    Duration::from_millis(fastrand::u64(..8 << try_number.min(7)))
 }
 
 /// What a guard knows about one scope.
@@ -352,7 +361,7 @@ impl Action {
                 let recorded = intent
                     .as_ref()
                     .and_then(|intent| next.recorded_since(&intent.id, clock.oldest_live_s));
-                let decision = decide(&Attempt {
+                let decision = decide(&ProposedWrite {
                     scope,
                     fence: fence.as_ref(),
                     certificate,

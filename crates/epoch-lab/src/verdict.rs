@@ -164,7 +164,7 @@ fn unexpected(recording: &Recording) -> Option<Failure> {
 fn cut_off(recording: &Recording) -> Option<Failure> {
     let last = recording.observations.len().checked_sub(1);
     let sentence = "the history has no end: the file is cut off, or the drill was interrupted";
-    (!recording.has_end()).then(|| (sentence.to_owned(), Vec::from_iter(last)))
+    (!recording.has_end()).then(|| (sentence.to_owned(), last.into_iter().collect::<Vec<_>>()))
 }
 
 fn violated(recording: &Recording, found: Violation) -> Failure {

@@ -17,7 +17,7 @@ const LAST: u16 = 31_900;
 /// Ports in one block: three listeners for each of up to five nodes, rounded up.
 const BLOCK: u16 = 20;
 /// Blocks tried before giving up.
-const ATTEMPTS: u16 = 200;
+const TRIES: u16 = 200;
 
 /// A block of ports that no other drill or test uses. The claim ends when this is dropped.
 #[derive(Debug)]
@@ -32,8 +32,8 @@ impl Ports {
     pub fn claim() -> Result<Self> {
         let blocks = (LAST - FIRST) / BLOCK;
         let start = fastrand::u16(0..blocks);
-        (0..ATTEMPTS)
-            .find_map(|attempt| Self::claim_at(FIRST + (start + attempt) % blocks * BLOCK))
+        (0..TRIES)
+            .find_map(|offset| Self::claim_at(FIRST + (start + offset) % blocks * BLOCK))
             .with_context(|| format!("no block of {BLOCK} free ports between {FIRST} and {LAST}"))
     }
 

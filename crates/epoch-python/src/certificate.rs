@@ -3,8 +3,8 @@
 use std::error::Error;
 
 use epoch_core::{
-    Advance, Attempt, Epoch, Fence, Grant, Intent, IntentRecord, PayloadDigest, Position, Reason,
-    Refusal, Scope, Verdict, decide, decide_advance,
+    Advance, Epoch, Fence, Grant, Intent, IntentRecord, PayloadDigest, Position, ProposedWrite,
+    Reason, Refusal, Scope, Verdict, decide, decide_advance,
 };
 use pyo3::prelude::*;
 
@@ -115,7 +115,7 @@ impl NativeCertificate {
         });
         let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
         let fence = fence.map(FenceColumns::parse).transpose()?;
-        let decision = decide(&Attempt {
+        let decision = decide(&ProposedWrite {
             scope: &scope,
             fence: fence.as_ref(),
             certificate: &self.0,

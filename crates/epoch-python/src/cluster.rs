@@ -106,7 +106,7 @@ impl SharedNativeClient {
             Verifier::pinned(trust)
         } else {
             let keys = newest.keys().iter().map(|key| key.key.clone());
-            Verifier::new(terms.cluster, KeySet::from_iter(keys))
+            Verifier::new(terms.cluster, keys.collect::<KeySet>())
         };
         Ok(verifier.with_any_audience())
     }

@@ -87,7 +87,7 @@ impl Gauges {
     /// Running totals.
     fn read(&self) -> Result<Vec<(Figure, f64)>> {
         let in_us = |time: Duration| time.as_secs_f64() * 1e6;
-        let servers = Vec::from_iter(self.cpu_times()?.into_iter().map(in_us));
+        let servers: Vec<_> = self.cpu_times()?.into_iter().map(in_us).collect();
         let mut totals = Vec::new();
         if !self.databases.is_empty() {
             let times = self.databases.iter().copied().map(family_cpu_time);

@@ -44,7 +44,7 @@ mod tests {
     fn scopes_have_64_bytes_never_repeat_and_come_in_no_order() {
         let scopes: Vec<_> = (0..1_000).map(|_| fresh()).collect();
         assert!(scopes.iter().all(|scope| scope.len() == 64));
-        assert_eq!(BTreeSet::from_iter(&scopes).len(), 1_000);
+        assert_eq!(scopes.iter().collect::<BTreeSet<_>>().len(), 1_000);
         let rises = scopes.windows(2).filter(|pair| pair[0] < pair[1]).count();
         assert!((400..600).contains(&rises), "{rises}");
     }

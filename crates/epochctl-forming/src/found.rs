@@ -2,7 +2,7 @@
 
 use epoch_core::{BundleKey, ClusterId, Incarnation, RootKey};
 use epochd_enrolment::FIRST_NODES_MAX;
-use epochd_enrolment::messages::{Founding, Identity, ListedNode, Place, Standing};
+use epochd_enrolment::messages::{Founding, Identity, ListedNode, MemberKind, Standing};
 use epochd_enrolment::secrets::{hash_of, new_token, random};
 use uuid::Uuid;
 
@@ -37,7 +37,7 @@ impl Run<'_> {
             let Some(waiting) = all.find(|waiting| waiting.candidate.keys == recorded.keys) else {
                 continue;
             };
-            let place = Place::Founder(node, self.founding(&formation).await?);
+            let place = MemberKind::Founder(node, self.founding(&formation).await?);
             self.prepare_server(survey, waiting).await?;
             let identity = Identity {
                 cluster_id,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use epoch_proto::v1;
 use epochd_enrolment::Certificate;
-use epochd_enrolment::messages::{Delivery, Identity, Place};
+use epochd_enrolment::messages::{Delivery, Identity, MemberKind};
 
 use crate::cluster::LiveCluster;
 use crate::decide::{MemberStep, Situation, is_learner};
@@ -113,7 +113,7 @@ impl Run<'_> {
         self.enrol(
             new,
             identity,
-            Place::Joiner(added.join_token),
+            MemberKind::Joiner(added.join_token),
             &cluster.peer_cas,
         )
         .await
@@ -124,7 +124,7 @@ impl Run<'_> {
         &self,
         new: &WaitingNode,
         identity: Identity,
-        place: Place,
+        place: MemberKind,
         peer_cas: &[String],
     ) -> Result {
         let node = identity.node;
@@ -137,7 +137,7 @@ impl Run<'_> {
             return Err(seen.changed());
         }
         let (certificate, peer_cas) = self.certify_peer(new, identity, peer_cas).await?;
-        let delivery = Delivery::Membership {
+        let delivery = Delivery::Place {
             certificate,
             peer_cas,
             place,

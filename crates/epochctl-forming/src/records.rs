@@ -96,7 +96,7 @@ impl KeyStore {
         for number in 1_u32.. {
             let entry = format!("formation-names-{number}.json");
             let missing = new.iter().filter(|name| !names.contains(*name));
-            let missing = Vec::from_iter(missing.map(HostName::to_string));
+            let missing: Vec<_> = missing.map(HostName::to_string).collect();
             let stored = match missing.is_empty() {
                 true => self.record(&entry).await?,
                 false => Some(self.settle(&entry, missing).await?),

@@ -165,7 +165,7 @@ impl<'k> KeyChange<'k> {
             .added
             .iter()
             .map(|key| format!("--add {}={}", key.node, key.x));
-        Vec::from_iter(removed.chain(added)).join(" ")
+        removed.chain(added).collect::<Vec<_>>().join(" ")
     }
 
     /// The next bundle's keys. The added ones sign from `since_s`.
@@ -203,7 +203,7 @@ fn sole_signer(
         keys.iter()
             .any(|key| key.node == node && key.state == "signing")
     };
-    let signers = Vec::from_iter(members.iter().filter(|member| signs(member.id)));
+    let signers: Vec<_> = members.iter().filter(|member| signs(member.id)).collect();
     let young = keys
         .iter()
         .filter(|key| members.iter().any(|member| member.id == key.node))
@@ -253,7 +253,7 @@ mod tests {
                 id: key.node,
                 ..v1::Member::default()
             });
-            let sole = sole_signer(&Vec::from_iter(members), &keys, 10);
+            let sole = sole_signer(&members.into_iter().collect::<Vec<_>>(), &keys, 10);
             sole.map(|sole| sole.map(|sole| (sole.node, sole.left_s)))
         };
         assert_eq!(judge("signing").unwrap(), None);

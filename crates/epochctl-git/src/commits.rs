@@ -26,7 +26,10 @@ pub(crate) async fn read_commits(
         .filter_map(|(index, name)| Some(format!("{} {index}\n{mark}\n", (*name)?)));
     let format = format!("--batch={mark}%(rest) %(objecttype) %(objectname)");
     let found = git
-        .text(&["cat-file", &format], &String::from_iter(asked))
+        .text(
+            &["cat-file", &format],
+            &asked.into_iter().collect::<String>(),
+        )
         .await?;
     let mut commits = vec![None; names.len()];
     for (index, text) in found

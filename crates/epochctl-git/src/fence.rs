@@ -180,7 +180,7 @@ pub(crate) fn commit_message(subject: &str, value: &impl Serialize) -> String {
     format!(
         "{}\n\n{}\n",
         subject.escape_debug(),
-        String::from_iter(units)
+        units.into_iter().collect::<String>()
     )
 }
 

@@ -169,7 +169,7 @@ async fn verify(
     let known = settings.trust()?;
     let now_ms = epoch_clock::unix_ms();
     let mut trust = known.clone();
-    let bundles = Vec::from_iter(push.option(BUNDLE).flat_map(SignedBundle::parse));
+    let bundles: Vec<_> = push.option(BUNDLE).flat_map(SignedBundle::parse).collect();
     if !bundles.is_empty()
         && let Err(error) = trust.adopt(&bundles)
     {

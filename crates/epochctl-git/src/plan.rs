@@ -218,9 +218,12 @@ impl PushPlan {
 
     /// The refs that change, for the fence's commit.
     pub(crate) fn targets(&self) -> Vec<String> {
-        Vec::from_iter(self.refspecs.iter().map(|refspec| match sides(refspec) {
-            ("", _) => refspec.clone(),
-            (_, target) => target.trim_start_matches("refs/heads/").to_owned(),
-        }))
+        self.refspecs
+            .iter()
+            .map(|refspec| match sides(refspec) {
+                ("", _) => refspec.clone(),
+                (_, target) => target.trim_start_matches("refs/heads/").to_owned(),
+            })
+            .collect()
     }
 }

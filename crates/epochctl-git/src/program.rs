@@ -49,7 +49,7 @@ pub(crate) struct GitOutput {
 impl GitOutput {
     /// Git's message, on one line.
     pub(crate) fn message(&self) -> String {
-        Vec::from_iter(self.stderr.split_whitespace()).join(" ")
+        self.stderr.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
     /// Whether git has printed one of these texts.

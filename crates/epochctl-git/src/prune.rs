@@ -26,7 +26,7 @@ use crate::retention::{self, RETENTION_REF};
 /// How many commits are in memory at once.
 const BATCH_COMMITS: usize = 1_000;
 /// The most tries to update the retention. Few are needed, because only operators race for it.
-const ATTEMPTS_MAX: u64 = 10;
+const TRIES_MAX: u64 = 10;
 
 /// What a prune has decided.
 #[derive(Default)]
@@ -75,15 +75,17 @@ impl FenceRepository {
             .forgotten
             .iter()
             .flat_map(|scope| [notice_ref(scope), fence_ref(scope)]);
-        let removals = Vec::from_iter(names.filter_map(|name| {
-            let old = Some(refs.get(&name)?.clone());
-            Some(RefChange {
-                name,
-                old,
-                new: None,
+        let removals: Vec<_> = names
+            .filter_map(|name| {
+                let old = Some(refs.get(&name)?.clone());
+                Some(RefChange {
+                    name,
+                    old,
+                    new: None,
+                })
             })
-        }));
-        let moved = BTreeSet::from_iter(self.change(&removals).await?);
+            .collect();
+        let moved: BTreeSet<_> = self.change(&removals).await?.into_iter().collect();
         let has_moved = |scope: &mut Scope| moved.contains(&fence_ref(scope));
         for _ in 0..report.forgotten.extract_if(.., has_moved).count() {
             report.keep(KeptFor::Moved);
@@ -93,15 +95,18 @@ impl FenceRepository {
 
     async fn plan(&self, prune: &Prune, refs: &ListedRefs) -> Result<PrunePlan, RepositoryError> {
         let retention = self.retention_in(refs).await?;
-        let fences = Vec::from_iter(refs.iter().filter(|(name, _)| {
-            name.strip_prefix(FENCE_REFS)
-                .is_some_and(|name| prune.may_cover(name))
-        }));
-        self.fetch(&Vec::from_iter(fences.iter().map(|(_, id)| id.as_str())))
+        let fences: Vec<_> = refs
+            .iter()
+            .filter(|(name, _)| {
+                name.strip_prefix(FENCE_REFS)
+                    .is_some_and(|name| prune.may_cover(name))
+            })
+            .collect();
+        self.fetch(&fences.iter().map(|(_, id)| id.as_str()).collect::<Vec<_>>())
             .await?;
         let mut plan = PrunePlan::default();
         for batch in fences.chunks(BATCH_COMMITS) {
-            let ids = Vec::from_iter(batch.iter().map(|(_, id)| Some(id.as_str())));
+            let ids: Vec<_> = batch.iter().map(|(_, id)| Some(id.as_str())).collect();
             for ((name, _), tip) in batch.iter().zip(read_commits(&self.git, &ids).await?) {
                 match tip {
                     Some(tip) if is_probe(&tip.message) => {}
@@ -174,7 +179,7 @@ impl FenceRepository {
     }
 
     async fn update_retention(&self, change: impl Fn(&mut Retention)) -> Result<(), PruneError> {
-        for attempt in 1..=ATTEMPTS_MAX {
+        for try_number in 1..=TRIES_MAX {
             let mut refs = self.list().await?;
             self.check_writable(&refs)?;
             let mut retention = self.retention_in(&refs).await?;
@@ -193,7 +198,7 @@ impl FenceRepository {
             if self.change(&[update]).await?.is_empty() {
                 return Ok(());
             }
-            tokio::time::sleep(backoff(attempt)).await;
+            tokio::time::sleep(backoff(try_number)).await;
         }
         Err(PruneError::Contended)
     }

@@ -21,7 +21,7 @@ use std::io::IsTerminal as _;
 
 use epoch_core::{Intent, IntentId, Reason};
 use epoch_guard::HAS_PLANTED_BUGS;
-use epoch_guard::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Transition, backoff};
+use epoch_guard::document::{Accepted, Action, FenceDocument, NOTICE_TRY, Transition, backoff};
 use epoch_lab::planted::Bug;
 
 pub use self::error::{Doubt, GitMessage, PushError};
@@ -38,7 +38,7 @@ use crate::repository::Git;
 
 /// The most tries that may lose to another push. Each lost try means that another pusher made
 /// progress.
-const ATTEMPTS_MAX: u64 = 200;
+const TRIES_MAX: u64 = 200;
 /// The most tries that may find a ref locked on the server.
 const LOCKED_MAX: u32 = 8;
 
@@ -138,7 +138,7 @@ impl<'a> FencedPush<'a> {
         let fence = fence_ref(&self.pusher.scope);
         let mut locked = 0;
         let mut is_renewed = false;
-        for attempt in 1..=ATTEMPTS_MAX {
+        for try_number in 1..=TRIES_MAX {
             let decided_s = now_s();
             let decided = self.decide_at(&seen, decided_s);
             self.check_memory(&decided)?;
@@ -151,7 +151,7 @@ impl<'a> FencedPush<'a> {
             let is_probe =
                 decided.writes && !is_dry && seen.commit().is_none() && seen.hook.is_none();
             let writes = decided.writes && !is_probe;
-            if writes && attempt > 1 && self.plan.payload(git).await? != payload {
+            if writes && try_number > 1 && self.plan.payload(git).await? != payload {
                 return Err(PushError::LocalRefsChanged);
             }
             let (targets, refs) = match writes {
@@ -180,7 +180,7 @@ impl<'a> FencedPush<'a> {
                 return self.confirm(decided.answer?, &seen).await;
             }
 
-            let now = self.fetch_again(attempt, &pushed).await?;
+            let now = self.fetch_again(try_number, &pushed).await?;
             if !is_probe && self.remote.contains(now.commit(), &commit).await? {
                 if writes {
                     self.recover(&commit, &pushed, &now).await?;
@@ -190,7 +190,7 @@ impl<'a> FencedPush<'a> {
             // As long as the fence is unchanged, a push whose connection broke can still land.
             if now.tip != seen.tip || now != seen && pushed.is_final() {
                 seen = now;
-                if attempt >= NOTICE_ATTEMPT && !is_dry && self.decide(&seen).next.is_some() {
+                if try_number >= NOTICE_TRY && !is_dry && self.decide(&seen).next.is_some() {
                     self.raise_notice(&seen).await?;
                 }
                 if writes && self.decide(&seen).writes {
@@ -274,7 +274,7 @@ impl<'a> FencedPush<'a> {
     /// scope's first write, the floor is valid only if the fence's commit was `known` before the
     /// fetch began.
     async fn fetch_after(&self, mut known: Option<String>) -> Result<RemoteFence, PushError> {
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..TRIES_MAX {
             let seen = self.remote.fetch().await?;
             self.memory().record_remote(&seen);
             let is_first_write = matches!(self.action, Action::Write { .. })
@@ -289,10 +289,10 @@ impl<'a> FencedPush<'a> {
 
     async fn fetch_again(
         &self,
-        attempt: u64,
+        try_number: u64,
         pushed: &GitOutput,
     ) -> Result<RemoteFence, PushError> {
-        tokio::time::sleep(backoff(attempt)).await;
+        tokio::time::sleep(backoff(try_number)).await;
         self.fetch_after(None)
             .await
             .map_err(|error| match pushed.is_final() {

@@ -29,7 +29,7 @@ impl Git {
         };
         let facts = "rev-parse --path-format=absolute --git-common-dir --git-path hooks \
                      --symbolic-full-name --revs-only HEAD";
-        let facts = Vec::from_iter(facts.split(' '));
+        let facts: Vec<_> = facts.split(' ').collect();
         let (config, facts) = tokio::try_join!(
             git.text(&["config", "--list", "-z"], ""),
             git.text(&facts, "")
@@ -103,7 +103,7 @@ impl Git {
             .settings()
             .filter_map(|(name, _)| name.strip_prefix("remote.")?.strip_suffix(".url"));
         self.branch_setting("remote")
-            .unwrap_or(match Vec::from_iter(names)[..] {
+            .unwrap_or(match names.into_iter().collect::<Vec<_>>()[..] {
                 [only] => only,
                 _ => "origin",
             })

@@ -25,7 +25,7 @@ use tonic::transport::Channel;
 
 use crate::peers::network::{Traffic, connect};
 use crate::timing::{SEARCH_INTERVAL, SEARCH_WITHIN};
-use crate::{Addresses, Attempts, Consensus, clock};
+use crate::{Addresses, ConnectTries, Consensus, clock};
 
 impl Consensus {
     /// Asks the peers whether addresses have changed while this node was down. Returns at the first
@@ -108,7 +108,13 @@ impl Consensus {
             let mut addresses = match self.addresses_in_use(peer) {
                 Some(in_use) => vec![in_use.peer],
                 None if self.is_reachable(peer) => continue,
-                None => Vec::from_iter(self.peers.directory.lock().candidates(peer).cloned()),
+                None => self
+                    .peers
+                    .directory
+                    .lock()
+                    .candidates(peer)
+                    .cloned()
+                    .collect::<Vec<_>>(),
             };
             addresses.retain(|address| *address != member.addresses.peer);
             places.extend(addresses.into_iter().map(|address| (peer, address)));
@@ -120,7 +126,13 @@ impl Consensus {
     /// disturbs neither traffic nor elections.
     async fn search(&self, peer: NodeId, address: &str) {
         let dialer = &*self.peers.dialer;
-        let Ok(channel) = connect(dialer, peer, address, Traffic::Peer, Attempts::default()) else {
+        let Ok(channel) = connect(
+            dialer,
+            peer,
+            address,
+            Traffic::Peer,
+            ConnectTries::default(),
+        ) else {
             return;
         };
         if self.exchange_news(peer, channel).await {

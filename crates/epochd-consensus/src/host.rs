@@ -8,7 +8,7 @@ use epochd_machine::{State, StateEvent};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::Attempts;
+use crate::ConnectTries;
 
 /// The node's callbacks. Only `saving` may block: the others run inside the apply loop or the log's
 /// thread.
@@ -37,7 +37,7 @@ pub trait Host: Debug + Send + Sync {
 pub trait Dialer: Debug + Send + Sync {
     /// Returns a channel that connects on first use, and accepts only `node` at the other end. The
     /// channel must record its tries to connect in the last argument.
-    fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel;
+    fn dial(&self, node: NodeId, endpoint: Endpoint, tries: ConnectTries) -> Channel;
 
     /// Returns the reason if a call failed because one side did not accept the other's identity.
     fn refusal(&self, status: &Status) -> Option<String>;

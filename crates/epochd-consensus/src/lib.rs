@@ -38,7 +38,7 @@
 //! | Slow disks and links | `protocol/pace.rs`, `protocol/flushes.rs`, `protocol/samples.rs` | Stretched time-outs; this disk's flush time; a window of measurements. |
 //! | Rolled-back disks | `protocol/rollback.rs`, `storage/peers_file.rs` | Detecting lost peers; storing what they have acknowledged. |
 //! | Raft's messages | `peers/client.rs`, `peers/link.rs`, `peers/service.rs`, `peers/identity.rs`, `peers/grpc_status.rs` | openraft's network interface; sending; receiving; checking the sender; errors for the peer. |
-//! | Connections | `peers/network.rs`, `peers/streams.rs`, `peers/attempts.rs`, `peers/reconnect.rs` | One for each kind of traffic; reusing streams; detecting a failure to connect; retrying. |
+//! | Connections | `peers/network.rs`, `peers/streams.rs`, `peers/connect_tries.rs`, `peers/reconnect.rs` | One for each kind of traffic; reusing streams; detecting a failure to connect; retrying. |
 //! | Addresses | `addresses.rs`, `addresses/book.rs`, `addresses/directory.rs`, `addresses/news.rs`, `addresses/file.rs` | Finding peers that have moved; records and moves; which address is called; what pings say of them; storing them. |
 //! | Pings | `peers/ping.rs`, `peers/gossip.rs`, `peers/reports.rs`, `peers/outages.rs` | Sending and answering; handshakes and state hashes; status reports; logging failures. |
 //! | Followers | `protocol/catch_up.rs`, `protocol/links.rs`, `peers/progress.rs`, `peers/stalled.rs` | Whether they are caught up; whether they reach each other; their last progress; reporting those that make none. |
@@ -109,7 +109,7 @@ pub use openraft_09::leader_transfer::{HandOverError, NoSuccessor};
 #[cfg(feature = "test-util")]
 pub use os::Simulated;
 pub use os::{Worker, blocking};
-pub use peers::attempts::Attempts;
+pub use peers::connect_tries::ConnectTries;
 pub use peers::identity::Sender;
 pub use peers::network::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES, Traffic};
 pub use peers::reports::KeyReport;

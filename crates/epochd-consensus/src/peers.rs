@@ -1,7 +1,7 @@
 //! Messages to and from the other nodes.
 
-pub(crate) mod attempts;
 pub(crate) mod client;
+pub(crate) mod connect_tries;
 pub(crate) mod gossip;
 mod grpc_status;
 pub(crate) mod identity;

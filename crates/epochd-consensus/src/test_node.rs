@@ -105,7 +105,7 @@ impl Host for TestHost {
 pub(crate) struct TestDialer(pub(crate) NodeId);
 
 impl Dialer for TestDialer {
-    fn dial(&self, _: NodeId, endpoint: Endpoint, _: crate::Attempts) -> Channel {
+    fn dial(&self, _: NodeId, endpoint: Endpoint, _: crate::ConnectTries) -> Channel {
         let endpoint = endpoint.user_agent(self.0.to_string()).unwrap();
         endpoint.connect_lazy()
     }

@@ -282,7 +282,7 @@ pub const CONNECT_WITHIN: Duration = ms(500);
 pub(crate) const CONNECT_HANGS_AFTER: Duration = ms(1_000);
 /// The result of a try to connect counts for this long. After that, the peer may have closed the
 /// connection. A channel that fails is tried again within this time.
-pub(crate) const ATTEMPT_COUNTS_FOR: Duration = UPKEEP_INTERVAL;
+pub(crate) const CONNECT_TRY_COUNTS_FOR: Duration = UPKEEP_INTERVAL;
 /// The time-out of the TLS handshake, which takes one round trip and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
 /// HTTP/2 keepalives. A partition breaks a connection silently, and these detect it. Even an idle

@@ -160,20 +160,20 @@ pub enum Delivery {
     /// A certificate for its server key, as PEM.
     ServerCertificate(String),
     /// What turns a waiting node into a member.
-    Membership {
+    Place {
         /// For its peer key, as PEM.
         certificate: String,
         /// The CAs of its peers, as PEM.
         peer_cas: String,
         /// What its bootstrap file is made from.
-        place: Place,
+        place: MemberKind,
     },
 }
 
 /// A node's place in its cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Place {
+pub enum MemberKind {
     /// One of the first voters, by its id.
     Founder(NodeId, Founding),
     /// A later member, by its join token.

@@ -70,14 +70,14 @@ pub struct LoggedGrant<'a> {
     #[serde(borrow)]
     pub metadata: Cow<'a, str>,
     /// Where the Raft log granted it, as its certificates say.
-    #[serde(with = "Place")]
+    #[serde(with = "StoredPosition")]
     pub position: Position,
 }
 
 /// Fixes the stored form of a position.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Position", deny_unknown_fields)]
-struct Place {
+struct StoredPosition {
     group: u32,
     term: u64,
     leader: u64,

@@ -74,11 +74,14 @@ fn key(secret: u8) -> SigningKey {
 
 /// The last digit of a key's secret is its node.
 fn keys(secrets: &[u8]) -> Vec<BundleKey> {
-    Vec::from_iter(secrets.iter().map(|secret| BundleKey {
-        node: (secret % 10).into(),
-        key: key(*secret).verifying_key().clone(),
-        since_s: 0,
-    }))
+    secrets
+        .iter()
+        .map(|secret| BundleKey {
+            node: (secret % 10).into(),
+            key: key(*secret).verifying_key().clone(),
+            since_s: 0,
+        })
+        .collect::<Vec<_>>()
 }
 
 fn root(incarnation: u8) -> RootKey {
@@ -125,12 +128,16 @@ impl Signers {
         let size = end.size();
         let root = end.root();
         let checkpoint = Checkpoint { origin, size, root };
-        let lines = String::from_iter(self.secrets.iter().map(|secret| {
-            let signature = key(*secret).sign_bytes(checkpoint.to_string().as_bytes());
-            checkpoint
-                .signature_line(key(*secret).verifying_key(), &signature)
-                .unwrap()
-        }));
+        let lines: String = self
+            .secrets
+            .iter()
+            .map(|secret| {
+                let signature = key(*secret).sign_bytes(checkpoint.to_string().as_bytes());
+                checkpoint
+                    .signature_line(key(*secret).verifying_key(), &signature)
+                    .unwrap()
+            })
+            .collect();
         Head {
             format: ARCHIVE_FORMAT.to_owned(),
             origin: self.origin.clone(),

@@ -96,7 +96,7 @@ impl<'a> Jwt<'a> {
             (Some(own), Some(id)) => own.as_str() == id,
             _ => self.algorithm.fits(key),
         });
-        let keys = Vec::from_iter(keys.take(KEYS_TRIED_MAX));
+        let keys: Vec<_> = keys.take(KEYS_TRIED_MAX).collect();
         let signed = self.signed.as_bytes();
         let signature = &self.signature;
         if keys

@@ -48,7 +48,7 @@ pub fn parse_set(json: &[u8]) -> Result<IssuerKeys, KeySetError> {
     let set: Value =
         serde_json::from_slice(&json).map_err(|error| KeySetError::Form(Some(error)))?;
     let listed = set["keys"].as_array().ok_or(KeySetError::Form(None))?;
-    let mut keys = Vec::from_iter(listed.iter().filter_map(parse_key));
+    let mut keys: Vec<_> = listed.iter().filter_map(parse_key).collect();
     if keys.is_empty() && !listed.is_empty() {
         return Err(KeySetError::NoUsableKey);
     }

@@ -83,7 +83,7 @@ pub fn check(rule: &IdentityRule) -> Result<(), IdentityRuleError> {
 /// so: anyone's repository can have `ref=refs/heads/main`. So an unknown claim does not count.
 fn excludes_strangers(wanted: &ClaimMatch) -> bool {
     let value = wanted.value.as_str();
-    let path = Vec::from_iter(wanted.claim.as_str().split('/'));
+    let path: Vec<_> = wanted.claim.as_str().split('/').collect();
     let is_assigned = match path[..] {
         ["repository_owner_id" | "repository_id"] => true,
         // Keycloak gives the excepted roles to every user, also to one who registers.

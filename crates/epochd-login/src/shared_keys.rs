@@ -35,8 +35,8 @@ pub fn check(put: &PutIdentityRule, known: &IdentityView) -> Result<(), ForeignI
     let Some(other) = rules().find(|rule| rule.name != put.rule.name) else {
         return Ok(());
     };
-    let old_keys = BTreeSet::from_iter(known.keys(issuer).map(material));
-    let new_keys = BTreeSet::from_iter(put.keys.iter().map(material));
+    let old_keys: BTreeSet<_> = known.keys(issuer).map(material).collect();
+    let new_keys: BTreeSet<_> = put.keys.iter().map(material).collect();
     // The next background fetch would store these keys too.
     let is_refetch = !source.is_fixed && *source == stored.source;
     // Only a rule that has the issuer already rotates its keys. A key that stays shows the same

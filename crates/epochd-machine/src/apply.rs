@@ -59,7 +59,7 @@ pub fn apply(
     cx.check_clock();
     let mut outcomes = Vec::with_capacity(batch.commands.len());
     for commands in batch.commands.chunks(PREFETCH_KEYS) {
-        let scopes = Vec::from_iter(commands.iter().flat_map(Command::scopes));
+        let scopes: Vec<_> = commands.iter().flat_map(Command::scopes).collect();
         cx.state.rows.scopes.prefetch(&scopes);
         for command in commands {
             outcomes.push(command.apply(&mut cx).unwrap_or_else(Outcome::Refused));

@@ -343,7 +343,10 @@ impl State {
     pub fn principals(&self, last: Option<&Principal>, limit: usize) -> Vec<Principal> {
         let permitted = self.rows.permissions.values().map(|row| &row.principal);
         let owners = self.rows.tokens.values().map(|row| &row.principal);
-        let all = BTreeSet::from_iter(permitted.chain(owners).chain(self.rows.limits.keys()));
+        let all: BTreeSet<_> = permitted
+            .chain(owners)
+            .chain(self.rows.limits.keys())
+            .collect();
         let later = all.into_iter().filter(|principal| Some(*principal) > last);
         later.take(limit).cloned().collect()
     }

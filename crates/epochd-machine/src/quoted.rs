@@ -47,7 +47,7 @@ mod tests {
         // FNV-1a of what Rust 1.95, which built the releases, writes for `{:?}` of the same texts.
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         for character in char::MIN..=char::MAX {
-            let text = String::from_iter([character, 'a', character]);
+            let text = format!("{character}a{character}");
             for byte in Quoted(&text).to_string().bytes() {
                 hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
             }

@@ -56,7 +56,7 @@ fn without_conflicts(
     loop {
         let recorded = members.iter();
         let recorded = recorded.map(|(id, member)| (*id, member.addresses.clone()));
-        let mut after = BTreeMap::from_iter(recorded);
+        let mut after: BTreeMap<_, _> = recorded.into_iter().collect();
         after.extend(moves.clone());
         let before = moves.len();
         moves.retain(|node, addresses| check_free(*node, addresses, &after).is_ok());

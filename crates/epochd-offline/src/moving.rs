@@ -31,7 +31,7 @@ fn parse_move(text: &str) -> Result<(NodeId, AddressChange), String> {
     let wrong = "write ID=HOST or ID=CLIENT,PEER,ADMIN, as in 1=node-a";
     let (id, addresses) = text.split_once('=').ok_or(wrong)?;
     let id = id.trim().parse().ok().ok_or(wrong)?;
-    let change = match Vec::from_iter(addresses.split(','))[..] {
+    let change = match addresses.split(',').collect::<Vec<_>>()[..] {
         [host] => AddressChange::new(host, host, host),
         [client, peer, admin] => AddressChange::new(client, peer, admin),
         _ => return Err(wrong.to_owned()),
@@ -58,7 +58,11 @@ pub fn run(args: &MoveArgs) -> anyhow::Result<String> {
     let mut moves = BTreeMap::new();
     for (id, change) in &args.node {
         let known = old.get(id).with_context(|| {
-            let ids = Vec::from_iter(old.keys().map(NodeId::to_string)).join(", ");
+            let ids = old
+                .keys()
+                .map(NodeId::to_string)
+                .collect::<Vec<_>>()
+                .join(", ");
             format!("this node knows no member {id}, only {ids}: correct the id, or leave it out")
         })?;
         let earlier = moves.insert(*id, change.applied_to(known)?);
@@ -81,7 +85,7 @@ pub fn run(args: &MoveArgs) -> anyhow::Result<String> {
             false => format!("node {id}{which} moves to {new}, from {old}"),
         }
     });
-    Ok(Vec::from_iter(lines).join("\n"))
+    Ok(lines.into_iter().collect::<Vec<_>>().join("\n"))
 }
 
 /// Under sudo the file would be root's, and the service could not read it.

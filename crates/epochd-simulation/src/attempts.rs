@@ -44,18 +44,20 @@ impl Attempts {
             .answered
             .iter()
             .filter(|success| !matches!(success.gain, AttemptGain::Grant(..)));
-        let leases = Vec::from_iter(renewals.map(|renewal| KeepaliveAck {
-            session: renewal.session,
-            sent_ms: renewal.sent,
-            ttl_ms: ttl - DRIFT,
-        }));
+        let leases: Vec<_> = renewals
+            .map(|renewal| KeepaliveAck {
+                session: renewal.session,
+                sent_ms: renewal.sent,
+                ttl_ms: ttl - DRIFT,
+            })
+            .collect();
         let unexplained = self
             .ends
             .iter()
             .filter(|(attempt, _, at)| is_newest(attempt, *at));
-        let expiries = Vec::from_iter(
-            unexplained.map(|&(_, session, seen_ms)| ObservedExpiry { session, seen_ms }),
-        );
+        let expiries: Vec<_> = unexplained
+            .map(|&(_, session, seen_ms)| ObservedExpiry { session, seen_ms })
+            .collect();
         newest_attempt_wins(&self.answered)
             .and_then(|()| newest_attempt_wins(&self.logged))
             .and_then(|()| no_early_loss(&leases, &expiries))

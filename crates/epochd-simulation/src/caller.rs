@@ -505,13 +505,12 @@ async fn read_session(to: Connection, id: SessionId) -> tonic::Result<Answer> {
         .get(request)
         .await?
         .into_inner();
-    let mut held = Vec::from_iter(
-        state
-            .grants
-            .iter()
-            .map(|grant| (scope(&grant.scope), grant.epoch)),
-    );
-    let mut waited = Vec::from_iter(state.waits.iter().map(|wait| scope(&wait.scope)));
+    let mut held: Vec<_> = state
+        .grants
+        .iter()
+        .map(|grant| (scope(&grant.scope), grant.epoch))
+        .collect();
+    let mut waited: Vec<_> = state.waits.iter().map(|wait| scope(&wait.scope)).collect();
     held.sort();
     waited.sort();
     Ok(Answer::Grants(held, waited))

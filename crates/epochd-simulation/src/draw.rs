@@ -132,7 +132,9 @@ fn passing_kind(random: &mut Rng, nodes: NodeId) -> FaultKind {
 fn passing_faults(random: &mut Rng, scenario: &Scenario) -> Vec<Fault> {
     use Moment::{Elected, Installing, Overtaken, Sent};
     let nodes = scenario.nodes;
-    let kinds = Vec::from_iter((0..random.u8(1..=5)).map(|_| passing_kind(random, nodes)));
+    let kinds: Vec<_> = (0..random.u8(1..=5))
+        .map(|_| passing_kind(random, nodes))
+        .collect();
     let moments = [(); 2].map(|()| {
         pick(
             random,
@@ -176,7 +178,11 @@ fn begin_with_elections(random: &mut Rng, scenario: &mut Scenario) {
     );
     scenario.flush_jitter = pick(random, &[scenario.flush_jitter, LONG_JITTER]);
     let fail = |target| kind.of(target, at..at + random.u64(700..3_000));
-    let faults = Vec::from_iter([Target::Leader].into_iter().chain(successors).map(fail));
+    let faults: Vec<_> = [Target::Leader]
+        .into_iter()
+        .chain(successors)
+        .map(fail)
+        .collect();
     scenario.faults.splice(..0, faults);
 }
 

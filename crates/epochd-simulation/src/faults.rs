@@ -79,7 +79,11 @@ impl World<'_> {
             Target::Leader => vec![leader()],
             Target::Follower => {
                 let followers = (1..=self.scenario.nodes).filter(|node| *node != leader());
-                vec![self.random.choice(Vec::from_iter(followers)).unwrap()]
+                vec![
+                    self.random
+                        .choice(followers.into_iter().collect::<Vec<_>>())
+                        .unwrap(),
+                ]
             }
             Target::Node(node) => vec![node],
             Target::All => self.nodes.keys().copied().collect(),

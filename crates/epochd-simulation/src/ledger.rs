@@ -11,7 +11,7 @@ use epochd_machine::{Batch, Command, SessionKey};
 
 use crate::Millis;
 use crate::constants::DRIFT;
-use crate::model::{Model, Place};
+use crate::model::{CommitPoint, Model};
 use crate::operations::{
     Answer, Event, Operation, PREFIX, Read, TENANT_MARK, Value, Write, name, tenant_of_token,
 };
@@ -109,7 +109,7 @@ impl Ledger {
             }
             let outcome = self.model.write(
                 &write,
-                Place {
+                CommitPoint {
                     index,
                     offset,
                     wall_ms,
@@ -140,7 +140,7 @@ impl Ledger {
                 && !(call.from..=*until).any(|step| self.explains(step, call, outcome))
             {
                 let steps = self.steps[call.from..=*until].iter();
-                let writes = Vec::from_iter(steps.map(|step| (step.at, &step.write)));
+                let writes: Vec<_> = steps.map(|step| (step.at, &step.write)).collect();
                 let read = self.steps[*until].model.read(&call.operation);
                 return Err(format!(
                     "this answer is not linearizable: {call:?}. Last before it, and meanwhile: \

@@ -14,7 +14,7 @@ type Outcome = Result<Answer, Reason>;
 
 /// Where and when a write takes effect.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct CommitPoint {
     pub(crate) index: u64,
     pub(crate) offset: u32,
     /// The time in its batch.
@@ -176,7 +176,7 @@ impl Model {
             .collect()
     }
 
-    pub(crate) fn write(&mut self, write: &Write, place: Place) -> Outcome {
+    pub(crate) fn write(&mut self, write: &Write, place: CommitPoint) -> Outcome {
         match write.clone() {
             Write::Open {
                 open_id,
@@ -284,7 +284,7 @@ impl Model {
                     .sessions
                     .iter()
                     .filter(|session| session.tenant == tenant);
-                let theirs = Vec::from_iter(theirs.map(|session| session.id));
+                let theirs: Vec<_> = theirs.map(|session| session.id).collect();
                 self.end_waits(|wait| theirs.contains(&wait.session), Reason::WaitCancelled);
                 self.permitted.remove(&tenant)
             }
@@ -322,7 +322,7 @@ impl Model {
         Ok(Answer::Granted { epochs, has_key })
     }
 
-    fn next_epoch(&mut self, scope: &Scope, place: Place) -> Result<u64, Reason> {
+    fn next_epoch(&mut self, scope: &Scope, place: CommitPoint) -> Result<u64, Reason> {
         place.wall_ms.ok_or(Reason::ClockUntrusted)?;
         Ok(self.scope(scope).epoch.max(self.now_ms * 1_024) + 1)
     }
@@ -353,7 +353,13 @@ impl Model {
         }
     }
 
-    fn acquire(&mut self, scope: &Scope, claim: Claim, how: (bool, bool), place: Place) -> Outcome {
+    fn acquire(
+        &mut self,
+        scope: &Scope,
+        claim: Claim,
+        how: (bool, bool),
+        place: CommitPoint,
+    ) -> Outcome {
         let (waits, reissues) = how;
         self.check_session_permitted(claim.session)?;
         if let Some(answer) = self.repeat(claim.session, claim.request, scope)? {
@@ -377,7 +383,7 @@ impl Model {
         id: SessionId,
         first: u64,
         scopes: &[Scope],
-        place: Place,
+        place: CommitPoint,
     ) -> Outcome {
         self.check_session_permitted(id)?;
         let mut epochs = Vec::new();
@@ -424,7 +430,7 @@ impl Model {
         scope: &Scope,
         epoch: u64,
         to: SessionHash,
-        place: Place,
+        place: CommitPoint,
     ) -> Outcome {
         self.session(id)?;
         let state = self.scope(scope);
@@ -461,7 +467,7 @@ impl Model {
         tenant: &str,
         scope: &Scope,
         expected: Option<u64>,
-        place: Place,
+        place: CommitPoint,
     ) -> Outcome {
         self.check_permits(tenant)?;
         let state = self.scope(scope);
@@ -562,7 +568,7 @@ impl Model {
     }
 
     /// Gives a free scope to its first waiter. Without the time, it is kept for that waiter.
-    fn hand_over(&mut self, scope: &Scope, place: Place) {
+    fn hand_over(&mut self, scope: &Scope, place: CommitPoint) {
         let next = self.next_epoch(scope, place);
         let state = self.scope(scope);
         state.delayed_until = None;
@@ -576,7 +582,7 @@ impl Model {
         }
     }
 
-    fn end_session(&mut self, id: SessionId, kind: &str, place: Place) -> bool {
+    fn end_session(&mut self, id: SessionId, kind: &str, place: CommitPoint) -> bool {
         let was_live = self.session(id).is_ok();
         self.sessions.retain(|session| session.id != id);
         self.end_waits(|wait| wait.session == id, Reason::SessionExpired);
@@ -584,7 +590,7 @@ impl Model {
             let grant = scope.grant.filter(|grant| grant.session == id)?;
             Some((grant.request, name.clone(), grant.lock_delay))
         });
-        for (_, scope, lock_delay) in BTreeSet::from_iter(held) {
+        for (_, scope, lock_delay) in held.into_iter().collect::<BTreeSet<_>>() {
             self.end_grant(&scope, kind);
             match kind == "expired" && lock_delay > 0 {
                 true => self.scope(&scope).delayed_until = Some(place.at + lock_delay),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epochd_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
-use epochd_consensus::{Attempts, Dialer};
+use epochd_consensus::{ConnectTries, Dialer};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, DuplexStream, ReadBuf, duplex};
@@ -112,7 +112,7 @@ impl Network {
             .filter(|(_, [one, other])| {
                 one.machine < FIRST_WORKER && [one.machine, other.machine].contains(&node)
             });
-        let Some(chosen) = random.choice(Vec::from_iter(own.map(|(number, _)| number))) else {
+        let Some(chosen) = random.choice(own.map(|(number, _)| number).collect::<Vec<_>>()) else {
             return;
         };
         if resets {
@@ -250,7 +250,7 @@ impl std::fmt::Debug for SimDialer {
 }
 
 impl Dialer for SimDialer {
-    fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel {
+    fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: ConnectTries) -> Channel {
         let network = self.0.clone();
         let me = self.1;
         endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {

@@ -125,13 +125,16 @@ fn the_promises_hold_and_service_resumes_after_random_faults() {
     reached
         .iter()
         .for_each(|(state, runs)| println!("{runs:6} {state}"));
-    let failed = Vec::from_iter(failures.into_keys());
+    let failed: Vec<_> = failures.into_keys().collect();
     let repeat = "EPOCH_SEED=N EPOCH_CLUSTERS=1 scripts/test random_faults";
     assert!(
         failed.is_empty(),
         "these seeds fail: {failed:?}. To repeat one: {repeat}"
     );
-    let missed = Vec::from_iter(RARE.iter().filter(|state| !reached.contains_key(**state)));
+    let missed: Vec<_> = RARE
+        .iter()
+        .filter(|state| !reached.contains_key(**state))
+        .collect();
     assert!(
         count < LONG_RUN || missed.is_empty(),
         "no run has reached {missed:?}"

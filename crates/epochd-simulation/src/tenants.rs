@@ -53,7 +53,7 @@ impl Board {
             .sessions
             .iter()
             .filter(|(other, _)| **other != machine);
-        fastrand::choice(Vec::from_iter(others.map(|(_, id)| *id)))
+        fastrand::choice(others.map(|(_, id)| *id).collect::<Vec<_>>())
     }
 }
 
@@ -162,9 +162,9 @@ impl Tenant {
                 Operation::Write(Write::Close(session)),
             ],
             3..25 => vec![Operation::Read(self.draw_read(session))],
-            25 if !self.grants.is_empty() => {
-                Vec::from_iter((0..BURST).map(|_| Operation::Write(self.record(session, 4_096))))
-            }
+            25 if !self.grants.is_empty() => (0..BURST)
+                .map(|_| Operation::Write(self.record(session, 4_096)))
+                .collect::<Vec<_>>(),
             26..34 if self.caller.network.now() + DOZE < self.until => {
                 self.doze(session).await;
                 return true;

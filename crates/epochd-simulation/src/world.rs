@@ -211,7 +211,7 @@ impl<'a> World<'a> {
                 .is_some_and(|process| process.is_due(now))
         };
         let due = self.nodes.iter().filter(|(_, machine)| is_due(machine));
-        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+        for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.step_node(id, now)?;
         }
         for client in self

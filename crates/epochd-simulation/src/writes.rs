@@ -151,7 +151,7 @@ impl GrantWrites {
                 stored.find(|(_, effect)| **effect == call.effect && **effect != Effect::Delete);
             call.revision().or(put.map(|(revision, _)| *revision))
         };
-        let revisions = Vec::from_iter(self.calls.iter().map(revision_of));
+        let revisions: Vec<_> = self.calls.iter().map(revision_of).collect();
         for (second, later) in self.calls.iter().enumerate() {
             for (first, earlier) in self.calls[..second].iter().enumerate() {
                 let was_answered = earlier

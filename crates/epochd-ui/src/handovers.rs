@@ -100,6 +100,6 @@ mod tests {
             "b revoked w>",
             "a granted >x",
         ];
-        assert_eq!(Vec::from_iter(rows), expected);
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), expected);
     }
 }

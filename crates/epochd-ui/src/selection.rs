@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn overlapping_prefixes_count_once() {
         let visible = VisibleScopes::new(["c/", "a/x", "a/", "c/", "a/y"]);
-        assert_eq!(Vec::from_iter(visible.prefixes()), ["a/", "c/"]);
+        assert_eq!(visible.prefixes().collect::<Vec<_>>(), ["a/", "c/"]);
         let contains = |name| visible.contains(&Scope::parse(name).unwrap());
         assert_eq!(["a/", "a/z", "c/1"].map(contains), [true; 3]);
         assert_eq!(["a", "b/1", "d"].map(contains), [false; 3]);

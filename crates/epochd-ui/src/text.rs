@@ -23,7 +23,7 @@ pub(crate) fn whole(given: &str) -> String {
 
 /// As [`whole`], but a long text loses its middle.
 pub(crate) fn name(given: &str) -> String {
-    let mut letters = Vec::from_iter(whole(given).chars());
+    let mut letters: Vec<_> = whole(given).chars().collect();
     if letters.len() > NAME_LETTERS_MAX {
         let kept = NAME_LETTERS_MAX / 2;
         letters.splice(kept..=letters.len() - kept, ['…']);

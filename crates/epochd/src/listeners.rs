@@ -82,13 +82,13 @@ pub struct ListenPlan {
 #[derive(Debug)]
 struct Choice {
     setting: &'static str,
-    place: Place,
+    place: ListenAddress,
     /// Looked up once, so that the addresses that were checked are those that are bound.
     resolved: OnceCell<Vec<SocketAddr>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
+enum ListenAddress {
     /// The value of the setting.
     Given(String),
     /// The address by which the cluster knows the node.
@@ -102,20 +102,24 @@ impl ListenPlan {
     /// For a node that the cluster knows by the addresses `own`.
     #[must_use]
     pub fn new(settings: &Settings, own: &Addresses, interfaces: Interfaces) -> Self {
-        let defaults = epochd_net::addresses::all(own).map(|own| Place::of(own, interfaces));
+        let defaults =
+            epochd_net::addresses::all(own).map(|own| ListenAddress::of(own, interfaces));
         Self::with_defaults(settings, defaults)
     }
 
     /// For a node that has no addresses yet. `ports` are the client, peer and admin port.
     #[must_use]
     pub fn all_interfaces(settings: &Settings, ports: [u16; 3]) -> Self {
-        Self::with_defaults(settings, ports.map(|port| Place::AllInterfaces { port }))
+        Self::with_defaults(
+            settings,
+            ports.map(|port| ListenAddress::AllInterfaces { port }),
+        )
     }
 
-    fn with_defaults(settings: &Settings, [client, peer, admin]: [Place; 3]) -> Self {
+    fn with_defaults(settings: &Settings, [client, peer, admin]: [ListenAddress; 3]) -> Self {
         let choose = |setting, given: &Option<String>, default| Choice {
             setting,
-            place: given.clone().map_or(default, Place::Given),
+            place: given.clone().map_or(default, ListenAddress::Given),
             resolved: OnceCell::new(),
         };
         Self {
@@ -200,7 +204,7 @@ impl ListenPlan {
 impl Choice {
     /// The node's own address, if it resolves to loopback without saying so.
     async fn name_on_loopback(&self) -> Option<String> {
-        let Place::Own(address) = &self.place else {
+        let ListenAddress::Own(address) = &self.place else {
             return None;
         };
         // Binding reports a name that does not resolve, and tries the first address first.
@@ -209,7 +213,7 @@ impl Choice {
     }
 
     fn open(&mut self, address: &str) {
-        self.place = Place::of(address, Interfaces::All);
+        self.place = ListenAddress::of(address, Interfaces::All);
         tracing::info!(
             address,
             "the name resolves to loopback here, and members are on other hosts: listening on all \
@@ -228,8 +232,8 @@ impl Choice {
 
     async fn is_exposed(&self) -> Result<bool, ListenError> {
         match &self.place {
-            Place::AllInterfaces { .. } => Ok(true),
-            Place::Given(address) | Place::Own(address) => {
+            ListenAddress::AllInterfaces { .. } => Ok(true),
+            ListenAddress::Given(address) | ListenAddress::Own(address) => {
                 let resolved = self.resolve(address).await?;
                 Ok(!resolved.iter().all(|socket| socket.ip().is_loopback()))
             }
@@ -238,11 +242,13 @@ impl Choice {
 
     async fn bind(&self, bound: &mut BoundSockets) -> Result<TcpListener, ListenError> {
         let listening = match &self.place {
-            Place::AllInterfaces { port } => socket::on_all_interfaces(*port),
-            Place::Given(address) | Place::Own(address) => match bound.remove(address) {
-                Some(socket) => Ok(socket),
-                None => TcpListener::bind(self.resolve(address).await?).await,
-            },
+            ListenAddress::AllInterfaces { port } => socket::on_all_interfaces(*port),
+            ListenAddress::Given(address) | ListenAddress::Own(address) => {
+                match bound.remove(address) {
+                    Some(socket) => Ok(socket),
+                    None => TcpListener::bind(self.resolve(address).await?).await,
+                }
+            }
         };
         listening.map_err(|error| self.unavailable(error))
     }
@@ -262,7 +268,7 @@ impl Choice {
     }
 }
 
-impl Place {
+impl ListenAddress {
     fn of(own: &str, interfaces: Interfaces) -> Self {
         match port_of(own) {
             Some(port) if interfaces == Interfaces::All && !hosts::says_loopback(own) => {
@@ -273,7 +279,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Given(address) | Self::Own(address) => f.write_str(address),
@@ -288,12 +294,16 @@ mod tests {
 
     #[test]
     fn all_interfaces_leave_an_address_that_says_loopback_alone() {
-        let place = |host| Place::of(&format!("{host}:7"), Interfaces::All);
+        let place = |host| ListenAddress::of(&format!("{host}:7"), Interfaces::All);
         for host in ["node-a", "10.0.0.1", "[fd00::1]", "localhost-2.example"] {
-            assert_eq!(place(host), Place::AllInterfaces { port: 7 }, "{host}");
+            assert_eq!(
+                place(host),
+                ListenAddress::AllInterfaces { port: 7 },
+                "{host}"
+            );
         }
         for host in ["127.0.1.1", "[::1]", "::1", "LocalHost.", "a.localhost"] {
-            assert_eq!(place(host), Place::Own(format!("{host}:7")));
+            assert_eq!(place(host), ListenAddress::Own(format!("{host}:7")));
         }
     }
 }

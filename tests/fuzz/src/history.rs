@@ -25,15 +25,22 @@ pub fn head(entries: &[u8], nodes: &[u8]) -> Head {
     let size = edge.size();
     let root = edge.root();
     let checkpoint = Checkpoint { origin, size, root };
-    let lines = String::from_iter(nodes.iter().copied().map(key).filter_map(|key| {
-        let signature = key.sign_bytes(checkpoint.to_string().as_bytes());
-        checkpoint.signature_line(key.verifying_key(), &signature)
-    }));
+    let lines: String = nodes
+        .iter()
+        .copied()
+        .map(key)
+        .filter_map(|key| {
+            let signature = key.sign_bytes(checkpoint.to_string().as_bytes());
+            checkpoint.signature_line(key.verifying_key(), &signature)
+        })
+        .collect();
     Head {
         format: ARCHIVE_FORMAT.to_owned(),
         first: 0,
         edge: Vec::new(),
-        bundles: Vec::from_iter(signed_by(TextKind::Bundle, &[ROOT], &bundle().to_json())),
+        bundles: signed_by(TextKind::Bundle, &[ROOT], &bundle().to_json())
+            .into_iter()
+            .collect(),
         checkpoint: format!("{checkpoint}\n{lines}"),
         witnessed: Vec::new(),
         origin: checkpoint.origin,

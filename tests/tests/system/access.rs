@@ -167,7 +167,11 @@ async fn a_tenants_revokes_push_no_operators_action_out_of_the_audit_log() -> Re
     let of_operators = async || {
         let (mut all, mut page) = (Vec::new(), None::<String>);
         loop {
-            let query = Vec::from_iter(page.as_deref().map(|page| ("page", page)));
+            let query: Vec<_> = page
+                .as_deref()
+                .map(|page| ("page", page))
+                .into_iter()
+                .collect();
             let listed = operator.get("/v1/audit", &query).await?.ok()?;
             let records = array(&listed, "records")?.iter();
             all.extend(records.filter(|it| it["action"] != "revoke").cloned());

@@ -49,11 +49,10 @@ async fn run_move(cluster: &Cluster, on: u64, nodes: &[impl AsRef<str>]) -> Resu
 
 /// Runs the same `epochd move` on each of these stopped nodes.
 pub(crate) async fn move_nodes(cluster: &mut Cluster, moves: &[(u64, Addresses)]) -> Result<()> {
-    let nodes = Vec::from_iter(
-        moves
-            .iter()
-            .map(|(id, to)| format!("{id}={}", to.join(","))),
-    );
+    let nodes: Vec<_> = moves
+        .iter()
+        .map(|(id, to)| format!("{id}={}", to.join(",")))
+        .collect();
     for (id, to) in moves {
         run_move(cluster, *id, &nodes).await?.exits(0, &[])?;
         cluster.expect_at(*id, to.clone())?;
@@ -246,7 +245,7 @@ async fn bad_input_is_refused_by_name_and_changes_nothing() -> Result<()> {
         ("1=0.0.0.0 2=b", 1, "cannot dial"),
         (&taken, 1, "is an address of node 2"),
     ] {
-        run_move(&cluster, 1, &Vec::from_iter(nodes.split(' ')))
+        run_move(&cluster, 1, &nodes.split(' ').collect::<Vec<_>>())
             .await?
             .exits(code, &[why])?;
     }

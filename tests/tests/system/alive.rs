@@ -85,13 +85,16 @@ fn logged_ms(cluster: &Cluster, message: &str) -> Result<Vec<u64>> {
 /// The spans in which no leader served. Each begins when the test ends a leadership (`ended_ms`),
 /// or when a leader gives up because a restarted node is not back yet.
 fn leaderless_spans(cluster: &Cluster, mut ended_ms: Vec<u64>) -> Result<Vec<(u64, u64)>> {
-    let served_ms = BTreeSet::from_iter(logged_ms(cluster, "serving")?);
+    let served_ms: BTreeSet<_> = logged_ms(cluster, "serving")?.into_iter().collect();
     // Without these lines, the whole run would count as one span, and any expiry would pass.
     ensure!(served_ms.len() >= ended_ms.len(), "leaders went unlogged");
     ended_ms.extend(logged_ms(cluster, "no longer leading")?);
     ended_ms.sort_unstable();
     let until = |from: u64| served_ms.range(from..).next().copied().unwrap_or(u64::MAX);
-    let mut spans = Vec::from_iter(ended_ms.into_iter().map(|from| (from, until(from))));
+    let mut spans: Vec<_> = ended_ms
+        .into_iter()
+        .map(|from| (from, until(from)))
+        .collect();
     spans.dedup_by_key(|(_, until)| *until);
     Ok(spans)
 }

@@ -42,7 +42,10 @@ pub(crate) async fn burst(
         ensure!(grant.scope == scope, "{scope} got another call's answer");
         Ok((scope, grant.epoch))
     });
-    Ok(BTreeMap::from_iter(try_join_all(calls).await?))
+    Ok(try_join_all(calls)
+        .await?
+        .into_iter()
+        .collect::<BTreeMap<_, _>>())
 }
 
 #[tokio::test(flavor = "multi_thread")]

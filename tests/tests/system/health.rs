@@ -56,7 +56,7 @@ async fn status_becomes(cluster: &Cluster, kinds: &[&str], tolerated: u64) -> Re
         let found = array(health, "findings")?
             .iter()
             .map(|finding| &finding["kind"]);
-        ensure!(Vec::from_iter(found) == kinds, "{health}");
+        ensure!(found.into_iter().collect::<Vec<_>>() == kinds, "{health}");
         ensure!(
             health["verdict"] == verdict && health["tolerated_failures"] == tolerated,
             "{health}"

@@ -72,8 +72,8 @@ fn check_panels(exposition: &Exposition, panels: &[Value], jobs: &Value) -> Resu
 fn assert_documented(scraped: &str, prefix: &str) {
     let declaration = format!("# TYPE {prefix}");
     let mention = format!("`{prefix}");
-    let exported = BTreeSet::from_iter(words_after(scraped, &declaration));
-    let documented = BTreeSet::from_iter(words_after(METRICS_PAGE, &mention));
+    let exported: BTreeSet<_> = words_after(scraped, &declaration).collect();
+    let documented: BTreeSet<_> = words_after(METRICS_PAGE, &mention).collect();
     assert_eq!(exported, documented);
 }
 

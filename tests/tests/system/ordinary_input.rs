@@ -20,6 +20,8 @@ pub(crate) fn save_as_powershell(path: &Path) -> io::Result<()> {
     let text = fs::read_to_string(path)?;
     fs::write(
         path,
-        Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes)),
+        text.encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect::<Vec<_>>(),
     )
 }

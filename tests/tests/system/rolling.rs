@@ -106,12 +106,11 @@ async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_
         ensure!(grant.release().await?);
     }
     for id in cluster.ids() {
-        let errors = Vec::from_iter(
-            cluster
-                .log(id)?
-                .into_iter()
-                .filter(|it| it["level"] == "ERROR"),
-        );
+        let errors: Vec<_> = cluster
+            .log(id)?
+            .into_iter()
+            .filter(|it| it["level"] == "ERROR")
+            .collect();
         ensure!(errors.is_empty(), "node {id}: {errors:?}");
         ensure!(cluster.metric(id, "epochd_sessions").await? >= IDLE_SESSIONS);
     }

@@ -44,7 +44,7 @@ fn plant_divergence(folder: &Path) -> Result<()> {
     let newest = Snapshots::open(Arc::clone(&fs), &path)?.newest();
     let newest = newest.context("it has no snapshot")?;
     let (state, meta) = snapshot::load(&RealFs, &newest)?;
-    let mut rows = Vec::from_iter(state.stored_rows());
+    let mut rows: Vec<_> = state.stored_rows().collect();
     let is_kept = |row: &&mut Vec<u8>| row.windows(5).any(|bytes| bytes == b"keep/");
     let row = rows.iter_mut().find(is_kept).context("no row to change")?;
     *row.last_mut().context("an empty row")? ^= 0x10;

@@ -213,7 +213,7 @@ async fn until_key_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> 
             let status = node.cluster().await?;
             let findings = array(&status["health"], "findings")?.iter();
             let kinds = findings.filter_map(|finding| finding["kind"].as_str());
-            let of_keys = Vec::from_iter(kinds.filter(|kind| kind.starts_with("key")));
+            let of_keys: Vec<_> = kinds.filter(|kind| kind.starts_with("key")).collect();
             ensure!(of_keys == expected, "{status}");
             Ok(())
         })

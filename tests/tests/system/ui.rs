@@ -38,7 +38,11 @@ async fn both_say(
         let screen = format!("{}{}", table.stdout, table.stderr);
         let rows = screen.lines().map(|line| line.len().div_ceil(80).max(1));
         ensure!(rows.sum::<usize>() < 24, "{screen}");
-        let printed = Vec::from_iter(table.stdout.split_whitespace()).join(" ");
+        let printed = table
+            .stdout
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
         for shown in [section(&page, "verdict")?, printed.replace('`', "")] {
             ensure!(shown.to_lowercase().starts_with(verdict), "{shown}");
             for finding in found {
@@ -150,7 +154,9 @@ async fn pages_stay_small_with_the_longest_names_and_streams_are_limited() -> Re
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let (client, viewer) = (cluster.client(1)?, Viewer::new(&cluster, 1)?);
     let session = client.open(&"<".repeat(256), "1h").await?;
-    let longest = Vec::from_iter((0..64).map(|n| format!("{}{n:02}", "<".repeat(510))));
+    let longest: Vec<_> = (0..64)
+        .map(|n| format!("{}{n:02}", "<".repeat(510)))
+        .collect();
     let many = acquire_many(&session, 1, &longest);
     client.post("/v1/acquire-many", &many).await?.ok()?;
     let bytes = viewer.page("").await?.len();

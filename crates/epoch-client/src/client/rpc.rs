@@ -25,10 +25,10 @@ use uuid::Uuid;
 use super::Client;
 use crate::error::Error;
 use crate::session_state::grant::WriteTurn;
-use crate::transport::attempts::CallEffect;
 use crate::transport::batch::{batched, unbatched};
 use crate::transport::channel::Channel;
 use crate::transport::status::{LEADER_KEY, to_error};
+use crate::transport::tries::CallEffect;
 
 /// How long a node may take to change the membership: a leader transfer and two log entries.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
@@ -290,17 +290,17 @@ impl Client {
         // Treat a malformed wait as zero here: the node refuses it anyway.
         let wait_ms = request.wait.as_ref().and_then(duration::to_ms);
         let wait = Duration::from_millis(wait_ms.unwrap_or(0));
-        let attempt = |left: Duration| {
-            let mut attempt = request.clone();
+        let request_for = |left: Duration| {
+            let mut request = request.clone();
             if !wait.is_zero() {
                 // Wait at least 1 ms: a retry without a wait would cancel the queued wait.
-                attempt.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
+                request.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
             }
-            attempt
+            request
         };
         let send = |path, request| batched(path, request, super::wait::acquire);
         self.transport()
-            .call_waiting(CallEffect::Repeatable, wait, attempt, send)
+            .call_waiting(CallEffect::Repeatable, wait, request_for, send)
             .await
     }
 

@@ -32,7 +32,7 @@ impl<S> GatewayService<S> {
     {
         let url = format!("{}/.epoch/barrier", self.layer.base);
         let mut last = Error::unavailable(None, "it did not answer".to_owned());
-        let attempts = async {
+        let tries = async {
             loop {
                 let request = Request::post(&url).body(B::default());
                 let request = request.map_err(|error| Error::usage(error.to_string()))?;
@@ -43,7 +43,7 @@ impl<S> GatewayService<S> {
                 sleep(PAUSE).await;
             }
         };
-        let Ok(answer) = timeout(wait, attempts).await else {
+        let Ok(answer) = timeout(wait, tries).await else {
             let message = format!("{url} did not confirm the barrier within {wait:?}: {last}");
             return Err(Error::unavailable(last.reason(), message)
                 .with_outcome_unknown(true)

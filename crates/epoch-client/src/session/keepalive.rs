@@ -58,7 +58,7 @@ pub(super) struct KeepaliveTask {
     client: Client,
     commands: mpsc::UnboundedReceiver<KeepaliveCommand<Arc<SharedSession>>>,
     clock: Clock,
-    attempt_ms: u64,
+    try_ms: u64,
     sessions: BTreeMap<SessionId, TrackedSession>,
     schedule: KeepaliveSchedule,
     streams: KeepaliveStreams,
@@ -88,7 +88,7 @@ impl KeepaliveTask {
         Self {
             commands,
             clock: options.clock.clone(),
-            attempt_ms: epoch_clock::ms(options.attempt_timeout),
+            try_ms: epoch_clock::ms(options.attempt_timeout),
             client: Client::over(Arc::clone(&pool), options),
             sessions: BTreeMap::new(),
             schedule: KeepaliveSchedule::default(),
@@ -235,8 +235,8 @@ impl KeepaliveTask {
         };
         session.stage = stage;
         let lease = session.shared.lease();
-        let attempt_ms_max = attempt_ms_max(self.attempt_ms, self.pauses.is_some(), lease);
-        let stage_ms = stage.ends_ms(lease, attempt_ms_max);
+        let try_ms_max = try_ms_max(self.try_ms, self.pauses.is_some(), lease);
+        let stage_ms = stage.ends_ms(lease, try_ms_max);
         let refresh_ms = session.shared.registry().refresh_ms();
         let times = stage_ms.into_iter().chain(refresh_ms);
         let wake_ms = times.fold(lease.ends_ms(), u64::min);
@@ -389,8 +389,8 @@ impl KeepaliveTask {
                 tokio::spawn(refresh::refresh(self.client.clone(), shared, due));
             }
             let lease = session.shared.lease();
-            let attempt_ms_max = attempt_ms_max(self.attempt_ms, self.pauses.is_some(), lease);
-            let ends_ms = session.stage.ends_ms(lease, attempt_ms_max);
+            let try_ms_max = try_ms_max(self.try_ms, self.pauses.is_some(), lease);
+            let ends_ms = session.stage.ends_ms(lease, try_ms_max);
             let has_timed_out = ends_ms.is_some_and(|ms| ms <= now_ms);
             let stage = if has_timed_out {
                 KeepaliveStage::Ready
@@ -485,7 +485,7 @@ impl Drop for KeepaliveTask {
 }
 
 /// The longest wait for a keepalive's answer.
-fn attempt_ms_max(configured_ms: u64, has_failed: bool, lease: LocalLease) -> u64 {
+fn try_ms_max(configured_ms: u64, has_failed: bool, lease: LocalLease) -> u64 {
     match has_failed {
         true => configured_ms.min(lease.retry_ms()),
         false => configured_ms,

@@ -43,11 +43,11 @@ impl LocalLease {
 
     /// How long a keepalive is awaited before another node is tried. A later answer still counts if
     /// it arrives before the lease ends.
-    pub(crate) fn attempt_ms(&self) -> u64 {
+    pub(crate) fn try_ms(&self) -> u64 {
         self.ttl_ms / KEEPALIVES_PER_TTL
     }
 
-    /// Replaces [`attempt_ms`](Self::attempt_ms) from a failure until a node serves again.
+    /// Replaces [`try_ms`](Self::try_ms) from a failure until a node serves again.
     pub(crate) fn retry_ms(&self) -> u64 {
         (self.ttl_ms / RETRIES_PER_TTL).max(RETRY_MS_MIN)
     }
@@ -134,7 +134,7 @@ mod tests {
                     let due_ms = pace.after(sent_ms);
                     assert!(due_ms > sent_ms && due_ms <= sent_ms + ttl_ms / 4);
                     let lease = LocalLease::new(sent_ms, ttl_ms);
-                    let third_ms = due_ms + 2 * lease.attempt_ms();
+                    let third_ms = due_ms + 2 * lease.try_ms();
                     assert!(third_ms + ttl_ms / 5 < lease.ends_ms());
                 }
             }

@@ -178,11 +178,11 @@ async fn an_attempt_that_ends_while_it_connects_leaves_no_unknown_outcome_and_hi
         ..Options::default()
     };
     let client = client_with(&[&node], options);
-    let last_attempt_hangs = async {
+    let last_try_hangs = async {
         sleep(SECOND).await;
         node.script().drops_packets = true;
     };
-    let (acquired, ()) = tokio::join!(client.acquire(request()), last_attempt_hangs);
+    let (acquired, ()) = tokio::join!(client.acquire(request()), last_try_hangs);
     let error = acquired.unwrap_err();
     assert!(!error.outcome_unknown(), "{error}");
     assert!(error.to_string().contains("connection refused"), "{error}");
@@ -257,7 +257,7 @@ async fn a_node_without_batches_gets_each_concurrent_call_once_and_without_a_pau
         let client = client.clone();
         async move { client.acquire(request()).await.unwrap() }
     });
-    JoinSet::from_iter(calls).join_all().await;
+    calls.collect::<JoinSet<_>>().join_all().await;
     assert_eq!(node.count::<AcquireRequest>(), 50);
     assert_eq!(begun.elapsed(), Duration::ZERO);
 }

@@ -143,10 +143,10 @@ async fn a_node_that_is_down_or_silent_delays_that_answer_only_for_a_while() {
         nodes[1].script().down = down;
         assert_eq!(kind(watch_after_6(&nodes).await.next().await), COMPACTED);
         let [first, silent, last] = watch_counts(&nodes);
-        let attempts = silent.max(nodes[1].script().connects);
+        let tries = silent.max(nodes[1].script().connects);
         assert!(
-            first == 1 && last == 1 && (2..=5).contains(&attempts),
-            "{attempts}"
+            first == 1 && last == 1 && (2..=5).contains(&tries),
+            "{tries}"
         );
     }
 }

@@ -42,7 +42,7 @@ struct BatchState {
 
 /// A try that may be batched.
 #[derive(Debug)]
-pub(super) struct BatchedAttempt {
+pub(super) struct BatchedTry {
     pub(super) batcher: Arc<Batcher>,
     pub(super) deadline: Instant,
     /// When to give up, if the try's own time-out includes a wait. A batched call never waits, so
@@ -53,15 +53,15 @@ pub(super) struct BatchedAttempt {
 
 /// The two ways in which a try can reach its node.
 #[derive(Debug)]
-pub(crate) struct AttemptPath {
+pub(crate) struct TryPath {
     pub(super) channel: Channel,
     /// The batched path, or `None` for a retry.
-    pub(super) batched: Option<BatchedAttempt>,
+    pub(super) batched: Option<BatchedTry>,
 }
 
 /// Sends one try of an RPC that is never batched.
 pub(crate) fn unbatched<Req, Fut>(
-    path: AttemptPath,
+    path: TryPath,
     request: Request<Req>,
     alone: impl FnOnce(Channel, Request<Req>) -> Fut,
 ) -> Fut {
@@ -70,7 +70,7 @@ pub(crate) fn unbatched<Req, Fut>(
 
 /// Sends one try in a batch if possible, and otherwise by calling `alone`.
 pub(crate) async fn batched<Req, Res, Fut>(
-    path: AttemptPath,
+    path: TryPath,
     request: Request<Req>,
     alone: impl FnOnce(Channel, Request<Req>) -> Fut,
 ) -> Result<Response<Res>, Status>
@@ -79,12 +79,12 @@ where
     Res: Message + Default,
     Fut: Future<Output = Result<Response<Res>, Status>>,
 {
-    if let Some(attempt) = &path.batched
-        && attempt.batcher.load.is_busy()
+    if let Some(this_try) = &path.batched
+        && this_try.batcher.load.is_busy()
         && let encoded = request.get_ref().encode_to_vec()
         && encoded.len() <= REQUEST_BYTES_MAX
     {
-        match attempt.send(Req::METHOD, encoded).await {
+        match this_try.send(Req::METHOD, encoded).await {
             Err(status) if status.code() == Code::Unimplemented => {}
             answer => {
                 let (metadata, bytes, extensions) = answer?.into_parts();
@@ -98,7 +98,7 @@ where
     Box::pin(alone(path.channel, request)).await
 }
 
-impl BatchedAttempt {
+impl BatchedTry {
     async fn send(&self, method: &str, request: Vec<u8>) -> Result<Response<Vec<u8>>, Status> {
         let _permit = self.batcher.load.window.acquire().await;
         self.batcher.channel.connected().await?;

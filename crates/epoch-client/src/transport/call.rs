@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::ClientTransport;
-use super::attempts::{Attempts, CallEffect};
-use super::batch::{AttemptPath, BatchedAttempt};
+use super::batch::{BatchedTry, TryPath};
 use super::channel::SentMark;
 use super::options::DURATION_MAX;
 use super::pool::RemoteNode;
-use super::retry::{AttemptOutcome, call_pauses, classify};
+use super::retry::{TryOutcome, call_pauses, classify};
+use super::tries::{CallEffect, Tries};
 use crate::error::Error;
 
 impl ClientTransport {
@@ -28,7 +28,7 @@ impl ClientTransport {
         &self,
         effect: CallEffect,
         request: Req,
-        send: impl Fn(AttemptPath, Request<Req>) -> Fut,
+        send: impl Fn(TryPath, Request<Req>) -> Fut,
     ) -> Result<Res, Error>
     where
         Req: Clone,
@@ -46,7 +46,7 @@ impl ClientTransport {
         effect: CallEffect,
         wait: Duration,
         request: impl Fn(Duration) -> Req,
-        send: impl Fn(AttemptPath, Request<Req>) -> Fut,
+        send: impl Fn(TryPath, Request<Req>) -> Fut,
     ) -> Result<Res, Error>
     where
         Fut: Future<Output = Result<Response<Res>, Status>>,
@@ -56,7 +56,7 @@ impl ClientTransport {
         let deadline = wait_end + self.options.deadline;
         self.pool().look_up_endpoints().await?;
         let mut pauses = call_pauses();
-        let mut attempts = Attempts::new(effect);
+        let mut tries = Tries::new(effect);
         let mut overdue = Vec::new();
         let mut is_first = true;
         loop {
@@ -64,21 +64,21 @@ impl ClientTransport {
             let node = pool.pick();
             let now = Instant::now();
             let left = wait_end.saturating_duration_since(now);
-            let attempt_end = (now + left + self.options.attempt_timeout).min(deadline);
-            let mut attempt = Request::new(request(left));
-            attempt.set_timeout(deadline.saturating_duration_since(now));
+            let try_end = (now + left + self.options.attempt_timeout).min(deadline);
+            let mut this_try = Request::new(request(left));
+            this_try.set_timeout(deadline.saturating_duration_since(now));
             let long = (!wait.is_zero()).then(|| node.long_call_channel());
             let sent = SentMark::default();
             let channel = long.as_deref().unwrap_or(&node.channel).marking(&sent);
-            let batched = std::mem::take(&mut is_first).then(|| BatchedAttempt {
+            let batched = std::mem::take(&mut is_first).then(|| BatchedTry {
                 batcher: Arc::clone(&node.batcher),
                 deadline,
                 given_up: (!wait.is_zero()).then(|| now + self.options.attempt_timeout),
                 sent: sent.clone(),
             });
-            let mut running = Box::pin(send(AttemptPath { channel, batched }, attempt));
+            let mut running = Box::pin(send(TryPath { channel, batched }, this_try));
             let timed_out = async {
-                sleep_until(attempt_end).await;
+                sleep_until(try_end).await;
                 let _deadline = timeout_at(deadline, node.batcher.backlog_stands_still()).await;
                 if effect == CallEffect::Once && sent.is_set() {
                     sleep_until(deadline).await;
@@ -86,7 +86,7 @@ impl ClientTransport {
             };
             let ended = tokio::select! {
                 biased;
-                answer = &mut running => AttemptEnd::Answer(Arc::clone(&node), answer),
+                answer = &mut running => TryEnd::Answer(Arc::clone(&node), answer),
                 (earlier, answer) = final_answer(&mut overdue) => {
                     // A retry that is still running may succeed despite this refusal, so wait for
                     // its answer and prefer it.
@@ -96,48 +96,48 @@ impl ClientTransport {
                         && let Ok(answer) = timeout_at(deadline, &mut running).await
                         && is_final(&answer)
                     {
-                        AttemptEnd::Answer(Arc::clone(&node), answer)
+                        TryEnd::Answer(Arc::clone(&node), answer)
                     } else {
-                        AttemptEnd::Answer(earlier, answer)
+                        TryEnd::Answer(earlier, answer)
                     }
                 }
-                () = timed_out => AttemptEnd::TimedOut,
+                () = timed_out => TryEnd::TimedOut,
                 // Silence is normal during a wait, so a waiting call does not itself ask the other
                 // nodes for the leader.
                 () = pool.deposed(&node, wait.is_zero()), if effect != CallEffect::Once => {
-                    AttemptEnd::Deposed
+                    TryEnd::Deposed
                 }
             };
             match ended {
-                AttemptEnd::Answer(node, Ok(response)) => {
+                TryEnd::Answer(node, Ok(response)) => {
                     pool.answered(&node, response.metadata());
                     return Ok(response.into_inner());
                 }
-                AttemptEnd::Answer(node, Err(status)) => {
+                TryEnd::Answer(node, Err(status)) => {
                     let mut outcome = pool.failed(&node, &status);
                     // Retry if the refusal came late: the token may have expired while a frozen
                     // node held the wait.
                     if is_unauthenticated(&status) && now.elapsed() > self.options.attempt_timeout {
-                        outcome = AttemptOutcome::NotDone;
+                        outcome = TryOutcome::NotDone;
                     }
-                    attempts.failed(&node.endpoint, outcome, status)?;
+                    tries.failed(&node.endpoint, outcome, status)?;
                 }
-                AttemptEnd::Deposed => {
+                TryEnd::Deposed => {
                     let keeps = sent.is_set() && wait.is_zero();
                     overdue.extend(keeps.then_some((Arc::clone(&node), running)));
-                    attempts.abandoned(&node.endpoint, &sent, true)?;
+                    tries.abandoned(&node.endpoint, &sent, true)?;
                 }
-                AttemptEnd::TimedOut => {
+                TryEnd::TimedOut => {
                     pool.unanswered(&node);
                     overdue.extend(sent.is_set().then_some((Arc::clone(&node), running)));
-                    attempts.abandoned(&node.endpoint, &sent, attempt_end == deadline)?;
+                    tries.abandoned(&node.endpoint, &sent, try_end == deadline)?;
                 }
             }
-            attempts.report_if_unreachable(self)?;
+            tries.report_if_unreachable(self)?;
             let pause = pauses.next().unwrap_or(Duration::ZERO);
             let next = Instant::now() + pause;
             if next >= deadline {
-                return Err(attempts.timed_out(self, wait + self.options.deadline));
+                return Err(tries.timed_out(self, wait + self.options.deadline));
             }
             tracing::debug!(node = %node.endpoint, ?pause, "retrying");
             sleep_until(next).await;
@@ -145,7 +145,7 @@ impl ClientTransport {
     }
 }
 
-enum AttemptEnd<T> {
+enum TryEnd<T> {
     Answer(Arc<RemoteNode>, Result<T, Status>),
     TimedOut,
     Deposed,
@@ -160,8 +160,8 @@ async fn final_answer<T>(
 ) -> (Arc<RemoteNode>, Result<T, Status>) {
     poll_fn(|context| {
         let mut found = Poll::Pending;
-        overdue.retain_mut(|(node, attempt)| {
-            let Poll::Ready(answer) = Pin::new(attempt).poll(context) else {
+        overdue.retain_mut(|(node, this_try)| {
+            let Poll::Ready(answer) = Pin::new(this_try).poll(context) else {
                 return true;
             };
             if is_final(&answer) {
@@ -176,7 +176,7 @@ async fn final_answer<T>(
 
 fn is_final<T>(answer: &Result<T, Status>) -> bool {
     let failure = answer.as_ref().err().map(classify);
-    failure.is_none_or(|outcome| outcome == AttemptOutcome::Refused)
+    failure.is_none_or(|outcome| outcome == TryOutcome::Refused)
 }
 
 fn is_unauthenticated(status: &Status) -> bool {

@@ -24,7 +24,7 @@ use super::token::Token;
 use crate::sync::lock;
 
 /// How many connections to a silent load balancer are started within the time-out of one try.
-const CONNECTIONS_PER_ATTEMPT: u32 = 4;
+const CONNECTIONS_PER_TRY: u32 = 4;
 
 /// What the channels to one node share.
 #[derive(Debug)]
@@ -206,7 +206,7 @@ impl ChannelTarget {
         if !self.is_sole_endpoint {
             return self.open(connection).await;
         }
-        let head_start = self.dialer.options.attempt_timeout / CONNECTIONS_PER_ATTEMPT;
+        let head_start = self.dialer.options.attempt_timeout / CONNECTIONS_PER_TRY;
         let mut opening = JoinSet::new();
         loop {
             let target = Arc::clone(&self);

@@ -22,7 +22,7 @@ use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 use super::dialer::{Connection, not_connected};
-use super::retry::{AttemptOutcome, classify};
+use super::retry::{TryOutcome, classify};
 use super::status::describe;
 use crate::sync::lock;
 
@@ -105,7 +105,7 @@ pub(super) async fn greet(connection: &Connection) -> Result<Greeting, Status> {
             }))
         }
         Err(status) if status.source().is_some() => Err(status),
-        Err(status) if classify(&status) == AttemptOutcome::Refused => Ok(Greeting::Nameless),
+        Err(status) if classify(&status) == TryOutcome::Refused => Ok(Greeting::Nameless),
         Err(status) => Ok(Greeting::NotYet(status)),
     }
 }

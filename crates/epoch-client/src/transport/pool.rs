@@ -21,7 +21,7 @@ use super::dialer::Dialer;
 use super::endpoint::Endpoint;
 use super::greeting::{AddressSource, HomeCluster};
 use super::options::Options;
-use super::retry::{AttemptOutcome, classify};
+use super::retry::{TryOutcome, classify};
 use super::tls::Tls;
 use crate::error::Error;
 use crate::sync::lock;
@@ -244,16 +244,14 @@ impl NodePool {
     }
 
     /// Classifies a failed try on `node`, and chooses the node for the next one.
-    pub(crate) fn failed(&self, node: &RemoteNode, status: &Status) -> AttemptOutcome {
+    pub(crate) fn failed(&self, node: &RemoteNode, status: &Status) -> TryOutcome {
         let outcome = classify(status);
         match (epoch_proto::reason_of(status), outcome) {
-            (_, AttemptOutcome::Refused | AttemptOutcome::Failed) => {
-                self.answered(node, status.metadata())
-            }
-            (Some(_), AttemptOutcome::NotDone | AttemptOutcome::Unknown) => {
+            (_, TryOutcome::Refused | TryOutcome::Failed) => self.answered(node, status.metadata()),
+            (Some(_), TryOutcome::NotDone | TryOutcome::Unknown) => {
                 self.unserved(node, status.metadata());
             }
-            (None, AttemptOutcome::NotDone | AttemptOutcome::Unknown) => self.unanswered(node),
+            (None, TryOutcome::NotDone | TryOutcome::Unknown) => self.unanswered(node),
         }
         outcome
     }

@@ -16,7 +16,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// What a failed try says about the request, and about whether to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AttemptOutcome {
+pub(crate) enum TryOutcome {
     /// The request was refused, and a retry would be too.
     Refused,
     /// The request had no effect. Another node, or the same one later, may accept it.
@@ -27,27 +27,27 @@ pub(crate) enum AttemptOutcome {
     Failed,
 }
 
-pub(crate) fn classify(status: &Status) -> AttemptOutcome {
+pub(crate) fn classify(status: &Status) -> TryOutcome {
     match epoch_proto::reason_of(status) {
         Some(reason) => of_reason(reason),
         None if epoch_proto::is_refusal(status) => of_newer_reason(status.code()),
         // There was no connection to send on.
-        None if sources(status).any(|error| error.is::<ConnectError>()) => AttemptOutcome::NotDone,
+        None if sources(status).any(|error| error.is::<ConnectError>()) => TryOutcome::NotDone,
         None => of_code(status.code()),
     }
 }
 
-fn of_reason(reason: Reason) -> AttemptOutcome {
+fn of_reason(reason: Reason) -> TryOutcome {
     match reason {
         // `WatchLimit` is per node: another one may have room.
         Reason::NoLeader | Reason::Overloaded | Reason::RateLimited | Reason::WatchLimit => {
-            AttemptOutcome::NotDone
+            TryOutcome::NotDone
         }
         // Another endpoint may lead to the right cluster.
-        Reason::WrongCluster => AttemptOutcome::NotDone,
+        Reason::WrongCluster => TryOutcome::NotDone,
         // The outcome is unknown: the grant may exist and lack only its certificate.
-        Reason::NoQuorum | Reason::ClockUntrusted => AttemptOutcome::Unknown,
-        Reason::Internal => AttemptOutcome::Failed,
+        Reason::NoQuorum | Reason::ClockUntrusted => TryOutcome::Unknown,
+        Reason::Internal => TryOutcome::Failed,
         Reason::EpochSuperseded
         | Reason::ScopeHeld
         | Reason::AlreadyHeld
@@ -85,22 +85,22 @@ fn of_reason(reason: Reason) -> AttemptOutcome {
         | Reason::IncarnationVoid
         | Reason::EpochExhausted
         | Reason::Unimplemented
-        | Reason::NotFound => AttemptOutcome::Refused,
+        | Reason::NotFound => TryOutcome::Refused,
     }
 }
 
 /// Classifies a refusal whose reason only newer nodes know. Transient reasons have the code
 /// `Unavailable`.
-fn of_newer_reason(code: Code) -> AttemptOutcome {
+fn of_newer_reason(code: Code) -> TryOutcome {
     match code {
-        Code::Unavailable => AttemptOutcome::Unknown,
-        _ => AttemptOutcome::Refused,
+        Code::Unavailable => TryOutcome::Unknown,
+        _ => TryOutcome::Refused,
     }
 }
 
 /// Classifies a status without a reason, which comes from the transport, or from a proxy or load
 /// balancer.
-fn of_code(code: Code) -> AttemptOutcome {
+fn of_code(code: Code) -> TryOutcome {
     match code {
         // A connection that breaks shows as any of these: tonic maps HTTP/2's REFUSED_STREAM to
         // Unavailable, CANCEL to Cancelled, ENHANCE_YOUR_CALM to ResourceExhausted, and most others
@@ -112,7 +112,7 @@ fn of_code(code: Code) -> AttemptOutcome {
         | Code::Unknown
         | Code::Internal
         | Code::ResourceExhausted
-        | Code::Aborted => AttemptOutcome::Unknown,
+        | Code::Aborted => TryOutcome::Unknown,
         Code::Ok
         | Code::InvalidArgument
         | Code::NotFound
@@ -122,7 +122,7 @@ fn of_code(code: Code) -> AttemptOutcome {
         | Code::OutOfRange
         | Code::Unimplemented
         | Code::DataLoss
-        | Code::Unauthenticated => AttemptOutcome::Refused,
+        | Code::Unauthenticated => TryOutcome::Refused,
     }
 }
 
@@ -165,10 +165,7 @@ mod tests {
     #[test]
     fn every_reason_that_asks_for_the_same_ids_is_retried() {
         for &reason in Reason::ALL {
-            let again = matches!(
-                of_reason(reason),
-                AttemptOutcome::NotDone | AttemptOutcome::Unknown
-            );
+            let again = matches!(of_reason(reason), TryOutcome::NotDone | TryOutcome::Unknown);
             if reason.next_step().contains("same ids") {
                 assert!(again, "{reason}");
             }
@@ -181,17 +178,14 @@ mod tests {
     #[test]
     fn a_proxys_limit_is_retried_and_a_newer_nodes_limit_is_final() {
         let of_proxy = Status::resource_exhausted("too many requests");
-        assert_eq!(classify(&of_proxy), AttemptOutcome::Unknown);
+        assert_eq!(classify(&of_proxy), TryOutcome::Unknown);
         let info = ErrorDetails::with_error_info("NEW_LIMIT", epoch_proto::ERROR_DOMAIN, []);
         let of_node = |code| Status::with_error_details(code, "", info.clone());
         assert_eq!(
             classify(&of_node(Code::ResourceExhausted)),
-            AttemptOutcome::Refused
+            TryOutcome::Refused
         );
-        assert_eq!(
-            classify(&of_node(Code::Unavailable)),
-            AttemptOutcome::Unknown
-        );
+        assert_eq!(classify(&of_node(Code::Unavailable)), TryOutcome::Unknown);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use epoch_core::Reason;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::retry::{AttemptOutcome, classify, sources};
+use super::retry::{TryOutcome, classify, sources};
 use crate::error::{Error, Overtaken};
 
 /// The metadata key under which every answer names the leader.
@@ -16,9 +16,9 @@ pub(crate) const LEADER_KEY: &str = "epochd-leader";
 /// Runs a single try with a time limit.
 pub(crate) async fn within<T>(
     limit: Duration,
-    attempt: impl Future<Output = Result<T, Status>>,
+    call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let result = timeout(limit, attempt).await;
+    let result = timeout(limit, call).await;
     result.unwrap_or_else(|_elapsed| Err(timed_out()))
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn to_error(status: &Status) -> Error {
         (None, Code::OutOfRange) => Error::refused(Reason::TooLarge, text),
         (None, code) if epoch_proto::is_refusal(status) => Error::protocol(code, text),
         // The endpoint may be a node's peer port, for example, or another gRPC server.
-        (None, code) if classify(status) == AttemptOutcome::Refused => {
+        (None, code) if classify(status) == TryOutcome::Refused => {
             Error::protocol(code, format!("not a client listener? {text}"))
         }
         (None, _) => Error::unavailable(None, text),

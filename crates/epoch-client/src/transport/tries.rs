@@ -13,7 +13,7 @@ use super::ClientTransport;
 use super::channel::SentMark;
 use super::endpoint::Endpoint;
 use super::greeting::is_wrong_cluster;
-use super::retry::{AttemptOutcome, sources};
+use super::retry::{TryOutcome, sources};
 use super::status::{describe, timed_out, to_error};
 use super::tls::{self, Tls};
 use crate::error::{Error, ErrorKind};
@@ -30,7 +30,7 @@ pub(crate) enum CallEffect {
 }
 
 /// The failed tries of one call.
-pub(super) struct Attempts {
+pub(super) struct Tries {
     effect: CallEffect,
     /// Whether one of the tries may have taken effect.
     unknown: bool,
@@ -40,7 +40,7 @@ pub(super) struct Attempts {
     refusal: Option<Status>,
 }
 
-impl Attempts {
+impl Tries {
     pub(super) fn new(effect: CallEffect) -> Self {
         Self {
             effect,
@@ -54,17 +54,17 @@ impl Attempts {
     pub(super) fn failed(
         &mut self,
         at: &Endpoint,
-        outcome: AttemptOutcome,
+        outcome: TryOutcome,
         status: Status,
     ) -> Result<(), Error> {
-        let unknown = matches!(outcome, AttemptOutcome::Unknown | AttemptOutcome::Failed);
+        let unknown = matches!(outcome, TryOutcome::Unknown | TryOutcome::Failed);
         self.unknown |= unknown && self.effect != CallEffect::Read;
         let retry = match outcome {
-            AttemptOutcome::Refused | AttemptOutcome::Failed => false,
-            AttemptOutcome::NotDone => true,
+            TryOutcome::Refused | TryOutcome::Failed => false,
+            TryOutcome::NotDone => true,
             // Do not retry such a call: the first try may have succeeded, and a second one would
             // take effect as well.
-            AttemptOutcome::Unknown => self.effect != CallEffect::Once,
+            TryOutcome::Unknown => self.effect != CallEffect::Once,
         };
         if !retry {
             let error = to_error(&status);
@@ -93,9 +93,9 @@ impl Attempts {
         was_cut_short: bool,
     ) -> Result<(), Error> {
         match sent.is_set() {
-            true => self.failed(at, AttemptOutcome::Unknown, timed_out()),
+            true => self.failed(at, TryOutcome::Unknown, timed_out()),
             false if was_cut_short && self.failures.contains_key(at) => Ok(()),
-            false => self.failed(at, AttemptOutcome::NotDone, timed_out()),
+            false => self.failed(at, TryOutcome::NotDone, timed_out()),
         }
     }
 

@@ -121,10 +121,14 @@ fn the_latest_statement_applies_until_it_expires() {
 
 #[test]
 fn the_stored_form_round_trips_from_the_empty_to_the_largest_trust() {
-    let keys = |count: u8| Vec::from_iter((0..count).map(|n| (u64::from(n % 9) + 1, n)));
+    let keys = |count: u8| {
+        (0..count)
+            .map(|n| (u64::from(n % 9) + 1, n))
+            .collect::<Vec<_>>()
+    };
     let first = bundle_of(&keys(9));
     let next = first.next(NOW_S, bundle_keys(&keys(32))).unwrap();
-    let all_nodes = Vec::from_iter(0..9);
+    let all_nodes: Vec<_> = (0..9).collect();
     let mut trust = Trust::new(pin());
     for signed in [
         signed_bundle(&[ROOT], &first),

@@ -139,16 +139,19 @@ fn is_whole_list(json: &Value) -> bool {
         return json.is_array();
     };
     // One flag for each member about paging: whether it says that the list is complete.
-    let says_all = Vec::from_iter(members.iter().filter_map(|(name, value)| {
-        if ["total", "total_count", "totalcount"].contains(&name.as_str()) {
-            return Some(**value == length);
-        }
-        let words = ["next", "more", "incomplete", "truncated"];
-        words
-            .iter()
-            .any(|word| name.contains(word))
-            .then(|| !is_set(value))
-    }));
+    let says_all: Vec<_> = members
+        .iter()
+        .filter_map(|(name, value)| {
+            if ["total", "total_count", "totalcount"].contains(&name.as_str()) {
+                return Some(**value == length);
+            }
+            let words = ["next", "more", "incomplete", "truncated"];
+            words
+                .iter()
+                .any(|word| name.contains(word))
+                .then(|| !is_set(value))
+        })
+        .collect();
     !says_all.contains(&false) && (length == 0 || says_all.contains(&true))
 }
 

@@ -184,7 +184,7 @@ fn segments<'a>(site: &Site, head: &'a Parts) -> Result<Vec<Cow<'a, str>>> {
     };
     let is_fenced_if_split = |decoded: &str| {
         let parts = decoded.split('/').filter(|part| !part.is_empty());
-        is_fenced(&Vec::from_iter(parts.map(Cow::from)))
+        is_fenced(&parts.map(Cow::from).collect::<Vec<_>>())
     };
     let segments = request::segments(path, true)?;
     let once = segments.join("/");

@@ -74,11 +74,10 @@ impl Route {
             .iter()
             .flat_map(|segment| &segment.variables)
             .map(|(name, _)| name.as_str());
-        let variables = Vec::from_iter(
-            names
-                .chain(rest.as_deref())
-                .chain(["query.", "header.", "body."]),
-        );
+        let variables: Vec<_> = names
+            .chain(rest.as_deref())
+            .chain(["query.", "header.", "body."])
+            .collect();
         Ok(Self {
             methods,
             timeout: settings.timeout(),
@@ -104,7 +103,12 @@ impl Route {
         if !takes_method || self.rest.is_none() && !rest.is_empty() {
             return None;
         }
-        let mut captures = Vec::from_iter(self.rest.as_deref().map(|name| (name, rest.join("/"))));
+        let mut captures: Vec<_> = self
+            .rest
+            .as_deref()
+            .map(|name| (name, rest.join("/")))
+            .into_iter()
+            .collect();
         for (pattern, segment) in self.segments.iter().zip(fixed) {
             let variable = pattern.variables.first();
             let suffix = variable.map_or("", |(_, after)| after);
@@ -129,7 +133,7 @@ impl Route {
                 .unwrap_or_default()
                 .into()
         };
-        let path = Vec::from_iter(later.segments.iter().map(sample));
+        let path: Vec<_> = later.segments.iter().map(sample).collect();
         let takes = |method: &str| {
             method
                 .to_uppercase()

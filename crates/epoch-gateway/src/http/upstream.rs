@@ -213,7 +213,12 @@ fn strip(headers: &mut HeaderMap) {
                 .iter()
                 .any(|value| lists(value.as_bytes(), name))
     };
-    for name in Vec::from_iter(headers.keys().filter(is_dropped).cloned()) {
+    for name in headers
+        .keys()
+        .filter(is_dropped)
+        .cloned()
+        .collect::<Vec<_>>()
+    {
         headers.remove(name);
     }
 }

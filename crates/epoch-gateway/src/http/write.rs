@@ -49,14 +49,14 @@ pub(super) async fn pass(
     if action.idempotent_for.is_some() {
         let bytes_max = site.settings.body_bytes_max().max(ANSWER_BYTES_MIN);
         // Nothing is streamed, because a further try may replace this answer.
-        let attempt = async move |permit: Permit| {
+        let send = async move |permit: Permit| {
             keying.apply(request.headers_mut(), &permit);
             let is_repetition = permit.is_repetition;
             let answer = upstream.fetch(request, Some(permit), bytes_max).await?;
             Ok(with_ending(answer, &effects, is_repetition))
         };
         let passed = gate
-            .pass_idempotent(action, move |permit| attempt.clone()(permit))
+            .pass_idempotent(action, move |permit| send.clone()(permit))
             .await;
         return answer::whole(
             passed.map_or_else(|refusal| answer::refused(&refusal), answer::passed),

@@ -112,10 +112,10 @@ fn create_private(path: &Path) -> std::io::Result<File> {
 
 /// Retries an operation while the file is locked. SQLite itself does not wait for another process
 /// that is switching a new file to WAL.
-async fn when_unlocked<T>(attempt: impl Fn() -> Result<T, GuardError>) -> Result<T, GuardError> {
+async fn when_unlocked<T>(operation: impl Fn() -> Result<T, GuardError>) -> Result<T, GuardError> {
     let until = uptime() + CREATED_WITHIN;
     loop {
-        match attempt() {
+        match operation() {
             Err(GuardError::Locked { .. }) if uptime() < until => {}
             result => return result,
         }

@@ -92,11 +92,11 @@ impl Pool {
         {
             return Ok(connection);
         }
-        let attempts = self
+        let connecting = self
             .hosts
             .iter()
             .map(|host| connect_to_primary(host).boxed());
-        let (connection, _slower) = select_ok(attempts).await?;
+        let (connection, _slower) = select_ok(connecting).await?;
         Ok(connection)
     }
 }

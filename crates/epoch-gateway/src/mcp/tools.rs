@@ -39,7 +39,7 @@ impl Tools {
             Ok(Rule::new(rule, &["tool", "arguments."], upstream)?)
         };
         let read_only = settings.read_only_tools.iter().flat_map(|words| &words.0);
-        let mut named = BTreeMap::from_iter(read_only.map(|name| (name.clone(), None)));
+        let mut named: BTreeMap<_, _> = read_only.map(|name| (name.clone(), None)).collect();
         for tool in &settings.tool {
             let name = tool
                 .name

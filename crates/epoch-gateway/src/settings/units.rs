@@ -11,7 +11,7 @@ use toml::Value;
 fn text(value: Value) -> String {
     match value {
         Value::String(text) => text,
-        Value::Array(items) => Vec::from_iter(items.into_iter().map(text)).join(","),
+        Value::Array(items) => items.into_iter().map(text).collect::<Vec<_>>().join(","),
         other => other.to_string(),
     }
 }

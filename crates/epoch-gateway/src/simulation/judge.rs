@@ -36,7 +36,7 @@ pub(super) fn judge(state: &State, tally: &mut Tally) -> Result<(), String> {
     }
     for (number, job) in state.jobs.iter().enumerate() {
         let writes = state.effects.iter().map(|effect| effect.attempt);
-        let writes = Vec::from_iter(writes.filter(|attempt| attempt.job == number));
+        let writes: Vec<_> = writes.filter(|attempt| attempt.job == number).collect();
         if !writes.is_sorted_by(|one, next| one.worker <= next.worker && one.place < next.place) {
             return Err(format!("a write is late or repeated: {writes:?}"));
         }
@@ -53,7 +53,7 @@ fn fault_in(told: &Told, effects: &[AppliedWrite]) -> Option<String> {
         |number: &usize| (effects[*number].attempt.job, effects[*number].attempt.place) == step;
     let reason = told.header("epoch-reason");
     if told.answer.status() == 200 {
-        let numbers = Vec::from_iter((0..effects.len()).filter(is_of_step));
+        let numbers: Vec<_> = (0..effects.len()).filter(is_of_step).collect();
         let [number] = numbers[..] else {
             return Some(format!("a success with {} effects", numbers.len()));
         };

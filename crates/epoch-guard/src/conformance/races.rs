@@ -167,7 +167,7 @@ impl Race {
         rival: &Request,
         answers: [Option<&Answer>; 2],
     ) -> Result<(), Failure> {
-        let mut entries = Vec::from_iter(self.fenced.then_some("before"));
+        let mut entries: Vec<_> = self.fenced.then_some("before").into_iter().collect();
         let mut append = |payload| {
             entries.push(payload);
             u64::try_from(entries.len()).map(|revision| admitted(payload, revision))

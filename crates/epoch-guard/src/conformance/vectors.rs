@@ -187,7 +187,7 @@ pub(super) fn run(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use epoch_core::{
-        Advance, Attempt, IntentRecord, PayloadDigest, Refusal, Verdict, Verifier, decide,
+        Advance, IntentRecord, PayloadDigest, ProposedWrite, Refusal, Verdict, Verifier, decide,
         decide_advance,
     };
 
@@ -230,7 +230,7 @@ mod tests {
         };
         let intent = write.intent()?;
         let revision = u64::from(fence.is_some());
-        let decision = decide(&Attempt {
+        let decision = decide(&ProposedWrite {
             scope,
             fence,
             certificate,

@@ -239,11 +239,15 @@ impl Store for Bucket {
         let name = |path: &Path| path.filename().unwrap_or_default().to_owned();
         Ok(Children {
             folders: found.common_prefixes.iter().map(name).collect(),
-            files: Vec::from_iter(found.objects.iter().map(|object| ListedFile {
-                name: name(&object.location),
-                size: object.size,
-                modified: object.last_modified.into(),
-            })),
+            files: found
+                .objects
+                .iter()
+                .map(|object| ListedFile {
+                    name: name(&object.location),
+                    size: object.size,
+                    modified: object.last_modified.into(),
+                })
+                .collect(),
         })
     }
 

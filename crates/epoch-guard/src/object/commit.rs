@@ -25,7 +25,7 @@ use super::store::{Store, Versioned};
 use super::sweep;
 use super::tree::{self, Deletion};
 use crate::document::{
-    Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Retention, Transition, backoff, stored_name,
+    Accepted, Action, FenceDocument, NOTICE_TRY, Retention, Transition, backoff, stored_name,
 };
 
 /// How many ids of recent writes a pointer keeps, so that a writer whose answer was lost can find
@@ -33,7 +33,7 @@ use crate::document::{
 const WRITES_KEPT: usize = 256;
 /// The most tries that a write may lose to other writers. Each lost try means that another writer
 /// made progress.
-const ATTEMPTS_MAX: u64 = 500;
+const TRIES_MAX: u64 = 500;
 /// The most tries that may fail although nobody else has written.
 const FAILURES_MAX: u32 = 5;
 /// How many objects are transferred, marked or removed at once.
@@ -141,15 +141,18 @@ impl ReadPointer {
             return Ok(());
         }
         let data = DataName::new(certificate);
-        let objects = Objects::from_iter(sizes.iter().map(|&(key, size)| {
-            let object = StoredObject {
-                data,
-                size,
-                sha256: [0; 32],
-                revision: 0,
-            };
-            (key.clone(), object)
-        }));
+        let objects = sizes
+            .iter()
+            .map(|&(key, size)| {
+                let object = StoredObject {
+                    data,
+                    size,
+                    sha256: [0; 32],
+                    revision: 0,
+                };
+                (key.clone(), object)
+            })
+            .collect::<Objects>();
         let edit = Edit::Put(&objects, &[], &Progress::default());
         self.next_pointer(state, Some((Uuid::new_v4(), &edit)))
             .map(drop)
@@ -176,15 +179,18 @@ impl ReadPointer {
                 // Check the folders again, because another write may have landed since the first
                 // check.
                 tree::check_folders(folders, uploaded.keys(), &objects)?;
-                Vec::from_iter(uploaded.iter().filter_map(|(key, object)| {
-                    objects.insert(
-                        key.clone(),
-                        StoredObject {
-                            revision,
-                            ..*object
-                        },
-                    )
-                }))
+                uploaded
+                    .iter()
+                    .filter_map(|(key, object)| {
+                        objects.insert(
+                            key.clone(),
+                            StoredObject {
+                                revision,
+                                ..*object
+                            },
+                        )
+                    })
+                    .collect::<Vec<_>>()
             }
             Some(Edit::Delete(deletion)) => {
                 let keys = deletion.select(&objects)?;
@@ -259,7 +265,7 @@ impl Commit<'_> {
         let mut may_have_landed = false;
         let mut marked = Marked::default();
         let mut retention = self.retention(&read).await?;
-        for attempt in 1..=ATTEMPTS_MAX {
+        for try_number in 1..=TRIES_MAX {
             // Ignore the notice while an earlier request of this write may still be in flight.
             let decided = self.decide(&read, &retention, failures == 0).await?;
             let Some(next) = decided.next else {
@@ -283,7 +289,7 @@ impl Commit<'_> {
             let (bytes, replaced) = pointer?;
             let replaced_count = replaced.len();
             self.mark(replaced, &mut marked).await;
-            if attempt >= NOTICE_ATTEMPT
+            if try_number >= NOTICE_TRY
                 && read
                     .state()
                     .is_some_and(|state| !state.is_at(self.certificate))
@@ -299,7 +305,7 @@ impl Commit<'_> {
                 swapped => swapped,
             };
             if !matches!(swapped, Ok(true)) {
-                tokio::time::sleep(backoff(attempt)).await;
+                tokio::time::sleep(backoff(try_number)).await;
                 let before = read.bytes().cloned();
                 read = ReadPointer::of(self.store, &folder)
                     .await

@@ -288,11 +288,11 @@ fn create(root: &Path, path: &Path) -> io::Result<File> {
 }
 
 fn create_with_folders(root: &Path, path: &Path) -> io::Result<File> {
-    let folders = Vec::from_iter(
-        path.ancestors()
-            .skip(1)
-            .take_while(|folder| *folder != root),
-    );
+    let folders: Vec<_> = path
+        .ancestors()
+        .skip(1)
+        .take_while(|folder| *folder != root)
+        .collect();
     for folder in folders.into_iter().rev() {
         match fs::create_dir(folder) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,

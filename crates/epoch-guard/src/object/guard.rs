@@ -166,7 +166,7 @@ impl ObjectGuard {
     /// ([`ObjectError::Invalid`]): the key is a folder, a pattern with `*`, or a stored key with an
     /// empty part, `.` or `..` added.
     pub async fn delete(&self, write: &Write<'_>, keys: &[Key]) -> Result<Accepted, ObjectError> {
-        let names = Vec::from_iter(keys.iter().map(Key::as_str)).join("\n");
+        let names = keys.iter().map(Key::as_str).collect::<Vec<_>>().join("\n");
         let action = write.action(&format!("delete\n{names}"));
         let edit = Edit::Delete(Deletion::Keys(keys));
         let committing = self.commit(write.scope, write.certificate, action, edit);
@@ -367,7 +367,10 @@ impl ObjectGuard {
         } = *write;
         let store = self.location.store();
         let progress = Arc::new(progress);
-        let sizes = Vec::from_iter(sources.iter().map(|(key, source)| (key, source.size())));
+        let sizes: Vec<_> = sources
+            .iter()
+            .map(|(key, source)| (key, source.size()))
+            .collect();
         let needs_upload = self.prepare(write, &sizes, folders).await?;
         let upload = Upload {
             store: needs_upload.then_some(store),

@@ -147,7 +147,11 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Bucket, Location
         return Err(LocationError::BucketName);
     }
     // As with `aws s3`, the prefix is literal text.
-    let prefix = Vec::from_iter(prefix.split('/').filter(|part| !part.is_empty())).join("/");
+    let prefix = prefix
+        .split('/')
+        .filter(|part| !part.is_empty())
+        .collect::<Vec<_>>()
+        .join("/");
     let prefix = Path::parse(prefix).map_err(LocationError::Prefix)?;
     let settings = settings(options)?;
     require_credentials(&settings)?;
@@ -236,8 +240,12 @@ fn settings(options: Vec<(String, String)>) -> Result<BTreeMap<String, String>, 
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
         .filter(|(name, _)| name.starts_with("AWS_"));
-    let mut settings = BTreeMap::from_iter(variables.filter_map(normalized));
-    for (name, value) in BTreeMap::from_iter(options.into_iter().filter_map(normalized)) {
+    let mut settings: BTreeMap<_, _> = variables.filter_map(normalized).collect();
+    for (name, value) in options
+        .into_iter()
+        .filter_map(normalized)
+        .collect::<BTreeMap<_, _>>()
+    {
         match name.as_str() {
             "endpoint" => drop(settings.remove("endpoint_url_s3")),
             "access_key_id" => drop(settings.remove("session_token")),

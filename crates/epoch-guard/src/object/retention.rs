@@ -13,7 +13,7 @@ use crate::document::{self, Action, FenceDocument, Retention, backoff};
 pub(super) const RETENTION_FOLDER: &str = "epoch-retention";
 const PATH: &str = "epoch-retention/retention.json";
 /// The most tries of an update. Few are needed, because only operators race here.
-const ATTEMPTS_MAX: u64 = 10;
+const TRIES_MAX: u64 = 10;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -57,7 +57,7 @@ pub(super) async fn read_for(
 
 /// Applies `change` to the stored retention. A retry may apply `change` to its own result.
 pub(super) async fn update(store: &dyn Store, change: impl Fn(&mut Retention)) -> ObjectResult<()> {
-    for attempt in 1..=ATTEMPTS_MAX {
+    for try_number in 1..=TRIES_MAX {
         let old = store.read(PATH).await?;
         let mut retention = parse(old.as_ref())?;
         change(&mut retention);
@@ -67,7 +67,7 @@ pub(super) async fn update(store: &dyn Store, change: impl Fn(&mut Retention)) -
         if store.swap(PATH, old.as_ref(), bytes.into()).await? {
             return Ok(());
         }
-        tokio::time::sleep(backoff(attempt)).await;
+        tokio::time::sleep(backoff(try_number)).await;
     }
     Err(ObjectError::Unavailable(format!("cannot replace {PATH}")))
 }

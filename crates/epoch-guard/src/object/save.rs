@@ -39,7 +39,7 @@ pub(super) async fn run(
     folder: &Path,
     report: &(dyn Fn(u64) + Sync),
 ) -> ObjectResult<SavedFolder> {
-    let keys = Vec::from_iter(listing.objects.keys().cloned());
+    let keys: Vec<_> = listing.objects.keys().cloned().collect();
     let names = keys.iter().map(|key| file_name(listing, prefix, key));
     let names: Vec<PathBuf> = names.collect::<ObjectResult<_>>()?;
     let staging = RemovedOnDrop(Arc::new(Staging {
@@ -173,7 +173,7 @@ impl Staging {
         let device = fs::metadata(&self.folder)?.dev();
         let subfolders = names.iter().flat_map(|name| name.ancestors().skip(1));
         let subfolders = subfolders.filter(|path| !path.as_os_str().is_empty());
-        for subfolder in BTreeSet::from_iter(subfolders) {
+        for subfolder in subfolders.into_iter().collect::<BTreeSet<_>>() {
             let fault = match fs::symlink_metadata(self.folder.join(subfolder)) {
                 Ok(old) if old.is_symlink() => "is a link",
                 Ok(old) if !old.is_dir() => "is a file, where the objects need a folder",

@@ -73,18 +73,21 @@ async fn one_scope(
     // pointer has named it. So if this later pointer does not name a marked content, no pointer
     // ever will again.
     let contents = files(DATA).await?;
-    let once_named =
-        BTreeSet::from_iter(files(REPLACED).await?.into_iter().map(|marker| marker.name));
+    let once_named: BTreeSet<_> = files(REPLACED)
+        .await?
+        .into_iter()
+        .map(|marker| marker.name)
+        .collect();
     let Some(pointer) = ReadPointer::of(store, folder).await?.listing else {
         swept.kept += contents.len() as u64;
         return Ok(());
     };
     // List the markers again, to get the dates of all contents that this pointer has replaced.
     let markers = files(REPLACED).await?.into_iter();
-    let mut markers = BTreeMap::from_iter(
-        markers.filter_map(|marker| Some((DataName::parse(&marker.name)?, marker))),
-    );
-    let named = BTreeSet::from_iter(pointer.objects.values().map(|object| object.data));
+    let mut markers: BTreeMap<_, _> = markers
+        .filter_map(|marker| Some((DataName::parse(&marker.name)?, marker)))
+        .collect();
+    let named: BTreeSet<_> = pointer.objects.values().map(|object| object.data).collect();
     let fence = pointer.state.fence();
     let mut dead = Vec::new();
     for file in &contents {
@@ -113,7 +116,10 @@ async fn one_scope(
     for file in files(DATA).await? {
         DataName::parse(&file.name).and_then(|data| markers.remove(&data));
     }
-    let mut spent = Vec::from_iter(markers.values().map(|marker| path(REPLACED, marker)));
+    let mut spent: Vec<_> = markers
+        .values()
+        .map(|marker| path(REPLACED, marker))
+        .collect();
     let mut probes = files(PROBE).await?;
     probes.retain(|probe| Uuid::parse_str(&probe.name).is_ok() && age(probe) >= PROBE_AGE);
     spent.extend(probes.iter().map(|probe| path(PROBE, probe)));

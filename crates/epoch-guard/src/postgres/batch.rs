@@ -9,7 +9,7 @@ use super::call::{self, SqlCall};
 use super::driver::{Connection, Isolation, Transaction};
 use super::error::{GuardError, WriteError};
 use super::guard::PostgresGuard;
-use super::nesting::{DATABASE, LockedFences, Place, refuse_if_nested};
+use super::nesting::{DATABASE, LockedFences, TransactionIdentity, refuse_if_nested};
 
 /// The most barriers in one transaction. Each new fence takes a subtransaction, and more than 64 in
 /// one transaction slow every snapshot down.
@@ -72,7 +72,7 @@ impl PostgresGuard {
         transaction: &mut impl Transaction,
         function: &str,
         grants: &[(&Scope, &str)],
-    ) -> Result<Place, GuardError> {
+    ) -> Result<TransactionIdentity, GuardError> {
         let mut pairs = Vec::new();
         for (scope, certificate) in grants {
             refuse_if_nested(&self.schema, transaction, scope, Some(certificate)).await?;

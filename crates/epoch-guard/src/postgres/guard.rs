@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use super::call::{self, SqlCall};
 use super::driver::{Connection, Isolation, Transaction};
 use super::error::{GuardError, WriteError};
-use super::nesting::{DATABASE, LockedFences, Place, refuse_if_nested};
+use super::nesting::{DATABASE, LockedFences, TransactionIdentity, refuse_if_nested};
 use super::refusal::SqlRefusal;
 use super::request::{Admitted, Write};
 use super::schema::Schema;
@@ -32,7 +32,7 @@ struct AdmissionRow {
     #[serde(deserialize_with = "call::hex")]
     outcome: Option<Vec<u8>>,
     #[serde(flatten)]
-    place: Place,
+    place: TransactionIdentity,
 }
 
 impl PostgresGuard {
@@ -127,7 +127,7 @@ impl PostgresGuard {
         business: &mut Option<impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<Vec<u8>, E>>,
     ) -> Result<Admitted, WriteError<E>> {
         let mut transaction = call::begin(connection, self.isolation).await?;
-        let result = self.attempt(&mut transaction, write, business).await;
+        let result = self.try_once(&mut transaction, write, business).await;
         match call::end_checked(transaction, result).await {
             Err(WriteError::Guard(error)) => Err(self
                 .record_if_refused(connection, error, write.certificate)
@@ -139,7 +139,7 @@ impl PostgresGuard {
 
     /// Admits and runs the write. Returns the result, and the transaction's id if the commit has to
     /// check it.
-    async fn attempt<T: Transaction, E: Error + 'static>(
+    async fn try_once<T: Transaction, E: Error + 'static>(
         &self,
         transaction: &mut T,
         write: &Write<'_>,
@@ -191,7 +191,7 @@ impl PostgresGuard {
         &self,
         transaction: &mut impl Transaction,
         write: &Write<'_>,
-    ) -> Result<(Admitted, Place), GuardError> {
+    ) -> Result<(Admitted, TransactionIdentity), GuardError> {
         refuse_if_nested(&self.schema, transaction, write.scope, write.certificate).await?;
         let select = format!(
             "SELECT replayed, revision, encode(outcome, 'hex') AS outcome,

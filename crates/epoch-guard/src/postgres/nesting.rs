@@ -28,7 +28,7 @@ thread_local! {
 
 /// Identifies an open transaction.
 #[derive(Debug, Deserialize)]
-pub(super) struct Place {
+pub(super) struct TransactionIdentity {
     /// The transaction's `pg_current_xact_id()`.
     pub(super) transaction: u64,
     database: String,
@@ -37,12 +37,16 @@ pub(super) struct Place {
 /// The scopes that one transaction has admitted, with their certificates.
 pub(super) struct LockedFences {
     schema: Schema,
-    place: Place,
+    place: TransactionIdentity,
     grants: Vec<(Scope, String)>,
 }
 
 impl LockedFences {
-    pub(super) fn new(schema: &Schema, place: Place, grants: &[(&Scope, &str)]) -> Self {
+    pub(super) fn new(
+        schema: &Schema,
+        place: TransactionIdentity,
+        grants: &[(&Scope, &str)],
+    ) -> Self {
         let owned = |&(scope, certificate): &(&Scope, &str)| (scope.clone(), certificate.into());
         Self {
             schema: schema.clone(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{
-    Advance, Attempt, CachedVerifier, Certificate, Fence, Receipt, Refusal, Scope, Verdict, decide,
-    decide_advance,
+    Advance, CachedVerifier, Certificate, Fence, ProposedWrite, Receipt, Refusal, Scope, Verdict,
+    decide, decide_advance,
 };
 #[cfg(feature = "planted-bugs")]
 use epoch_lab::planted::Bug;
@@ -154,7 +154,7 @@ impl SqliteGuard {
             None => None,
         };
         let revision = row.as_ref().map_or(0, |row| row.revision);
-        let decision = decide(&Attempt {
+        let decision = decide(&ProposedWrite {
             scope,
             fence: row.as_ref().map(|row| &row.fence),
             certificate,

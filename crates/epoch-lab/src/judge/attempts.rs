@@ -23,11 +23,13 @@ pub(super) fn check(recording: &Recording) -> Checked {
     let mut count = 0;
     let mut result = Ok(());
     for part in recording.observations.split(forgets) {
-        let answers = Vec::from_iter(calls(part).filter_map(|call| answered(call, &sessions)));
-        let log = Vec::from_iter(
-            part.iter()
-                .filter_map(|line| logged(&line.event, &sessions)),
-        );
+        let answers: Vec<_> = calls(part)
+            .filter_map(|call| answered(call, &sessions))
+            .collect();
+        let log: Vec<_> = part
+            .iter()
+            .filter_map(|line| logged(&line.event, &sessions))
+            .collect();
         count += answers.len();
         result = result
             .and(newest_attempt_wins(&answers))

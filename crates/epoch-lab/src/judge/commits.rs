@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Checked;
-use super::life::{Life, Place};
+use super::life::{Coverage, Life};
 use crate::observation::{Answer, Event, Request};
 use crate::promise::{self, Suspect, Violation, broken};
 use crate::recording::Recording;
@@ -13,13 +13,13 @@ const P2: &str = "P2 committed before seen";
 /// Every answer is in the log, and no grant that a client kept has disappeared.
 pub(super) fn check(life: &Life<'_>) -> Checked {
     let mut answered = life.answered();
-    let mut places = life.answers.iter().map(|answer| life.place(answer));
+    let mut places = life.answers.iter().map(|answer| life.coverage(answer));
     // Without any watched part, nothing is known of the log. The verdict says that.
     let is_all_known = life.is_whole && !life.is_unwatched();
     answered.retain_mut(|record| {
         record.grant.request_id = None;
         let place = places.next();
-        place == Some(Place::Watched) || place == Some(Place::Outside) && is_all_known
+        place == Some(Coverage::Watched) || place == Some(Coverage::Outside) && is_all_known
     });
     let log: Vec<_> = life.indexes.keys().cloned().collect();
     let result = promise::committed_before_seen(&answered, &log).and_then(|()| kept(life));

@@ -43,7 +43,7 @@ pub(super) struct Logged {
 
 /// Where an answer's position is, compared with the watched parts of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Coverage {
     Watched,
     /// Between two parts. A watch loses events if all nodes that had them restart.
     Gap,
@@ -171,15 +171,15 @@ impl<'a> Life<'a> {
         )
     }
 
-    pub(super) fn place(&self, received: &Received<'_>) -> Place {
+    pub(super) fn coverage(&self, received: &Received<'_>) -> Coverage {
         let incarnation = received.grant.incarnation;
         let index = received.position.index;
         let here = (incarnation, index);
         let last = (incarnation, u64::MAX);
         match self.watched.range((incarnation, 0)..here).next_back() {
-            Some((_, before)) if index < *before => Place::Watched,
-            Some(_) if self.watched.range(here..=last).next().is_some() => Place::Gap,
-            _ => Place::Outside,
+            Some((_, before)) if index < *before => Coverage::Watched,
+            Some(_) if self.watched.range(here..=last).next().is_some() => Coverage::Gap,
+            _ => Coverage::Outside,
         }
     }
 
@@ -188,6 +188,6 @@ impl<'a> Life<'a> {
         !self
             .answers
             .iter()
-            .any(|answer| self.place(answer) == Place::Watched)
+            .any(|answer| self.coverage(answer) == Coverage::Watched)
     }
 }

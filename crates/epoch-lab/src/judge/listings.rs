@@ -254,7 +254,7 @@ impl<'a> Seen<'a> {
         causes.extend(backup.map(|backup| ("restore", backup.sent_us)));
         causes.retain(|(_, from_us)| *from_us <= ended_by_us);
         let state = listed.state();
-        let allowed = Vec::from_iter(causes.iter().map(|cause| cause.0));
+        let allowed: Vec<_> = causes.iter().map(|cause| cause.0).collect();
         match allowed.contains(&state) {
             true => Ok(()),
             false => Err(format!(

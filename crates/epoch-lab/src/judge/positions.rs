@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use epoch_core::Position;
 
 use super::Checked;
-use super::life::{Life, Place, Received};
+use super::life::{Coverage, Life, Received};
 use crate::promise::{self, Violation, broken};
 use crate::record::{AppliedEntry, CommittedGrant};
 
@@ -39,7 +39,7 @@ fn alone(life: &Life<'_>, received: &Received<'_>) -> Result<(), Violation> {
 fn together(life: &Life<'_>) -> Result<(), Violation> {
     // A grant that is known not to be in the log has no position. That breaks P2.
     let may_be_logged = |answer: &&Received<'_>| {
-        life.indexes.contains_key(&answer.grant) || life.place(answer) != Place::Watched
+        life.indexes.contains_key(&answer.grant) || life.coverage(answer) != Coverage::Watched
     };
     let mut answers: Vec<_> = life.answers.iter().filter(may_be_logged).collect();
     answers.sort_by_key(|answer| (answer.grant.incarnation, answer.position.index));

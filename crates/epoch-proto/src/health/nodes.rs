@@ -132,7 +132,8 @@ fn connections_of(node: &Node) -> Option<Finding> {
         .cannot_connect
         .iter()
         .map(|peer| format!("node {peer}"));
-    let peers = Some(Vec::from_iter(peers).join(" and ")).filter(|names| !names.is_empty())?;
+    let peers = Some(peers.into_iter().collect::<Vec<_>>().join(" and "))
+        .filter(|names| !names.is_empty())?;
     Some(finding(
         "cannot_connect",
         format!(
@@ -148,7 +149,7 @@ fn broken_links(status: &StatusResponse) -> Option<Finding> {
         let unreached = node.cannot_reach.iter();
         unreached.map(|voter| format!("node {} does not reach node {voter}", node.id))
     });
-    let problem = Vec::from_iter(links).join(", ");
+    let problem = links.into_iter().collect::<Vec<_>>().join(", ");
     let action = "stop no node; check their firewalls and name servers. Their logs have the cause";
     (!problem.is_empty()).then(|| finding("link_down", problem, action))
 }

@@ -44,10 +44,14 @@ pub(super) fn time_outs(status: &StatusResponse) -> Option<String> {
 /// default deadline. A node signs only what it has stored.
 fn waits_for_signers(status: &StatusResponse) -> Option<String> {
     let signs = |node: &&Node| !node.cannot_sign && matches!(state(node), "up" | "behind");
-    let signers = Vec::from_iter(voters(status).filter(signs));
+    let signers: Vec<_> = voters(status).filter(signs).collect();
     let is_slow = |node: &&Node| node.flush_us >= Some(FLUSH_TIMES_OUT_MS * 1_000);
     let are_slow = !signers.is_empty() && signers.iter().all(is_slow);
-    let named = Vec::from_iter(signers.iter().map(|node| format!("node {}", node.id))).join(" or ");
+    let named = signers
+        .iter()
+        .map(|node| format!("node {}", node.id))
+        .collect::<Vec<_>>()
+        .join(" or ");
     are_slow.then(|| format!("certificates wait for the disk of {named}"))
 }
 
@@ -70,7 +74,11 @@ fn waits_for_disks(status: &StatusResponse, flush_ms: u64) -> Option<String> {
     };
     let leader_is_slow = status.leader.is_some_and(|leader| slow.contains(&leader));
     let is_needed = leader_is_slow || !slow.is_empty() && !others.is_majority();
-    let named = Vec::from_iter(slow.iter().map(|id| format!("node {id}"))).join(" and ");
+    let named = slow
+        .iter()
+        .map(|id| format!("node {id}"))
+        .collect::<Vec<_>>()
+        .join(" and ");
     is_needed.then(|| format!("writes wait for the disk of {named}"))
 }
 
@@ -79,7 +87,7 @@ pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding>
         let nodes = status.nodes.iter();
         let slow = nodes.filter(|node| time_us(node) > Some(ms_max * 1_000));
         let named = slow.map(|node| format!("node {} ({})", node.id, pace(time_us(node))));
-        Some(Vec::from_iter(named).join(", ")).filter(|named| !named.is_empty())
+        Some(named.into_iter().collect::<Vec<_>>().join(", ")).filter(|named| !named.is_empty())
     };
     let far = name(|node| node.round_trip_us, ROUND_TRIP_MS_MAX).map(|nodes| {
         let from = status.node;

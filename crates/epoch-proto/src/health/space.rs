@@ -23,6 +23,11 @@ fn nearly_full(status: &StatusResponse, disk: &str) -> Option<String> {
         let free = rough_size(node.disks.iter().find(is_low)?.free_bytes);
         Some(format!("node {} ({free} free)", node.id))
     };
-    let named = Vec::from_iter(status.nodes.iter().filter_map(name)).join(", ");
+    let named = status
+        .nodes
+        .iter()
+        .filter_map(name)
+        .collect::<Vec<_>>()
+        .join(", ");
     (!named.is_empty()).then(|| format!("the {disk} disk is nearly full on {named}"))
 }

@@ -36,7 +36,11 @@ fn judged(change: impl FnOnce(&mut StatusResponse)) -> String {
     change(&mut status);
     let health = assess(&status);
     let kinds = health.findings.into_iter().map(|finding| finding.kind);
-    Vec::from_iter([health.verdict].into_iter().chain(kinds)).join(" ")
+    [health.verdict]
+        .into_iter()
+        .chain(kinds)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn clock(status: &mut StatusResponse) -> &mut Clock {
@@ -180,7 +184,7 @@ fn slow_disks_and_links_are_named() {
         .into_iter()
         .map(|finding| finding.problem);
     assert_eq!(
-        Vec::from_iter(problems),
+        problems.into_iter().collect::<Vec<_>>(),
         [
             "the round trip from node 1 is over 400 ms to node 3 (450 ms)",
             "flushes are slow on node 2 (1200 ms), node 3 (300 ms)"

@@ -60,7 +60,7 @@ fn has_usable_key(node: &&Node) -> bool {
 
 /// Why the cluster would tolerate no failure even with all its voters up.
 pub(super) fn findings(status: &StatusResponse) -> Option<Finding> {
-    let signers = Vec::from_iter(voters(status).filter(has_usable_key));
+    let signers: Vec<_> = voters(status).filter(has_usable_key).collect();
     match (voters(status).count(), signers.as_slice()) {
         (2, _) => Some(two_voters(status)),
         (3.., [signer]) => Some(finding(

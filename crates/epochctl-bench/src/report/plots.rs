@@ -111,7 +111,10 @@ impl Report {
             };
             let line = |name| {
                 let own = rows.clone().filter(|row| row.figure.name == name);
-                (name, Vec::from_iter((0..).zip(own).map(point)).join(" "))
+                (
+                    name,
+                    (0..).zip(own).map(point).collect::<Vec<_>>().join(" "),
+                )
             };
             let names = distinct(rows.clone().map(|row| row.figure.name));
             LinePlot {

@@ -102,7 +102,7 @@ impl Report {
             let cell = |unit: &&str| {
                 let same = |row: &&Row| row.case == *case && row.figure.unit == *unit;
                 let values = self.rows(shape).filter(same).map(|row| row.epochd.text());
-                Vec::from_iter(values).join(" / ")
+                values.into_iter().collect::<Vec<_>>().join(" / ")
             };
             std::iter::once(case.clone())
                 .chain(units.iter().map(cell))

@@ -140,7 +140,7 @@ impl Servers {
         let rows = self.database.rows_with(case).await?;
         ensure!(rows == jobs, "{jobs} jobs have written {rows} rows");
 
-        let mut figures = Vec::from_iter(window.figures());
+        let mut figures: Vec<_> = window.figures().collect();
         figures.push((Figure::GRANT, window.grant_p50_ms));
         if let Some(round_trip) = settings.round_trip {
             let round_trips = window.grant_p50_ms / 1e3 / round_trip.as_secs_f64();

@@ -48,7 +48,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         let sessions = join_all((0..SESSIONS_PER_STREAM).map(open)).await;
         (
             connection,
-            Vec::from_iter(sessions.into_iter().flatten()),
+            sessions.into_iter().flatten().collect::<Vec<_>>(),
             sent,
         )
     });

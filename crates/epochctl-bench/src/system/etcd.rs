@@ -107,7 +107,10 @@ impl System for Etcd {
                 &format!("http://{}", self.peer_address(node)),
             ])
             .args(["--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &Vec::from_iter(members).join(",")]);
+            .args([
+                "--initial-cluster",
+                &members.into_iter().collect::<Vec<_>>().join(","),
+            ]);
         let log = self.log_path(node);
         let log = File::options().create(true).append(true).open(log)?;
         etcd.stdin(Stdio::null()).stdout(log.try_clone()?);

@@ -78,7 +78,7 @@ async fn adopt_successor(run: &Run, own: &mut OwnCluster, old: u64) -> Result<u6
     own.observe()?;
     let is_whole = async {
         ensure!(new > old, "the empty disk got the id {new}");
-        let nodes = BTreeSet::from_iter(own.ids());
+        let nodes: BTreeSet<_> = own.ids().into_iter().collect();
         let members = run.client().members().await?.members;
         let votes = |member: &v1::Member| member.role != "learner" && nodes.contains(&member.id);
         ensure!(
@@ -90,7 +90,7 @@ async fn adopt_successor(run: &Run, own: &mut OwnCluster, old: u64) -> Result<u6
             .keys(v1::KeysRequest { current: true })
             .await?
             .keys;
-        let mut owners = Vec::from_iter(keys.iter().map(|key| key.node));
+        let mut owners: Vec<_> = keys.iter().map(|key| key.node).collect();
         owners.sort_unstable();
         ensure!(
             owners.iter().eq(&nodes),

@@ -76,7 +76,11 @@ fn step(listed: &str, third: &str, may_replace: bool) -> String {
     let situation = Situation {
         survey: &survey(&format!("a=1 b=2 {listed}")),
         members: &members,
-        bindings: BTreeMap::from_iter(third.get(2).map(|disk| (3, Binding::Disk(keys(disk))))),
+        bindings: third
+            .get(2)
+            .map(|disk| (3, Binding::Disk(keys(disk))))
+            .into_iter()
+            .collect(),
         may_replace,
     };
     match situation.next_step() {

@@ -37,7 +37,7 @@ pub(super) async fn change(
 ) -> Result<(), RepositoryError> {
     let alias = Uuid::new_v4().simple().to_string();
     let scratch = format!("refs/epoch-seen/{alias}");
-    let mut command = git.command(&Vec::from_iter(PUSH.split(' ').chain([&*alias])));
+    let mut command = git.command(&PUSH.split(' ').chain([&*alias]).collect::<Vec<_>>());
     let mut setup = Vec::new();
     let mut cleanup = Vec::new();
     for RefChange { name, old, new } in changes {
@@ -79,6 +79,6 @@ pub(super) async fn change(
         .stderr
         .lines()
         .filter(|line| !line.contains("(atomic "));
-    pushed.stderr = Vec::from_iter(causes.take(ERROR_LINES_MAX)).join("\n");
+    pushed.stderr = causes.take(ERROR_LINES_MAX).collect::<Vec<_>>().join("\n");
     pushed.text().map(drop)
 }

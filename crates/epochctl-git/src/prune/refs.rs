@@ -88,7 +88,7 @@ impl FenceRepository {
     /// Makes these commits readable.
     pub(super) async fn fetch(&self, commits: &[&str]) -> Result<(), RepositoryError> {
         if let Some(remote) = self.remote.as_ref().filter(|_| !commits.is_empty()) {
-            let command = Vec::from_iter(FETCH.split(' ').chain([&*remote.source]));
+            let command: Vec<_> = FETCH.split(' ').chain([&*remote.source]).collect();
             self.git.text(&command, &commits.join("\n")).await?;
         }
         Ok(())
@@ -131,9 +131,12 @@ impl FenceRepository {
 
     async fn change_atomically(&self, changes: &[RefChange]) -> Result<(), RepositoryError> {
         if let Some(remote) = &self.remote {
-            self.fetch(&Vec::from_iter(
-                changes.iter().filter_map(|change| change.old.as_deref()),
-            ))
+            self.fetch(
+                &changes
+                    .iter()
+                    .filter_map(|change| change.old.as_deref())
+                    .collect::<Vec<_>>(),
+            )
             .await?;
             return by_push::change(&self.git, &remote.name, changes).await;
         }
@@ -143,7 +146,7 @@ impl FenceRepository {
             format!("update {name} {new} {old}\n")
         });
         // With `start` and `commit`, git commits nothing if the input breaks off.
-        let input = format!("start\n{}commit\n", String::from_iter(lines));
+        let input = format!("start\n{}commit\n", lines.into_iter().collect::<String>());
         self.git
             .text(&["update-ref", "--no-deref", "--stdin"], &input)
             .await

@@ -22,7 +22,7 @@ impl FencedPush<'_> {
     /// Whether the remote has all that the push would bring it.
     pub(super) async fn is_on_remote(&self) -> Result<bool, PushError> {
         let widening = self.plan.widening_options(self.remote.git);
-        let refspecs = Vec::from_iter(self.plan.refspecs.iter().map(String::as_str));
+        let refspecs: Vec<_> = self.plan.refspecs.iter().map(String::as_str).collect();
         let planned = self.dry_run(&widening, &refspecs).await?;
         for change in planned.iter().filter(|planned| !planned.is_up_to_date) {
             let tip = self.remote.fetch_one(&change.target).await;
@@ -47,7 +47,7 @@ impl FencedPush<'_> {
         }
         let widened = self.planned_updates(&widening).await?.into_iter();
         let changed = widened.filter(|planned| !planned.is_up_to_date);
-        let mut targets = BTreeSet::from_iter(changed.map(|planned| planned.target));
+        let mut targets: BTreeSet<_> = changed.map(|planned| planned.target).collect();
         if !targets.is_empty() {
             for named in self.planned_updates(&[]).await? {
                 targets.remove(&named.target);
@@ -68,7 +68,7 @@ impl FencedPush<'_> {
         };
         let refspecs = self.plan.refspecs.iter().map(String::as_str);
         let updates = refspecs.filter(|refspec| !deletes(refspec));
-        let updates = Vec::from_iter(updates.chain([NO_REFS]));
+        let updates: Vec<_> = updates.chain([NO_REFS]).collect();
         self.dry_run(options, &updates).await
     }
 

@@ -27,11 +27,10 @@ pub(super) fn configure(
     push: &mut Command,
     for_server: Vec<String>,
 ) -> Result<(), RepositoryError> {
-    let mut settings = Vec::from_iter(
-        for_server
-            .into_iter()
-            .map(|option| ("push.pushOption", option)),
-    );
+    let mut settings: Vec<_> = for_server
+        .into_iter()
+        .map(|option| ("push.pushOption", option))
+        .collect();
     // Switch `mirror` off, so that a barrier can be raised from a mirror too.
     let git = remote.git;
     let mirror = format!("remote.{}.mirror", remote.name);

@@ -127,7 +127,7 @@ impl<'a> GitRemote<'a> {
             )
             .await?;
         let mut seen = RemoteFence::default();
-        for [name, commit, message] in Vec::from_iter(found.split('\0')).as_chunks().0 {
+        for [name, commit, message] in found.split('\0').collect::<Vec<_>>().as_chunks().0 {
             self.add(&mut seen, name, commit, message)?;
         }
         Ok(seen)
@@ -154,7 +154,7 @@ impl<'a> GitRemote<'a> {
 
     pub(super) async fn fetch(&self) -> Result<RemoteFence, PushError> {
         let fence = fence_ref(&self.scope);
-        let mut command = self.git.command(&Vec::from_iter(FETCH.split(' ')));
+        let mut command = self.git.command(&FETCH.split(' ').collect::<Vec<_>>());
         // Fetch by patterns, because a missing ref is otherwise an error. The two patterns also
         // cover the notice and the retention.
         let refspecs = [&*fence, GUARD_REF].map(|name| format!("+{name}*:{}*", self.copy_of(name)));
@@ -191,7 +191,7 @@ impl<'a> GitRemote<'a> {
             .lines()
             .find_map(|line| line.strip_suffix(name)?.strip_suffix('\t'));
         if commit.is_some() {
-            let fetch = Vec::from_iter(FETCH.split(' ').chain([&*self.source, name]));
+            let fetch: Vec<_> = FETCH.split(' ').chain([&*self.source, name]).collect();
             self.git.text(&fetch, "").await?;
         }
         Ok(commit.map(str::to_owned))

@@ -56,7 +56,7 @@ impl FencedPush<'_> {
         if recorded.is_none_or(|first| first.widening != details.widening) {
             let targets = self.widened_targets().await?;
             if !targets.is_empty() {
-                let mut named = Vec::from_iter(targets.iter().take(NAMED_REFS_MAX).cloned());
+                let mut named: Vec<_> = targets.iter().take(NAMED_REFS_MAX).cloned().collect();
                 if targets.len() > NAMED_REFS_MAX {
                     named.push(format!("{} more", targets.len() - NAMED_REFS_MAX));
                 }

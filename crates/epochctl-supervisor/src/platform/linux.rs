@@ -164,7 +164,11 @@ mod tests {
         let lines = BufReader::new(shell.stdout.take().unwrap()).lines();
         let started = lines.take(2).map(|line| parse_id(&line.unwrap()).unwrap());
         let started: Vec<_> = started.collect();
-        let set = |ids: &[Pid]| BTreeSet::from_iter(ids.iter().map(|id| id.as_raw_pid()));
+        let set = |ids: &[Pid]| {
+            ids.iter()
+                .map(|id| id.as_raw_pid())
+                .collect::<BTreeSet<_>>()
+        };
 
         let root = Pid::from_child(&shell);
         assert_eq!(set(&children(root)), set(&started));

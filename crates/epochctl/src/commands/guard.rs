@@ -165,7 +165,7 @@ impl OverridesArgs {
             SELECT epoch_guard.to_ms(at) AS at_ms, role, reason FROM epoch_guard.overrides
             ORDER BY at DESC LIMIT $1::bigint) latest";
         let found = connection.json(sql, &[&self.limit.to_string()]).await?;
-        let found = Vec::from_iter(items(&found).cloned());
+        let found: Vec<_> = items(&found).cloned().collect();
         let at = |row: &Value| times::rfc3339(row["at_ms"].as_u64().unwrap_or_default());
         let text = table(
             &found,

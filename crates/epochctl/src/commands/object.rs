@@ -279,7 +279,9 @@ impl ObjectReadArgs {
             remark(format!("{scope} has no fence and no objects at this URL"));
         }
         let objects = listing.iter().flat_map(|listing| &listing.objects);
-        let objects = Vec::from_iter(objects.filter(|(key, _)| key.as_str().starts_with(prefix)));
+        let objects: Vec<_> = objects
+            .filter(|(key, _)| key.as_str().starts_with(prefix))
+            .collect();
         let fence = listing
             .as_ref()
             .map(|listing| listing.state.fence())
@@ -291,7 +293,7 @@ impl ObjectReadArgs {
             "scope": scope,
             "revision": listing.as_ref().map_or(0, |listing| listing.state.revision),
             "fence": fence,
-            "objects": Vec::from_iter(objects.iter().map(|(key, object)| described(key, object))),
+            "objects": objects.iter().map(|(key, object)| described(key, object)).collect::<Vec<_>>(),
         });
         cli.printer.result(&json, || {
             table(

@@ -64,7 +64,7 @@ fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
     let text =
         Some(text.trim_end_matches("ago")).filter(|text| *text != "0" && !text.contains('+'))?;
     // `duration::parse` ignores spaces, and would read `1 30m` as 130 minutes.
-    let words = Vec::from_iter(text.split_whitespace());
+    let words: Vec<_> = text.split_whitespace().collect();
     let splits_number = |[left, right]: &[&str; 2]| {
         left.ends_with(char::is_numeric) && right.starts_with(char::is_numeric)
     };
@@ -175,8 +175,8 @@ fn is_abbreviation(word: &str) -> bool {
 
 /// In lower case. The time of day and the zone become one word each.
 fn words(text: &str) -> Vec<String> {
-    let text = Vec::from_iter(text.split_whitespace()).join(" ");
-    let letters = Vec::from_iter(format!(" {text} ").to_lowercase().chars());
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let letters: Vec<_> = format!(" {text} ").to_lowercase().chars().collect();
     let mut spaced = String::new();
     let mut in_clock = false;
     for &[before, letter, after] in letters.array_windows() {

@@ -42,7 +42,7 @@ impl Api {
     ) -> Result<v1::UpdateMemberResponse> {
         let consensus = &self.node.consensus;
         let members = self.node.state.read().members().into_iter();
-        let mut all = BTreeMap::from_iter(members.map(|(id, member)| (id, member.addresses)));
+        let mut all: BTreeMap<_, _> = members.map(|(id, member)| (id, member.addresses)).collect();
         let Some(old) = all.remove(&node) else {
             let why = format!("there is no member {node}: see epochctl member list");
             return Err(ApiError::field("node", why));
@@ -105,7 +105,9 @@ impl Api {
         }
         let others = view.members.keys().copied();
         let others = others.filter(|id| *id != node && view.voters.contains(*id));
-        let doubts = BTreeMap::from_iter(others.filter_map(|id| Some((id, self.doubt_about(id)?))));
+        let doubts: BTreeMap<_, _> = others
+            .filter_map(|id| Some((id, self.doubt_about(id)?)))
+            .collect();
         let is_reliable = |voter| voter != node && !doubts.contains_key(&voter);
         if view.voters.has_majority(is_reliable) {
             return Ok(());
@@ -113,7 +115,7 @@ impl Api {
         let doubts = doubts.iter().map(|(id, why)| format!("node {id} {why}"));
         let why = format!(
             "a wrong address for node {node} could cost the quorum, because {}",
-            Vec::from_iter(doubts).join(" and ")
+            doubts.into_iter().collect::<Vec<_>>().join(" and ")
         );
         Err(ApiError::new(Reason::NotReady, why))
     }

@@ -129,7 +129,7 @@ async fn sign_with_peers(
     node.consensus.announce_commit();
     let payload = claims.to_json();
     let own = signer.map(|key| (key.id(), key.signature(TextKind::Certificate, &payload)));
-    let mut parts = Vec::from_iter(own);
+    let mut parts: Vec<_> = own.into_iter().collect();
     let members = node.consensus.view_now().members.into_iter();
     let mut cosigning: FuturesUnordered<_> = members
         .filter(|(peer, _)| *peer != node.id)

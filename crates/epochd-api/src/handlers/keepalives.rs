@@ -243,7 +243,9 @@ impl Api {
 fn in_batches<T>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = Vec<T>> {
     let mut items = items.fuse();
     stream::poll_fn(move |context| {
-        let mut batch = Vec::from_iter(std::task::ready!(items.poll_next_unpin(context)));
+        let mut batch: Vec<_> = std::task::ready!(items.poll_next_unpin(context))
+            .into_iter()
+            .collect();
         while batch.len() < BATCH_MAX
             && let Poll::Ready(Some(item)) = items.poll_next_unpin(context)
         {

@@ -409,7 +409,10 @@ impl Api {
         let following = following();
         let all = voters.len();
         let others = voters.iter().filter(|id| !follows(id));
-        let others = Vec::from_iter(others.map(|id| format!("node {id}"))).join(" and ");
+        let others = others
+            .map(|id| format!("node {id}"))
+            .collect::<Vec<_>>()
+            .join(" and ");
         let why = format!(
             "only {following} of the {all} nodes that would vote follow the log: the cluster would \
              lose its quorum. Check the process, the network and the disk of {others}"

@@ -34,7 +34,7 @@ impl Notified {
         api: &Api,
         sessions: impl Iterator<Item = SessionId>,
     ) -> Vec<SessionId> {
-        let mut new = Vec::from_iter(sessions.filter(|id| !self.subscription.has(id)));
+        let mut new: Vec<_> = sessions.filter(|id| !self.subscription.has(id)).collect();
         let Some(caller) = new.first().and_then(|_| self.known_caller(api)) else {
             return new;
         };

@@ -195,7 +195,7 @@ impl CallStream {
             if count == 0 {
                 return;
             }
-            let calls = Vec::from_iter(self.waiting.drain(..count));
+            let calls: Vec<_> = self.waiting.drain(..count).collect();
             let bytes = calls.iter().map(|(call, _)| call.encoded_len());
             self.waiting_bytes -= bytes.sum::<usize>();
             self.running += count;

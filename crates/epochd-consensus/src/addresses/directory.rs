@@ -87,7 +87,9 @@ impl Directory {
             in_use: self.own.clone(),
             moved_after: self.book.moves.get(&self.me).map(|own| own.after),
             reached_you_at: self.reached.get(&peer).cloned(),
-            records: Vec::from_iter(changed.map(|(node, record)| (*node, record.clone()))),
+            records: changed
+                .map(|(node, record)| (*node, record.clone()))
+                .collect(),
         }
     }
 

@@ -15,11 +15,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::clock;
-use crate::timing::{ATTEMPT_COUNTS_FOR, CONNECT_HANGS_AFTER};
+use crate::timing::{CONNECT_HANGS_AFTER, CONNECT_TRY_COUNTS_FOR};
 
 /// One channel's tries to connect.
 #[derive(Debug, Clone, Default)]
-pub struct Attempts(Arc<Mutex<Outcomes>>);
+pub struct ConnectTries(Arc<Mutex<Outcomes>>);
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Outcomes {
@@ -41,7 +41,7 @@ impl Outcomes {
     }
 }
 
-impl Attempts {
+impl ConnectTries {
     fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
         self.0.lock()
     }
@@ -62,13 +62,13 @@ impl Attempts {
     {
         loop {
             self.on_begun();
-            let attempt = connect();
-            let attempt = tokio::spawn(async {
-                let result = attempt.await;
+            let connecting = connect();
+            let connecting = tokio::spawn(async {
+                let result = connecting.await;
                 (result, Instant::now())
             });
-            let (result, ended) = attempt.await?;
-            if ended.elapsed() <= ATTEMPT_COUNTS_FOR {
+            let (result, ended) = connecting.await?;
+            if ended.elapsed() <= CONNECT_TRY_COUNTS_FOR {
                 self.on_ended(result.is_ok());
                 return result;
             }
@@ -119,8 +119,8 @@ mod tests {
     async fn an_abandoned_attempt_counts_as_running_and_the_next_call_gets_a_new_one() {
         for first in [Ok(1), Err(io::ErrorKind::TimedOut)] {
             let results = Mutex::new(vec![Ok(2), first]);
-            let attempts = Attempts::default();
-            let mut connecting = pin!(attempts.clone().run(|| {
+            let tries = ConnectTries::default();
+            let mut connecting = pin!(tries.clone().run(|| {
                 let result = results.lock().pop().unwrap();
                 async move {
                     sleep(ms(100)).await;
@@ -128,10 +128,10 @@ mod tests {
                 }
             }));
             assert!(timeout(ms(50), &mut connecting).await.is_err());
-            sleep(ATTEMPT_COUNTS_FOR * 2).await;
-            assert!(attempts.outcomes().is_running);
+            sleep(CONNECT_TRY_COUNTS_FOR * 2).await;
+            assert!(tries.outcomes().is_running);
             assert_eq!(connecting.await.unwrap(), 2);
-            assert!(!attempts.outcomes().is_running);
+            assert!(!tries.outcomes().is_running);
         }
     }
 }

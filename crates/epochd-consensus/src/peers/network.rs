@@ -24,7 +24,7 @@ use crate::shared_protocol::SharedProtocol;
 use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::SnapshotStore;
 use crate::timing::{BULK_KEEPALIVE, KEEPALIVE, Keepalive};
-use crate::{Attempts, Dialer, plant};
+use crate::{ConnectTries, Dialer, plant};
 
 /// The largest message between nodes: what the log reads for one append, plus one entry.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 32 << 20;
@@ -39,7 +39,7 @@ pub(crate) fn connect(
     node: NodeId,
     address: &str,
     traffic: Traffic,
-    attempts: Attempts,
+    tries: ConnectTries,
 ) -> Result<Channel, tonic::transport::Error> {
     let Keepalive { interval, timeout } = traffic.keepalive();
     // The dialer adds TLS.
@@ -51,7 +51,7 @@ pub(crate) fn connect(
         .http2_keep_alive_interval(interval)
         .keep_alive_timeout(timeout)
         .keep_alive_while_idle(true);
-    Ok(dialer.dial(node, endpoint, attempts))
+    Ok(dialer.dial(node, endpoint, tries))
 }
 
 /// What a connection carries. Each kind has its own, so that urgent messages never wait behind
@@ -83,7 +83,7 @@ pub(crate) struct PeerChannel {
     /// The address that the channel connects to.
     address: String,
     channel: Channel,
-    attempts: Attempts,
+    tries: ConnectTries,
 }
 
 type Channels = BTreeMap<(NodeId, Traffic), PeerChannel>;
@@ -96,7 +96,7 @@ fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a 
     let kinds = [Traffic::Peer, Traffic::Calls].into_iter();
     let mut others = kinds.filter_map(|traffic| all.get(&(node, traffic)));
     let shared = others.find(|other| {
-        own.attempts.fails_while_connected(&other.attempts) && other.address == own.address
+        own.tries.fails_while_connected(&other.tries) && other.address == own.address
     })?;
     Some(&shared.channel)
 }
@@ -149,12 +149,12 @@ impl Peers {
                 is_detour: detour.is_some(),
             });
         }
-        let attempts = Attempts::default();
-        let channel = connect(&*self.dialer, node, address, traffic, attempts.clone())?;
+        let tries = ConnectTries::default();
+        let channel = connect(&*self.dialer, node, address, traffic, tries.clone())?;
         let own = PeerChannel {
             address: address.to_owned(),
             channel: channel.clone(),
-            attempts,
+            tries,
         };
         channels.insert((node, traffic), own);
         Ok(Route {
@@ -186,10 +186,10 @@ mod tests {
             let own = PeerChannel {
                 address: "two:7610".to_owned(),
                 channel: Endpoint::from_static("http://two:7610").connect_lazy(),
-                attempts: Attempts::default(),
+                tries: ConnectTries::default(),
             };
             let connect = || std::future::ready(outcome.map_err(|()| std::io::Error::other("no")));
-            let result = own.attempts.clone().run(connect).await;
+            let result = own.tries.clone().run(connect).await;
             assert_eq!(result.is_ok(), outcome.is_ok());
             all.insert((2, *traffic), own);
         }

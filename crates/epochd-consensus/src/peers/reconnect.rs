@@ -32,7 +32,7 @@ impl Consensus {
 
     fn report_failing_channels(&self) {
         let failing = self.peers.failing_channels().into_iter();
-        let mut peers = Vec::from_iter(failing.map(|(peer, _)| peer));
+        let mut peers: Vec<_> = failing.map(|(peer, _)| peer).collect();
         peers.dedup();
         peers.retain(|peer| self.is_reachable(*peer));
         let known = std::mem::replace(&mut self.peers.reports.lock().cannot_connect, peers.clone());

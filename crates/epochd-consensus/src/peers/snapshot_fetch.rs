@@ -98,7 +98,7 @@ async fn fetch_from(
         peer,
         address,
         Traffic::Bulk,
-        crate::Attempts::default(),
+        crate::ConnectTries::default(),
     )?;
     let mut client =
         PeerServiceClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);

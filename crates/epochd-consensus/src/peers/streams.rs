@@ -160,7 +160,7 @@ mod tests {
                 .await;
             assert_eq!(answer.unwrap_err().message(), "the peer's answer");
         }
-        let calls = Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok()));
+        let calls: Vec<_> = std::iter::from_fn(|| calls.try_recv().ok()).collect();
         assert_eq!(calls, ["AppendStream", "Append", "Append"]);
     }
 }

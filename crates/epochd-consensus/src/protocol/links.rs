@@ -72,7 +72,7 @@ impl Protocol {
     }
 
     fn other_voters(&self) -> impl Iterator<Item = NodeId> {
-        let all = BTreeSet::from_iter(self.voters.sets().iter().flatten().copied());
+        let all: BTreeSet<_> = self.voters.sets().iter().flatten().copied().collect();
         all.into_iter().filter(|voter| *voter != self.me)
     }
 }

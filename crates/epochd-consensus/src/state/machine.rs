@@ -99,7 +99,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         // On a leader, these entries may not be on disk yet.
-        let entries = Vec::from_iter(entries);
+        let entries: Vec<_> = entries.into_iter().collect();
         let last = entries.last().map(|entry| entry.log_id);
         plant!(AppliedBeforeFlush, self.log.wait_until_flushed(last).await => ());
         let mut results = Vec::with_capacity(entries.len());

@@ -369,7 +369,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
-        let entries = Vec::from_iter(entries);
+        let entries: Vec<_> = entries.into_iter().collect();
         let append_job = self.append_job(&entries).map_err(failed)?;
         // A membership change waits for the flush: openraft accepts the next change as soon as it
         // counts this one as committed, so this one must really be on disk.

@@ -108,13 +108,16 @@ impl Wire for Membership<NodeId, Addresses> {
     fn to_form(&self) -> MembershipForm {
         MembershipForm {
             voters: self.get_joint_config().clone(),
-            nodes: Vec::from_iter(self.nodes().map(|(id, node)| (*id, node.to_form()))),
+            nodes: self
+                .nodes()
+                .map(|(id, node)| (*id, node.to_form()))
+                .collect(),
         }
     }
 
     fn from_form(form: MembershipForm) -> Self {
         let nodes: Vec<(NodeId, Addresses)> = Wire::from_form(form.nodes);
-        Self::new(form.voters, BTreeMap::from_iter(nodes))
+        Self::new(form.voters, nodes.into_iter().collect::<BTreeMap<_, _>>())
     }
 }
 

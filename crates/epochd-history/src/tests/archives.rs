@@ -9,7 +9,7 @@ use super::*;
 fn any_dropped_doubled_or_reordered_entry_is_damage_and_accuses_no_node() {
     let text = archive(&log("s", 9), 0);
     let edited = |edit: &dyn Fn(&mut Vec<&str>)| {
-        let mut lines = Vec::from_iter(text.lines());
+        let mut lines: Vec<_> = text.lines().collect();
         edit(&mut lines);
         lines.join("\n")
     };

@@ -20,7 +20,10 @@ fn tree_hash(leaves: &[u8]) -> Hash {
 fn subproof(old: usize, leaves: &[u8], is_known: bool) -> Vec<Hash> {
     let (left, right) = halves(leaves);
     if old == leaves.len() {
-        Vec::from_iter((!is_known).then(|| tree_hash(leaves)))
+        (!is_known)
+            .then(|| tree_hash(leaves))
+            .into_iter()
+            .collect::<Vec<_>>()
     } else if old <= left.len() {
         [subproof(old, left, is_known), vec![tree_hash(right)]].concat()
     } else {
@@ -34,7 +37,7 @@ fn subproof(old: usize, leaves: &[u8], is_known: bool) -> Vec<Hash> {
 
 #[test]
 fn roots_and_proofs_of_all_small_trees_follow_the_rfc_and_need_no_older_leaf() {
-    let leaves = Vec::from_iter(0..70);
+    let leaves: Vec<_> = (0..70).collect();
     let mut edges = vec![Edge::default()];
     for leaf in &leaves {
         edges.push_mut(edges.last().unwrap().clone()).push(&[*leaf]);

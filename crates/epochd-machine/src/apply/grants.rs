@@ -227,7 +227,7 @@ impl Applying<'_> {
             (of.is_none() || state.principal_of(wait.session) == of)
                 && !state.session_may_acquire(wait.session, &key.scope)
         });
-        for wait in Vec::from_iter(forbidden.map(|(_, wait)| wait.clone())) {
+        for wait in forbidden.map(|(_, wait)| wait.clone()).collect::<Vec<_>>() {
             self.end_wait(wait.session, wait.request_id, WaitEnd::Cancelled);
         }
     }

@@ -106,7 +106,7 @@ impl Applying<'_> {
         let all = count(self.state.owned_by(session).waits);
         let allowed = self.allowance.take_ends(all);
         let waits = self.state.waits_of(session, None).take(allowed);
-        for request_id in Vec::from_iter(waits.map(|(id, _)| id)) {
+        for request_id in waits.map(|(id, _)| id).collect::<Vec<_>>() {
             self.end_wait(session, request_id, WaitEnd::SessionEnded);
         }
         allowed == all
@@ -124,7 +124,10 @@ impl Applying<'_> {
         let all = count(self.state.owned_by(session).grants);
         let allowed = self.allowance.take_ends(all);
         let scopes = self.state.grants_of(session, None).take(allowed);
-        for grant in Vec::from_iter(scopes.filter_map(|scope| self.state.held(scope))) {
+        for grant in scopes
+            .filter_map(|scope| self.state.held(scope))
+            .collect::<Vec<_>>()
+        {
             let scope = &grant.scope;
             let epoch = grant.epoch;
             let delay = grant.terms.lock_delay;
@@ -141,7 +144,12 @@ impl Applying<'_> {
     fn clear_spent_ids(&mut self, session: SessionKey) -> bool {
         let all = count(self.state.owned_by(session).spent);
         let allowed = self.allowance.take_spent_ids(all);
-        for request_id in Vec::from_iter(self.state.spent_of(session).take(allowed)) {
+        for request_id in self
+            .state
+            .spent_of(session)
+            .take(allowed)
+            .collect::<Vec<_>>()
+        {
             self.state.rows.spent.remove(&(session, request_id));
         }
         let left = u32::try_from(all - allowed).unwrap_or(u32::MAX);

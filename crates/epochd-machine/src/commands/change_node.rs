@@ -97,7 +97,7 @@ fn admit(state: &mut State, node: NodeId) -> Result<(), CommandError> {
 /// The node's keys leave the bundle once all that they signed has expired.
 fn remove(state: &mut State, node: NodeId) -> Result<(), CommandError> {
     let current = state.bundle().ok_or(CommandError::NodeUnknown)?.bundle();
-    let kids = Vec::from_iter(current.keys_of(node).map(|key| key.key.id()));
+    let kids: Vec<_> = current.keys_of(node).map(|key| key.key.id()).collect();
     if node == 0 || node > state.last_node() {
         return Err(CommandError::NodeUnknown);
     }

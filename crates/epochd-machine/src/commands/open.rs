@@ -113,7 +113,7 @@ impl Open {
         if highest > attempt.number {
             return Err(CommandError::AttemptReplaced { highest });
         }
-        let running = Vec::from_iter(cx.state.sessions_of_task(&task));
+        let running: Vec<_> = cx.state.sessions_of_task(&task).collect();
         if highest < attempt.number && !running.is_empty() {
             // It takes their place. Otherwise stuck attempts could fill the quota, and keep out their retries.
             cx.state.check_session_quota(principal, 0)?;

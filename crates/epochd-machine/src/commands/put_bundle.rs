@@ -88,7 +88,7 @@ fn settle_offers(state: &mut State, old: Option<&Bundle>, new: &Bundle, by_root:
         node,
         key,
         endorsed,
-    } in Vec::from_iter(rows.offers.values().cloned())
+    } in rows.offers.values().cloned().collect::<Vec<_>>()
     {
         let taken = new.find(key.id()).is_some();
         if taken || (by_root && endorsed) {
@@ -98,7 +98,7 @@ fn settle_offers(state: &mut State, old: Option<&Bundle>, new: &Bundle, by_root:
             }
         }
     }
-    for node in Vec::from_iter(rows.rotations.keys().copied()) {
+    for node in rows.rotations.keys().copied().collect::<Vec<_>>() {
         let done = new
             .keys_of(node)
             .any(|key| old.is_none_or(|old| old.find(key.key.id()).is_none()));

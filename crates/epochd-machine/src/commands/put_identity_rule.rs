@@ -29,9 +29,9 @@ impl PutIdentityRule {
     fn check(&self, state: &State) -> Result<(), CommandError> {
         let rule = &self.rule;
         let all = state.rows.identity_rules.values();
-        let others = Vec::from_iter(all.filter(|other| other.name != rule.name));
+        let others: Vec<_> = all.filter(|other| other.name != rule.name).collect();
         let issuers = others.iter().map(|other| &other.issuer);
-        let issuers = BTreeSet::from_iter(issuers.chain([&rule.issuer]));
+        let issuers: BTreeSet<_> = issuers.chain([&rule.issuer]).collect();
         if others.len() >= RULES_MAX || issuers.len() > ISSUERS_MAX {
             return Err(CommandError::RuleLimit);
         }

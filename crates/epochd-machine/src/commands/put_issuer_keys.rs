@@ -24,7 +24,7 @@ impl CommandKind for PutIssuerKeys {
         }
         cx.state.replace_issuer_keys(name, &self.keys);
         let ids = self.keys.iter().map(|key| key.id.as_ref());
-        let ids = Vec::from_iter(ids.map(|id| id.map_or("-", IdentityText::as_str)));
+        let ids: Vec<_> = ids.map(|id| id.map_or("-", IdentityText::as_str)).collect();
         let target = format!("{name}: [{}]", ids.join(", "));
         let done = Ok(Outcome::Done { changed: true });
         cx.audit(&None, AuditAction::IssuerKeys, &target, done)

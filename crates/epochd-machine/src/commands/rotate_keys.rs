@@ -29,7 +29,7 @@ impl CommandKind for RotateKeys {
             &target,
             |Applying { state, .. }| {
                 let current = state.bundle().ok_or(CommandError::NodeUnknown)?.bundle();
-                let mut nodes = Vec::from_iter(current.nodes());
+                let mut nodes: Vec<_> = current.nodes().into_iter().collect();
                 nodes.retain(|node| self.node.is_none_or(|only| only == *node));
                 // A removed node's keys stay in the bundle for a while, but it gets no new ones.
                 nodes.retain(|node| {

@@ -34,7 +34,7 @@ impl<K: MapKey, V: Clone> Node<K, V> {
     /// do not branch on what they read, so the processor runs ahead into the next key's miss.
     pub(super) fn prefetch(&self, keys: &[&K]) {
         keys.iter().for_each(|key| K::Search::touch_key(key));
-        let mut paths = Vec::from_iter(keys.iter().map(|key| (*key, self)));
+        let mut paths: Vec<_> = keys.iter().map(|key| (*key, self)).collect();
         while !paths.is_empty() {
             for (_, node) in &paths {
                 match node {

@@ -23,7 +23,7 @@ fn assert_same<K: MapKey + Debug>(map: &OrdMap<K, u64>, model: &BTreeMap<K, u64>
     assert!(map.iter_from(|key| key >= at).eq(model.range(at..)));
     let below = map.iter_below(at.clone()).map(|(key, value)| (key, value));
     assert!(below.eq(model.range(..at).rev()));
-    map.prefetch(&Vec::from_iter(model.keys().chain([at])));
+    map.prefetch(&model.keys().chain([at]).collect::<Vec<_>>());
     assert_eq!(map.first().map(|(key, _)| key), model.keys().next());
     assert_eq!(map.last().map(|(key, _)| key), model.keys().last());
 }

@@ -101,7 +101,7 @@ impl State {
         let is_dropped = |token: &&Token| {
             which == DroppedTokens::All || self.may_operate(Some(&token.principal))
         };
-        let dropped = Vec::from_iter(self.all_tokens().filter(is_dropped).cloned());
+        let dropped: Vec<_> = self.all_tokens().filter(is_dropped).cloned().collect();
         let mut names = Vec::new();
         for token in &dropped {
             self.rows.tokens.remove(&token.hash);

@@ -17,7 +17,7 @@ fn kinds(state: &mut State) -> String {
         RowChange::Put(row) => kind(&Row::decode(&row, state.format()).unwrap().key()).to_owned(),
         RowChange::Removed(key) => format!("-{}", kind(&key)),
     });
-    Vec::from_iter(words).join(" ")
+    words.into_iter().collect::<Vec<_>>().join(" ")
 }
 
 #[test]

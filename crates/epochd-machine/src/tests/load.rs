@@ -189,7 +189,7 @@ fn bundle_row(sequence: u64, signer: u8) -> AnyRow {
 #[test]
 fn a_key_or_request_id_that_is_there_twice_is_refused() {
     let other_scope = || held("z", 3, 1, 20);
-    let mut cases = Vec::from_iter(consistent_rows().into_iter().map(|row| vec![row]));
+    let mut cases: Vec<_> = consistent_rows().into_iter().map(|row| vec![row]).collect();
     cases.extend(
         [
             sample!(session, Session(at, _) => at.index = 5),
@@ -212,12 +212,13 @@ fn a_key_or_request_id_that_is_there_twice_is_refused() {
         vec![other_scope(), wait("z", 3, 1, 5)],
     ]);
     // Further apart than the loader's runs.
-    cases.push(Vec::from_iter(
+    cases.push(
         (10..4_900)
             .chain([11])
             .zip(0..)
-            .map(|(id, n)| held(&format!("{n:05}"), 3, 1, id)),
-    ));
+            .map(|(id, n)| held(&format!("{n:05}"), 3, 1, id))
+            .collect::<Vec<_>>(),
+    );
     for rows in cases {
         let last = rows.last().cloned();
         let error = refusal(rows);
@@ -370,6 +371,6 @@ fn the_byte_order_of_keys_is_the_order_of_rows() {
         state.rows.permissions.put(row.key(), row);
         state.record_node(number, true);
     }
-    let keys = Vec::from_iter(state.rows.iter().map(|row| row.key_bytes()));
+    let keys: Vec<_> = state.rows.iter().map(|row| row.key_bytes()).collect();
     assert!(keys.len() == 15 && keys.is_sorted_by(|one, next| one < next));
 }

@@ -253,7 +253,7 @@ fn drops_or_repeats_an_event() {
 fn a_finished_attempt_is_forgotten_at_once() {
     assert_found((Workload::ATTEMPTS, 0), &["tasks"], |step| {
         step.apply();
-        for task in Vec::from_iter(step.state.rows.tasks.keys().cloned()) {
+        for task in step.state.rows.tasks.keys().cloned().collect::<Vec<_>>() {
             step.state.rows.tasks.remove(&task);
         }
     });

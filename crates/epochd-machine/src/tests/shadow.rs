@@ -9,7 +9,11 @@ pub(super) struct Shadow(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Shadow {
     pub(super) fn of(state: &State) -> Self {
-        let rows = Vec::from_iter(state.rows.iter().map(|row| (row.key_bytes(), row.encode())));
+        let rows: Vec<_> = state
+            .rows
+            .iter()
+            .map(|row| (row.key_bytes(), row.encode()))
+            .collect();
         assert!(rows.is_sorted_by(|one, next| one.0 < next.0));
         Self(rows.into_iter().collect())
     }

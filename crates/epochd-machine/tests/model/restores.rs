@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 
 use epoch_core::{
-    Advance, Attempt, Certificate, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Holder,
-    Incarnation, Position, Scope, SigningKey, Validity, Verdict, Verifier, decide, decide_advance,
+    Advance, Certificate, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Incarnation,
+    Position, ProposedWrite, Scope, SigningKey, Validity, Verdict, Verifier, decide,
+    decide_advance,
 };
 use parking_lot::Mutex;
 use stateright::{Model, Property};
@@ -139,7 +140,7 @@ impl RestoreModel {
         let fence = state.fence.map(|fence| self.certificate(fence));
         let scope = scope();
         let certificate = self.certificate(granted);
-        let decision = decide(&Attempt {
+        let decision = decide(&ProposedWrite {
             scope: &scope,
             fence: fence.as_ref().map(Certificate::fence),
             certificate: &certificate,

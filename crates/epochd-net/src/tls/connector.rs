@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use epoch_core::NodeId;
 use epoch_resolver::Resolver;
 use epochd_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
-use epochd_consensus::{Attempts, Dialer, Member};
+use epochd_consensus::{ConnectTries, Dialer, Member};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -31,13 +31,9 @@ type PeerStream = TokioIo<Coalescing<TlsStream<TcpStream>>>;
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
 
 impl Dialer for PeerTls {
-    fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel {
+    fn dial(&self, node: NodeId, endpoint: Endpoint, tries: ConnectTries) -> Channel {
         let tls = self.clone();
-        endpoint.connect_with_connector_lazy(PeerConnector {
-            tls,
-            node,
-            attempts,
-        })
+        endpoint.connect_with_connector_lazy(PeerConnector { tls, node, tries })
     }
 
     fn refusal(&self, status: &Status) -> Option<String> {
@@ -50,7 +46,7 @@ impl Dialer for PeerTls {
 struct PeerConnector {
     tls: PeerTls,
     node: NodeId,
-    attempts: Attempts,
+    tries: ConnectTries,
 }
 
 impl PeerConnector {
@@ -99,6 +95,6 @@ impl Service<Uri> for PeerConnector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let this = self.clone();
         let connect = move || this.clone().connect(uri.clone());
-        Box::pin(self.attempts.clone().run(connect))
+        Box::pin(self.tries.clone().run(connect))
     }
 }

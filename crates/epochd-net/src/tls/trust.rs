@@ -79,7 +79,7 @@ impl PeerTrust {
         cas: &str,
     ) -> Result<AcceptedChain, CaMismatch> {
         let cas = from_pem(cas);
-        let given = BTreeSet::from_iter(cas.iter().filter_map(fingerprint));
+        let given: BTreeSet<_> = cas.iter().filter_map(fingerprint).collect();
         let (anchors, intermediates): (Vec<_>, Vec<_>) = cas
             .into_iter()
             .partition(|ca| fingerprint(ca).is_some_and(|print| self.trusted.contains(&print)));

@@ -144,7 +144,14 @@ impl Node {
     }
 
     async fn refresh_keys(&self, issuer: &TokenIssuer) -> anyhow::Result<()> {
-        let stored = || Vec::from_iter(self.state.read().identity().keys(&issuer.name).cloned());
+        let stored = || {
+            self.state
+                .read()
+                .identity()
+                .keys(&issuer.name)
+                .cloned()
+                .collect::<Vec<_>>()
+        };
         let known = stored();
         let fetched = self.fetch_keys(issuer, BACKGROUND_FETCH_WITHIN).await?;
         if stored() != known {

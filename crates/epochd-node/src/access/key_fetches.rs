@@ -46,8 +46,12 @@ impl FetchState {
         let added = fetched.iter().filter(|key| !known.contains(key));
         self.new_keys
             .extend(added.map(|key| (key.clone(), Instant::now())));
-        let all = BTreeSet::from_iter(fetched.iter().chain(self.new_keys.keys()).cloned());
-        IssuerKeys::new(Vec::from_iter(all)).unwrap_or(fetched)
+        let all: BTreeSet<_> = fetched
+            .iter()
+            .chain(self.new_keys.keys())
+            .cloned()
+            .collect();
+        IssuerKeys::new(all.into_iter().collect::<Vec<_>>()).unwrap_or(fetched)
     }
 }
 

@@ -85,7 +85,7 @@ impl JoinToken {
 }
 
 fn trust_to_entry(trust: &PeerTrust) -> Addresses {
-    let joined = |cas: &BTreeSet<String>| Vec::from_iter(cas.iter().cloned()).join(" ");
+    let joined = |cas: &BTreeSet<String>| cas.iter().cloned().collect::<Vec<_>>().join(" ");
     Addresses {
         client: TRUST_MARK.to_owned(),
         peer: joined(&trust.trusted),

@@ -128,10 +128,13 @@ impl Notices {
         if streams.sessions.is_empty() {
             return;
         }
-        let ended = BTreeSet::from_iter(events.iter().filter_map(|event| match event {
-            StateEvent::SessionEnded { session, .. } => Some(*session),
-            _ => None,
-        }));
+        let ended: BTreeSet<_> = events
+            .iter()
+            .filter_map(|event| match event {
+                StateEvent::SessionEnded { session, .. } => Some(*session),
+                _ => None,
+            })
+            .collect();
         for event in events {
             match event {
                 StateEvent::SessionEnded { session, .. } => streams.end_session(*session),
@@ -359,7 +362,9 @@ mod tests {
     #[test]
     fn a_session_has_only_so_many_subscribers_at_a_time() {
         let notices = Notices::default();
-        let mut all = Vec::from_iter((0..=STREAMS_OF_SESSION_MAX).map(|_| notices.subscribe().0));
+        let mut all: Vec<_> = (0..=STREAMS_OF_SESSION_MAX)
+            .map(|_| notices.subscribe().0)
+            .collect();
         all.iter().for_each(|subscription| subscription.add(id(1)));
         let last = all.pop().unwrap();
         assert!(all.iter().all(|subscription| subscription.has(&id(1))) && !last.has(&id(1)));

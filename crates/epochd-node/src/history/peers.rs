@@ -94,7 +94,7 @@ enum Fetched {
 
 async fn fetch_some(node: &Node, lacking: &[Range<u64>]) -> Fetched {
     for numbers in lacking {
-        let mut peers = Vec::from_iter(node.consensus.other_members());
+        let mut peers: Vec<_> = node.consensus.other_members().into_iter().collect();
         peers.retain(|(peer, _)| node.consensus.is_reachable(*peer));
         // Ask the leader last, because it has the most work.
         let leader = node.leader().ok();

@@ -94,7 +94,7 @@ pub(super) fn encode(periods: &[LostPeriod]) -> String {
     let pairs = periods
         .iter()
         .map(|period| [period.since_ms, period.until_ms]);
-    serde_json::Value::from_iter(pairs).to_string()
+    pairs.collect::<serde_json::Value>().to_string()
 }
 
 fn decode(text: &str) -> io::Result<Vec<LostPeriod>> {

@@ -132,7 +132,7 @@ impl Witness<'_> {
         let proof = proof.await?.with_context(|| {
             format!("it is at entry {old}, and this node lacks the entries for a proof from there")
         })?;
-        let proof = String::from_iter(proof.iter().map(|hash| format!("{hash}\n")));
+        let proof: String = proof.iter().map(|hash| format!("{hash}\n")).collect();
         let request = self.client().await?.post(self.url.clone());
         let sending = request
             .body(format!("old {old}\n{proof}\n{}", signed.note))

@@ -115,7 +115,7 @@ impl Takeover {
         }
         if let Progress::After(after) = &self.delays {
             let after = after.as_deref().unwrap_or_default();
-            let piece = Vec::from_iter(state.delays_after(after).take(piece_rows()));
+            let piece: Vec<_> = state.delays_after(after).take(piece_rows()).collect();
             node.delays().load(after, &piece, now);
             let last = piece.last().map(|(scope, ..)| scope.to_string());
             self.delays = Progress::after_piece(last);
@@ -138,7 +138,7 @@ impl Takeover {
         let mut sessions = state
             .sessions_after(after)
             .take_while(|(key, _)| can_load(*key));
-        let piece = Vec::from_iter(sessions.by_ref().take(piece_rows()));
+        let piece: Vec<_> = sessions.by_ref().take(piece_rows()).collect();
         let is_cut_off = piece.len() == piece_rows() && sessions.next().is_some();
         let last = match piece.last() {
             Some((key, _)) if is_cut_off => Some(*key),

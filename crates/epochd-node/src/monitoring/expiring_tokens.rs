@@ -16,7 +16,7 @@ pub(super) fn summary(
         let mut siblings = state.tokens(&token.principal);
         (!siblings.any(|sibling| succeeds(sibling, token))).then_some((left_s, token))
     });
-    let due = Vec::from_iter(due);
+    let due: Vec<_> = due.into_iter().collect();
     let (left_s, first) = due.iter().min_by_key(|(left_s, _)| *left_s)?;
     let may_see = caller == Some(&first.principal) || state.may_operate(caller);
     Some(v1::ExpiringTokens {

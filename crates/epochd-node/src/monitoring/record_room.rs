@@ -67,7 +67,7 @@ pub(super) fn fullest_ratio(state: &State) -> f64 {
 /// health verdict, but does not see other tenants' names.
 pub(super) fn near_limit(state: &State, caller: Option<&Principal>) -> Vec<v1::RecordUsage> {
     let near = rooms(state).filter(|room| room.percent_full() >= NEAR_LIMIT_PERCENT);
-    let mut near = Vec::from_iter(near);
+    let mut near: Vec<_> = near.into_iter().collect();
     near.sort_by_key(|room| Reverse(room.percent_full()));
     let may_see = |principal: &&Principal| caller == Some(principal) || state.may_operate(caller);
     let message = |room: &RecordRoom<'_>| v1::RecordUsage {

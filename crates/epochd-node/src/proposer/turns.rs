@@ -63,12 +63,12 @@ pub enum Source {
 pub(super) struct Queued<C> {
     pub(super) command: EncodedCommand,
     pub(super) caller: C,
-    pub(super) place: Place,
+    pub(super) place: QueueSlot,
 }
 
 /// A queued command's source and order of arrival.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct QueueSlot {
     source: Source,
     /// The command's arrival number, counted over all sources.
     arrival: u64,
@@ -127,7 +127,7 @@ impl<C> Turns<C> {
         self.grow(source).push_back(Queued {
             command,
             caller,
-            place: Place { source, arrival },
+            place: QueueSlot { source, arrival },
         });
     }
 
@@ -217,7 +217,7 @@ impl<C> Turns<C> {
         self.queues.get(&source)?.front()
     }
 
-    fn has_earlier(&self, than: Place) -> bool {
+    fn has_earlier(&self, than: QueueSlot) -> bool {
         let mut firsts = self.queues.values().filter_map(VecDeque::front);
         firsts.any(|first| first.place.arrival < than.arrival)
     }

@@ -24,10 +24,10 @@ pub(super) fn report(state: &State, now_ms: u64, has_new_operator: bool) -> Vec<
     let (operators, others): (Vec<_>, Vec<_>) = principals.into_iter().partition(operates);
     let permissions = others.iter().flat_map(|other| state.permissions_of(other));
 
-    let mut tokens = Vec::from_iter(state.all_tokens());
+    let mut tokens: Vec<_> = state.all_tokens().collect();
     tokens.sort_by_key(|token| (token.has_expired(now_ms), !operates(&token.principal)));
     let identity = state.identity();
-    let mut rules = Vec::from_iter(identity.rules());
+    let mut rules: Vec<_> = identity.rules().collect();
     rules.sort_by_key(|rule| {
         !rule
             .principal
@@ -73,7 +73,7 @@ pub(super) fn report(state: &State, now_ms: u64, has_new_operator: bool) -> Vec<
 /// A title with the number of items, and the first of them.
 pub(super) fn list(title: &str, mut items: impl Iterator<Item = String>) -> Vec<String> {
     let first = items.by_ref().take(LISTED_MAX);
-    let mut lines = Vec::from_iter(first.map(|item| format!("    {item}")));
+    let mut lines: Vec<_> = first.map(|item| format!("    {item}")).collect();
     let more = items.count();
     lines.insert(0, format!("  {title}: {}", lines.len() + more));
     if more > 0 {

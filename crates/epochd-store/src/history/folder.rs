@@ -295,7 +295,7 @@ impl Folder {
         let starts = spans()
             .map(|span| span.numbers.start)
             .chain([self.open_start()]);
-        let mut lacking = Vec::from_iter(ends.zip(starts).map(|(end, start)| end..start));
+        let mut lacking: Vec<_> = ends.zip(starts).map(|(end, start)| end..start).collect();
         let missing = lacking[1..]
             .iter()
             .map(|gap| gap.end.saturating_sub(gap.start))

@@ -75,12 +75,15 @@ impl SegmentName {
             .ok_or_else(|| self.damaged("its index does not match its checksum"))?;
         let mut offset = (HEAD_BYTES + index.len()) as u64;
         let mut next = Some(self.first);
-        let offsets = Vec::from_iter(blocks.iter().map(|block| {
-            let numbers = &block.span.numbers;
-            next = (next == Some(numbers.start) && !numbers.is_empty()).then_some(numbers.end);
-            let end = offset.saturating_add(block.length as u64);
-            std::mem::replace(&mut offset, end)
-        }));
+        let offsets: Vec<_> = blocks
+            .iter()
+            .map(|block| {
+                let numbers = &block.span.numbers;
+                next = (next == Some(numbers.start) && !numbers.is_empty()).then_some(numbers.end);
+                let end = offset.saturating_add(block.length as u64);
+                std::mem::replace(&mut offset, end)
+            })
+            .collect();
         if offset != size || next <= Some(self.first) {
             return Err(self.damaged("its size or its name does not match its index"));
         }

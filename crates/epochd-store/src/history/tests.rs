@@ -144,7 +144,7 @@ fn all() -> Query {
 #[test]
 fn the_index_skips_no_grant_that_a_query_selects() {
     let node = TestNode::with(3_100, ROOMY);
-    let grants = Vec::from_iter((0..3_100).map(|n| ended(n, "t")));
+    let grants: Vec<_> = (0..3_100).map(|n| ended(n, "t")).collect();
     for n in [1, 255, 256, 1_000, 1_024, 2_999] {
         let grant = &grants[n].grant;
         let scope = grant.scope.to_string();
@@ -176,12 +176,11 @@ fn the_index_skips_no_grant_that_a_query_selects() {
             },
         ];
         for query in (1..=scope.len()).map(prefix).chain(others) {
-            let wanted = Vec::from_iter(
-                grants
-                    .iter()
-                    .filter(|ended| query.selects(ended))
-                    .map(|ended| ended.time_ms),
-            );
+            let wanted: Vec<_> = grants
+                .iter()
+                .filter(|ended| query.selects(ended))
+                .map(|ended| ended.time_ms)
+                .collect();
             assert!(
                 !wanted.is_empty() && node.find(&query) == wanted,
                 "{query:?}"

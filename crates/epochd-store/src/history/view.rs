@@ -148,7 +148,7 @@ impl View {
                     }
                     _ => None,
                 });
-                for (number, ended) in Vec::from_iter(found).into_iter().rev() {
+                for (number, ended) in found.into_iter().collect::<Vec<_>>().into_iter().rev() {
                     if visit(ended).is_break() {
                         return Ok(Some(number + 1));
                     }

@@ -70,7 +70,11 @@ fn writes_are_reordered_across_sectors_but_not_within_one() {
     let found = disks.map(|fs| [0, 1, SECTOR].map(|at| read(&fs)[at]));
     let possible = [[0, 0], [1, 0], [1, 2]].map(|[a, b]| [[a, b, 0], [a, b, 3]]);
     assert_eq!(
-        Vec::from_iter(BTreeSet::from_iter(found)),
+        found
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect::<Vec<_>>(),
         possible.concat()
     );
 }
@@ -92,7 +96,7 @@ fn a_file_that_grew_is_short_or_has_zeros_after_a_crash() {
         (SECTOR + 600, Some(0), Some(2)),
         (SECTOR + 600, Some(2), Some(2)),
     ];
-    assert_eq!(BTreeSet::from_iter(found), possible.into());
+    assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), possible.into());
 }
 
 #[test]
@@ -106,8 +110,10 @@ fn name_changes_survive_in_order_and_a_rename_is_atomic() {
                 fs.sync_folder(folder()).unwrap();
             }
         });
-        let found = BTreeSet::from_iter(disks.map(|fs| fs.list(folder()).unwrap().join(" ")));
-        assert_eq!(Vec::from_iter(found), possible);
+        let found: BTreeSet<_> = disks
+            .map(|fs| fs.list(folder()).unwrap().join(" "))
+            .collect();
+        assert_eq!(found.into_iter().collect::<Vec<_>>(), possible);
     }
 }
 
@@ -188,8 +194,8 @@ fn a_process_restart_keeps_unsynced_writes_but_does_not_sync_them() {
     file.write_at(b"b", 0).unwrap();
     let fs = fs.restart_process();
     assert_eq!(read(&fs), b"b");
-    let found = BTreeSet::from_iter((0..50).map(|seed| read(&fs.restart(seed))));
-    assert_eq!(Vec::from_iter(found), [b"a", b"b"]);
+    let found: BTreeSet<_> = (0..50).map(|seed| read(&fs.restart(seed))).collect();
+    assert_eq!(found.into_iter().collect::<Vec<_>>(), [b"a", b"b"]);
 }
 
 #[test]

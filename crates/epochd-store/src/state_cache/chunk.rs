@@ -86,7 +86,10 @@ mod tests {
 
     fn pack(changes: &[RowChange]) -> Vec<Vec<u8>> {
         let mut packer = Packer::default();
-        let mut chunks = Vec::from_iter(changes.iter().filter_map(|row| packer.add(row).unwrap()));
+        let mut chunks: Vec<_> = changes
+            .iter()
+            .filter_map(|row| packer.add(row).unwrap())
+            .collect();
         chunks.extend(packer.finish());
         chunks
     }
@@ -95,7 +98,7 @@ mod tests {
     fn items_are_stored_after_their_length_and_read_back() {
         let chunks = pack(&[RowChange::Put(vec![7, 8]), RowChange::Removed(vec![2, 9])]);
         assert_eq!(chunks, [[3, 0, 0, 7, 8, 2, 0, 2, 9]]);
-        let read = Vec::from_iter(items(&chunks[0]).map(Result::unwrap));
+        let read: Vec<_> = items(&chunks[0]).map(Result::unwrap).collect();
         assert_eq!(read, [Item::Row(&[7, 8]), Item::Gone(&[2, 9])]);
         for end in [1, 2, 3, 4, 6, 7, 8] {
             items(&chunks[0][..end]).last().unwrap().unwrap_err();
@@ -110,7 +113,7 @@ mod tests {
         let half = CHUNK_BYTES / 2 - 3;
         let largest = CHUNK_BYTES_MAX - 3;
         let chunks = pack(&[half, half, 10, largest, 10, 10].map(row));
-        let lengths = Vec::from_iter(chunks.iter().map(Vec::len));
+        let lengths: Vec<_> = chunks.iter().map(Vec::len).collect();
         assert_eq!(lengths, [CHUNK_BYTES, 13, CHUNK_BYTES_MAX, 26]);
         let refused = Packer::default().add(&row(largest + 1)).unwrap_err();
         assert!(matches!(refused, TableError::RowTooLarge(_)), "{refused}");

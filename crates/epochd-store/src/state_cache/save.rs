@@ -91,13 +91,13 @@ impl StateCache {
         let changes = changes.clone();
         let head = head.clone();
         let folder = self.folder.clone();
-        let attempt = contained(self.step_time_max(), pace, move |steps| match continued {
+        let outcome = contained(self.step_time_max(), pace, move |steps| match continued {
             Some(held) => append(&folder, held, &changes, &head, steps),
-            None => begin(&folder, &changes, &head, steps).map(Attempt::Written),
+            None => begin(&folder, &changes, &head, steps).map(SaveOutcome::Written),
         });
-        let written = match attempt.map_err(|failure| self.stop(failure))? {
-            Attempt::Written(written) => written,
-            Attempt::Damaged(error) => {
+        let written = match outcome.map_err(|failure| self.stop(failure))? {
+            SaveOutcome::Written(written) => written,
+            SaveOutcome::Damaged(error) => {
                 self.give_up(Unusable::Table(error))?;
                 return Ok(Saved::Nothing);
             }
@@ -129,7 +129,7 @@ impl StateCache {
     }
 }
 
-enum Attempt {
+enum SaveOutcome {
     Written(ChunksWritten),
     /// The table no longer holds the chain. Nothing was written.
     Damaged(TableError),
@@ -161,7 +161,7 @@ fn append(
     changes: &Changes,
     head: &HeadBytes,
     steps: &Steps,
-) -> Result<Attempt, TableError> {
+) -> Result<SaveOutcome, TableError> {
     let mut is_intact = false;
     let written = SledTable::with(folder, |table| {
         table.head_of(&held)?;
@@ -171,7 +171,7 @@ fn append(
         table.write(changes, head, held.chunks, steps)
     });
     match written {
-        Err(error) if !is_intact => Ok(Attempt::Damaged(error)),
-        written => written.map(Attempt::Written),
+        Err(error) if !is_intact => Ok(SaveOutcome::Damaged(error)),
+        written => written.map(SaveOutcome::Written),
     }
 }

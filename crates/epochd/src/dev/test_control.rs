@@ -82,7 +82,7 @@ impl TestControl {
 
     /// Returns whether the log has grown since the last reset.
     async fn reset(&mut self, leader: &Node) -> Result<bool> {
-        let sessions = Vec::from_iter(leader.state.read().sessions().map(|(key, _)| key));
+        let sessions: Vec<_> = leader.state.read().sessions().map(|(key, _)| key).collect();
         // The newest first, so that a waiter is rarely granted what its holder loses here.
         for session in sessions.into_iter().rev() {
             apply(
@@ -94,11 +94,16 @@ impl TestControl {
             )
             .await?;
         }
-        let delays = Vec::from_iter(leader.state.read().delays());
+        let delays: Vec<_> = leader.state.read().delays().collect();
         for (scope, epoch, _) in delays {
             apply(leader, Command::EndDelay(EndDelay { scope, epoch })).await?;
         }
-        let tasks = Vec::from_iter(leader.state.read().remembered_task_keys().cloned());
+        let tasks: Vec<_> = leader
+            .state
+            .read()
+            .remembered_task_keys()
+            .cloned()
+            .collect();
         for task in tasks {
             let clear = ClearTask {
                 by: None,

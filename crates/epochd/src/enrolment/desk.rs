@@ -163,14 +163,14 @@ impl Desk {
                 Ok(())
             }
             (
-                Delivery::Membership {
+                Delivery::Place {
                     certificate,
                     peer_cas,
                     place,
                 },
                 Stage::Waiting(folder, _),
             ) => folder.enrol(place, &certificate, &peer_cas),
-            (Delivery::Membership { .. }, Stage::Enrolled(_)) => bail!("it is a member already"),
+            (Delivery::Place { .. }, Stage::Enrolled(_)) => bail!("it is a member already"),
         }
     }
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_core::{NodeId, SignedBundle, SigningKey};
 use epochd_consensus::offline::has_been_served;
 use epochd_enrolment::TlsKey;
-use epochd_enrolment::messages::{Founding, Place, PublicKeys};
+use epochd_enrolment::messages::{Founding, MemberKind, PublicKeys};
 use epochd_login::token_hash::decode_hash;
 use epochd_machine::Format;
 use epochd_net::tls::own_keys;
@@ -87,12 +87,12 @@ impl WaitingFolder {
     }
 
     /// Makes the folder a member's. Nothing is written unless all of the delivery is valid.
-    pub(super) fn enrol(&self, place: Place, certificate: &str, peer_cas: &str) -> Result<()> {
+    pub(super) fn enrol(&self, place: MemberKind, certificate: &str, peer_cas: &str) -> Result<()> {
         let data_dir = &self.data_dir;
         ensure!(may_wait(data_dir), "its folder has been a member's");
         let bootstrap = match place {
-            Place::Founder(node, founding) => self.as_founder(node, founding)?,
-            Place::Joiner(token) => BootstrapFile::joining(&JoinToken::parse(&token)?),
+            MemberKind::Founder(node, founding) => self.as_founder(node, founding)?,
+            MemberKind::Joiner(token) => BootstrapFile::joining(&JoinToken::parse(&token)?),
         };
         bootstrap.check()?;
         own_keys::install_peer(

@@ -77,7 +77,8 @@ pub(super) async fn serve(
     let metrics = Router::new().route("/metrics", get(async || METRICS));
     let watching = async {
         let _stops = stop.drop_guard_ref();
-        let reloading = tls::reload_on_change(Vec::from_iter(tls.reloadable()), None, drop);
+        let reloading =
+            tls::reload_on_change(tls.reloadable().into_iter().collect::<Vec<_>>(), None, drop);
         tokio::select! {
             seeded = until_seeded(&settings.data_dir) => seeded,
             () = reloading => Ok(()),

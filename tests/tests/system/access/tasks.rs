@@ -24,7 +24,7 @@ async fn a_retry_replaces_only_its_own_principals_attempt() -> Result<()> {
     let stuck = text(&stuck, "session_id")?;
     // More than one log entry ends.
     for batch in 0..20 {
-        let scopes = Vec::from_iter((0..64).map(|each| format!("a/{batch}/{each}")));
+        let scopes: Vec<_> = (0..64).map(|each| format!("a/{batch}/{each}")).collect();
         let many = json!({"scopes": scopes, "session_id": stuck, "request_id": 1 + batch * 64});
         owner.post("/v1/acquire-many", &many).await?.ok()?;
     }

@@ -26,7 +26,7 @@ async fn fill(cluster: &Cluster, pruned: u64) -> Result<()> {
             }
             let session = leader.open("h", "1h").await?;
             for request_id in (1..).step_by(64).take(40) {
-                let scopes = Vec::from_iter((0..64).map(scope));
+                let scopes: Vec<_> = (0..64).map(scope).collect();
                 let request =
                     json!({"scopes": scopes, "session_id": session, "request_id": request_id});
                 leader.post("/v1/acquire-many", &request).await?.ok()?;

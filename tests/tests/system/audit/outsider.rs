@@ -37,7 +37,11 @@ async fn go_agrees_on_leaves_signatures_and_all_roots_and_proofs_of_an_archive()
                     .context("no such leaf")
             };
             let proof = consistency_proof(old, edge.size(), leaf)?;
-            let proof = Vec::from_iter(proof.iter().map(Hash::to_string)).join(" ");
+            let proof = proof
+                .iter()
+                .map(Hash::to_string)
+                .collect::<Vec<_>>()
+                .join(" ");
             let ours = format!("{} {} {} [{proof}]", old.size(), edge.size(), edge.root());
             assert_eq!(theirs.next(), Some(&*ours));
         }

@@ -19,7 +19,7 @@ use super::{export, grow, history, roll_back_all_disks, verify};
 async fn status_says(cluster: &Cluster, part: &str) -> Result<()> {
     let says = async || {
         let status = cluster.epochctl(&["status"]).await?.stdout;
-        let words = Vec::from_iter(status.split_whitespace());
+        let words: Vec<_> = status.split_whitespace().collect();
         ensure!(words.join(" ").contains(part), "{status}");
         Ok(())
     };

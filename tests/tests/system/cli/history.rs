@@ -66,9 +66,9 @@ async fn one_screen_shows_a_stall_the_takeover_and_the_refused_write() -> Result
     let story = table
         .lines()
         .skip(1)
-        .map(|line| Vec::from_iter(line.split_whitespace())[2..4].join(" "));
+        .map(|line| line.split_whitespace().collect::<Vec<_>>()[2..4].join(" "));
     assert_eq!(
-        Vec::from_iter(story),
+        story.into_iter().collect::<Vec<_>>(),
         ["a granted", "a stall_limit", "b granted", "a refused"]
     );
     ensure!(table.contains(r"metadata \u{202e}x"), "{table}");

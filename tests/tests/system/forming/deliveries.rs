@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Result, bail, ensure};
 use epoch_tests::folder;
 use epochd_enrolment::FormingSecret;
-use epochd_enrolment::messages::{Answer, Delivery, PATH, Place, Request};
+use epochd_enrolment::messages::{Answer, Delivery, MemberKind, PATH, Request};
 use reqwest::StatusCode;
 use serde_json::Value;
 
@@ -51,21 +51,21 @@ async fn a_delivery_works_only_once_on_its_own_disk_and_under_the_secret() -> Re
     folder::copy(&data, &image)?;
     hosts.formed("").await?;
     let membership = |place| {
-        anyhow::Ok(Delivery::Membership {
+        anyhow::Ok(Delivery::Place {
             certificate: fs::read_to_string(data.join("tls/peer.pem"))?,
             peer_cas: fs::read_to_string(data.join("tls/peer-ca.pem"))?,
             place,
         })
     };
     let founding = serde_json::from_slice(&fs::read(hosts.keys().join("formation-bundle.json"))?)?;
-    let first = membership(Place::Founder(1, founding))?;
+    let first = membership(MemberKind::Founder(1, founding))?;
     let added = hosts
         .operate(&format!(
             "member add {}",
             hosts.local.free_addresses()?.join(",")
         ))
         .await?;
-    let later = membership(Place::Joiner(serde_json::from_value(
+    let later = membership(MemberKind::Joiner(serde_json::from_value(
         added["join_token"].clone(),
     )?))?;
     let server = Delivery::ServerCertificate(fs::read_to_string(data.join("tls/server.pem"))?);

@@ -53,8 +53,13 @@ fn check_enrolments(hosts: &Hosts, disks: usize) -> Result<()> {
                 .filter(|line| line["message"] == "enrolled"),
         );
     }
-    let distinct =
-        |field| BTreeSet::from_iter(enrolments.iter().map(|line| line[field].to_string())).len();
+    let distinct = |field| {
+        enrolments
+            .iter()
+            .map(|line| line[field].to_string())
+            .collect::<BTreeSet<_>>()
+            .len()
+    };
     assert_eq!(
         (enrolments.len(), distinct("node"), distinct("cluster")),
         (disks, disks, 1)

@@ -144,11 +144,15 @@ async fn another_write_ends_a_guess(site: &Site, gateway: &Gateway) -> Result<()
         let mut sent = site.upstream.requests();
         sent.retain(|request| &request.target()[1..] == scope);
         let bodies: String = sent.iter().map(|request| &*request.body).collect();
-        assert_eq!(bodies, String::from_iter(scope.matches(char::is_uppercase)));
-        // An upstream that honours keys would drop the second A.
-        let keys = std::collections::BTreeSet::from_iter(
-            sent.iter().map(|request| request.header("idempotency-key")),
+        assert_eq!(
+            bodies,
+            scope.matches(char::is_uppercase).collect::<String>()
         );
+        // An upstream that honours keys would drop the second A.
+        let keys: std::collections::BTreeSet<_> = sent
+            .iter()
+            .map(|request| request.header("idempotency-key"))
+            .collect();
         assert_eq!(keys.len(), sent.len());
     }
     Ok(())

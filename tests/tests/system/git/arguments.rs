@@ -135,7 +135,10 @@ struct Pushed {
 async fn in_a_copy(root: &Path, setup: &str, push: &mut Command) -> Result<Pushed> {
     let folder = tempfile::tempdir_in(root)?;
     let copy = folder.path();
-    let setup = String::from_iter(setup.split_terminator(';').map(|it| format!("git {it};")));
+    let setup: String = setup
+        .split_terminator(';')
+        .map(|it| format!("git {it};"))
+        .collect();
     bash(copy, &format!("cp -r ../template/* .; cd work; {setup}")).await?;
     Ok(Pushed {
         output: run(push.current_dir(copy.join("work")).envs(GIT_ENV)).await?,

@@ -78,7 +78,7 @@ impl LocalIssuer {
     }
 
     pub(super) fn publish(&self, keys: &[&JwtSigner]) {
-        let keys = Vec::from_iter(keys.iter().map(|key| key.jwk()));
+        let keys: Vec<_> = keys.iter().map(|key| key.jwk()).collect();
         self.answer(KEYS, "200 OK", &json!({"keys": keys}));
         let document = json!({"issuer": self.url, "jwks_uri": format!("{}{KEYS}", self.url)});
         self.answer(DISCOVERY, "200 OK", &document);

@@ -67,7 +67,9 @@ async fn the_most_specific_rule_gives_the_principal() -> Result<()> {
     let file = rig.store(OPERATOR_TOKEN)?;
     let ctl = async |line: &str| {
         let words = ["--token-file", &file].into_iter().chain(line.split(' '));
-        rig.cluster.epochctl_ok(&Vec::from_iter(words)).await
+        rig.cluster
+            .epochctl_ok(&words.into_iter().collect::<Vec<_>>())
+            .await
     };
     for rule in [
         "k8s --subject system:serviceaccount:agents:* --principal k8s:{/kubernetes.io/namespace}",

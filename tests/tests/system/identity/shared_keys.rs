@@ -8,7 +8,7 @@ use super::{IdentityRig, JwtSigner, changed, says};
 const REFUSAL: &str = "trusts other keys";
 
 fn rule(name: &str, keys: &[&JwtSigner]) -> Value {
-    let set = json!({"keys": Vec::from_iter(keys.iter().map(|key| key.jwk()))});
+    let set = json!({"keys": keys.iter().map(|key| key.jwk()).collect::<Vec<_>>()});
     json!({"name": name, "keys": set.to_string()})
 }
 

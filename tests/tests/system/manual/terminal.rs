@@ -87,7 +87,7 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
     let output = fs::read_to_string(output)?;
     let succeeded = matches!(ended, Ok(Ok(status)) if status.success());
     // The summary of a test run shows only an error's first lines, and the cause is in the last.
-    let lines = Vec::from_iter(output.lines());
+    let lines: Vec<_> = output.lines().collect();
     let last = lines[lines.len().saturating_sub(10)..].join("\n");
     ensure!(
         succeeded,

@@ -32,7 +32,7 @@ async fn an_expiring_and_an_expired_certificate_are_findings_until_it_is_renewed
         let status = cluster.client(1)?.cluster().await?;
         let findings = array(&status["health"], "findings")?.iter();
         let of_node_2 = findings.filter(|it| it["problem"].to_string().contains("node 2's client"));
-        anyhow::Ok(Vec::from_iter(of_node_2.map(|it| it["kind"].clone())))
+        anyhow::Ok(of_node_2.map(|it| it["kind"].clone()).collect::<Vec<_>>())
     };
     let now = SystemTime::now();
     replace_certificate(&cluster, now + 10 * HOUR)?;

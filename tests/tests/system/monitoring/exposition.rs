@@ -88,7 +88,7 @@ impl Exposition {
         for label in grouped {
             ensure!(labels.contains(label), "no label {label} to group by");
         }
-        let kept = kept.unwrap_or_else(|| Vec::from_iter(labels));
+        let kept = kept.unwrap_or_else(|| labels.into_iter().collect::<Vec<_>>());
         for label in shown {
             ensure!(kept.contains(&label), "the result has no label {label}");
         }

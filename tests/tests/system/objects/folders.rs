@@ -29,7 +29,7 @@ impl Holder<'_> {
         let listed = self.does("list").await?.json()?;
         let objects = listed["objects"].as_array().context("no objects")?;
         let keys = objects.iter().filter_map(|object| object["key"].as_str());
-        Ok(Vec::from_iter(keys).join(" "))
+        Ok(keys.into_iter().collect::<Vec<_>>().join(" "))
     }
 }
 

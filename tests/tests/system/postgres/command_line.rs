@@ -102,7 +102,10 @@ async fn of_several_hosts_the_primary_is_used() -> Result<()> {
     let (mut shell, primary) = installed().await?;
     let (standby, unused) = (primary.standby().await?, Ports::claim()?);
     let status = async |ports: &[u16]| {
-        let hosts = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
+        let hosts: Vec<_> = ports
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
         let url = format!("postgresql://test@{}/db", hosts.join(","));
         shell.run(["guard", "status", "--database", &url]).await
     };

@@ -109,7 +109,7 @@ async fn a_successor_ends_a_stalled_transaction_that_was_admitted_at_once() -> R
 async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> Result<()> {
     let postgres = Postgres::start().await?;
     let steps = STEPS.iter().map(|step| step.statements(&Schema::default()));
-    let steps = Vec::from_iter(steps);
+    let steps: Vec<_> = steps.into_iter().collect();
     let url = postgres.url("test", "postgres");
     let (owner, writer, earlier) = tokio::try_join!(connect(&url), connect(&url), connect(&url))?;
     owner.batch_execute(&steps[..17].concat()).await?;

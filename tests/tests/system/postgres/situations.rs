@@ -34,7 +34,7 @@ fn rows() -> Result<Vec<Row>> {
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
     let parse = |line: &'static str| {
-        let cells = Vec::from_iter(line.split('|').map(str::trim));
+        let cells: Vec<_> = line.split('|').map(str::trim).collect();
         let [situation, language, told, stored, ref template @ ..] = cells[..] else {
             bail!("too few cells: {line}");
         };
@@ -334,10 +334,13 @@ fn the_manual_names_exactly_the_differences_of_the_table() -> Result<()> {
     let differences = differences.map(|row| format!("`{}` | {}", row.situation, row.language));
     let named = MANUAL.lines().filter(|line| line.starts_with("| `"));
     let named = named.map(|line| {
-        let cells = Vec::from_iter(line.split('|').map(str::trim));
+        let cells: Vec<_> = line.split('|').map(str::trim).collect();
         cells[1..3].join(" | ").to_lowercase()
     });
-    assert_eq!(Vec::from_iter(named), Vec::from_iter(differences));
+    assert_eq!(
+        named.into_iter().collect::<Vec<_>>(),
+        differences.into_iter().collect::<Vec<_>>()
+    );
     Ok(())
 }
 

@@ -191,7 +191,11 @@ async fn concurrent_tasks_and_processes_all_write_also_behind_a_faster_clock() -
     )?;
     ensure!(tasks.is_sorted(), "{tasks:?}");
     assert_eq!(
-        BTreeSet::from_iter([tasks, processes].concat()).len(),
+        [tasks, processes]
+            .concat()
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .len(),
         MANY + 6
     );
     Ok(())

@@ -67,7 +67,7 @@ async fn a_repeated_change_is_reported_as_done_and_a_wrong_name_is_not() -> Resu
     let run = async |line: &str| {
         let before = proxy.shared.calls.load(Ordering::Relaxed);
         let words = ["--token-file", &token].into_iter().chain(line.split(' '));
-        let ran = run_epochctl(&proxy.address, &Vec::from_iter(words)).await;
+        let ran = run_epochctl(&proxy.address, &words.into_iter().collect::<Vec<_>>()).await;
         assert!(
             proxy.shared.calls.load(Ordering::Relaxed) > before,
             "{line}"

@@ -86,7 +86,9 @@ async fn a_task_is_shown_and_can_be_cleared_once_it_has_no_session() -> Result<(
     ] {
         let table = shell.table(command).await?;
         ensure!(
-            Vec::from_iter(table.split_whitespace())
+            table
+                .split_whitespace()
+                .collect::<Vec<_>>()
                 .join(" ")
                 .contains(shown),
             "{table}"

@@ -85,7 +85,11 @@ async fn a_browser_signs_in_with_a_token_and_its_cookie_opens_only_the_page() ->
 async fn a_tenant_sees_only_what_it_may_read_and_only_while_it_may() -> Result<()> {
     let mut cluster = tenants().await?;
     let client = cluster.client(1)?.clone();
-    let named = |prefix: &str, count| Vec::from_iter((0..count).map(|n| format!("{prefix}{n:02}")));
+    let named = |prefix: &str, count| {
+        (0..count)
+            .map(|n| format!("{prefix}{n:02}"))
+            .collect::<Vec<_>>()
+    };
     let (a, c) = (named("a/", 30), named("c/", 20));
     let (own, other) = (client.open("ops/1", "1h"), client.open("ops/hidden", "1h"));
     let (own, other) = (own.await?, other.await?);

@@ -123,7 +123,7 @@ async fn a_timeline_begins_with_the_raise_and_its_pages_have_each_grant_once() -
     let old = events.until("timeline", "at format 2").await?;
     tells(&old, "holder", &[&epochs[0]])?;
     let advice = between(&old, "<code>epochctl ", "<").flat_map(str::split_whitespace);
-    let advice = Vec::from_iter(advice);
+    let advice: Vec<_> = advice.into_iter().collect();
     // The leader refuses while a peer has been silent for half a second.
     let raise = async || cluster.epochctl_ok(&advice).await;
     wait::until("the format is raised", raise).await?;
@@ -141,12 +141,12 @@ async fn a_timeline_begins_with_the_raise_and_its_pages_have_each_grant_once() -
         let page = viewer.page(&query).await?;
         ensure!(page.len() < 100_000, "{} bytes", page.len());
         let shown = between(&page, r#"epoch <span class="name">"#, "<");
-        pages.push(Vec::from_iter(shown.map(str::to_owned)));
+        pages.push(shown.map(str::to_owned).collect::<Vec<_>>());
         next = between(&page, r#"rel="next" href="ui"#, "#timeline")
             .next()
             .map(unescaped);
     }
-    assert_eq!(pages, Vec::from_iter(epochs.chunks(20)));
+    assert_eq!(pages, epochs.chunks(20).collect::<Vec<_>>());
     cluster.unharmed()
 }
 
@@ -166,7 +166,7 @@ async fn a_lost_file_of_the_history_shows_as_a_gap() -> Result<()> {
                 .map(|part| token_hash(&format!("{n}.{part}")))
                 .collect()
         };
-        let scopes = Vec::from_iter((request_id..request_id + 64).map(name));
+        let scopes: Vec<_> = (request_id..request_id + 64).map(name).collect();
         let many = acquire_many(&session, request_id, &scopes);
         client.post("/v1/acquire-many", &many).await?.ok()?;
         request_id += 64;

@@ -68,8 +68,12 @@ impl Events {
         loop {
             if let Some(end) = self.unread.windows(2).position(|two| two == b"\n\n") {
                 let event = String::from_utf8(self.unread.drain(..end + 2).collect())?;
-                let field =
-                    |name| Vec::from_iter(event.lines().filter_map(|it| it.strip_prefix(name)));
+                let field = |name| {
+                    event
+                        .lines()
+                        .filter_map(|it| it.strip_prefix(name))
+                        .collect::<Vec<_>>()
+                };
                 return Ok(Some((
                     field("event: ").concat(),
                     field("data: ").join("\n"),
@@ -115,7 +119,7 @@ pub(super) fn section(html: &str, id: &str) -> Result<String> {
     let spaced = inside.replace("</t", " </t").replace("</d", " </d");
     let text: String = between(&spaced, ">", "<").collect();
     Ok(unescaped(
-        &Vec::from_iter(text.split_whitespace()).join(" "),
+        &text.split_whitespace().collect::<Vec<_>>().join(" "),
     ))
 }
 

@@ -38,14 +38,14 @@ impl KeepaliveStage {
         }
     }
 
-    /// When this stage times out. No answer is awaited longer than `attempt_ms_max`.
-    pub(super) fn ends_ms(&self, lease: LocalLease, attempt_ms_max: u64) -> Option<u64> {
+    /// When this stage times out. No answer is awaited longer than `try_ms_max`.
+    pub(super) fn ends_ms(&self, lease: LocalLease, try_ms_max: u64) -> Option<u64> {
         match self {
             Self::Idle { due_ms, .. } => Some(*due_ms),
             Self::Ready => None,
             Self::InFlight(sent) => {
-                let attempt_ms = lease.attempt_ms().min(attempt_ms_max);
-                Some(sent.sent_ms.saturating_add(attempt_ms))
+                let try_ms = lease.try_ms().min(try_ms_max);
+                Some(sent.sent_ms.saturating_add(try_ms))
             }
         }
     }

@@ -16,7 +16,7 @@ use tonic::{Response, Status};
 use super::load::BatchLoad;
 use crate::sync::lock;
 use crate::transport::channel::{CallIdentity, Channel};
-use crate::transport::retry::{AttemptOutcome, classify};
+use crate::transport::retry::{TryOutcome, classify};
 use crate::transport::status::{LEADER_KEY, describe};
 
 /// The most bytes sent on one stream. nginx ends a stream after 1 MiB of requests, and one more
@@ -124,11 +124,11 @@ async fn receive(
     }
     let status = end.err().unwrap_or_else(ended);
     let status = match classify(&status) {
-        AttemptOutcome::NotDone | AttemptOutcome::Unknown => status,
+        TryOutcome::NotDone | TryOutcome::Unknown => status,
         // The refusal comes from an older node, or from a proxy that does not route this service.
-        AttemptOutcome::Refused if !has_answered => Status::unimplemented(status.message()),
+        TryOutcome::Refused if !has_answered => Status::unimplemented(status.message()),
         // The stream's status is not the answer to any call, so make it retryable.
-        AttemptOutcome::Refused | AttemptOutcome::Failed => Status::unavailable(describe(&status)),
+        TryOutcome::Refused | TryOutcome::Failed => Status::unavailable(describe(&status)),
     };
     let left = std::mem::replace(&mut *lock(&unanswered), Err(status.clone()));
     for caller in left.unwrap_or_default().into_values() {

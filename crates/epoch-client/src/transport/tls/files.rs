@@ -42,7 +42,12 @@ impl PemSet<PathBuf> {
     /// Returns `texts`, each replaced by its file's current content. A text is kept if its file is
     /// unreadable or is a pipe. A pipe has been read to its end, and opening it again could block.
     pub(super) fn read_again(&self, mut texts: PemSet<Vec<u8>>) -> PemSet<Vec<u8>> {
-        let mut files = Vec::from_iter(self.ca.as_ref().zip(texts.ca.as_mut()));
+        let mut files: Vec<_> = self
+            .ca
+            .as_ref()
+            .zip(texts.ca.as_mut())
+            .into_iter()
+            .collect();
         if let Some((paths, pair)) = self.certificate.as_ref().zip(texts.certificate.as_mut()) {
             files.extend([(&paths.0, &mut pair.0), (&paths.1, &mut pair.1)]);
         }

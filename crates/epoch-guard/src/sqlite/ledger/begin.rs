@@ -18,7 +18,7 @@
 //! 6. An admitted call is recorded, unless an open call blocks it.
 
 use epoch_core::{
-    Advance, Attempt, Fence, Intent, IntentId, ProofError, Reason, Refusal, Verdict, decide,
+    Advance, Fence, Intent, IntentId, ProofError, ProposedWrite, Reason, Refusal, Verdict, decide,
     decide_advance,
 };
 use rusqlite::{named_params, params};
@@ -154,7 +154,7 @@ impl LedgerBatch<'_> {
             false => matching.stored_digest(call.payload),
         };
         let intent = call.intent.clone().map(|id| Intent { id, payload });
-        let attempt = Attempt {
+        let proposed = ProposedWrite {
             scope,
             fence: found.fence,
             certificate: &entry.certificate,
@@ -163,7 +163,7 @@ impl LedgerBatch<'_> {
             expected_revision: call.expected_revision,
             revision: found.revision,
         };
-        match decide(&attempt).verdict {
+        match decide(&proposed).verdict {
             Verdict::Refuse(Refusal::IntentReused) => Ok(Matched {
                 first_outcome: recorded.as_ref().map(|record| record.outcome.clone()),
                 ..Matched::from(reused(is_same_request))

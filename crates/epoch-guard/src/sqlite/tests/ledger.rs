@@ -196,9 +196,14 @@ fn under_a_rule_no_table_grows_with_one_time_jobs() {
 fn doubts_keep_their_scopes_until_a_period_after_the_resolution_and_hold_up_no_other() {
     let mut jobs = Jobs::forgetting();
     let mut ledger = ledger_of(&jobs);
-    let grants = Vec::from_iter((0..70).map(|number| jobs.grant(&format!("jobs/{number}"))));
+    let grants: Vec<_> = (0..70)
+        .map(|number| jobs.grant(&format!("jobs/{number}")))
+        .collect();
     let calls = committed(&mut ledger, &jobs, |batch| {
-        Vec::from_iter(grants.iter().map(|grant| doubt(batch, grant)))
+        grants
+            .iter()
+            .map(|grant| doubt(batch, grant))
+            .collect::<Vec<_>>()
     });
     jobs.job("jobs/done");
     for ms in [PERIOD_MS * 9, 0, 0, PERIOD_MS / 2] {
@@ -225,8 +230,9 @@ fn a_full_batch_deletes_as_much_as_it_adds() {
     let mut jobs = Jobs::forgetting();
     let mut ledger = ledger_of(&jobs);
     for period in 0..2 {
-        let grants =
-            Vec::from_iter((0..256).map(|job| jobs.grant(&format!("jobs/{period}/{job}"))));
+        let grants: Vec<_> = (0..256)
+            .map(|job| jobs.grant(&format!("jobs/{period}/{job}")))
+            .collect();
         committed(&mut ledger, &jobs, |batch| {
             for grant in &grants {
                 send(batch, grant, "A");

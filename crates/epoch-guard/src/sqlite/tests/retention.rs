@@ -167,7 +167,10 @@ fn the_longest_prefix_gives_the_age_also_to_earlier_scopes() {
         // Set the rule again, as a program does at each start. That must not restart the wait.
         jobs.forget("j_/ü/", 2);
         jobs.sweep_after(PERIOD_MS);
-        let known = Vec::from_iter(scopes.into_iter().filter(|scope| jobs.knows(scope)));
+        let known: Vec<_> = scopes
+            .into_iter()
+            .filter(|scope| jobs.knows(scope))
+            .collect();
         assert_eq!(known.join(" "), expected);
     }
 }

@@ -79,7 +79,7 @@ fn only_a_cause_that_could_have_come_first_passes() {
             sentence_with(&[&grant[..], &calls].concat()).is_empty()
         };
         let causes = "held released closed ttl stall_limit unclaimed restore revoked".split(' ');
-        assert_eq!(Vec::from_iter(causes.filter(passes)).join(" "), allowed);
+        assert_eq!(causes.filter(passes).collect::<Vec<_>>().join(" "), allowed);
     }
 }
 
@@ -89,7 +89,7 @@ fn an_unknown_outcome_explains_one_listed_grant_in_a_gap_of_the_watch() {
         let grants = indexes
             .iter()
             .map(|index| listed(300 + index, *index, "ttl"));
-        let lines = Vec::from_iter(grants.chain([unknown(60, 3)]));
+        let lines: Vec<_> = grants.chain([unknown(60, 3)]).collect();
         assert_eq!(sentence_with(&lines).is_empty(), passes, "{indexes:?}");
     }
 }

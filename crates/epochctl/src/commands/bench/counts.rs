@@ -8,7 +8,7 @@ pub(super) struct Counts<T>(pub(super) Vec<T>);
 
 impl<T: TryFrom<u64> + PartialOrd + Display> Counts<T> {
     pub(super) fn parse(text: &str, range: RangeInclusive<T>) -> Result<Self, String> {
-        let mut parts = Vec::from_iter(text.split(',').map(|part| part.trim().to_owned()));
+        let mut parts: Vec<_> = text.split(',').map(|part| part.trim().to_owned()).collect();
         if is_one_number(&parts) {
             parts = vec![parts.concat()];
         }

@@ -124,10 +124,13 @@ mod tests {
             node,
             leader,
             applied: 7,
-            nodes: Vec::from_iter(members.iter().map(|&id| v1::Node {
-                id,
-                ..v1::Node::default()
-            })),
+            nodes: members
+                .iter()
+                .map(|&id| v1::Node {
+                    id,
+                    ..v1::Node::default()
+                })
+                .collect(),
             ..v1::StatusResponse::default()
         };
         let removed = status(3, None, &[1, 2, 3]);

@@ -26,7 +26,7 @@ impl clap::Args for GitPushArgs {
 
 impl clap::FromArgMatches for GitPushArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let values = |id: &str| Some(Vec::from_iter(matches.get_many::<String>(id)?.cloned()));
+        let values = |id: &str| Some(matches.get_many::<String>(id)?.cloned().collect::<Vec<_>>());
         let names = KnownOption::all().flat_map(KnownOption::names);
         let options = names.filter_map(|name| values(&name).map(|values| (name, values)));
         Ok(Self(PushArguments {

@@ -104,8 +104,11 @@ impl DatabaseArgs {
                 Err(error) => failures.push(error),
             }
         }
-        let message =
-            Vec::from_iter(failures.iter().map(|failure| failure.message.as_str())).join("; ");
+        let message = failures
+            .iter()
+            .map(|failure| failure.message.as_str())
+            .collect::<Vec<_>>()
+            .join("; ");
         // A refusal says more than a host that is down.
         let first = failures
             .into_iter()

@@ -80,7 +80,7 @@ fn print(cli: &Globals, settings: &HookSettings) -> CliResult {
         "audience": settings.audience,
         "signatures": settings.signatures,
     });
-    let rules = Vec::from_iter(&settings.branches);
+    let rules: Vec<_> = settings.branches.iter().collect();
     cli.printer.result(&json, || {
         table(
             &rules,

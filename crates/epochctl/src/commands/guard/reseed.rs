@@ -48,8 +48,9 @@ impl ReseedArgs {
         };
         let listed = scope::list(client, request, PagingArgs::default()).await?;
         let held = listed.scopes.iter().filter(|state| state.held);
-        let grants =
-            Vec::from_iter(held.map(|grant| json!({"scope": grant.scope, "epoch": grant.epoch})));
+        let grants: Vec<_> = held
+            .map(|grant| json!({"scope": grant.scope, "epoch": grant.epoch}))
+            .collect();
         let count = grants.len();
 
         let sql = "SELECT epoch_guard.reseed((bundle ->> 'incarnation')::uuid, $1::bigint,

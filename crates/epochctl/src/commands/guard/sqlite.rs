@@ -75,10 +75,10 @@ fn change(
 fn print(cli: &Globals, file: &Path, db: &Connection) -> CliResult<ExitCode> {
     let retention = SqliteGuard::retention(db).map_err(|error| failed(file, &error))?;
     let intent_age = age_text(duration::ceil_ms(retention.intent_age));
-    let forgetting = Vec::from_iter(retention.forgetting.into_iter().map(|rule| {
+    let forgetting: Vec<_> = retention.forgetting.into_iter().map(|rule| {
         let floor = rule.floor.map(|(incarnation, epoch)| json!({"incarnation": incarnation, "epoch": epoch}));
         json!({"prefix": rule.prefix, "after_ms": rule.after.map(duration::ceil_ms), "floor": floor})
-    }));
+    }).collect();
     let status = json!({"settings": {"intent_age": intent_age}, "forgetting": forgetting});
     let mut rows = vec![("intent_age", intent_age)];
     rows.extend(forgetting.iter().flat_map(forgetting_rows));

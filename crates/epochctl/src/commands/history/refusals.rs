@@ -48,18 +48,22 @@ pub(super) struct RecordedRefusal {
 /// Converts either guard's records, whose types differ, and puts the oldest first.
 macro_rules! recorded {
     ($records:expr, $source:expr) => {
-        Vec::from_iter($records.into_iter().rev().map(|record| RecordedRefusal {
-            at_ms: record.at_ms,
-            source: $source.to_owned(),
-            operation: record.operation,
-            scope: Option::from(record.scope).unwrap_or_default(),
-            reason: record.reason,
-            message: record.message,
-            holder: record.holder,
-            incarnation: record.incarnation,
-            epoch: record.epoch,
-            intent: record.intent,
-        }))
+        $records
+            .into_iter()
+            .rev()
+            .map(|record| RecordedRefusal {
+                at_ms: record.at_ms,
+                source: $source.to_owned(),
+                operation: record.operation,
+                scope: Option::from(record.scope).unwrap_or_default(),
+                reason: record.reason,
+                message: record.message,
+                holder: record.holder,
+                incarnation: record.incarnation,
+                epoch: record.epoch,
+                intent: record.intent,
+            })
+            .collect::<Vec<_>>()
     };
 }
 

@@ -206,7 +206,7 @@ mod tests {
                 grants: grants[number].iter().map(grant).collect(),
                 next_page: (number < 3).then(|| (number + 1).to_string()),
                 since_ms: if number == 1 { 20 } else { 10 },
-                gaps: Vec::from_iter((number == 1).then_some(gap)),
+                gaps: (number == 1).then_some(gap).into_iter().collect(),
                 now_ms: 100,
                 ..ListHistoryResponse::default()
             })
@@ -218,8 +218,12 @@ mod tests {
     async fn empty_pages_are_followed_and_a_grant_that_ends_meanwhile_counts_once() {
         for (limit, ends, truncated) in [(2, vec![80, 90], false), (1, vec![90], true)] {
             let found = four_pages(limit).await;
-            let found_ends =
-                Vec::from_iter(found.list.grants.iter().map(|grant| grant.end_ms.unwrap()));
+            let found_ends: Vec<_> = found
+                .list
+                .grants
+                .iter()
+                .map(|grant| grant.end_ms.unwrap())
+                .collect();
             assert_eq!((found_ends, found.truncated), (ends, truncated));
         }
     }
@@ -227,9 +231,10 @@ mod tests {
     #[tokio::test]
     async fn only_the_past_after_every_nodes_start_and_gaps_is_covered() {
         let mut found = four_pages(9).await;
-        let covered = |found: &FoundGrants| Vec::from_iter((0..200).filter(|ms| found.covers(*ms)));
-        assert_eq!(covered(&found), Vec::from_iter(51..=100));
+        let covered =
+            |found: &FoundGrants| (0..200).filter(|ms| found.covers(*ms)).collect::<Vec<_>>();
+        assert_eq!(covered(&found), (51..=100).collect::<Vec<_>>());
         found.list.gaps.clear();
-        assert_eq!(covered(&found), Vec::from_iter(20..=100));
+        assert_eq!(covered(&found), (20..=100).collect::<Vec<_>>());
     }
 }

@@ -46,7 +46,11 @@ impl ObjectDeleteArgs {
     /// An earlier version could store an object `site/` beside the folder `site/`, and could record an
     /// intent for a delete that missed the folder.
     async fn remark_on_remaining_folders(&self, guard: &ObjectGuard, write: &Write<'_>) {
-        let folders = Vec::from_iter(self.names.iter().filter(|name| name.ends_with('/')));
+        let folders: Vec<_> = self
+            .names
+            .iter()
+            .filter(|name| name.ends_with('/'))
+            .collect();
         if !folders.is_empty()
             && let Ok(Some(listing)) = guard.list(write.scope).await
         {
@@ -62,7 +66,7 @@ impl ObjectDeleteArgs {
     }
 
     async fn delete_folders(&self, cli: &Globals) -> CliResult {
-        let names = Vec::from_iter(self.names.iter().map(String::as_str));
+        let names: Vec<_> = self.names.iter().map(String::as_str).collect();
         let guard = self.store.open()?;
         let writer = self.write.writer.verify(cli).await?;
         let write = request(&self.write, &writer);

@@ -39,14 +39,17 @@ pub(super) async fn run(
     calls: Vec<(BatchedCall, Instant)>,
     answers: mpsc::UnboundedSender<Vec<BatchedAnswer>>,
 ) {
-    let mut running = Vec::from_iter(calls.iter().map(|(call, read)| {
-        let timeout = Duration::from_millis(call.timeout_ms.into());
-        RunningCall {
-            id: call.id,
-            ends: (!timeout.is_zero()).then(|| *read + timeout),
-            reply: route(&api, call),
-        }
-    }));
+    let mut running: Vec<_> = calls
+        .iter()
+        .map(|(call, read)| {
+            let timeout = Duration::from_millis(call.timeout_ms.into());
+            RunningCall {
+                id: call.id,
+                ends: (!timeout.is_zero()).then(|| *read + timeout),
+                reply: route(&api, call),
+            }
+        })
+        .collect();
     let mut timer = pin!(sleep_until(Instant::now()));
     poll_fn(|cx| {
         let ready = take_ready(&mut running, cx);

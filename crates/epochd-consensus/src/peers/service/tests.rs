@@ -25,7 +25,7 @@ async fn ask_for_vote(node: &TestNode, asking: &TestNode) -> Result<(), Status> 
         node.id,
         &node.addresses.peer,
         Traffic::Peer,
-        crate::Attempts::default(),
+        crate::ConnectTries::default(),
     )
     .unwrap();
     let answer = PeerServiceClient::new(channel).vote(envelope).await;
@@ -80,7 +80,7 @@ async fn a_message_from_another_node_than_its_certificate_names_is_refused() {
             1,
             &one.addresses.peer,
             Traffic::Peer,
-            crate::Attempts::default(),
+            crate::ConnectTries::default(),
         )
         .unwrap();
         let ping = PingRequest {

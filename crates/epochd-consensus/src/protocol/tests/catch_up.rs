@@ -19,7 +19,9 @@ impl Protocol {
     /// Returns each change of whether this node is caught up, while one entry is committed in each
     /// tick and applied `lag` ticks later.
     fn trails(&mut self, entries: Range<u64>, lag: u64) -> Vec<bool> {
-        let mut changes = Vec::from_iter(entries.map(|index| self.ticks(index, index - lag)));
+        let mut changes: Vec<_> = entries
+            .map(|index| self.ticks(index, index - lag))
+            .collect();
         changes.dedup();
         changes
     }
@@ -50,10 +52,12 @@ fn under_load_a_lag_between_the_two_limits_changes_nothing() {
 #[test]
 fn a_slow_disk_may_trail_by_its_flushes() {
     let mut node = voter(2);
-    let mut changes = Vec::from_iter((100..300).map(|index| {
-        node.flushes_in(ms(1_200));
-        node.ticks(index, index - 36)
-    }));
+    let mut changes: Vec<_> = (100..300)
+        .map(|index| {
+            node.flushes_in(ms(1_200));
+            node.ticks(index, index - 36)
+        })
+        .collect();
     changes.dedup();
     assert_eq!(changes, [false, true]);
 }

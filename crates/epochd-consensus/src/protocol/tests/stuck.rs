@@ -32,7 +32,10 @@ fn resigns_in(
                 change(answer);
             });
         }
-        let progress = BTreeMap::from_iter(catches_up.then_some((2, node.now.boot)));
+        let progress: BTreeMap<_, _> = catches_up
+            .then_some((2, node.now.boot))
+            .into_iter()
+            .collect();
         if node.check_stuck(leadership, entry(4), &progress).is_some() {
             let after = node.since(begun);
             return (node, Some(after));

@@ -165,7 +165,7 @@ pub(super) fn queues_a_retry_again(step: &mut Mutation<'_>) {
 
 pub(super) fn ignores_lock_delays(step: &mut Mutation<'_>) {
     step.apply();
-    for (name, epoch, _) in Vec::from_iter(step.state.delays()) {
+    for (name, epoch, _) in step.state.delays().collect::<Vec<_>>() {
         if step.state.queue_length(&name) == 0 {
             step.state
                 .put_scope(&name, ScopeRow::free(epoch, LockDelay::default()));

@@ -57,7 +57,9 @@ pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
     let mut running = RunningAttempts::of(step.before);
     let rows = step.before.rows.tasks.iter();
     let kept = rows.filter(|(_, row)| row.kept_until_ms > step.after.now_ms());
-    let mut highest = BTreeMap::from_iter(kept.map(|(task, row)| (task.clone(), row.highest)));
+    let mut highest: BTreeMap<_, _> = kept
+        .map(|(task, row)| (task.clone(), row.highest))
+        .collect();
     highest.extend(running.0.values().cloned());
     let has_evicted = step.events.contains(&StateEvent::TaskEvicted);
     for (command, outcome) in step.results() {

@@ -46,9 +46,12 @@ pub(super) fn issuers(state: &State) -> Vec<String> {
     let known = state.identity();
     let line = |TokenIssuer { name, .. }: &TokenIssuer| {
         let rules = known.rules().filter(|rule| rule.issuer == *name);
-        let rules = Vec::from_iter(rules.map(|rule| rule.name.as_str())).join(",");
+        let rules = rules
+            .map(|rule| rule.name.as_str())
+            .collect::<Vec<_>>()
+            .join(",");
         let ids = known.keys(name).flat_map(|key| &key.id);
-        let ids = Vec::from_iter(ids.map(ToString::to_string)).join(",");
+        let ids = ids.map(ToString::to_string).collect::<Vec<_>>().join(",");
         format!("{name} rules={rules} keys={ids}")
     };
     known.issuers().map(line).collect()

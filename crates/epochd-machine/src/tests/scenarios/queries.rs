@@ -47,20 +47,24 @@ impl Scenario {
                 }
             }
             "timers" => self.timers(),
-            "record" => Vec::from_iter(state.record(&line.scope()?).map(|record| {
-                let value = match record.value.as_ref().map(|value| value.as_bytes()) {
-                    Some(long) if long.len() > 40 => format!("{} bytes", long.len()),
-                    Some(short) => format!("{:?}", String::from_utf8_lossy(short)),
-                    None => "removed".to_owned(),
-                };
-                let revision = stamp(record.revision.get());
-                let epoch = stamp(record.epoch.get());
-                let intents = record.intents.len();
-                let until = record
-                    .expires_ms
-                    .map_or(String::new(), |ms| format!(", until {ms}"));
-                format!("{value} revision {revision} by {epoch}, intents {intents}{until}")
-            })),
+            "record" => state
+                .record(&line.scope()?)
+                .map(|record| {
+                    let value = match record.value.as_ref().map(|value| value.as_bytes()) {
+                        Some(long) if long.len() > 40 => format!("{} bytes", long.len()),
+                        Some(short) => format!("{:?}", String::from_utf8_lossy(short)),
+                        None => "removed".to_owned(),
+                    };
+                    let revision = stamp(record.revision.get());
+                    let epoch = stamp(record.epoch.get());
+                    let intents = record.intents.len();
+                    let until = record
+                        .expires_ms
+                        .map_or(String::new(), |ms| format!(", until {ms}"));
+                    format!("{value} revision {revision} by {epoch}, intents {intents}{until}")
+                })
+                .into_iter()
+                .collect::<Vec<_>>(),
             "records" => {
                 let page = state.list_records(line.optional("prefix").unwrap_or(""), None, 100);
                 page.items
@@ -68,14 +72,17 @@ impl Scenario {
                     .map(|(scope, _)| scope.to_string())
                     .collect()
             }
-            "room" => Vec::from_iter(state.record_owners().map(|owner| {
-                let name = owner.as_ref().map_or("nobody", |owner| owner.as_str());
-                format!(
-                    "{name}: {:?} of {}",
-                    state.record_usage(owner),
-                    state.record_limit(owner)
-                )
-            })),
+            "room" => state
+                .record_owners()
+                .map(|owner| {
+                    let name = owner.as_ref().map_or("nobody", |owner| owner.as_str());
+                    format!(
+                        "{name}: {:?} of {}",
+                        state.record_usage(owner),
+                        state.record_limit(owner)
+                    )
+                })
+                .collect::<Vec<_>>(),
             "time" => vec![state.now_ms().to_string()],
             "issuers" => super::identity::issuers(state),
             "format" => vec![state.format().to_string()],

@@ -133,7 +133,9 @@ impl SessionNames {
             StateEvent::Grant(event) => self.grant_event(event),
             StateEvent::Logged(blocks) => {
                 let leaves = blocks.iter().flat_map(|block| block.leaves());
-                Vec::from_iter(leaves.map(|(number, leaf)| format!("#{number} {}", logged(&leaf))))
+                leaves
+                    .map(|(number, leaf)| format!("#{number} {}", logged(&leaf)))
+                    .collect::<Vec<_>>()
                     .join("; ")
             }
             StateEvent::WaitBegun {

@@ -215,7 +215,7 @@ impl RecoveredRenewals {
             let renewed = answer.renewed.drain(..count).collect();
             RecoveryAnswer { renewed, ..*answer }
         };
-        let pieces = Vec::from_iter(self.answers.iter_mut().map(piece));
+        let pieces: Vec<_> = self.answers.iter_mut().map(piece).collect();
         self.taken = last;
         let is_majority = |asked: &BTreeSet<NodeId>| {
             self.view

@@ -89,7 +89,10 @@ fn a_command_of_the_node_follows_all_earlier_ones_also_after_a_void_batch() {
     let mut taken = drain(&mut turns).concat();
     assert_eq!(taken.pop(), Some((NODE, 0)));
     taken.retain(|name| *name != (2, 0));
-    assert_eq!(taken, Vec::from_iter((0..100).map(|number| (1, number))));
+    assert_eq!(
+        taken,
+        (0..100).map(|number| (1, number)).collect::<Vec<_>>()
+    );
     assert_eq!(turns.len(), 0);
 }
 
@@ -102,7 +105,7 @@ fn a_batch_stays_within_its_bytes_and_the_next_begins_with_those_left_out() {
     }
     let batches = drain(&mut turns);
     let full = (BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX) / large.size();
-    let counts = Vec::from_iter(batches.iter().map(Vec::len));
+    let counts: Vec<_> = batches.iter().map(Vec::len).collect();
     assert_eq!(counts, [full, full, full, 2_000 - 3 * full]);
     assert!(batches.concat().is_sorted_by_key(|name| name.1));
 }

@@ -77,7 +77,7 @@ impl Folder {
     pub(super) fn load_pruned(&mut self) {
         let text =
             read_sealed(&*self.fs, &self.pruned_path(), PRUNED_FILE_BYTES_MAX).unwrap_or_default();
-        if let [end, last_ms, is_full] = Vec::from_iter(text.split(' '))[..] {
+        if let [end, last_ms, is_full] = text.split(' ').collect::<Vec<_>>()[..] {
             self.pruned_on_disk = end.parse().ok().zip(last_ms.parse().ok());
             self.pruned = self.pruned_on_disk;
             self.is_full = is_full == "true";

@@ -109,7 +109,10 @@ impl Epochctl {
 /// A name for a ref, key or folder that depends only on the text.
 pub(super) fn name_of(text: &str) -> String {
     let digest = PayloadDigest::of(text.as_bytes()).0;
-    String::from_iter(digest[..8].iter().map(|byte| format!("{byte:02x}")))
+    digest[..8]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect::<String>()
 }
 
 /// The branch or key of a write's entry. A retry has the same one; only the content can differ.

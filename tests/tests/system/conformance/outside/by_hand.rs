@@ -52,7 +52,12 @@ pub(super) const WAYS: &[(&str, &str, Spoil)] = &[
         push.parent = None;
     }),
     ("a holder deletes the fence", NO_NEXT_COMMIT, |push, _| {
-        push.refspecs = Vec::from_iter(push.fence_ref.take().map(|name| format!(":{name}")));
+        push.refspecs = push
+            .fence_ref
+            .take()
+            .map(|name| format!(":{name}"))
+            .into_iter()
+            .collect::<Vec<_>>();
     }),
     ("a holder replaces settings", NO_NEXT_COMMIT, |push, _| {
         push.refspecs.push(format!("+{}:{GUARD_REF}", push.commit));
@@ -147,7 +152,7 @@ impl<'a> HandMadePush<'a> {
             existing_branch: branches.pop().unwrap_or_default().0,
             certificate,
             is_atomic: true,
-            refspecs: Vec::from_iter(refspec),
+            refspecs: refspec.into_iter().collect(),
             fence_ref: Some(remote.fence_ref()),
             parent,
             subject: format!("epoch {}, by hand", fence["epoch"]),

@@ -104,7 +104,10 @@ async fn a_floor_survives_a_dump_a_reseed_and_lost_sequences() -> Result<()> {
 #[tokio::test]
 async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Result<()> {
     let postgres = Postgres::start().await?;
-    let steps = Vec::from_iter(STEPS.iter().map(|step| step.sql(&Schema::default())));
+    let steps: Vec<_> = STEPS
+        .iter()
+        .map(|step| step.sql(&Schema::default()))
+        .collect();
     let url = postgres.url("test", "postgres");
     let (owner, writer) = tokio::try_join!(connect(&url), connect(&url))?;
     owner.batch_execute(&steps[..14].concat()).await?;
