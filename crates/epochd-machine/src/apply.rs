@@ -18,14 +18,15 @@ use crate::{
     Format, GrantOrigin, Outcome, State, StateEvent, epoch_rule,
 };
 
-/// Most rows of each kind that one batch forgets, so that no batch takes long. From format 4 on, it also
-/// forgets as many as its commands can leave behind.
+/// The most obsolete rows of each kind that one batch removes, so that no batch takes long. From
+/// format 4 on, a batch also removes as many as its own commands can leave behind.
 const FORGOTTEN_PER_BATCH_MAX: usize = 1_024;
 
 /// Applies the batch of a log entry.
 ///
 /// # Errors
-/// Another leadership made the batch than the one that wrote the entry. Nothing has changed.
+/// Fails, without changing anything, if the batch was made under a different leadership from the
+/// one that wrote the entry.
 pub fn apply(
     state: &mut State,
     entry: EntryId,
@@ -76,7 +77,8 @@ pub fn apply(
     Ok(Applied { outcomes, events })
 }
 
-/// Removes the rows of free scopes, tasks, opens and ended records that replicated time has made needless.
+/// Removes the rows that replicated time has made obsolete: those of free scopes, tasks, recent
+/// opens and ended records.
 fn forget_old_rows(state: &mut State, most: usize) {
     state.forget_records(most);
     state.forget_old_tasks(most);
@@ -96,7 +98,8 @@ pub(crate) struct Applying<'a> {
     pub(crate) state: &'a mut State,
     /// The batch's time.
     pub(crate) wall_ms: Option<u64>,
-    /// Caches [`State::is_poisoned`], which may verify a signature: too slow for each epoch.
+    /// The cached result of [`State::is_poisoned`], which may verify a signature and is too slow to
+    /// call for each epoch.
     is_poisoned: bool,
     allowance: Allowance,
     pub(crate) index: u64,
@@ -104,12 +107,12 @@ pub(crate) struct Applying<'a> {
     /// How many of the events so far are about grants.
     grant_events: u32,
     pub(crate) events: Vec<StateEvent>,
-    /// `None` before the history has begun.
+    /// Appends to the history; `None` before the history has begun.
     pub(crate) history: Option<Appender>,
 }
 
 impl Applying<'_> {
-    /// Call it after a change of the root key or of a statement.
+    /// Recomputes `is_poisoned`. Call it after a change of the root key or of a statement.
     pub(crate) fn check_clock(&mut self) {
         self.is_poisoned = self
             .wall_ms

@@ -22,7 +22,7 @@ impl TaskRetention {
     /// Checks the range.
     ///
     /// # Errors
-    /// Out of range.
+    /// Fails if the value is out of range.
     pub fn from_ms(ms: u64) -> Result<Self, TaskRetentionError> {
         let is_valid = (1_000..=366 * DAY_MS).contains(&ms);
         is_valid.then_some(Self(ms)).ok_or(TaskRetentionError)
@@ -34,7 +34,7 @@ impl TaskRetention {
 }
 
 impl Default for TaskRetention {
-    /// 7 days.
+    /// The default retention is 7 days.
     fn default() -> Self {
         Self(7 * DAY_MS)
     }
@@ -43,18 +43,19 @@ impl Default for TaskRetention {
 /// The attempt that an open names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptTerms {
-    /// Its task.
+    /// The attempt's task.
     pub task: Task,
-    /// Its number.
+    /// The attempt's number.
     pub number: AttemptNumber,
-    /// The leader's setting. It travels in the command, so that nodes with other settings stay equal.
+    /// The retention from the leader's settings. It is part of the command, so that nodes with
+    /// different settings still reach the same state.
     pub retention: TaskRetention,
 }
 
 /// The attempt that a session belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionAttempt {
-    /// As its open named it.
+    /// The attempt, as the session's Open named it.
     pub terms: AttemptTerms,
     /// The attempt that has ended the session.
     pub replaced_by: Option<AttemptNumber>,
@@ -69,7 +70,8 @@ impl SessionAttempt {
     }
 }
 
-/// A task inside the machine. It has the name's digest, so that a long name costs nothing more.
+/// Identifies a task in the state. It holds a digest of the task's name, so that a long name costs
+/// no more than a short one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskKey {
     pub(crate) digest: [u8; 16],
@@ -77,7 +79,8 @@ pub struct TaskKey {
 }
 
 impl TaskKey {
-    /// Each principal has its own tasks. Callers without one share theirs.
+    /// The key of a principal's task. Each principal has its own tasks, and all callers without a
+    /// principal share one set.
     #[must_use]
     pub fn new(principal: Option<&Principal>, task: &Task) -> Self {
         Self {

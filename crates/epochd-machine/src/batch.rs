@@ -10,14 +10,14 @@ use crate::{Command, DecodeError, Format, Readable, Stored, decode_whole, proto}
 /// Largest batch that a leader makes, in encoded bytes. One entry is one message to each follower
 /// and one flush, so a larger batch would only delay its first commands.
 pub const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Most bytes of a batch beside its commands: magic, format, and three tagged varints.
+/// The most bytes that a batch takes besides its commands: magic, format, and three tagged varints.
 pub const BATCH_HEAD_BYTES_MAX: usize = MAGIC.len() + 1 + 3 * (1 + 10);
 /// Largest batch that is decoded, in bytes: the size limit of a log entry.
 pub const BATCH_DECODED_BYTES_MAX: usize = 1 << 20;
 
 const MAGIC: &[u8] = b"EPB";
 
-/// One leadership. A term can have several, which differ in the node.
+/// One leadership. A term can have several leaderships, with different nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Leadership {
     /// The Raft term.
@@ -38,12 +38,14 @@ pub struct EntryId {
 /// The value of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch<C = Command> {
-    /// The leadership that made the batch. Under any other, the batch is void.
+    /// The leadership that made the batch. If any other leadership writes it to the log, it has no
+    /// effect.
     pub leadership: Leadership,
     /// The leader's time, in milliseconds since 1970. `None` if the nodes' clocks have not agreed
-    /// since its process started. Its disk may then have been rolled back, so no epoch is issued.
+    /// since the leader's process started. The leader's disk may then have been rolled back, so no
+    /// epoch is issued.
     pub wall_ms: Option<u64>,
-    /// In the order in which they take effect.
+    /// The commands, in the order in which they take effect.
     pub commands: Vec<C>,
 }
 
@@ -58,19 +60,19 @@ pub struct EncodedCommand {
 }
 
 impl EncodedCommand {
-    /// The bytes that it adds to a batch, exactly.
+    /// The exact number of bytes that the command adds to a batch.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// About how many grants it can make or end, and at least 1.
+    /// Roughly how many grants the command can make or end; at least 1.
     #[must_use]
     pub fn weight(&self) -> usize {
         self.weight
     }
 
-    /// How many scopes it asks for, and at least 1.
+    /// How many scopes the command asks for; at least 1.
     #[must_use]
     pub fn scope_count(&self) -> usize {
         self.scope_count
@@ -94,8 +96,8 @@ impl From<&Command> for EncodedCommand {
 }
 
 impl Batch<EncodedCommand> {
-    /// The stored batch, for a state of `format`. A batch that raises the format is already in the
-    /// higher one, so a node that cannot read it stops exactly there.
+    /// Encodes the batch for a state of `format`. A batch that raises the format is already encoded
+    /// in the higher format, so a node that cannot read that format stops exactly at this batch.
     #[must_use]
     pub fn encode(&self, format: Format) -> Vec<u8> {
         let formats = self.commands.iter().map(|command| command.format);
@@ -127,7 +129,7 @@ impl Batch {
     /// Splits a stored batch into its format and its message.
     ///
     /// # Errors
-    /// The bytes are not a batch, or its format is not `readable`.
+    /// Fails if the bytes are not a batch, or if its format is not `readable`.
     pub fn check_format(bytes: &[u8], readable: Readable) -> Result<(Format, &[u8]), DecodeError> {
         let rest = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first);
         let (format, message) = rest.ok_or(DecodeError::NotABatch)?;
@@ -138,7 +140,7 @@ impl Batch {
     /// Reads a stored batch.
     ///
     /// # Errors
-    /// It is too large, unreadable or malformed, or a value is out of bounds.
+    /// Fails if the batch is too large, unreadable or malformed, or if a value is out of bounds.
     pub fn decode(bytes: &[u8], readable: Readable) -> Result<Self, DecodeError> {
         if bytes.len() > BATCH_DECODED_BYTES_MAX {
             return Err(DecodeError::TooLarge(bytes.len()));

@@ -21,13 +21,14 @@ pub(crate) trait CommandKind {
         &[]
     }
 
-    /// About how many grants it can make or end.
+    /// Roughly how many grants the command can make or end.
     fn weight(&self) -> usize {
         self.scopes().len().max(1)
     }
 }
 
-/// Takes `file::Type` for each kind. The type's name is also its name in the proto's `Command`.
+/// Generates `Command` from a list of `file::Type`, one for each kind. The type's name is also its
+/// name in the proto's `Command`.
 macro_rules! commands {
     ($($file:ident::$kind:ident,)*) => {
         use $crate::command::CommandKind as _;

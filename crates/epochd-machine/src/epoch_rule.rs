@@ -11,14 +11,15 @@ use epoch_core::epoch_time::floor_at;
 /// that was granted at an earlier time. The second part keeps epochs rising when the
 /// state that held `last` is lost to a restore or a rolled-back disk.
 ///
-/// `None` when there is no such epoch below 2^53, as from the year 2248 on: never a wrap.
+/// Returns `None` if there is no such epoch below 2^53, which happens from the year 2248 on. An
+/// epoch never wraps.
 pub(crate) fn next(last: Option<Epoch>, now_ms: u64) -> Option<Epoch> {
     let last = last.map_or(0, Epoch::get);
     let next = last.max(floor_at(now_ms)).checked_add(1)?;
     Epoch::new(next).ok()
 }
 
-/// Whether a free scope needs no row: its next epoch is above `last` without one.
+/// Whether a free scope's row can be dropped, because time alone keeps its next epoch above `last`.
 pub(crate) fn forgettable(last: Epoch, now_ms: u64) -> bool {
     let floor = floor_at(now_ms);
     let has_saturated = floor == u64::MAX;

@@ -8,24 +8,25 @@ use crate::{LockDelay, SessionKey, Ttl, Wait};
 /// One change of the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateEvent {
-    /// A session was opened, or a live one was opened again by a client that missed the reply. Its
-    /// TTL counts from this open.
+    /// A session was opened, or a live one was opened again by a client that missed the reply. The
+    /// session's TTL counts from this open.
     SessionOpened {
         /// The session.
         session: SessionKey,
-        /// Its time to live.
+        /// The session's time to live.
         ttl: Ttl,
-        /// False when it was there already.
+        /// False if the session existed already.
         new: bool,
     },
     /// A session has ended.
     SessionEnded {
         /// The session.
         session: SessionKey,
-        /// By expiry, not by its own Close or by a higher attempt.
+        /// Whether the session expired, as opposed to being closed or replaced by a higher attempt.
         expired: bool,
     },
-    /// A higher attempt has begun. The ends of the lower one's sessions follow.
+    /// A higher attempt of a task has begun. Events for the ends of the lower attempt's sessions
+    /// follow.
     AttemptReplaced,
     /// A task was forgotten before its time, to make room.
     TaskEvicted,
@@ -41,7 +42,7 @@ pub enum StateEvent {
         session: SessionKey,
         /// The id of the acquire.
         request_id: RequestId,
-        /// How long it may wait.
+        /// How long the acquire may wait.
         wait: Wait,
     },
     /// An acquire has left its queue.
@@ -52,7 +53,7 @@ pub enum StateEvent {
         session: SessionKey,
         /// The id of the acquire.
         request_id: RequestId,
-        /// Why.
+        /// Why the wait ended.
         end: WaitEnd,
     },
     /// A lock delay has started.
@@ -61,7 +62,7 @@ pub enum StateEvent {
         scope: Scope,
         /// The epoch that expired.
         epoch: Epoch,
-        /// Its duration.
+        /// The delay's duration.
         delay: LockDelay,
     },
     /// A lock delay has ended.
@@ -76,38 +77,38 @@ pub enum StateEvent {
 pub enum WaitEnd {
     /// The scope was granted.
     Granted,
-    /// It timed out, or its caller disconnected.
+    /// The wait timed out, or its caller disconnected.
     Expired,
-    /// The session cancelled it.
+    /// The session cancelled the wait.
     Cancelled,
-    /// Its session has ended.
+    /// The waiting session has ended.
     SessionEnded,
 }
 
 /// A grant began or ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantEvent {
-    /// Its position in the log.
+    /// The event's position in the log.
     pub cursor: Cursor,
     /// Replicated time, in milliseconds since 1970.
     pub time_ms: u64,
     /// What happened.
     pub kind: GrantEventKind,
-    /// In which scope.
+    /// The scope of the grant.
     pub scope: Scope,
-    /// The scope's epoch from then on; when the grant has just ended, the one that ended.
+    /// The scope's epoch after the event. If a grant has merely ended, this is that grant's epoch.
     pub epoch: Epoch,
-    /// The epoch that ended by it.
+    /// The epoch of the grant that the event ended, if any.
     pub ended: Option<Epoch>,
-    /// Why it ended, once the history has begun.
+    /// Why that grant ended. It is set only once the history has begun.
     pub cause: Option<Cause>,
-    /// The attempt that replaced its holder.
+    /// The number of the task's attempt that replaced the ended grant's holder.
     pub replaced_by: Option<AttemptNumber>,
     /// The request id that a new grant answers.
     pub request_id: Option<RequestId>,
-    /// The new holder, or the one that lost it.
+    /// The new holder, or the holder that lost the grant.
     pub who: Option<(Holder, SessionId)>,
-    /// The session that transferred it.
+    /// The session that transferred the grant.
     pub from: Option<SessionKey>,
 }
 
@@ -116,18 +117,18 @@ pub struct GrantEvent {
 pub enum GrantEventKind {
     /// A session was granted the scope.
     Granted,
-    /// It was given back, or its session was closed.
+    /// The grant was released, or its session was closed.
     Released,
-    /// Its session expired, or was replaced.
+    /// The grant's session expired, or was replaced.
     Expired,
-    /// An operator ended it, or skipped an epoch of a free scope.
+    /// An operator ended the grant, or skipped an epoch of a free scope.
     Revoked,
-    /// Its session gave it to another.
+    /// The grant's session gave it to another session.
     Transferred,
 }
 
 impl GrantEventKind {
-    /// Its public name.
+    /// The kind's public name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

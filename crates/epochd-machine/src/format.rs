@@ -19,32 +19,34 @@ pub struct Format(pub u8);
 impl Format {
     /// The format of a state before its first command.
     pub const FIRST: Self = Self(1);
-    /// It allows more grants: see [`grants_max`](crate::grants_max).
+    /// Format 2 allows more grants: see [`grants_max`](crate::grants_max).
     pub const SECOND: Self = Self(2);
-    /// It adds [`Verb::Metrics`](crate::Verb::Metrics), [identity rules](crate::IdentityRule) and the
-    /// [history](crate::State::history).
+    /// Format 3 adds [`Verb::Metrics`](crate::Verb::Metrics), [identity rules](crate::IdentityRule)
+    /// and the [history](crate::State::history).
     pub const THIRD: Self = Self(3);
-    /// A log entry ends a bounded part of a session, and [`Sweep`](crate::commands::Sweep) the rest. Lock
-    /// delays count against their principal's limit, and tenants have their own share of the audit log.
-    /// Records have an owner, a limit for each owner, and a lifetime.
-    /// A session can belong to [an attempt of a task](crate::AttemptTerms), and be
-    /// [opened with its first grant](crate::commands::OpenAndAcquire).
+    /// In format 4, one log entry ends only a bounded part of a session's grants and waits, and
+    /// [`Sweep`](crate::commands::Sweep) ends the rest. Lock delays count against their principal's
+    /// limit, and tenants have their own share of the audit log. Records have an owner, a limit for
+    /// each owner, and a lifetime. A session can belong to [an attempt of a
+    /// task](crate::AttemptTerms), and be [opened with its first
+    /// grant](crate::commands::OpenAndAcquire).
     pub const FOURTH: Self = Self(4);
-    /// Request ids order a grant's [record writes](crate::commands::WriteRecord). A reissue keeps a
-    /// record whose lifetime has ended under its holder.
+    /// In format 5, request ids order a grant's [record writes](crate::commands::WriteRecord). A
+    /// reissue keeps a record whose lifetime has ended under its holder.
     pub const FIFTH: Self = Self(5);
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::FIFTH;
-    /// The next one, for drills only, to show that a cluster can be raised. It adds
-    /// [`Limits::drill`](crate::Limits::drill), in commands and in rows.
+    /// The format after the newest. It exists only for drills, to show that a cluster can be
+    /// raised. It adds [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);
 
-    /// This format for a value that `uses` a part of it; otherwise the first.
+    /// Returns this format if a value `uses` a feature that it added, and otherwise the first
+    /// format.
     pub(crate) fn if_used(self, uses: bool) -> Self {
         if uses { self } else { Self::FIRST }
     }
 
-    /// The one that follows.
+    /// The next higher format.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)
@@ -60,17 +62,17 @@ impl fmt::Display for Format {
 /// The formats that a node can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Readable {
-    /// The lowest one.
+    /// The lowest readable format.
     pub lowest: Format,
-    /// The highest one.
+    /// The highest readable format.
     pub highest: Format,
 }
 
 impl Readable {
-    /// Whether `format` is among them.
+    /// Checks that `format` is readable.
     ///
     /// # Errors
-    /// It is not.
+    /// Fails if the format is outside the readable range.
     pub fn check(self, format: Format) -> Result<(), Unreadable> {
         if (self.lowest..=self.highest).contains(&format) {
             Ok(())
@@ -94,7 +96,7 @@ impl fmt::Display for Readable {
     if *.format > .readable.highest { "a newer" } else { "an older" }
 )]
 pub struct Unreadable {
-    /// Its format.
+    /// The data's format.
     pub format: Format,
     /// The formats that this version reads.
     pub readable: Readable,

@@ -22,13 +22,13 @@ use crate::{SessionKey, State};
 pub struct StateHash([u8; 16]);
 
 impl StateHash {
-    /// From its bytes.
+    /// The hash with these bytes.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
 
-    /// Its bytes.
+    /// The hash's bytes.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         self.0
@@ -60,7 +60,7 @@ impl State {
     }
 }
 
-/// Takes the canonical bytes of a row. Numbers are little-endian.
+/// Hashes the canonical bytes of a row. Numbers are little-endian.
 pub(crate) struct RowHasher(SipHasher24);
 
 impl RowHasher {
@@ -90,7 +90,7 @@ impl RowHasher {
         self
     }
 
-    /// As a u32: all lengths are bounded far below its maximum.
+    /// Hashes a length as a u32. All lengths are bounded far below its maximum.
     pub(crate) fn length(&mut self, length: usize) -> &mut Self {
         self.u32(u32::try_from(length).unwrap_or(u32::MAX))
     }
@@ -99,7 +99,7 @@ impl RowHasher {
         self.length(text.len()).bytes(text.as_bytes())
     }
 
-    /// No principal is the empty text.
+    /// Hashes a principal, and `None` as the empty text.
     pub(crate) fn principal(&mut self, principal: Option<&Principal>) -> &mut Self {
         self.text(principal.map_or("", Principal::as_str))
     }

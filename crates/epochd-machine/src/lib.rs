@@ -32,8 +32,8 @@
 //!   would have different states.
 //! - **A batch is void under any leadership but the one that stamped it** (`apply.rs`).
 //! - **No epoch without a known time.** Only `Applying::next_epoch` issues epochs.
-//! - **Rows change only through their table** (`table.rs`), so hash, indexes and state cache always
-//!   follow.
+//! - **Rows change only through their table** (`table.rs`), so the hash, the indexes and the state
+//!   cache always stay in step.
 //! - **Stored and hashed bytes never change.** Each kind has a golden test, and a format only adds.
 //! - **A node follows the cluster's format, not its own version** (`format.rs`).
 //!
@@ -110,7 +110,8 @@ mod rows {
     pub(crate) mod wait;
 }
 
-// In the order of a snapshot, which is the order of the rows' key tags: append new ones.
+// The tables are listed in the order of a snapshot, which is the order of the rows' key tags.
+// Append new tables at the end.
 table::tables! {
     sessions: Session(session::SessionState),
     scopes: Scope(scope::ScopeRow),

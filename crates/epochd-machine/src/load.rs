@@ -17,7 +17,8 @@ pub struct StateHeader {
     pub empty: State,
     /// The format. The file stores it after its magic.
     pub format: Format,
-    /// How many rows each section has: sessions, scopes, spent ids, waits, records, and all others.
+    /// How many rows each section of the snapshot has: sessions, scopes, spent ids, waits, records,
+    /// and all others.
     sections: [u64; 6],
     hash: StateHash,
 }
@@ -47,7 +48,7 @@ impl StateHeader {
     /// Reads a stored header.
     ///
     /// # Errors
-    /// It is malformed.
+    /// Fails if the header is malformed.
     pub fn decode(bytes: &[u8], format: Format) -> Result<Self, DecodeError> {
         let head: proto::SnapshotHead = decode_whole(bytes)?;
         let cluster_id = ClusterId(field!(head.cluster_id));
@@ -87,7 +88,7 @@ impl Row {
     /// Reads a stored row of a state of `format`.
     ///
     /// # Errors
-    /// It is malformed, out of bounds, or of a later format.
+    /// Fails if the row is malformed, out of bounds, or of a later format.
     pub fn decode(bytes: &[u8], format: Format) -> Result<Self, DecodeError> {
         AnyRow::decode(bytes, format).map(Self)
     }
@@ -98,7 +99,7 @@ impl Row {
         self.0.key_bytes()
     }
 
-    /// Its place in [`StateHeader::sections`].
+    /// The index of the row's section in [`StateHeader::sections`].
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "all other kinds share a section"
@@ -121,7 +122,7 @@ pub enum LoadError {
     /// A row is malformed or out of bounds.
     #[error("a row is malformed")]
     Malformed(#[from] DecodeError),
-    /// The header counts other rows than there are.
+    /// The number of rows differs from what the header says.
     #[error("its rows are not those that its header counts")]
     Miscounted,
     /// A bound or a relation between rows is broken.
@@ -130,9 +131,9 @@ pub enum LoadError {
     /// The rows are consistent, but one is missing, added or changed.
     #[error("the state's hash is {found}; its header says {expected}")]
     StateHash {
-        /// According to the header.
+        /// The hash in the header.
         expected: StateHash,
-        /// According to the rows.
+        /// The hash of the loaded rows.
         found: StateHash,
     },
 }
@@ -156,7 +157,7 @@ pub struct Loader {
     pub(crate) state: State,
     /// The origins that plain grants share.
     pub(crate) origins: BTreeMap<Leadership, Arc<GrantOrigin>>,
-    /// Its sections count the rows that are still to come.
+    /// The header, whose `sections` count down the rows that are still to come.
     header: StateHeader,
 }
 
@@ -174,7 +175,7 @@ impl Loader {
     /// Adds the next row.
     ///
     /// # Errors
-    /// The header expects another kind, or the row is inconsistent.
+    /// Fails if the header expects another kind of row, or if the row is inconsistent.
     pub fn add(&mut self, row: Row) -> Result<(), LoadError> {
         let mut sections = self.header.sections.iter_mut().enumerate();
         let next = sections.find(|(_, left)| **left > 0);
@@ -188,7 +189,8 @@ impl Loader {
     /// The state that was stored.
     ///
     /// # Errors
-    /// Rows are missing or inconsistent, or their hash or format is not the header's.
+    /// Fails if rows are missing or inconsistent, or if their hash or format differs from the
+    /// header's.
     pub fn finish(self) -> Result<State, LoadError> {
         if self.header.rows() > 0 {
             return Err(LoadError::Miscounted);

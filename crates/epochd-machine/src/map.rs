@@ -1,11 +1,12 @@
 //! The ordered map and set that hold the state. Both are B+ trees whose nodes are copied on write,
 //! so a clone takes constant time.
 //!
-//! They are our own for two measured reasons. A node's memory follows its number of entries, where
-//! nodes of a fixed size stay half empty under rising keys. And a [`search`] among scopes does
-//! not follow a pointer for each comparison.
+//! This crate implements them itself for two measured reasons. A node's memory follows its number
+//! of entries, whereas nodes of a fixed size stay half empty under rising keys. And a [`search`]
+//! among scopes does not follow a pointer for each comparison.
 //!
-//! A map also knows which entries were written in its current period, for two bits each ([`marks`]).
+//! A map also records which entries were written in its current period, at a cost of two bits for
+//! each entry ([`marks`]).
 
 mod marks;
 mod node;
@@ -22,7 +23,8 @@ use self::search::{ByHeads, Search};
 
 /// How many keys to [prefetch](OrdMap::prefetch) at a time. Their leaves fit into the cache.
 pub(crate) const PREFETCH_KEYS: usize = 64;
-/// A smaller map is mostly in the cache anyway.
+/// Maps with fewer entries are not prefetched, because they are mostly in the processor's cache
+/// anyway.
 const PREFETCH_FROM_LEN: usize = if cfg!(test) { 1 } else { 8_192 };
 
 /// A key of an [`OrdMap`] or [`OrdSet`].
@@ -105,7 +107,7 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         }
     }
 
-    /// From now on, no entry counts as written or added.
+    /// Begins a new period, in which no entry counts as written or added yet.
     pub(crate) fn begin_period(&mut self) {
         self.period += 1;
     }
@@ -115,7 +117,8 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         self.root.written(self.period)
     }
 
-    /// A change through this does not count as [written](Self::written).
+    /// Mutable access to a value. A change through this reference does not count as
+    /// [written](Self::written).
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.root.get_mut(key)
     }
@@ -124,7 +127,8 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         self.root.get(key).is_some()
     }
 
-    /// Returns the value that it replaces. The map then keeps its own copy of the key.
+    /// Inserts an entry, and returns the value that it replaces. If the key existed, the map keeps
+    /// its existing copy of the key.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let old = self.root.insert(key, value, self.period);
         self.len += usize::from(old.is_none());
@@ -152,7 +156,8 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         self.root.last_where(&|_| true)
     }
 
-    /// In order, from the first key that is `wanted`. All keys above a wanted one must be wanted.
+    /// Iterates in order, from the first key that is `wanted`. All keys above a wanted key must be
+    /// wanted too.
     pub(crate) fn iter_from<F: Fn(&K) -> bool>(
         &self,
         wanted: F,

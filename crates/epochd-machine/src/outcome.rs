@@ -25,15 +25,16 @@ pub struct IssuedGrant {
     pub scope: Scope,
     /// The fencing token.
     pub epoch: Epoch,
-    /// Its holder.
+    /// The grant's holder.
     pub holder: Holder,
-    /// Its session.
+    /// The grant's session.
     pub session: SessionId,
-    /// That session's holder key, which the certificate must name.
+    /// The holder key of the grant's session, which the certificate must name.
     pub holder_key: Option<[u8; 32]>,
-    /// The id of its acquire; `None` if it was transferred unasked.
+    /// The request id of the grant's acquire; `None` if it was transferred to a session that had
+    /// not asked for it.
     pub request_id: Option<RequestId>,
-    /// Its log position.
+    /// The grant's log position.
     pub position: Position,
     /// The lock delay and metadata.
     pub terms: GrantTerms,
@@ -44,22 +45,22 @@ pub struct IssuedGrant {
 pub enum Outcome {
     /// The session, new or found by its open id.
     Opened {
-        /// Its id.
+        /// The session's id.
         session: SessionId,
-        /// Its time to live.
+        /// The session's time to live.
         ttl: Ttl,
-        /// How long keepalives renew it without progress.
+        /// How long keepalives may renew the session without reporting progress.
         stall_limit: Option<Ttl>,
-        /// Whom it acts for.
+        /// The holder that the session acts for.
         holder: Holder,
-        /// False when the open id's session was there already.
+        /// False if a session with this open id existed already.
         new: bool,
     },
     /// The session of an OpenAndAcquire, new or found by its open id.
     OpenedAndAcquired {
-        /// Its id.
+        /// The session's id.
         session: SessionId,
-        /// False when the open id's session was there already.
+        /// False if a session with this open id existed already.
         new: bool,
         /// The request id's grant, if it has one.
         grant: Option<Box<IssuedGrant>>,
@@ -68,21 +69,21 @@ pub enum Outcome {
     Closed {
         /// False when there was no such session.
         closed: bool,
-        /// Grants that end with it.
+        /// How many grants end with the session.
         ended: usize,
     },
     /// An Expire took effect, or found nothing to do.
     Expired {
         /// False when there was no such session.
         expired: bool,
-        /// Grants that end with it.
+        /// How many grants end with the session.
         ended: usize,
     },
     /// The session holds the scope.
     Granted {
         /// The grant.
         grant: IssuedGrant,
-        /// False when this request id had it already.
+        /// False if this request id already had the grant.
         new: bool,
     },
     /// The acquire waits in the scope's queue.
@@ -91,41 +92,41 @@ pub enum Outcome {
     GrantedMany {
         /// The grants, in the caller's order.
         grants: Vec<IssuedGrant>,
-        /// False when these request ids had them already.
+        /// False if these request ids already had the grants.
         new: bool,
     },
     /// One of the scopes is unavailable, so none was taken.
     RefusedMany {
-        /// That scope.
+        /// The unavailable scope.
         scope: Scope,
-        /// Why.
+        /// Why the scope is unavailable.
         refusal: CommandError,
     },
     /// A CancelWait took effect, or found nothing to do.
     WaitCancelled {
-        /// Whether a wait ended by it.
+        /// Whether the command ended a wait.
         cancelled: bool,
-        /// The epoch, when the wait is a current grant by now.
+        /// The grant's epoch, if the wait has become a current grant meanwhile.
         granted: Option<Epoch>,
     },
     /// An EndWait took effect, or found nothing to do.
     WaitEnded {
-        /// Whether a wait ended by it.
+        /// Whether the command ended a wait.
         ended: bool,
     },
     /// An EndDelay took effect, or found nothing to do.
     DelayEnded {
-        /// Whether a delay ended by it.
+        /// Whether the command ended a lock delay.
         ended: bool,
     },
-    /// The other session holds the scope.
+    /// The receiving session holds the scope.
     Transferred {
-        /// Its epoch.
+        /// The grant's epoch.
         epoch: Epoch,
-        /// False when it had been transferred before.
+        /// False if the grant had been transferred before, and this is a retry.
         new: bool,
     },
-    /// The record is as asked for.
+    /// The record was written or deleted, now or by an earlier try.
     RecordWritten {
         /// The resulting revision.
         revision: u64,
@@ -136,41 +137,42 @@ pub enum Outcome {
     },
     /// A Release took effect, or found it done.
     Released {
-        /// False when it had been released before.
+        /// False if the grant had been released before.
         released: bool,
     },
-    /// An epoch that nobody holds.
+    /// A Revoke has issued an epoch that nobody holds.
     Revoked {
-        /// Of which scope.
+        /// The revoked scope.
         scope: Scope,
         /// The epoch, which nobody holds.
         epoch: Epoch,
-        /// Its log position.
+        /// The revocation's log position.
         position: Position,
-        /// True when a grant ended by it.
+        /// Whether the revocation ended a grant.
         ended: bool,
     },
     /// An operator's command succeeded.
     Done {
-        /// False if it found its work already done.
+        /// False if the command found its work already done.
         changed: bool,
     },
     /// These nodes are asked for new keys.
     RotationWanted {
-        /// Their ids.
+        /// The nodes' ids.
         nodes: Vec<NodeId>,
     },
-    /// A ChangeNode took effect, or had before.
+    /// A ChangeNode took effect, now or earlier.
     NodeChanged {
-        /// Which node.
+        /// The node that was added, admitted or removed.
         node: NodeId,
     },
     /// The command changed nothing.
     Refused(CommandError),
 }
 
-/// The batch was made under another leadership than the one that wrote it to the log. It changed
-/// nothing; its callers propose again. Expiries are dropped: only that leadership could judge them.
+/// The batch was made under a different leadership from the one that wrote it to the log, so it
+/// changed nothing. Callers' commands are proposed again. Expiries are dropped, because only the
+/// leadership that made them could tell whether they are due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the batch was made under another leadership; nothing changed")]
 pub struct ForeignLeadership;
@@ -201,13 +203,13 @@ pub enum CommandError {
     /// Another session holds the scope.
     #[error("the scope is held by another session, at epoch {epoch}")]
     ScopeHeld {
-        /// Its epoch.
+        /// The grant's epoch.
         epoch: Epoch,
     },
     /// The same session holds the scope under another request id.
     #[error("this session holds the scope already, at epoch {epoch}, under another request id")]
     AlreadyHeld {
-        /// Its epoch.
+        /// The grant's epoch.
         epoch: Epoch,
     },
     /// The same session waits for the scope under another request id.
@@ -242,40 +244,40 @@ pub enum CommandError {
     /// The record is at another revision than the caller expects.
     #[error("the record is at revision {revision}, not at the expected one")]
     RevisionMismatch {
-        /// Its revision, 0 while there is no value.
+        /// The record's revision; 0 while it has no value.
         revision: u64,
     },
     /// The intent id has been used for another action.
     #[error("the intent id was used before, for another action")]
     IntentReused,
-    /// Too many bytes of records.
+    /// The cluster's records would exceed their size limit.
     #[error("the cluster has reached its limit on the size of all records")]
     RecordLimit,
-    /// Too many bytes of the principal's records.
+    /// The principal's records would exceed their size limit.
     #[error(
         "the principal's records would exceed their limit of {bytes_max} bytes, which an operator \
          sets with `epochctl permission limits --record-bytes`"
     )]
     PrincipalRecordLimit {
-        /// Its limit.
+        /// The principal's limit.
         bytes_max: usize,
     },
     /// The grant has ended.
     #[error("the grant has ended")]
     Superseded {
-        /// The scope's last epoch, where it is known and higher.
+        /// The scope's last epoch, if it is known and higher.
         epoch: Option<Epoch>,
     },
-    /// The grant named is another session's.
+    /// The grant belongs to another session.
     #[error("epoch {epoch} is another session's grant")]
     NotTheHolder {
         /// The epoch named.
         epoch: Epoch,
     },
-    /// The request id asked for something else before.
+    /// The request id was used before, for a different request.
     #[error("the request id was used before, with another scope, lock_delay or metadata")]
     RequestIdReused,
-    /// The open id is of a live session with another holder, TTL, stall limit or holder key.
+    /// The open id belongs to a live session with another holder, TTL, stall limit or holder key.
     #[error(
         "the open_id is of a live session with another holder, ttl, stall_limit, holder key, task or attempt"
     )]
@@ -294,7 +296,8 @@ pub enum CommandError {
     WriteOvertaken {
         /// The highest id of the grant's writes.
         highest: u64,
-        /// A write above this id has never taken effect. For the others that is unknown.
+        /// A write with an id above this one has never taken effect. For lower ids, that is
+        /// unknown.
         forgotten: u64,
     },
     /// No such epoch was granted.
@@ -351,20 +354,21 @@ pub enum CommandError {
     /// No such key.
     #[error("no such signing key is in the bundle or offered")]
     KeyUnknown,
-    /// Without the key, no node could sign certificates, or too few the next bundle.
+    /// Without the key, no node could sign certificates, or too few nodes could sign the next
+    /// bundle.
     #[error(
         "without this key no node could sign certificates now, or too few the next bundle: have \
          nodes make others (epochctl key rotate) and wait until `epochctl key list` shows them \
          signing, or have the root key sign a bundle without it (epochctl key sign --remove)"
     )]
     LastKey,
-    /// Too many nodes that are in no bundle offer keys.
+    /// Too many keys are on offer from nodes that are not in the bundle.
     #[error(
         "too many nodes that are in no bundle offer keys; add them with the root key, or retire \
          what they offer"
     )]
     OfferLimit,
-    /// The bundle has keys of as many nodes as it may.
+    /// The bundle already has keys of the maximum number of nodes.
     #[error(
         "the trust bundle has keys of {BUNDLE_NODES_MAX} nodes, as many as it may: retire those of removed \
          nodes"
@@ -373,24 +377,24 @@ pub enum CommandError {
     /// The statement does not verify.
     #[error("the statement is not signed by the root key, is for another cluster, or has expired")]
     StatementInvalid,
-    /// A statement of the same kind that was issued later is kept.
+    /// The cluster already has a later statement of the same kind.
     #[error("the cluster already has a later statement of this kind; make a new one")]
     StatementOlder,
-    /// The format asked for does not follow the cluster's.
+    /// The requested format is not the next one after the cluster's.
     #[error("the cluster is at format {format}; it is raised by one at a time, and never lowered")]
     FormatNotNext {
-        /// The cluster's.
+        /// The cluster's format.
         format: Format,
     },
     /// The principal has no permission for this. The message reveals nothing about the scope.
     #[error("this is not permitted; ask an operator for the permission")]
     PermissionDenied,
-    /// The first permission is not to operate.
+    /// The cluster's first permission does not include `operate`.
     #[error(
         "the first permission must give operate on all scopes, so that somebody can give the others"
     )]
     FirstOperator,
-    /// The last permission to operate would go.
+    /// The command would remove the last `operate` permission.
     #[error(
         "this is the last permission to operate; give another principal operate on all scopes first"
     )]
@@ -422,7 +426,7 @@ pub enum CommandError {
          being freed"
     )]
     PrincipalSessionLimit,
-    /// The principal has as many grants, waits and lock delays as it may have grants.
+    /// The principal's grants, waits and lock delays together have reached its limit of grants.
     #[error("the principal has as many grants as it may have, counting its waits and lock delays")]
     PrincipalGrantLimit,
     /// The principal has as many waits as it may.
@@ -486,7 +490,7 @@ impl CommandError {
         }
     }
 
-    /// The scope's last epoch, where the refusal names one.
+    /// The scope's last epoch, if the refusal names one.
     #[must_use]
     #[expect(
         clippy::wildcard_enum_match_arm,

@@ -12,27 +12,31 @@ use crate::{
     SessionKey, SessionState, State,
 };
 
-/// Most rows that one page looks at, so that a filter that rarely matches stays quick.
+/// The most rows that one page looks at, so that a page stays quick even if its filter rarely
+/// matches.
 const SCANNED_MAX: usize = 10_000;
-/// A session's page ends early once it has counted this many waits ahead of its own.
+/// A page of a session's items ends early once it has counted this many waits that are queued ahead
+/// of the session's own.
 const AHEAD_MAX: usize = 100_000;
 
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page<T, C> {
-    /// In the list's order.
+    /// The page's items, in the list's order.
     pub items: Vec<T>,
     /// Where to continue; `None` at the end.
     pub next: Option<C>,
 }
 
 impl<T, C> Page<T, C> {
-    /// Takes rows as a cursor and, unless a filter drops the row, an item.
+    /// Builds a page. Each row is a cursor with an item, or with `None` if a filter has dropped the
+    /// row.
     fn of(rows: impl Iterator<Item = (C, Option<T>)>, limit: usize) -> Self {
         Self::until(rows, limit, || false)
     }
 
-    /// The same, but it also ends after its first item if `is_full`.
+    /// Like [`Self::of`], but the page also ends once `is_full` returns true, provided that it has
+    /// an item.
     fn until(
         rows: impl Iterator<Item = (C, Option<T>)>,
         limit: usize,
@@ -55,13 +59,13 @@ impl<T, C> Page<T, C> {
 /// The public view of a scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScopeState {
-    /// Its name.
+    /// The scope's name.
     pub scope: Scope,
-    /// Its current grant.
+    /// The scope's current grant.
     pub held: Option<GrantSummary>,
-    /// Whether it is in its lock delay.
+    /// Whether the scope is in its lock delay.
     pub delayed: bool,
-    /// The length of its queue.
+    /// The length of the scope's queue.
     pub waiting: usize,
     /// The front of the queue.
     pub queue: Vec<QueuedWait>,
@@ -70,13 +74,13 @@ pub struct ScopeState {
 /// The public view of a current grant. It hides the session id, which is a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantSummary {
-    /// Its epoch.
+    /// The grant's epoch.
     pub epoch: Epoch,
-    /// Its holder.
+    /// The grant's holder.
     pub holder: Holder,
-    /// The hash of its session's id.
+    /// The hash of the holding session's id.
     pub session: SessionHash,
-    /// Its log position.
+    /// The grant's log position.
     pub position: Position,
     /// The holder's metadata.
     pub metadata: Metadata,
@@ -87,7 +91,7 @@ pub struct GrantSummary {
 pub struct QueuedWait {
     /// Who waits.
     pub holder: Holder,
-    /// The hash of its session's id.
+    /// The hash of the waiting session's id.
     pub session: SessionHash,
 }
 
@@ -102,7 +106,7 @@ pub enum SessionItem {
         scope: Scope,
         /// The id of the acquire.
         request_id: RequestId,
-        /// How many waits are ahead of it.
+        /// How many waits are ahead of this one in the queue.
         ahead: usize,
     },
 }
@@ -186,8 +190,8 @@ impl State {
         }
     }
 
-    /// The held scopes that begin with `prefix`, in byte order and without their queues. With
-    /// `holder`, only those that it holds.
+    /// The held scopes that begin with `prefix`, in byte order and without their queues. If
+    /// `holder` is given, only that holder's scopes are listed.
     #[must_use]
     pub fn list(
         &self,

@@ -44,7 +44,8 @@ mod tests {
     fn every_character_is_quoted_as_in_stored_audit_records() {
         let quoted = Quoted("é'\"\\\u{301}\u{a0}\u{ff9e}😀").to_string();
         assert_eq!(quoted, r#""é'\"\\\u{301}\u{a0}\u{ff9e}😀""#);
-        // FNV-1a of what Rust 1.95, which built the releases, writes for `{:?}` of the same texts.
+        // The expected value is the FNV-1a hash of what Rust 1.95 writes for `{:?}` of the same
+        // texts. The releases were built with that compiler.
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         for character in char::MIN..=char::MAX {
             let text = format!("{character}a{character}");

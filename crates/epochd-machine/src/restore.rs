@@ -13,11 +13,11 @@ use crate::{AuditAction, LockDelay, ScopeRow, ScopeStatus, SessionState, State};
 /// What a new incarnation starts with.
 #[derive(Debug, Clone)]
 pub struct NewIncarnation {
-    /// Its first trust bundle, which names the incarnation.
+    /// The incarnation's first trust bundle, which names it.
     pub bundle: Arc<SignedBundle>,
     /// The lowest replicated time, in milliseconds since 1970.
     pub now_ms: u64,
-    /// The log index at which it starts.
+    /// The log index at which the incarnation starts.
     pub index: u64,
 }
 
@@ -30,23 +30,23 @@ pub enum RestoreError {
     /// The bundle cannot start an incarnation of this cluster.
     #[error(transparent)]
     Untrusted(#[from] TrustError),
-    /// Fences could not tell the new incarnation from the old one.
+    /// The bundle's incarnation is not newer than the state's, so fences could not tell them apart.
     #[error("incarnation {new} is not above the state's incarnation {old}")]
     NotNew {
-        /// The bundle's.
+        /// The bundle's incarnation.
         new: Incarnation,
-        /// The state's.
+        /// The state's incarnation.
         old: Incarnation,
     },
 }
 
 impl State {
-    /// This state as a new incarnation starts with it. All sessions end, and the new bundle replaces
-    /// all keys. Last epochs and attempts stay, and lock delays start again. For the other tables, see
-    /// `SURVIVES_RESTORE` in `rows/`. Also returns the first leaves of the new history.
+    /// Returns the state with which a new incarnation starts. All sessions end, and the new bundle
+    /// replaces all keys. Last epochs and attempts stay, and lock delays start again. For the other
+    /// tables, see `SURVIVES_RESTORE` in `rows/`. Also returns the first leaves of the new history.
     ///
     /// # Errors
-    /// The bundle is not the first of a higher incarnation under the same root key.
+    /// Fails unless the bundle is the first of a higher incarnation, under the same root key.
     pub fn restored(&self, start: &NewIncarnation) -> Result<(Self, Vec<Block>), RestoreError> {
         let before = self.bundle().ok_or(RestoreError::Empty)?.bundle();
         let root = &before.terms().root;
@@ -71,7 +71,7 @@ impl State {
                     let session = self.rows.sessions.get(&held.session());
                     let delay = match session.is_some_and(SessionState::is_closed) {
                         true => LockDelay::default(),
-                        // Its holder may still be working.
+                        // The grant's holder may still be working, so its lock delay applies.
                         false => held.origin.terms.lock_delay,
                     };
                     let owner = self.delay_owner(held.session());
@@ -94,7 +94,8 @@ impl State {
         Ok((state, logged))
     }
 
-    /// A new log that names where this state's log ended, and ends its grants. Empty if it has none.
+    /// Begins the new incarnation's history: it names where this state's history ended, and ends
+    /// this state's grants. The result is empty if this state has no history.
     fn next_history(&self, time_ms: u64) -> Appender {
         let mut history = Appender::default();
         let Some(edge) = self.history() else {

@@ -9,43 +9,45 @@ use epoch_core::{
 
 use crate::State;
 
-/// A certificate's lifetime, in seconds. It is hygiene, not the fence: the holder can renew it.
+/// A certificate's lifetime, in seconds. Fencing does not depend on it, and the holder can get a
+/// fresh certificate.
 pub const CERTIFICATE_LIFE_S: u64 = 12 * 3_600;
 /// How long a key stays in the bundle after it stopped signing, in seconds. By then its last
 /// certificate has expired, even with clock skew.
 pub(crate) const VERIFIES_S: u64 = CERTIFICATE_LIFE_S + 600;
-/// Most keys of one node in a bundle, so that those of all nodes fit.
+/// The maximum number of keys of one node in a bundle, so that those of all nodes fit.
 pub const KEYS_OF_NODE_MAX: usize = 3;
 const _: () = assert!(KEYS_OF_NODE_MAX * BUNDLE_NODES_MAX <= BUNDLE_KEYS_MAX);
 
 /// The stage of a signing key's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyStatus {
-    /// It will be in the next bundle.
+    /// The key will be in the next bundle.
     Offered,
-    /// Offered by a node that has lost its keys, or was not asked: only the root key can put it in
-    /// a bundle.
+    /// The key was offered by a node that has lost its keys, or that was not asked for one. Only
+    /// the root key can put it into a bundle.
     Unendorsed,
-    /// It is in the bundle, but verifiers may not know it yet.
+    /// The key is in the bundle, but does not sign yet, because verifiers may not know it.
     Aging,
-    /// The node signs with it.
+    /// The node signs with the key.
     Signing,
-    /// It no longer signs, but its certificates may still be valid.
+    /// The key has stopped signing, but its certificates may still be valid.
     Verifying,
-    /// It will not be in the next bundle.
+    /// The key will not be in the next bundle.
     Retiring,
 }
 
 /// A signing key and its status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SigningKeyInfo {
-    /// Its node.
+    /// The key's node.
     pub node: NodeId,
     /// The key.
     pub key: VerifyingKey,
-    /// When it starts signing, in seconds since 1970; 0 for one that always did, or is in no bundle.
+    /// When the key starts signing, in seconds since 1970. It is 0 for a key that has always
+    /// signed, or that is in no bundle.
     pub since_s: u64,
-    /// Its status.
+    /// The key's status.
     pub status: KeyStatus,
 }
 
@@ -110,8 +112,9 @@ impl State {
         in_bundle.chain(offered).collect()
     }
 
-    /// The next bundle, if it is due at a time, in seconds since 1970: because its keys would
-    /// differ, or because a third of the newest one's life is over. The same on every node.
+    /// Returns the next bundle if one is due at `now_s`, in seconds since 1970. One is due if its
+    /// keys would differ, or if a third of the newest bundle's lifetime is over. Every node
+    /// computes the same bundle.
     #[must_use]
     pub fn due_bundle(&self, now_s: u64) -> Option<Bundle> {
         let current = self.bundle()?.bundle();
@@ -124,12 +127,12 @@ impl State {
         if same && !old {
             return None;
         }
-        // It fails for a time before the current bundle's, and without any key.
+        // `next` fails if the time is before the current bundle's, or if there are no keys.
         current.next(now_s, keys).ok()
     }
 
-    /// When the next key becomes old enough to sign, or has to leave since its node was removed, in
-    /// milliseconds since 1970.
+    /// When the next key becomes old enough to sign, or must leave the bundle because its node was
+    /// removed, in milliseconds since 1970.
     #[must_use]
     pub fn next_key_ms(&self) -> Option<u64> {
         let keys = self.bundle()?.bundle().keys().iter();
@@ -158,7 +161,8 @@ impl State {
             key: offer.key.clone(),
             since_s: now_s.saturating_add(current.terms().max_age_s),
         });
-        // Offers beyond the bound wait. Having no valid next bundle would keep retired keys in use.
+        // Offers beyond the limit wait for a later bundle. If there were no valid next bundle at
+        // all, retired keys would stay in use.
         let mut keys: Vec<_> = kept.chain(new).take(BUNDLE_KEYS_MAX).collect();
         keys.sort_by(|a, b| {
             let order = |key: &BundleKey| (key.node, key.since_s, *key.key.as_bytes());
@@ -195,8 +199,8 @@ impl State {
         newest
     }
 
-    /// Whether, without this key, some node could still sign certificates now, and a majority the
-    /// next bundle.
+    /// Whether, without this key, some node could still sign certificates now, and a majority could
+    /// still sign the next bundle.
     pub(crate) fn is_dispensable(&self, kid: KeyId) -> bool {
         let without = self.signing_without(|key| key.key.id() == kid);
         without.certificates && without.next_bundle
@@ -209,7 +213,8 @@ impl State {
         self.signing_without(|_key| false).next_bundle
     }
 
-    /// Why removing this node now would stop signing, if waiting or retiring old keys would avoid it.
+    /// Returns why removing this node now would stop the signing, provided that waiting or retiring
+    /// old keys would avoid that.
     #[must_use]
     pub fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
         let with = self.signing_without(|_key| false);
@@ -233,7 +238,7 @@ impl State {
         None
     }
 
-    /// What the nodes can sign now without some keys.
+    /// What the nodes could sign now without the keys that `left_out` selects.
     fn signing_without(&self, left_out: impl Fn(&BundleKey) -> bool) -> CanSign {
         let Some(current) = self.bundle().map(SignedBundle::bundle) else {
             return CanSign::default();

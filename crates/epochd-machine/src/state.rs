@@ -6,8 +6,9 @@ use epoch_core::{ClusterId, Incarnation};
 
 use crate::{Changes, GrantOrigin, Leadership, Tables};
 
-/// Replaces, in this crate's tests, the bounds that a test could not reach in reasonable time. All
-/// bounds on rows are replicated behaviour: changing one needs a new [`Format`](crate::Format).
+/// In this crate's tests, this value replaces the bounds that a test could not reach in reasonable
+/// time. All bounds on rows are replicated behaviour: changing one needs a new
+/// [`Format`](crate::Format).
 pub(crate) const TEST_BOUND: usize = 5_000;
 
 /// The replicated state. A clone takes constant time and shares all rows.
@@ -124,9 +125,9 @@ impl State {
         self.rows.iter().map(|row| row.encode())
     }
 
-    /// Starts recording which rows change, from none. It is off at first, because the record keeps the
-    /// key of each removed row until [`take_changes`](Self::take_changes) is called. A written row is only
-    /// marked in its map.
+    /// Starts recording which rows change from now on. Tracking is off at first, because it keeps
+    /// the key of each removed row until [`take_changes`](Self::take_changes) is called. A written
+    /// row is only marked in its map.
     ///
     /// Comparing with an old clone instead would keep a second copy of every changed leaf alive.
     pub fn track_changes(&mut self) {

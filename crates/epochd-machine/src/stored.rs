@@ -26,7 +26,7 @@ pub(crate) mod proto {
 /// Why stored bytes are not a batch, a row or a snapshot's head.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// More bytes than a log entry can have.
+    /// The batch is larger than a log entry can be.
     #[error("{0} bytes are too large for a batch")]
     TooLarge(usize),
     /// The magic is missing.
@@ -35,10 +35,10 @@ pub enum DecodeError {
     /// This version cannot read the format.
     #[error("it is of another format")]
     Format(#[from] Unreadable),
-    /// It holds something that only a later format has.
+    /// The data holds something that only a later format has.
     #[error("it is labelled as format {0}, but holds a part of a later format")]
     LaterFormat(Format),
-    /// Not a protobuf message of this type.
+    /// The bytes are not a protobuf message of this type.
     #[error("malformed message")]
     Malformed(#[from] prost::DecodeError),
     /// Unknown fields, trailing bytes, or an encoding that this version does not write.
@@ -46,7 +46,7 @@ pub enum DecodeError {
     UnknownBytes {
         /// The stored length.
         len: usize,
-        /// The length when it is encoded again.
+        /// The length of the decoded message when it is encoded again.
         known: usize,
     },
     /// A value is missing or out of bounds. The text names the field.
@@ -90,7 +90,8 @@ macro_rules! field {
 }
 
 /// Implements [`Stored`] for a struct, field by field: `Type as Message { a, b as b_in_proto }`.
-/// Every field of the struct must be listed. It also becomes usable as a required message field.
+/// Every field of the struct must be listed. The struct also becomes usable as a required message
+/// field.
 macro_rules! stored_struct {
     ($type:ident as $message:ident { $($field:ident $(as $stored:ident)?),* }) => {
         impl $crate::Stored<$crate::proto::$message> for $type {
@@ -158,7 +159,7 @@ impl<const N: usize> Stored<Vec<u8>> for [u8; N] {
     }
 }
 
-/// For values whose every stored form is valid.
+/// The parser for values whose every stored form is valid.
 fn valid<T>(value: T) -> Result<T, Infallible> {
     Ok(value)
 }

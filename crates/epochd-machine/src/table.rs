@@ -1,5 +1,5 @@
 //! A table holds the rows of one kind. Rows change only through it, so the state hash, the indexes
-//! and the record of changes always follow.
+//! and the record of changes always stay in step.
 
 use std::fmt::Debug;
 use std::ops::Deref;
@@ -9,7 +9,8 @@ use epoch_core::ClusterId;
 use crate::map::{MapKey, OrdMap, OrdSet};
 use crate::{DecodeError, Format, LoadError, Loader, RowHasher, State};
 
-/// Largest stored row, in bytes. The tests of the large kinds (record, bundle, statement) check it.
+/// Largest stored row, in bytes. The tests of the large kinds (record, bundle, statement) check
+/// that their rows fit.
 pub const ROW_BYTES_MAX: usize = (6 << 10) - 3;
 
 /// One kind of row.
@@ -48,7 +49,8 @@ pub(crate) trait RowKind: Clone + Debug + Eq {
     }
 }
 
-/// The part of a [`RowKind`] for a row that contains its key and is stored field by field.
+/// Implements the key and message parts of [`RowKind`], for a row that contains its own key and is
+/// stored field by field.
 macro_rules! keyed_row {
     ($message:ident, |$row:ident| -> $key:ty { $find:expr }) => {
         type Key = $key;
@@ -81,12 +83,13 @@ impl<R: RowKind> TableIndex<R> for () {
 pub(crate) struct Table<R: RowKind> {
     rows: OrdMap<R::Key, R>,
     pub(crate) index: R::Index,
-    /// The key of the rows' hashes.
+    /// The cluster id, which keys the hash function of the rows.
     cluster_id: ClusterId,
     /// The sum of the rows' hashes, modulo 2^128.
     pub(crate) sum: u128,
-    /// The keys that were removed since changes were last taken; `None` while they are not tracked. A
-    /// row that came and went is left out, because the state cache has never held it.
+    /// The keys that were removed since changes were last taken; `None` while they are not tracked.
+    /// A row that was added and removed within that time is left out, because the state cache has
+    /// never held it.
     pub(crate) removed: Option<OrdSet<R::Key>>,
 }
 
@@ -128,7 +131,8 @@ impl<R: RowKind> Deref for Table<R> {
     }
 }
 
-/// The hash follows from the rows, and the record of changes is not part of the state.
+/// Compares rows and indexes only: the hash follows from the rows, and the record of changes is not
+/// part of the state.
 impl<R: RowKind> PartialEq for Table<R> {
     fn eq(&self, other: &Self) -> bool {
         self.rows == other.rows && self.index == other.index
@@ -176,7 +180,8 @@ impl<R: RowKind> Table<R> {
         }
     }
 
-    /// A row, for changing only fields that are neither stored nor hashed.
+    /// Mutable access to a row and the index. Use it only for fields that are neither stored nor
+    /// hashed.
     pub(crate) fn derived_mut(&mut self, key: &R::Key) -> Option<(&mut R, &mut R::Index)> {
         Some((self.rows.get_mut(key)?, &mut self.index))
     }
@@ -233,7 +238,8 @@ pub enum RowChange {
     Removed(Vec<u8>),
 }
 
-/// Takes `table: NameInProto(file::Type)` for each kind of row, and generates all that spans kinds.
+/// Generates all code that spans the kinds of rows, from a list of
+/// `table: NameInProto(file::Type)`.
 macro_rules! tables {
     ($($table:ident: $kind:ident($file:ident::$row:ident),)*) => {
         $(#[allow(unused_imports, unreachable_pub, reason = "some kinds have no public items")]
@@ -247,8 +253,8 @@ macro_rules! tables {
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub(crate) enum AnyRow { $($kind(<$row as RowKind>::Key, $row),)* }
 
-        /// The rows that have changed. See [`State::track_changes`]. Like a clone of the state, it keeps
-        /// the rows that are replaced later in memory.
+        /// The rows that have changed. See [`State::track_changes`]. Like a clone of the state,
+        /// this value keeps the old version of each row in memory if that row is replaced later.
         #[derive(Debug, Clone, Default)]
         pub struct Changes { $($table: table::TableChanges<$row>,)* }
 

@@ -31,7 +31,7 @@ impl GrantTerms {
     }
 }
 
-/// Default terms are stored as an absent message, and only so.
+/// Default terms are always stored as an absent message, never as an empty one.
 impl Stored<Option<proto::Terms>> for GrantTerms {
     fn store(&self) -> Option<proto::Terms> {
         (*self != Self::default()).then(|| proto::Terms {
@@ -73,7 +73,7 @@ macro_rules! milliseconds {
             /// Checks the range.
             ///
             /// # Errors
-            /// Out of range.
+            /// Fails if the value is out of range.
             pub fn from_ms(ms: u64) -> Result<Self, $error> {
                 let short = u32::try_from(ms).ok().filter(|_| $range.contains(&ms));
                 short.map(Self).ok_or($error(ms))
@@ -85,7 +85,7 @@ macro_rules! milliseconds {
                 self.0.into()
             }
 
-            /// Whether it is 0.
+            /// Whether the duration is 0.
             #[must_use]
             pub fn is_zero(self) -> bool {
                 self.0 == 0
@@ -106,7 +106,7 @@ milliseconds! {
     LockDelay, 0..=WAIT_MS_MAX, WaitError
 }
 milliseconds! {
-    /// How long an acquire may wait in the queue: up to 24 h. With 0 it only tries.
+    /// How long an acquire may wait in the queue: up to 24 h. With 0, the acquire does not queue.
     #[derive(Default)]
     Wait, 0..=WAIT_MS_MAX, WaitError
 }
@@ -119,7 +119,8 @@ impl LockDelay {
 /// Text that is shown with a grant: UTF-8, at most 1 KiB, any characters.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Metadata(
-    /// `None` if empty, as most are, so that they need no allocation and no reference count.
+    /// `None` if the text is empty, as it usually is, so that it needs no allocation and no
+    /// reference count.
     Option<Arc<str>>,
 );
 
@@ -132,7 +133,7 @@ impl Metadata {
     /// Checks the length.
     ///
     /// # Errors
-    /// Above 1 KiB.
+    /// Fails if the text is longer than 1 KiB.
     pub fn new(text: &str) -> Result<Self, MetadataError> {
         if text.len() > METADATA_BYTES_MAX {
             return Err(MetadataError(text.len()));

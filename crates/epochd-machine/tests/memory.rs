@@ -101,6 +101,6 @@ fn a_held_scope_of_64_bytes_takes_at_most_280() {
         each <= BYTES_PER_SCOPE_MAX,
         "{each} bytes for each held scope"
     );
-    // Less than its name would mean that nothing was measured.
+    // A result below the length of a scope's name would mean that nothing was measured.
     assert!(each > 64, "{each} bytes for each held scope");
 }

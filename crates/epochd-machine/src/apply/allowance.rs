@@ -1,27 +1,29 @@
-//! How much one log entry may end. Apply locks the state, so everything else waits for it.
+//! Limits how many grants and waits one log entry may end. Applying an entry locks the state, so
+//! everything else waits for it.
 //!
 //! These bounds are replicated behaviour: changing one needs a new [`Format`].
 
 use crate::{Format, TASK_SESSIONS_MAX};
 
-/// The grants and waits that the commands of one entry may end together.
+/// How many grants and waits the commands of one entry may end in total.
 const ENDS_PER_ENTRY: usize = if cfg!(test) { 2 } else { 1_024 };
-/// The end of a session may always end this many, so that a large session holds up no small one.
+/// Ending a session may always end this many of its grants and waits, so that a small session never
+/// waits behind a large one.
 pub(crate) const ENDS_PER_SESSION: usize = if cfg!(test) { 1 } else { 4 };
-/// Removing this many spent request ids takes as long as one end.
+/// Removing this many spent request ids takes as long as ending one grant or wait.
 const SPENT_IDS_PER_END: usize = 8;
 
-/// What is left for the entry that is being applied.
+/// How much work the entry that is being applied may still do.
 #[derive(Debug)]
 pub(crate) struct Allowance {
-    /// For grants, waits and spent request ids, counted in the last of these.
+    /// The remaining budget for grants, waits and spent request ids, in units of one spent id.
     spent_ids: usize,
-    /// For the sessions of large attempts that are replaced.
+    /// The remaining budget for replacing the sessions of large attempts.
     sessions: usize,
 }
 
 impl Allowance {
-    /// Earlier formats have no bound.
+    /// The full allowance of one entry. Before format 4 it is unlimited.
     pub(crate) fn of(format: Format) -> Self {
         let spent_ids = match format < Format::FOURTH {
             true => usize::MAX,
@@ -33,8 +35,9 @@ impl Allowance {
         }
     }
 
-    /// Takes all `sessions` of an attempt, since they must die together. False if the entry has
-    /// replaced enough. A small attempt never waits for a large one.
+    /// Reserves the budget to end all `sessions` of an attempt, which must end together. Returns
+    /// false if the entry has used up its budget for replacing sessions. A small attempt needs no
+    /// budget, so it never waits for a large one.
     pub(crate) fn take_attempt(&mut self, sessions: usize) -> bool {
         if sessions <= ENDS_PER_SESSION {
             return true;
@@ -48,14 +51,15 @@ impl Allowance {
         self.spent_ids = self.spent_ids.max(ENDS_PER_SESSION * SPENT_IDS_PER_END);
     }
 
-    /// Takes up to `wanted` ends of grants or waits, and returns how many.
+    /// Reserves the budget to end up to `wanted` grants or waits, and returns how many it covers.
     pub(crate) fn take_ends(&mut self, wanted: usize) -> usize {
         let taken = wanted.min(self.spent_ids / SPENT_IDS_PER_END);
         self.spent_ids -= taken * SPENT_IDS_PER_END;
         taken
     }
 
-    /// The same for spent request ids.
+    /// Reserves the budget to remove up to `wanted` spent request ids, and returns how many it
+    /// covers.
     pub(crate) fn take_spent_ids(&mut self, wanted: usize) -> usize {
         let taken = wanted.min(self.spent_ids);
         self.spent_ids -= taken;

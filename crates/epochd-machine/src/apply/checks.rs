@@ -13,7 +13,7 @@ type Checked = Result<(), CommandError>;
 /// What a request id is bound to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestStatus {
-    /// Nothing yet.
+    /// The request id has not been used.
     New,
     /// A current grant.
     Granted(Box<IssuedGrant>),
@@ -25,7 +25,8 @@ impl State {
     /// What the request id of an acquire is already bound to.
     ///
     /// # Errors
-    /// The session is gone; or the id was used for another request, is too old, or is spent.
+    /// Fails if the session has ended, or if the id was used for another request, is too old, or is
+    /// spent.
     pub fn request(
         &self,
         scope: &Scope,
@@ -70,11 +71,12 @@ impl State {
         }
     }
 
-    /// The grant that `session` holds in `scope` at `epoch`. A scope that it neither holds nor may
-    /// acquire is treated as never granted, so that the error reveals nothing.
+    /// The grant that `session` holds in `scope` at `epoch`. A scope that the session neither holds
+    /// nor may acquire is treated as never granted, so that the error reveals nothing.
     ///
     /// # Errors
-    /// The session is gone; or the grant has ended, is another session's, or was never made.
+    /// Fails if the session has ended, or if the grant has ended, belongs to another session, or
+    /// was never made.
     pub fn current_grant(
         &self,
         scope: &Scope,
@@ -112,21 +114,23 @@ impl State {
         self.is_above(self.last_epoch(scope), epoch)
     }
 
-    /// Without a last epoch, any epoch that time has passed may have been issued and forgotten.
+    /// Whether `epoch` is above every epoch issued in a scope whose last epoch is `last`. If the
+    /// scope has no row, any epoch that time has passed may have been issued and forgotten.
     fn is_above(&self, last: Option<Epoch>, epoch: Epoch) -> bool {
         last.map_or(!epoch_rule::forgettable(epoch, self.now_ms), |last| {
             epoch > last
         })
     }
 
-    /// Run it before looking at the scope, so that no other error reveals anything about it.
+    /// Checks that the session is live and may acquire the scope. Call it before looking at the
+    /// scope, so that no other error reveals anything about the scope.
     pub(crate) fn check_may_acquire(&self, session: &SessionId, scope: &Scope) -> Checked {
         let session = self.session(session).ok_or(CommandError::SessionExpired)?;
         let allowed = self.allows(session.principal.as_ref(), Verb::Acquire, scope);
         ensure(allowed, CommandError::PermissionDenied)
     }
 
-    /// Whether a session can have the scope with this row without waiting.
+    /// Checks that a session could be granted the scope with this row without waiting.
     pub(crate) fn check_available(
         &self,
         scope: &Scope,
@@ -148,7 +152,7 @@ impl State {
         ensure(row.is_available(), CommandError::LockDelayed { epoch })
     }
 
-    /// Whether there is room for a session, which adds `more` to its principal's count.
+    /// Checks that there is room for another session, which adds `more` to its principal's count.
     pub(crate) fn check_session_quota(
         &self,
         principal: Option<&Principal>,
@@ -165,8 +169,9 @@ impl State {
         )
     }
 
-    /// Waits count as grants here, so that a handover never takes a principal over its limit. So do
-    /// the lock delays that its sessions have left.
+    /// Checks that the session's principal may have `more` grants. Waits count as grants, so that a
+    /// handover never takes a principal over its limit. The lock delays that its sessions have left
+    /// behind count too.
     pub(crate) fn check_grant_quota(&self, session: SessionKey, more: usize) -> Checked {
         let principal = self.principal_of(session);
         let (usage, limits) = self.quota(principal);
@@ -199,7 +204,7 @@ impl State {
         ensure(self.rows.waits.len() < WAITS_MAX, CommandError::WaitLimit)
     }
 
-    /// An anonymous session has no limits.
+    /// A principal's usage and limits. A session without a principal has no limits.
     fn quota(&self, principal: Option<&Principal>) -> (Usage, Limits) {
         principal
             .map(|who| (self.usage(who), self.limits(who)))

@@ -13,8 +13,8 @@ use crate::{
 
 impl Applying<'_> {
     /// Grants a scope at `epoch`, which must come from [`next_epoch`](Self::next_epoch). `replaced`
-    /// is the grant that ends by it: the session's own for a reissue, another's for a transfer. Its
-    /// request id must be spent already.
+    /// is the grant that this one ends: the session's own for a reissue, or another session's for a
+    /// transfer. The caller must already have marked that grant's request id as spent.
     pub(crate) fn grant(
         &mut self,
         scope: &Scope,
@@ -75,8 +75,8 @@ impl Applying<'_> {
         }
     }
 
-    /// Reports that a scope is free at `epoch`, and which grant ended by that, if any. The caller
-    /// replaces the row afterwards.
+    /// Emits the event that a scope is free at `epoch`, naming the grant that ended, if any. The
+    /// caller replaces the scope's row afterwards.
     pub(crate) fn grant_ended(
         &mut self,
         kind: GrantEventKind,
@@ -124,8 +124,8 @@ impl Applying<'_> {
 
     /// Frees a scope at `epoch`, and grants it to the first waiter if there is one.
     pub(crate) fn hand_over(&mut self, scope: &Scope, epoch: Epoch) {
-        // While no grant can be made yet, keep the scope for its waiters. Otherwise a newcomer would
-        // overtake them afterwards.
+        // If no epoch can be issued now, reserve the scope for its waiters with a short delay.
+        // Otherwise a newcomer could overtake them later.
         let reserve = |cx: &mut Self| cx.begin_delay(scope, epoch, LockDelay::FOR_WAITERS, None);
         let first = loop {
             let first = self.state.queue(scope).next().map(|(_, wait)| wait.clone());
@@ -146,7 +146,7 @@ impl Applying<'_> {
         // If the epochs are exhausted, the waits just time out.
         if let Some(Ok((epoch, wait))) = next {
             self.end_wait(wait.session, wait.request_id, WaitEnd::Granted);
-            // It cannot fail: the waiting session is live.
+            // The grant cannot fail, because the waiting session is live.
             drop(self.grant(
                 scope,
                 epoch,
@@ -158,7 +158,8 @@ impl Applying<'_> {
         }
     }
 
-    /// How a wait ends that may not be granted any more, but has been left in its queue.
+    /// Returns how a queued wait must end if it may not be granted any more, or `None` if it is
+    /// still valid.
     fn why_void(&self, scope: &Scope, wait: &WaitRow) -> Option<WaitEnd> {
         if !self.state.has(wait.session) {
             return Some(WaitEnd::SessionEnded);
@@ -192,7 +193,8 @@ impl Applying<'_> {
         }
     }
 
-    /// Takes a wait out of its queue. The request id of an expired or cancelled one is spent.
+    /// Takes a wait out of its queue. If the wait expired or was cancelled, its request id is
+    /// marked as spent.
     pub(crate) fn end_wait(
         &mut self,
         session: SessionKey,
@@ -215,8 +217,9 @@ impl Applying<'_> {
         Some(wait)
     }
 
-    /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It looks at
-    /// as many as the allowance covers. The others are never granted, and end with their calls.
+    /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It
+    /// checks only as many waits as the entry's allowance covers. Any other forbidden waits are
+    /// never granted, and end when their calls do.
     pub(crate) fn end_forbidden_waits(&mut self, of: Option<&Principal>) {
         let state = &*self.state;
         if of.is_some_and(|principal| state.usage(principal).waits == 0) {

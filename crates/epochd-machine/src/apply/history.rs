@@ -1,4 +1,4 @@
-//! Adding leaves to the history. Nothing is added before it has begun.
+//! Adding leaves to the history. Nothing is added before the history has begun.
 
 use epoch_core::{Epoch, Position, Principal, Scope};
 use epochd_history::{Cause, EndedGrant, Leaf, LoggedGrant};
@@ -15,7 +15,8 @@ impl Applying<'_> {
         }
     }
 
-    /// Logs the end of a scope's grant, whose row must still be there. Returns the cause if it did.
+    /// Adds the end of a scope's grant to the history. The grant's row must still be there. Returns
+    /// the cause if a leaf was added.
     pub(super) fn log_end(
         &mut self,
         scope: &Scope,

@@ -1,7 +1,7 @@
 //! Ending sessions, in as many log entries as that takes.
 //!
-//! A session is dead from the first of them on. Its grants keep their scopes until they are swept, and its
-//! waits are never granted.
+//! A session counts as ended from the first of those entries on. Its grants keep their scopes until
+//! they are swept, and its waits are never granted.
 
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ impl Applying<'_> {
             stalled: false,
         };
         self.events.push(StateEvent::AttemptReplaced);
-        // All of them first, so that none is handed a scope of another.
+        // Mark all sessions as ended first, so that none of them is handed a scope that another one
+        // gives up.
         for session in sessions {
             self.mark_ended(*session, ending, Some(by));
         }
@@ -79,10 +80,11 @@ impl Applying<'_> {
         }
     }
 
-    /// Goes on with the sessions that have ended, the smallest first.
+    /// Continues to clear the sessions that have ended, the smallest first.
     pub(crate) fn sweep(&mut self) {
         while let Some((session, ending)) = self.state.smallest_ending() {
-            // The session's own row counts too, or a sweep could remove any number of empty ones.
+            // The session's own row counts against the allowance too, or a sweep could remove any
+            // number of empty sessions.
             if !self.clear_session(session, ending) || self.allowance.take_ends(1) == 0 {
                 return;
             }
@@ -92,7 +94,7 @@ impl Applying<'_> {
     /// Ends what a session owns, as far as the allowance goes. If that was all, removes the session and
     /// returns true.
     fn clear_session(&mut self, session: SessionKey, ending: Ending) -> bool {
-        // Waits first, so that nothing is handed over to this session.
+        // End the waits first, so that no scope is handed over to this session.
         let is_clear = self.clear_waits(session)
             && self.clear_grants(session, ending)
             && self.clear_spent_ids(session);

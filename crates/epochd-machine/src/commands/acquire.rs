@@ -7,7 +7,7 @@ use crate::{
     SessionKey, StateEvent, Wait, WaitKey, WaitRow, stored_struct,
 };
 
-/// Takes a scope if it is available, or queues for it.
+/// Grants a scope to a session if it is available, or queues the session for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acquire {
     /// The scope.
@@ -20,7 +20,7 @@ pub struct Acquire {
     pub terms: GrantTerms,
     /// How long to wait in the queue.
     pub wait: Wait,
-    /// Take the next epoch if the session already holds the scope.
+    /// Whether to issue a new epoch if the session already holds the scope.
     pub reissue: bool,
 }
 
@@ -64,7 +64,7 @@ impl CommandKind for Acquire {
             }
             Err(error) => return Err(error),
         };
-        // Checked first, because a refused command must change nothing.
+        // Get the epoch first: that can fail, and a refused command must change nothing.
         let epoch = cx.next_epoch(last)?;
         if ended.is_some() {
             cx.spend_grant(&scope);

@@ -7,14 +7,14 @@ use crate::{
     SessionKey, Stored, stored_struct, stored_value,
 };
 
-/// Takes all of the scopes, or none. It never waits.
+/// Grants all of the scopes, or none of them. It never waits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AcquireMany {
     /// The scopes.
     pub scopes: Scopes,
     /// The caller's session.
     pub session: SessionId,
-    /// The id for the first scope. The others take the numbers after it.
+    /// The request id for the first scope. The other scopes use the consecutive ids after it.
     pub request_id: RequestId,
     /// The lock delay and metadata.
     pub terms: GrantTerms,
@@ -70,20 +70,20 @@ impl CommandKind for AcquireMany {
     }
 }
 
-/// Most scopes of one [`AcquireMany`].
+/// The maximum number of scopes of one [`AcquireMany`].
 pub const SCOPES_MAX: usize = 64;
 
 /// From 1 to 64 scopes, each once, in the caller's order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scopes(Vec<Scope>);
 
-/// Scopes that cannot be taken together.
+/// Why a list of scopes cannot be acquired together.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScopesError {
-    /// None, or too many.
+    /// The list is empty, or too long.
     #[error("{0} were given; from 1 to {SCOPES_MAX} are allowed")]
     Count(usize),
-    /// One is given twice.
+    /// A scope is given twice.
     #[error("{0:?} is given twice")]
     Twice(String),
 }
@@ -92,7 +92,7 @@ impl Scopes {
     /// Checks that the scopes are few enough and distinct.
     ///
     /// # Errors
-    /// None, more than 64, or one of them twice.
+    /// Fails if there are no scopes, more than 64, or a duplicate.
     pub fn new(scopes: Vec<Scope>) -> Result<Self, ScopesError> {
         if scopes.is_empty() || scopes.len() > SCOPES_MAX {
             return Err(ScopesError::Count(scopes.len()));

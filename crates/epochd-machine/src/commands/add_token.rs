@@ -12,15 +12,15 @@ use crate::{
 /// Adds a token for a principal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddToken {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The token's owner.
     pub principal: Principal,
-    /// Its name.
+    /// The token's name.
     pub label: TokenLabel,
     /// The hash of the secret.
     pub hash: TokenHash,
-    /// When it expires, in milliseconds since 1970.
+    /// When the token expires, in milliseconds since 1970.
     pub expires_ms: Option<NonZeroU64>,
 }
 
@@ -35,7 +35,7 @@ impl CommandKind for AddToken {
             &target,
             |Applying { state, .. }| {
                 let known = state.labelled(&self.principal, &self.label);
-                // A retry computes a later expiry. The first one stays.
+                // A retry carries a later expiry than the original. Keep the original token.
                 if known.is_some_and(|known| known.hash == self.hash) {
                     return Ok(Outcome::Done { changed: false });
                 }

@@ -4,7 +4,8 @@ use epochd_history::{Appender, Leaf};
 
 use crate::{Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Stored, proto};
 
-/// Begins the history, unless it has begun. The leader proposes it once the format allows.
+/// Begins the history, unless it has begun already. The leader proposes this command once the
+/// format allows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeginHistory;
 

@@ -35,7 +35,8 @@ impl CommandKind for CancelWait {
         let granted = holds.and_then(|scope| state.last_epoch(scope));
         match waits_for.as_ref().or(holds).or(spent_on) {
             Some(scope) if *scope != self.scope => return Err(CommandError::RequestIdReused),
-            // The acquire may still be on its way, and must not start waiting after this.
+            // The acquire may still be on its way. Mark its id as spent, so that it cannot start
+            // waiting after this cancellation.
             None if id.get() > forgotten => {
                 state.spend(key, id, state.interned(&self.scope), SpentAs::WaitCancelled)
             }

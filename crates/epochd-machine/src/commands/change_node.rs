@@ -10,7 +10,7 @@ use crate::{
 /// Assigns a node id, or changes whether a node's signing keys count. Raft's membership is separate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeNode {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The change.
     pub change: NodeChange,
@@ -94,7 +94,7 @@ fn admit(state: &mut State, node: NodeId) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// The node's keys leave the bundle once all that they signed has expired.
+/// Removes a node. Its keys leave the bundle once every certificate that they signed has expired.
 fn remove(state: &mut State, node: NodeId) -> Result<(), CommandError> {
     let current = state.bundle().ok_or(CommandError::NodeUnknown)?.bundle();
     let kids: Vec<_> = current.keys_of(node).map(|key| key.key.id()).collect();

@@ -8,14 +8,14 @@ use crate::{
     stored_struct,
 };
 
-/// Forgets a task that has no session, so that its numbers can start over.
+/// Forgets a task that has no session, so that its attempt numbers can start over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClearTask {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The task.
     pub task: TaskKey,
-    /// What the audit log calls it. The state has only the name's digest.
+    /// The task's name, for the audit log. The state has only the name's digest.
     pub name: Task,
 }
 

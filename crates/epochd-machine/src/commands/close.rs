@@ -9,7 +9,8 @@ use crate::{Applying, CommandKind, CommandResult, Ending, Format, Outcome, store
 pub struct Close {
     /// The caller's session.
     pub session: SessionId,
-    /// As in [`Expire`](super::Expire). A supervisor closes a stalled session before it expires.
+    /// Whether the session had stalled, as in [`Expire`](super::Expire). A supervisor may close a
+    /// stalled session before it expires.
     pub stalled: bool,
 }
 

@@ -4,7 +4,7 @@ use epoch_core::{Epoch, Scope};
 
 use crate::{Applying, CommandKind, CommandResult, Outcome, stored_struct};
 
-/// Ends a lock delay. The leader proposes it, by its own clock.
+/// Ends a lock delay. The leader proposes this command when its own timer runs out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndDelay {
     /// The scope.

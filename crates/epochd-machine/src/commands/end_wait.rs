@@ -4,7 +4,8 @@ use epoch_core::RequestId;
 
 use crate::{Applying, CommandKind, CommandResult, Outcome, SessionKey, WaitEnd, stored_struct};
 
-/// Ends a wait that timed out or whose caller is gone. The leader proposes it, by its own clock.
+/// Ends a wait that timed out or whose caller is gone. The leader proposes this command when its
+/// own timer runs out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndWait {
     /// The waiting session.

@@ -4,12 +4,13 @@ use crate::{
     Applying, CommandKind, CommandResult, Ending, Format, Outcome, SessionKey, stored_struct,
 };
 
-/// Ends a session whose lease has run out. The leader proposes it, by its own clock.
+/// Ends a session whose lease has run out. The leader proposes this command when its own timer runs
+/// out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expire {
     /// The session.
     pub session: SessionKey,
-    /// Whether the leader refused its last keepalive for lack of progress.
+    /// Whether the leader refused the session's last keepalive for lack of progress.
     pub stalled: bool,
 }
 

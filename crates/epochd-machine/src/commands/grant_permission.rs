@@ -8,11 +8,11 @@ use crate::{
     Verb, stored_struct,
 };
 
-/// Gives a permission, replacing the principal's old one for that prefix. The first permission must
-/// be to operate, and closes the cluster to everyone who has none.
+/// Gives a permission, replacing the principal's old one for that prefix. The cluster's first
+/// permission must include `operate`. From then on, every caller needs a permission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantPermission {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The permission.
     pub permission: Permission,

@@ -9,7 +9,8 @@ use crate::{
     stored_struct, stored_value,
 };
 
-/// Offers a node's new signing key for the next bundle. Its signatures authorise it.
+/// Offers a node's new signing key for the next bundle. The offer's signatures authorise it, so no
+/// permission is needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OfferKey {
     /// The signed offer.
@@ -28,7 +29,8 @@ impl CommandKind for OfferKey {
             return Ok(Outcome::Done { changed: false });
         }
         let endorsed = self.offer.check(current, |kid| !state.is_retired(kid));
-        // An offer that nobody asked for needs the root key. Otherwise the thief of a key could replace it.
+        // A key that nobody asked for must be approved with the root key. Otherwise someone who has
+        // stolen a node's key could replace it with their own.
         let endorsed = endorsed.map_err(|_untrusted| CommandError::OfferInvalid)?
             && state.is_rotation_wanted(node);
         let of_another = |other: &OfferRow| other.node != node && other.key == *key;
@@ -64,7 +66,8 @@ impl CommandKind for OfferKey {
 
 stored_value!(Arc<KeyOffer> as String, |offer| offer.to_text().to_owned(), |text| KeyOffer::parse(&text).map(Arc::new));
 
-/// The offer of a node in the bundle always gets room, by dropping that of a node outside it.
+/// Makes room for the offer of a node that is in the bundle, by dropping the offer of a node that
+/// is not.
 fn make_room(state: &mut State, node: NodeId) -> Result<(), CommandError> {
     let nodes = state.bundle_nodes();
     if !nodes.contains(&node) {

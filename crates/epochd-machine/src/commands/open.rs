@@ -13,19 +13,20 @@ use crate::{
 /// Opens a session, or finds the live one with the same open id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Open {
-    /// Chosen by the client.
+    /// The id that the client chose for this open.
     pub open_id: OpenId,
     /// Whom the session acts for.
     pub holder: Holder,
-    /// Its time to live.
+    /// The session's time to live.
     pub ttl: Ttl,
-    /// How long keepalives renew it without progress.
+    /// How long keepalives may renew the session without reporting progress.
     pub stall_limit: Option<Ttl>,
     /// The caller, if known. The session acts with its permissions.
     pub principal: Option<Principal>,
     /// The SHA-256 thumbprint (RFC 7638) of the holder's key.
     pub holder_key: Option<[u8; 32]>,
-    /// The attempt that it belongs to. It replaces the lower ones of its task.
+    /// The task's attempt that the session belongs to. It replaces the sessions of the task's lower
+    /// attempts.
     pub attempt: Option<AttemptTerms>,
 }
 
@@ -88,7 +89,7 @@ impl Open {
     }
 
     fn asks_for(&self, session: &SessionState) -> bool {
-        // Not the retention: a retry may reach a leader with another setting.
+        // Do not compare the retention: a retry may reach a leader with another setting.
         let named = |terms: &AttemptTerms| (terms.task.clone(), terms.number);
         let is_same_attempt =
             session.attempt_terms().map(named) == self.attempt.as_ref().map(named);
@@ -101,7 +102,8 @@ impl Open {
             ) == (&self.holder, self.ttl, self.stall_limit, self.holder_key)
     }
 
-    /// Refuses a lower attempt than the task's highest, and makes way for a higher one.
+    /// Refuses an attempt below the task's highest. For an attempt above it, ends the sessions of
+    /// the earlier attempt.
     fn begin_attempt(
         &self,
         cx: &mut Applying<'_>,
@@ -115,7 +117,8 @@ impl Open {
         }
         let running: Vec<_> = cx.state.sessions_of_task(&task).collect();
         if highest < attempt.number && !running.is_empty() {
-            // It takes their place. Otherwise stuck attempts could fill the quota, and keep out their retries.
+            // The new session takes the place of the replaced ones, so it adds nothing to the
+            // quota. Otherwise stuck attempts could fill the quota, and keep out their own retries.
             cx.state.check_session_quota(principal, 0)?;
             cx.replace_sessions(&running, attempt.number)?;
         } else if running.len() < TASK_SESSIONS_MAX {

@@ -11,8 +11,8 @@ use crate::{
 
 /// An [`Open`], and then an [`Acquire`] that does not wait.
 ///
-/// Only the open can refuse it. If there is no grant, an ordinary acquire with the same request id waits
-/// or gives the reason.
+/// Only the open can make this command fail. If the acquire yields no grant, the client sends an
+/// ordinary acquire with the same request id, which waits or reports the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenAndAcquire {
     /// The session.
@@ -23,8 +23,8 @@ pub struct OpenAndAcquire {
     pub request_id: RequestId,
     /// The lock delay and metadata.
     pub terms: GrantTerms,
-    /// The client's clock at its first try, in milliseconds since 1970. With the open id, it tells a
-    /// late copy from a new call.
+    /// The client's clock at its first try, in milliseconds since 1970. Together with the open id,
+    /// it distinguishes a delayed duplicate from a new call.
     pub first_sent_ms: u64,
 }
 

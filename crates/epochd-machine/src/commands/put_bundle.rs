@@ -13,7 +13,7 @@ use crate::{
 /// permission is needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutBundle {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The bundle.
     pub bundle: Arc<SignedBundle>,
@@ -80,8 +80,8 @@ impl PutBundle {
     }
 }
 
-/// Drops the offers and rotations that a new bundle has fulfilled or voided. A root-signed bundle may
-/// have dropped the key that endorsed an offer, so that node is asked again.
+/// Drops the offers and rotations that a new bundle has fulfilled or voided. A root-signed bundle
+/// may have dropped the key that endorsed an offer; that offer's node is then asked for a new one.
 fn settle_offers(state: &mut State, old: Option<&Bundle>, new: &Bundle, by_root: bool) {
     let rows = &mut state.rows;
     for OfferRow {

@@ -10,14 +10,14 @@ use crate::{
     IdentityRule, IssuerKeys, IssuerSource, Outcome, RULES_MAX, State, TokenIssuer, stored_struct,
 };
 
-/// Stores a rule, in place of the one with its name.
+/// Stores an identity rule, replacing any rule with the same name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutIdentityRule {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The rule. Boxed, so that other commands stay small.
     pub rule: Box<IdentityRule>,
-    /// The new source of its issuer's keys. `None` keeps the source and the keys.
+    /// The new source of the issuer's keys. `None` keeps the current source and keys.
     pub source: Option<IssuerSource>,
     /// The keys from the new source.
     pub keys: IssuerKeys,

@@ -5,12 +5,13 @@ use crate::{
     TokenIssuer, stored_struct,
 };
 
-/// Replaces an issuer's keys, unless an operator has changed or removed it during the fetch.
+/// Replaces an issuer's keys, unless an operator has changed or removed the issuer during the
+/// fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutIssuerKeys {
     /// The issuer as it was when the fetch began.
     pub issuer: TokenIssuer,
-    /// All of its keys.
+    /// All of the issuer's keys.
     pub keys: IssuerKeys,
 }
 

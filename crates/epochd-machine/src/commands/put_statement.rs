@@ -12,7 +12,7 @@ use crate::{
 /// Stores a root-signed statement, replacing the older one on its topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutStatement {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The statement as it was signed.
     pub text: Arc<str>,
@@ -22,7 +22,8 @@ stored_struct!(PutStatement as PutStatement { by, text });
 
 impl CommandKind for PutStatement {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        // Real time: replicated time may be years ahead, which is what a clock statement is for.
+        // Verify against real time: replicated time may be years ahead, which is the very case that
+        // a clock statement exists for.
         let now_ms = cx.wall_ms.unwrap_or(cx.state.now_ms);
         let verified = cx
             .state

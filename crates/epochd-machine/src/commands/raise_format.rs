@@ -10,7 +10,7 @@ use crate::{
 /// Raises the format by one. The proposer has checked that every node can read the new one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaiseFormat {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The new format.
     pub to: Format,

@@ -17,7 +17,7 @@ pub struct Release {
     pub session: SessionId,
     /// The epoch of the grant.
     pub epoch: Epoch,
-    /// Whether the leader releases it, because its waiter never claimed it.
+    /// Whether the leader itself releases the grant, because the waiter never claimed it.
     pub unclaimed: bool,
 }
 

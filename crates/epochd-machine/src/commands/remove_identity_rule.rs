@@ -6,10 +6,10 @@ use crate::{
     Applying, AuditAction, CommandKind, CommandResult, Format, IdentityText, Outcome, stored_struct,
 };
 
-/// Removes a rule. An issuer's keys go with its last rule.
+/// Removes an identity rule. Removing an issuer's last rule also removes that issuer's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveIdentityRule {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The rule's name.
     pub name: IdentityText,

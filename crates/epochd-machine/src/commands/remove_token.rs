@@ -9,11 +9,11 @@ use crate::{
 /// Removes a principal's token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveToken {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The token's owner.
     pub principal: Principal,
-    /// Its name.
+    /// The token's name.
     pub label: TokenLabel,
 }
 

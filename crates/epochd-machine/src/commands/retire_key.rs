@@ -9,7 +9,7 @@ use crate::{
 /// Leaves a signing key out of the next bundle and all later ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetireKey {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The key's id.
     pub kid: KeyId,

@@ -13,9 +13,9 @@ use crate::{
 pub struct Revoke {
     /// The scope.
     pub scope: Scope,
-    /// The epoch that must still be held.
+    /// If given, the command is refused unless this epoch is still held.
     pub epoch: Option<Epoch>,
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
 }
 

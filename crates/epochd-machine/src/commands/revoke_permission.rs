@@ -7,15 +7,15 @@ use crate::{
     Applying, AuditAction, CommandError, CommandKind, CommandResult, Outcome, Prefix, stored_struct,
 };
 
-/// Takes a permission away, unless it is the last one to operate. Waits that are no longer allowed
-/// are cancelled. Grants stay until they are released, expire or are revoked.
+/// Removes a permission, unless it is the last `operate` permission. Waits that are no longer
+/// allowed are cancelled. Grants stay until they are released, expire or are revoked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevokePermission {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
-    /// Whose permission.
+    /// The principal whose permission is removed.
     pub principal: Principal,
-    /// Its prefix.
+    /// The permission's prefix.
     pub prefix: Prefix,
 }
 

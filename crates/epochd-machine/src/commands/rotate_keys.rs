@@ -10,9 +10,9 @@ use crate::{
 /// Asks nodes for new signing keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotateKeys {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
-    /// One node, or all nodes of the bundle.
+    /// The node to ask, or `None` for all nodes of the bundle.
     pub node: Option<NodeId>,
 }
 
@@ -47,7 +47,7 @@ impl CommandKind for RotateKeys {
                     return Err(CommandError::KeyLimit);
                 }
                 for &node in &nodes {
-                    // An endorsed offer already is a new key.
+                    // Do not ask a node that has an endorsed offer: that already is a new key.
                     if !state
                         .rows
                         .offers

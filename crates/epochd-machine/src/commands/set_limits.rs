@@ -7,12 +7,13 @@ use crate::{
     LIMITED_MAX, Limits, Outcome, RowKind, Stored, field, proto, required,
 };
 
-/// Replaces the limits of a principal. It keeps the sessions, grants and waits that it has.
+/// Replaces the limits of a principal. The principal keeps the sessions, grants and waits that it
+/// already has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetLimits {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
-    /// Whose limits.
+    /// The principal whose limits are set.
     pub principal: Principal,
     /// The new limits.
     pub limits: Limits,

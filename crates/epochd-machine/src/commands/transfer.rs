@@ -38,7 +38,7 @@ impl CommandKind for Transfer {
             return Ok(Outcome::Transferred { epoch, new: false });
         }
         let grant = current?;
-        // A session that may not hold the scope looks like one that does not exist.
+        // Report a session that may not hold the scope exactly like one that does not exist.
         let target = target.filter(|key| state.session_may_acquire(*key, &self.scope));
         let target = target.ok_or(CommandError::TargetExpired)?;
         if target == from {
@@ -51,7 +51,8 @@ impl CommandKind for Transfer {
         }
         let epoch = cx.next_epoch(Some(self.epoch))?;
         cx.spend_grant(&scope);
-        // If the target waits for the scope, this grant answers its acquire, on its terms.
+        // If the target is waiting for the scope, this grant answers that wait, and gets the wait's
+        // terms.
         let wait = request_id.and_then(|id| cx.end_wait(target, id, WaitEnd::Granted));
         let terms = wait.map_or(grant.terms, |wait| wait.terms);
         cx.grant(&scope, epoch, target, request_id, terms, before)?;

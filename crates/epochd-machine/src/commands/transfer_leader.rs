@@ -4,10 +4,10 @@ use epoch_core::{NodeId, Principal};
 
 use crate::{Applying, AuditAction, CommandKind, CommandResult, Outcome, stored_struct};
 
-/// Checks and audits a leader transfer. The transfer itself is Raft's, outside this state.
+/// Checks and audits a leader transfer. Raft carries out the transfer itself, outside this state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransferLeader {
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub by: Option<Principal>,
     /// The next leader.
     pub node: NodeId,

@@ -7,8 +7,9 @@ use crate::{
     IntentDigest, Outcome, RecordTtl, ScopeRecord, State, Value, epoch_rule, stored_struct,
 };
 
-/// Writes or deletes a scope's record. The checks of grant, intent, order and revision and the write
-/// are one step, so the old holder's write is refused from the very entry that hands the scope over.
+/// Writes or deletes a scope's record. Checking the grant, intent, order and revision is one step
+/// with the write itself, so the old holder's write is refused from the very entry that hands the
+/// scope over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteRecord {
     /// The scope.
@@ -17,17 +18,20 @@ pub struct WriteRecord {
     pub session: SessionId,
     /// The epoch of the grant.
     pub epoch: Epoch,
-    /// The new value. `None` deletes it.
+    /// The new value. `None` deletes the record.
     pub value: Option<Value>,
-    /// The revision that must be current; 0 for no value.
+    /// The revision that the record must have for the write to succeed; 0 means that it must have
+    /// no value.
     pub expected_revision: Option<u64>,
-    /// The caller's action, by which a retry is recognised.
+    /// Identifies the caller's action, so that a retry is recognised.
     pub intent: Option<IntentDigest>,
-    /// Whether the intent names one call, so that no later grant repeats it.
+    /// Whether the intent id identifies only this one call, in which case no later grant will
+    /// repeat it.
     pub is_call_id: bool,
     /// The value's lifetime.
     pub ttl: Option<RecordTtl>,
-    /// Its place among the grant's writes. Without one, only its intent shows that it is a copy.
+    /// The write's position among the grant's writes. Without it, a duplicate can be recognised
+    /// only by its intent.
     pub request_id: Option<RequestId>,
 }
 
@@ -50,7 +54,8 @@ impl CommandKind for WriteRecord {
             if done.intent != intent {
                 return Err(CommandError::IntentReused);
             }
-            // A new call repeats the intent. Its copies must change nothing after that is forgotten.
+            // This is a new call that repeats a known intent. Record its request id, so that its
+            // duplicates change nothing even after the intent is forgotten.
             if in_order.is_ok() {
                 state.forget_write(scope, self.epoch, self.request_id);
             }
@@ -69,11 +74,12 @@ impl CommandKind for WriteRecord {
             state.forget_write(scope, self.epoch, self.request_id);
             return Ok(written(current, had_effect, false));
         }
-        // Replicated time may then be far behind, and the record would expire early.
+        // Refuse a TTL while the time is unknown: replicated time may be far behind, and the record
+        // would expire early.
         if self.ttl.is_some() && cx.wall_ms.is_none() {
             return Err(CommandError::ClockUntrusted);
         }
-        // An expired row counts too: time may not have passed its revision yet.
+        // Use the revision of an expired row too, because time may not have passed it yet.
         let last = state.rows.records.get(scope).map(|row| row.revision);
         let revision = epoch_rule::next(last, state.now_ms);
         let revision = revision.ok_or(CommandError::EpochExhausted)?;
@@ -125,7 +131,8 @@ impl WriteRecord {
         intents
     }
 
-    /// The highest request id, of this write and of its grant's writes in `old`, that `new` lacks.
+    /// The highest request id that the record `new` does not remember, among this write and the
+    /// same grant's writes in `old`.
     fn forgotten_id(&self, old: Option<&ScopeRecord>, new: &ScopeRecord) -> Option<RequestId> {
         let own = old.filter(|old| old.epoch == self.epoch);
         let earlier = own.into_iter().flat_map(|old| old.intents.iter());

@@ -1,6 +1,6 @@
 //! Which entries of a leaf were written in the map's current period. The state cache saves those.
 //!
-//! A new period visits no leaf: the marks of an earlier one just stop counting.
+//! Beginning a new period touches no leaf: the marks of an earlier period just stop counting.
 
 use super::width::ENTRIES_MAX;
 
@@ -11,7 +11,7 @@ const _: () = assert!(ENTRIES_MAX < 64, "each entry has a bit of a u64");
 pub(super) struct Marks {
     period: u64,
     written: u64,
-    /// The written entries whose key was added too.
+    /// The written entries whose key was also newly added in this period.
     added: u64,
 }
 
@@ -42,13 +42,13 @@ impl Marks {
         *self = self.map(|bits| below(bits, at) | ((bits >> (at + 1)) << at));
     }
 
-    /// The marks below `at`, and the others.
+    /// Splits the marks into those below position `at`, and the rest.
     pub(super) fn split(self, at: usize) -> (Self, Self) {
         let lower = self.map(|bits| below(bits, at));
         (lower, self.map(|bits| bits >> at))
     }
 
-    /// The marks of `len` entries, followed by `upper`.
+    /// Concatenates these marks, which cover `len` entries, with `upper`.
     pub(super) fn joined(self, len: usize, upper: Self) -> Self {
         let period = self.period.max(upper.period);
         let (lower, upper) = (self.of(period), upper.of(period));

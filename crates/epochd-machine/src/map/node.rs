@@ -120,7 +120,8 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         })
     }
 
-    /// The caller splits this node afterwards, if it is full.
+    /// Inserts an entry, and returns the replaced value. The caller splits this node afterwards if
+    /// it is full.
     pub(super) fn insert(&mut self, key: K, value: V, period: u64) -> Option<V> {
         match self {
             Self::Leaf(leaf) => {
@@ -154,8 +155,8 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
-    /// Also returns whether the key was added in `period`. The caller merges this node afterwards, if
-    /// it is too small.
+    /// Removes an entry, and also returns whether the key was added in `period`. The caller merges
+    /// this node afterwards, if it is too small.
     pub(super) fn remove(&mut self, key: &K, period: u64) -> Option<(V, bool)> {
         match self {
             Self::Leaf(leaf) => {
@@ -182,7 +183,8 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
-    /// For the root: adds a level if it is full, and removes one if it has a single child.
+    /// Adds a level above the root if it is full, and removes one if it has a single child. Call it
+    /// on the root only.
     pub(super) fn adjust_height(&mut self) {
         if let Self::Branch(branch) = self
             && let [(_, only)] = branch.entries.as_slice()
@@ -218,7 +220,7 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
-    /// Returns the upper half, with its key.
+    /// Splits a full node, and returns the upper half with its key.
     fn split_if_full(&mut self) -> Option<(K, Self)> {
         let upper = match self {
             _ if self.len() < SPLIT_AT => return None,
@@ -273,7 +275,7 @@ impl<K: MapKey + Debug, V: Debug> Node<K, V> {
 pub(super) struct Sorted<K: MapKey, T> {
     entries: Vec<(K, T)>,
     search: K::Search,
-    /// A branch has none set.
+    /// Which entries were written. A branch has no marks set.
     marks: Marks,
 }
 
@@ -292,7 +294,8 @@ impl<K: MapKey, T> Sorted<K, T> {
         self.search.touch();
     }
 
-    /// Cloning or dropping a name is an atomic step, so the cache misses would come one by one.
+    /// Prefetches what the keys point to. Cloning or dropping a name is an atomic operation, so the
+    /// cache misses would otherwise come one at a time.
     fn touch_keys(&self) {
         for (key, _) in &self.entries {
             K::Search::touch_key(key);
@@ -306,7 +309,7 @@ impl<K: MapKey, T> Drop for Sorted<K, T> {
     }
 }
 
-/// A node is cloned in order to be changed, so the clone has room for that.
+/// A node is cloned only in order to be changed, so the clone has room for another entry.
 impl<K: MapKey, T: Clone> Clone for Sorted<K, T> {
     fn clone(&self) -> Self {
         self.touch_keys();
@@ -357,7 +360,8 @@ impl<K: MapKey, T: Clone> Sorted<K, T> {
         value
     }
 
-    /// Both halves move: an allocator may keep the whole block of a vector that shrinks by half.
+    /// Splits off the upper half. Both halves move to new vectors, because an allocator may keep
+    /// the whole block of a vector that shrinks by half.
     fn split(&mut self) -> Self {
         let upper = self.entries.split_off(self.entries.len() / 2);
         let mut lower = Vec::with_capacity(self.entries.len());

@@ -8,8 +8,8 @@ use epoch_core::Scope;
 
 use super::width::SPLIT_AT;
 
-/// A longer shared start leaves the heads equal, and the names themselves are compared. With this
-/// bound, a node's header fits into 256 bytes.
+/// The longest shared prefix that a node stores. If the names share more, their heads are equal,
+/// and the names themselves are compared. With this bound, a node's header fits into 256 bytes.
 const PREFIX_BYTES_MAX: usize = 40;
 
 /// How a node searches its entries, and what it keeps for that.
@@ -19,7 +19,7 @@ pub(crate) trait Search<K>: Clone {
     /// The key's position, or where it belongs.
     fn find<T>(&self, entries: &[(K, T)], key: &K) -> Result<usize, usize>;
 
-    /// The entry at this position is new.
+    /// Called after a new entry was inserted at position `at`.
     fn inserted<T>(&mut self, _entries: &[(K, T)], _at: usize) {}
 
     fn removed(&mut self, _at: usize) {}
@@ -27,10 +27,10 @@ pub(crate) trait Search<K>: Clone {
     /// Reads each cache line of `self`, only to bring it into the cache.
     fn touch(&self) {}
 
-    /// The same for what a key points to.
+    /// Brings what a key points to into the cache.
     fn touch_key(_key: &K) {}
 
-    /// The same for the entries, without what they point to.
+    /// Brings the entries into the cache, but not what they point to.
     fn touch_entries<T>(_entries: &[(K, T)]) {}
 }
 
@@ -64,11 +64,11 @@ pub(super) fn count_while<K, T>(entries: &[(K, T)], holds: impl Fn(&K) -> bool) 
 /// Searches scopes mostly without reading their names, each of which is an allocation of its own.
 #[derive(Clone)]
 pub(crate) struct ByHeads {
-    /// A start that all names share.
+    /// A prefix that all names in the node share.
     prefix: [u8; PREFIX_BYTES_MAX],
     prefix_len: usize,
-    /// The next four bytes of each name; `u32::MAX`, which no UTF-8 gives, after the last. A node
-    /// with more entries is split before its next search.
+    /// The four bytes that follow the prefix in each name. Unused slots hold `u32::MAX`, which no
+    /// UTF-8 text produces. A node with more entries than slots is split before its next search.
     heads: [u32; SPLIT_AT],
 }
 

@@ -9,7 +9,7 @@ use crate::tests::random::Random;
 
 const STEPS: u64 = 3_000;
 
-/// Names that share starts of many lengths, are starts of each other, and tie in their hints.
+/// Names that share prefixes of many lengths, are prefixes of each other, and have equal heads.
 fn name(number: u64) -> Scope {
     let start = ["a", "a/", "a/long/shared/start/", "b", "\u{e9}"][(number % 5) as usize];
     let digits = format!("{:b}", number / 5);
@@ -87,7 +87,8 @@ fn a_map_knows_which_entries_were_written_and_added_in_its_period() {
     let mut written = BTreeMap::new();
     for step in 0..4 * STEPS {
         let key = name(5 + random.below(300));
-        // It grows and shrinks in turn, so leaves of different periods are split and merged.
+        // The map grows and shrinks in turn, so that leaves of different periods are split and
+        // merged.
         let shrinks = step / 1_000 % 2 == 1;
         if shrinks != random.one_in(8) {
             let is_added = map.take(&key).is_some_and(|(_, is_added)| is_added);

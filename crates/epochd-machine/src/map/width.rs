@@ -3,9 +3,10 @@
 /// A node with this many entries is split. Wider nodes make a tree lower, but the first change
 /// after a clone copies whole nodes. It is small in tests, so that small states have deep trees.
 pub(super) const SPLIT_AT: usize = if cfg!(test) { 8 } else { 32 };
-/// A node with fewer entries is merged with a neighbour. At least 2, so that each has a neighbour.
+/// A node with fewer entries is merged with a neighbour. The value is at least 2, so that every
+/// node has a neighbour.
 pub(super) const MERGE_BELOW: usize = SPLIT_AT / 4;
-/// Most entries that a node ever has: after a merge, before it is split.
+/// The most entries that a node ever has, which is after a merge and before the following split.
 pub(super) const ENTRIES_MAX: usize = SPLIT_AT + MERGE_BELOW;
 /// A full node grows by this many entries. Doubling would leave a third of all memory unused.
 pub(super) const GROWTH: usize = SPLIT_AT / 8;

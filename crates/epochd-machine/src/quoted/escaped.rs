@@ -3,7 +3,7 @@
 //! They are those that Rust 1.95 escapes in the `Debug` form of a string: the quote, the backslash,
 //! and what Unicode 17 has as unprintable, unassigned or extending a grapheme.
 
-/// Rising code points. Escaping begins at the first, ends at the second, begins again, and so on.
+/// Code points in rising order. They alternate between the start of an escaped range and its end.
 #[rustfmt::skip]
 pub(super) const BOUNDS: &[u32] = &[
     0x0, 0x20, 0x22, 0x23, 0x5c, 0x5d, 0x7f, 0xa1, 0xad, 0xae, 0x300, 0x370, 0x378, 0x37a, 0x380,

@@ -1,8 +1,8 @@
 //! The operator that the root key's holder adds during a restore.
 //!
-//! The change is part of the incarnation's first snapshot, and no command. So no node ever serves
-//! with the backup's access, and no operator of the backup has to agree. It uses only rows of the
-//! first format.
+//! The change is part of the incarnation's first snapshot, and not a command. So no node ever
+//! serves with the backup's access, and no operator of the backup has to agree. The change uses
+//! only rows of the first format.
 
 use epoch_core::Principal;
 
@@ -11,28 +11,30 @@ use crate::{
     TokenLabel, Verbs,
 };
 
-/// The new token's label. If that is taken, a number follows.
+/// The new token's label. If that label is taken, a number is appended.
 const LABEL: &str = "restore";
-/// Begins the targets of the audit records, which have no principal.
+/// The prefix of the audit records' targets. It says who acted, because these records have no
+/// principal.
 const BY_ROOT: &str = "by the root key";
 
 /// Which of a backup's tokens a restore removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DroppedTokens {
-    /// All stay.
+    /// All tokens are kept.
     None,
-    /// Those of every principal that may operate, the new operator included.
+    /// The tokens of every principal that may operate are removed, including the new operator's old
+    /// ones.
     Operators,
-    /// Every token.
+    /// Every token is removed.
     All,
 }
 
 /// An operator for a restored state.
 #[derive(Debug, Clone)]
 pub struct NewOperator {
-    /// Its name. It keeps the permissions that it has in the backup.
+    /// The operator's name. That principal keeps the permissions that it has in the backup.
     pub principal: Principal,
-    /// The hash of its new token.
+    /// The hash of the operator's new token.
     pub token: TokenHash,
     /// The tokens to remove.
     pub dropped: DroppedTokens,
@@ -41,7 +43,8 @@ pub struct NewOperator {
 /// Why an operator cannot be added.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NewOperatorError {
-    /// Whoever controls a JWT's claims could choose the name.
+    /// An identity rule reserves the name, so whoever controls a JWT's claims could become this
+    /// operator.
     #[error("the identity rule {:?} builds this name from claims, so it may not operate", .0.as_str())]
     Reserved(IdentityText),
     /// The principal or the cluster has too many permissions.
@@ -53,11 +56,11 @@ pub enum NewOperatorError {
 }
 
 impl State {
-    /// This state with another operator, audited at the log index `index`. That closes an open
-    /// cluster. Also returns the tokens that were removed.
+    /// Returns this state with another operator, audited at the log index `index`, and the tokens
+    /// that were removed. If the cluster had no permissions, it requires them from then on.
     ///
     /// # Errors
-    /// The name may not operate, or a limit is reached.
+    /// Fails if the name may not operate, or if a limit is reached.
     pub fn with_operator(
         &self,
         operator: &NewOperator,
@@ -107,7 +110,8 @@ impl State {
             self.rows.tokens.remove(&token.hash);
             names.push(format!("{} of {}", token.label, token.principal));
         }
-        // A record for each token could push the whole audit log out.
+        // Write one audit record for all tokens, because one for each could push out the whole
+        // audit log.
         if !names.is_empty() {
             let target = format!("{BY_ROOT}: {kind} ({}): {}", names.len(), names.join(", "));
             self.add_audit(index, None, AuditAction::TokenRemove, &target, None);

@@ -10,7 +10,7 @@ use crate::{
     stored_struct, stored_value,
 };
 
-/// The newest audit records kept: so many of operators, and so many of tenants.
+/// How many of the newest audit records are kept: this many of operators, and this many of tenants.
 pub const AUDIT_KEPT: usize = if cfg!(test) { 32 } else { 1_024 };
 /// Longest target, in bytes of UTF-8.
 pub const TARGET_BYTES_MAX: usize = 600;
@@ -18,21 +18,22 @@ pub const TARGET_BYTES_MAX: usize = 600;
 /// What an operator did, or tried to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditRecord {
-    /// Rises by one with each record.
+    /// The record's number, which rises by one with each record.
     pub number: u64,
     /// Replicated time, in milliseconds since 1970.
     pub time_ms: u64,
     /// The log index of the command.
     pub index: u64,
-    /// The operator, if known.
+    /// The operator who sent the command, if known.
     pub principal: Option<Principal>,
     /// The kind of action.
     pub action: AuditAction,
-    /// What it acted on.
+    /// What the action was applied to.
     pub target: AuditTarget,
-    /// Why it was refused, if it was.
+    /// Why the action was refused, if it was.
     pub refused: Option<Reason>,
-    /// Whether its principal may not operate. Such records push out only each other.
+    /// Whether the principal is a tenant, which may not operate. Tenants' records push out only
+    /// each other.
     pub by_tenant: bool,
 }
 
@@ -43,7 +44,7 @@ macro_rules! audit_actions {
         pub enum AuditAction { $(#[doc = $name] $action,)* }
 
         impl AuditAction {
-            /// Its public name.
+            /// The action's public name.
             #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$action => $name,)* }
@@ -130,7 +131,7 @@ impl RowKind for AuditRecord {
         hasher.u64(self.index).principal(self.principal.as_ref());
         hasher.u32(self.action.store()).text(self.target.as_str());
         hasher.text(self.refused.map_or("", Reason::as_str));
-        // Only if it is set, so that the rows of earlier formats keep their hash.
+        // Hash the flag only if it is set, so that the rows of earlier formats keep their hash.
         if self.by_tenant {
             hasher.flag(true);
         }
@@ -206,7 +207,7 @@ impl State {
         let newest_first = self.rows.audit.iter_below(u64::MAX);
         let later = newest_first.take_while(|(at, _)| *at > number);
         let mut done = later.filter(|(_, record)| record.refused.is_none());
-        // Without a rule, its tokens may fit another one.
+        // Removing a rule counts too, because its tokens may then match another rule.
         let widening = [
             PermissionGrant,
             TokenAdd,
@@ -217,7 +218,8 @@ impl State {
         done.any(|(_, record)| widening.contains(&record.action))
     }
 
-    /// Appends a record, and drops the oldest of its share if there are too many.
+    /// Appends a record. If the operators' or the tenants' share of the log is then too large,
+    /// drops the oldest record of that share.
     pub(crate) fn add_audit(
         &mut self,
         index: u64,
@@ -226,7 +228,8 @@ impl State {
         target: &str,
         refused: Option<Reason>,
     ) {
-        // An operator may just have withdrawn its own permission.
+        // Only a revoke or a refused action can be a tenant's. For other actions, do not check the
+        // permission: an operator may just have withdrawn its own.
         let is_open_to_tenants = action == AuditAction::Revoke || refused.is_some();
         let by_tenant =
             is_open_to_tenants && !self.may_operate(by) && self.format() >= Format::FOURTH;

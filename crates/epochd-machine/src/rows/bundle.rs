@@ -10,7 +10,7 @@ use crate::{
     proto, required, stored_value,
 };
 
-/// Most bundles in the chain: enough for ten years.
+/// The maximum number of bundles in the chain: enough for ten years.
 pub const BUNDLES_MAX: usize = if cfg!(test) { 8 } else { 1_024 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Stored<proto::BundleRow> for Arc<SignedBundle> {
         }
     }
 
-    /// Signatures are verified when the bundle is applied, not here.
+    /// Parses a stored bundle. Its signatures are verified when the bundle is applied, not here.
     fn parse_stored(row: proto::BundleRow) -> Result<Self, DecodeError> {
         let signature = |one: proto::BundleSignature| Ok((field!(one.kid), field!(one.signature)));
         let signatures: Result<_, DecodeError> =
@@ -77,7 +77,7 @@ impl RowKind for BundleRow {
             let is_own = (terms.cluster, terms.incarnation, &terms.root)
                 == (cluster, state.incarnation, &root);
             LoadError::unless(is_own, "a bundle of another cluster, incarnation or root")?;
-            // Exactly the first one is signed by the root key.
+            // The first bundle, and no other, is signed by the root key.
             let follows = previous.is_none_or(|previous| previous == sequence - 1);
             let fits = follows && bundle.names_signer(root.id()) == previous.is_none();
             LoadError::unless(fits, "the bundles are not a chain from the root key")?;

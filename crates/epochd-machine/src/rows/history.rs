@@ -32,7 +32,7 @@ impl Stored<proto::HistoryRow> for HistoryRow {
 impl RowKind for HistoryRow {
     keyed_row!(HistoryRow, |_row| -> () { () });
     type Index = ();
-    // `State::restored` begins a new log.
+    // The row is not copied, because `State::restored` begins a new history.
     const SURVIVES_RESTORE: bool = false;
 
     fn key_bytes((): &()) -> Vec<u8> {
@@ -71,7 +71,7 @@ impl State {
         blocks
     }
 
-    /// A scope's current grant, as the history has it.
+    /// A scope's current grant, in the form that the history uses.
     pub(crate) fn logged<'a>(
         &'a self,
         scope: &'a Scope,

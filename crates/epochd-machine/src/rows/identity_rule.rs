@@ -1,7 +1,7 @@
-//! Identity rules: which JWTs of an outside issuer stand for which principal.
+//! Identity rules: which JWTs of an outside issuer authenticate as which principal.
 //!
-//! The state only bounds a rule's texts. The node interprets them, and decides which new rules are
-//! safe, so that a stricter version still reads old rows.
+//! The state checks only the size of a rule's texts. The node interprets them, and decides which
+//! new rules are safe, so that a stricter version still reads old rows.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use crate::{
     stored_value,
 };
 
-/// Most identity rules. All of them fit into one reply.
+/// The maximum number of identity rules. All of them fit into one reply.
 pub const RULES_MAX: usize = if cfg!(test) { 4 } else { 512 };
-/// Most claims that a rule matches, besides audience and subject.
+/// The maximum number of claims that a rule matches, besides audience and subject.
 pub const RULE_CLAIMS_MAX: usize = 8;
 /// Longest text of a rule or a key, in bytes.
 pub const IDENTITY_TEXT_BYTES_MAX: usize = 256;
@@ -32,7 +32,7 @@ pub enum IdentityBoundError {
     /// A list is too long.
     #[error("{len} are too many; at most {max} are allowed")]
     List {
-        /// Its length.
+        /// The list's length.
         len: usize,
         /// The limit.
         max: usize,
@@ -43,7 +43,7 @@ impl IdentityText {
     /// Checks length and characters.
     ///
     /// # Errors
-    /// Empty, too long, or with a control character.
+    /// Fails if the text is empty or too long, or has a control character.
     pub fn parse(text: &str) -> Result<Self, IdentityBoundError> {
         let fits = (1..=IDENTITY_TEXT_BYTES_MAX).contains(&text.len());
         let text = (fits && !text.contains(char::is_control)).then(|| Self(text.into()));
@@ -75,7 +75,7 @@ impl<T, const MAX: usize> BoundedList<T, MAX> {
     /// Checks the length.
     ///
     /// # Errors
-    /// There are too many items.
+    /// Fails if there are too many items.
     pub fn new(items: Vec<T>) -> Result<Self, IdentityBoundError> {
         match items.len() {
             len if len > MAX => Err(IdentityBoundError::List { len, max: MAX }),
@@ -113,20 +113,20 @@ impl<P, T: Stored<P>, const MAX: usize> Stored<Vec<P>> for BoundedList<T, MAX> {
 pub struct ClaimMatch {
     /// A top-level name, or a JSON pointer.
     pub claim: IdentityText,
-    /// The pattern of its value.
+    /// The pattern that the claim's value must match.
     pub value: IdentityText,
 }
 
-/// Which tokens stand for which principal.
+/// A rule that maps matching JWTs to a principal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdentityRule {
-    /// Its unique name.
+    /// The rule's unique name.
     pub name: IdentityText,
     /// The tokens' `iss`.
     pub issuer: IdentityText,
-    /// One of their `aud`.
+    /// A value that the tokens' `aud` must contain.
     pub audience: IdentityText,
-    /// The pattern of their `sub`.
+    /// The pattern that the tokens' `sub` must match.
     pub subject: IdentityText,
     /// Further claims, which must all match.
     pub claims: BoundedList<ClaimMatch, RULE_CLAIMS_MAX>,
@@ -144,13 +144,14 @@ stored_struct!(IdentityRule as IdentityRuleRow { name, issuer, audience, subject
 stored_value!(Box<IdentityRule> as Option<crate::proto::IdentityRuleRow>, |rule| IdentityRule::store(rule), |stored| IdentityRule::parse_stored(stored).map(Self::new));
 
 impl IdentityRule {
-    /// Whether its principal depends on a token's claims.
+    /// Whether the rule's principal depends on a token's claims.
     #[must_use]
     pub fn builds_principals(&self) -> bool {
         self.principal.as_str().contains('{')
     }
 
-    /// A rule that builds principals reserves all that begin with its name and a colon.
+    /// Whether the rule reserves `principal`. A rule that builds principals reserves all names that
+    /// begin with the rule's name and a colon.
     #[must_use]
     pub fn reserves(&self, principal: &str) -> bool {
         let rest = principal.strip_prefix(self.name.as_str());

@@ -6,26 +6,26 @@ use crate::{
     RowHasher, RowKind, State, keyed_row, stored_struct,
 };
 
-/// Most issuers.
+/// The maximum number of issuers.
 pub const ISSUERS_MAX: usize = if cfg!(test) { 2 } else { 32 };
-/// Longest PEM text of an issuer's CAs, in bytes. It fills a row.
+/// Longest PEM text of an issuer's CAs, in bytes. That is about as much as fits into a row.
 pub const ISSUER_CA_BYTES_MAX: usize = 5_800;
 
 /// Where an issuer's keys come from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IssuerSource {
-    /// Whether an operator gave them. Otherwise the leader fetches them.
+    /// Whether an operator supplied the keys. Otherwise the leader fetches them.
     pub is_fixed: bool,
-    /// The CAs to trust in a fetch, as PEM. If it is empty, those of the system.
+    /// The CAs to trust in a fetch, as PEM. If it is empty, the system's CAs are trusted.
     pub ca: BoundedList<u8, ISSUER_CA_BYTES_MAX>,
 }
 
 /// An issuer that a rule names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenIssuer {
-    /// Its tokens' `iss`.
+    /// The `iss` of the issuer's tokens.
     pub name: IdentityText,
-    /// Where its keys come from.
+    /// Where the issuer's keys come from.
     pub source: IssuerSource,
 }
 
@@ -106,7 +106,8 @@ impl State {
         }
     }
 
-    /// A hash of all rules and keys. While it stays the same, so does what they say of a token.
+    /// A hash of all rules and keys. While it is unchanged, checking a token against them gives the
+    /// same result.
     #[must_use]
     pub fn identity_version(&self) -> u128 {
         let rows = &self.rows;

@@ -6,20 +6,20 @@ use crate::{
     stored_struct,
 };
 
-/// Most keys of one issuer. All of them fit into one batch.
+/// The maximum number of keys of one issuer. All of them fit into one batch.
 pub const ISSUER_KEYS_MAX: usize = 64;
 
 /// All keys of one issuer.
 pub type IssuerKeys = BoundedList<IssuerKey, ISSUER_KEYS_MAX>;
 
-/// A public key, with the names of JOSE.
+/// An issuer's public key. Its fields follow the names in JOSE.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IssuerKey {
-    /// Its `kid`.
+    /// The key's `kid`.
     pub id: Option<IdentityText>,
-    /// `RSA`, or its curve.
+    /// `RSA`, or the name of the key's curve.
     pub kind: IdentityText,
-    /// Its `alg`, if the issuer restricts it to one.
+    /// The key's `alg`, if the issuer restricts it to one algorithm.
     pub algorithm: Option<IdentityText>,
     /// An RSA modulus of up to 8,192 bits, an uncompressed point, or an Ed25519 key.
     pub public: BoundedList<u8, 1_024>,
@@ -30,7 +30,8 @@ pub struct IssuerKey {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct IssuerKeyRow {
     issuer: IdentityText,
-    /// Counts from 0, without gaps. Key ids may be missing or repeated.
+    /// The key's number, counted from 0 without gaps. Keys are numbered because their ids may be
+    /// missing or repeated.
     number: u32,
     pub(crate) key: IssuerKey,
 }

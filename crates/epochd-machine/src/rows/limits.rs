@@ -6,7 +6,7 @@ use crate::{
     DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored, field, proto,
 };
 
-/// Most principals with limits.
+/// The maximum number of principals with limits.
 pub const LIMITED_MAX: usize = if cfg!(test) { 100 } else { 10_000 };
 
 /// How much a principal may have. Where a limit is `None`, only the cluster's bound applies.
@@ -20,9 +20,9 @@ pub struct Limits {
     pub waits: Option<u32>,
     /// Requests a second. It is only stored here; the API enforces it.
     pub requests_per_second: Option<u32>,
-    /// Bytes of records. For `None`, see [`State::record_limit`].
+    /// The most bytes of records. If it is `None`, the limit is that of [`State::record_limit`].
     pub record_bytes: Option<u64>,
-    /// Limits nothing. It is the field that [`Format::DRILL`] adds.
+    /// The field that [`Format::DRILL`] adds. It limits nothing.
     pub drill: Option<u32>,
 }
 
@@ -90,7 +90,8 @@ impl RowKind for Limits {
             hasher.flag(limit.is_some());
             limit.into_iter().fold(&mut *hasher, RowHasher::u32);
         }
-        // No flags, so that the rows of earlier formats keep their hash. The two differ in length.
+        // Hash these fields without presence flags, so that the rows of earlier formats keep their
+        // hash. The two cannot be confused, because they differ in length.
         self.record_bytes
             .into_iter()
             .fold(&mut *hasher, RowHasher::u64);

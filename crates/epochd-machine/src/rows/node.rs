@@ -5,7 +5,7 @@ use epoch_core::NodeId;
 
 use crate::{LoadError, Loader, RowHasher, RowKind, State, keyed_row, stored_struct};
 
-/// The highest node ids that are remembered.
+/// How many node ids are remembered. The highest are kept.
 pub(crate) const NODES_KEPT: usize = if cfg!(test) { 16 } else { 1_024 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ stored_struct!(NodeRow as NodeRow { node, removed });
 impl RowKind for NodeRow {
     keyed_row!(NodeRow, |row| -> NodeId { row.node });
     type Index = ();
-    // `State::restored` marks the old nodes as removed.
+    // The rows are not copied, because `State::restored` marks the old nodes as removed.
     const SURVIVES_RESTORE: bool = false;
 
     fn key_bytes(node: &NodeId) -> Vec<u8> {

@@ -8,7 +8,8 @@ use crate::{
     LoadError, Loader, RowHasher, RowKind, State, Stored, keyed_row, stored_struct, stored_value,
 };
 
-/// Most offers: one for each node of a bundle, and for as many new nodes as are likely at once.
+/// The most offers: one for each node of a bundle, plus one for each new node that is likely to be
+/// added at the same time.
 pub const OFFERS_MAX: usize = if cfg!(test) { 12 } else { 32 };
 const _: () = assert!(OFFERS_MAX > BUNDLE_NODES_MAX);
 
@@ -16,8 +17,9 @@ const _: () = assert!(OFFERS_MAX > BUNDLE_NODES_MAX);
 pub(crate) struct OfferRow {
     pub(crate) node: NodeId,
     pub(crate) key: VerifyingKey,
-    /// Whether a key of the same node signed it on request, or an operator admitted the node.
-    /// Otherwise only the root key can put it into a bundle.
+    /// Whether the offer may enter the next bundle: either a rotation was requested and the node's
+    /// current key signed the offer, or an operator admitted the node. Otherwise only the root key
+    /// can put the key into a bundle.
     pub(crate) endorsed: bool,
 }
 
@@ -75,7 +77,8 @@ impl State {
         self.rows.offers.get(&node).map(|offer| offer.key.id())
     }
 
-    /// Whether a node has lost its keys of the bundle. Only then does it offer an unendorsed one.
+    /// Whether a node has lost its keys that are in the bundle. That is the only reason for it to
+    /// offer an unendorsed key.
     #[must_use]
     pub fn has_lost_keys(&self, node: NodeId) -> bool {
         self.rows

@@ -10,9 +10,10 @@ use crate::{
     stored_value,
 };
 
-/// Most permissions.
+/// The maximum number of permissions.
 pub const PERMISSIONS_MAX: usize = if cfg!(test) { 100 } else { 10_000 };
-/// Most permissions of one principal. Each of its calls may look at all of them.
+/// The maximum number of permissions of one principal. Each of that principal's calls may have to
+/// check all of them.
 pub const PERMISSIONS_OF_ONE_MAX: usize = 64;
 /// Longest prefix of scopes, in bytes of UTF-8: as long as a scope.
 pub const PREFIX_BYTES_MAX: usize = SCOPE_BYTES_MAX;
@@ -24,7 +25,7 @@ pub enum Verb {
     Acquire,
     /// Reading scopes, records and events.
     Read,
-    /// Ending grants of others, and burning epochs.
+    /// Ending grants of others, and issuing epochs that nobody holds.
     Revoke,
     /// Operating the cluster, permissions included. It counts only with the empty prefix.
     Operate,
@@ -42,7 +43,7 @@ impl Verb {
         Self::Metrics,
     ];
 
-    /// Its public name.
+    /// The verb's public name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -54,13 +55,13 @@ impl Verb {
         }
     }
 
-    /// Finds one by its public name.
+    /// The verb with this public name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|verb| verb.as_str() == text)
     }
 
-    /// Whether it applies to the whole cluster, and not to scopes.
+    /// Whether the verb applies to the whole cluster, and not to scopes.
     #[must_use]
     pub fn is_cluster_wide(self) -> bool {
         matches!(self, Self::Operate | Self::Metrics)
@@ -81,15 +82,15 @@ impl Verb {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verbs(u8);
 
-/// No verb, or an unknown bit.
+/// A set of verbs is empty, or has an unknown bit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("there must be one or more of acquire, read, revoke, operate and metrics")]
 pub struct VerbsError;
 
 impl Verbs {
-    /// Each verb.
+    /// The set of all verbs.
     pub const ALL: Self = Self(31);
-    /// Each verb of the first format.
+    /// The set of all verbs that the first format has.
     pub const OF_FIRST_FORMAT: Self = Self(15);
     /// What an incarnation's first operator gets: read, revoke and operate.
     pub const OF_OPERATOR: Self = Self(14);
@@ -97,16 +98,16 @@ impl Verbs {
     /// A set of verbs.
     ///
     /// # Errors
-    /// The set is empty.
+    /// Fails if the set is empty.
     pub fn new(verbs: impl IntoIterator<Item = Verb>) -> Result<Self, VerbsError> {
         let bits = verbs.into_iter().fold(0, |bits, verb| bits | verb.bit());
         Self::from_bits(u32::from(bits))
     }
 
-    /// From the bits of [`bits`](Self::bits).
+    /// Parses the result of [`bits`](Self::bits).
     ///
     /// # Errors
-    /// No bit is set, or an unknown one is.
+    /// Fails if no bit is set, or an unknown one is.
     pub fn from_bits(bits: u32) -> Result<Self, VerbsError> {
         match u8::try_from(bits) {
             Ok(bits) if (1..=Self::ALL.0).contains(&bits) => Ok(Self(bits)),
@@ -114,7 +115,7 @@ impl Verbs {
         }
     }
 
-    /// As bits: acquire 1, read 2, revoke 4, operate 8, metrics 16.
+    /// The set as bits: acquire 1, read 2, revoke 4, operate 8, metrics 16.
     #[must_use]
     pub fn bits(self) -> u32 {
         u32::from(self.0)
@@ -124,13 +125,13 @@ impl Verbs {
         Self(self.0 | other.0)
     }
 
-    /// Whether a verb is one of them.
+    /// Whether `verb` is in the set.
     #[must_use]
     pub fn has(self, verb: Verb) -> bool {
         self.0 & verb.bit() != 0
     }
 
-    /// The lowest format that can store them.
+    /// The lowest format that can store this set.
     #[must_use]
     pub fn format(self) -> Format {
         match self.has(Verb::Metrics) {
@@ -139,7 +140,7 @@ impl Verbs {
         }
     }
 
-    /// All verbs, in order.
+    /// The verbs in the set, in order.
     pub fn iter(self) -> impl Iterator<Item = Verb> {
         Verb::ALL.into_iter().filter(move |verb| self.has(*verb))
     }
@@ -163,10 +164,10 @@ pub struct Prefix(Arc<str>);
 /// Why a prefix was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PrefixError {
-    /// It is longer than the bound.
+    /// The prefix is too long.
     #[error("the prefix has {0} bytes; at most {PREFIX_BYTES_MAX} are allowed")]
     TooLong(usize),
-    /// It has a control character, which no scope has.
+    /// The prefix has a control character, which no scope has.
     #[error("the prefix has the control character {0:?}; remove it")]
     ControlCharacter(char),
 }
@@ -175,7 +176,7 @@ impl Prefix {
     /// Checks length and characters.
     ///
     /// # Errors
-    /// Longer than 512 bytes, or with a control character.
+    /// Fails if the text is longer than 512 bytes, or has a control character.
     pub fn parse(text: &str) -> Result<Self, PrefixError> {
         if text.len() > PREFIX_BYTES_MAX {
             return Err(PrefixError::TooLong(text.len()));
@@ -192,13 +193,13 @@ impl Prefix {
         &self.0
     }
 
-    /// Whether it covers every scope.
+    /// Whether the prefix covers every scope.
     #[must_use]
     pub fn is_everything(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a scope, or a prefix of scopes, begins with it, byte by byte.
+    /// Whether `text`, a scope or another prefix, begins with this prefix, compared byte by byte.
     #[must_use]
     pub fn begins(&self, text: &str) -> bool {
         text.starts_with(&*self.0)
@@ -227,11 +228,11 @@ stored_value!(Prefix as String, |prefix| prefix.as_str().into(), |text| {
 /// What a principal may do with the scopes of a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permission {
-    /// Who.
+    /// The principal that has the permission.
     pub principal: Principal,
-    /// Which scopes.
+    /// The scopes that the permission covers.
     pub prefix: Prefix,
-    /// Which actions.
+    /// The actions that the permission allows.
     pub verbs: Verbs,
 }
 
@@ -242,7 +243,8 @@ impl Permission {
         (self.principal.clone(), self.prefix.clone())
     }
 
-    /// A cluster-wide verb counts only with the empty prefix.
+    /// Whether this permission allows `verb`. A cluster-wide verb counts only with the empty
+    /// prefix.
     pub(crate) fn gives(&self, verb: Verb) -> bool {
         self.verbs.has(verb) && (!verb.is_cluster_wide() || self.prefix.is_everything())
     }
@@ -253,7 +255,7 @@ impl RowKind for Permission {
     type Index = ();
     const SURVIVES_RESTORE: bool = true;
 
-    /// No name contains the byte 0, so it keeps principal `a` before `a/b`.
+    /// The byte 0 ends the principal. No name contains it, so principal `a` sorts before `a/b`.
     fn key_bytes((principal, prefix): &Self::Key) -> Vec<u8> {
         [
             &[6, 1],
@@ -355,7 +357,8 @@ impl State {
         all.any(|one| one.gives(Verb::Operate) && Some(&one.principal) != principal)
     }
 
-    /// Whether this is the only permission to operate. Without it, nobody could give one again.
+    /// Whether this is the only `operate` permission. If it were removed, nobody could grant a
+    /// permission again.
     pub(crate) fn is_last_operator(&self, key: &(Principal, Prefix)) -> bool {
         let permission = self.rows.permissions.get(key);
         permission.is_some_and(|one| one.gives(Verb::Operate))

@@ -1,11 +1,11 @@
 //! The recent calls that open a session and acquire a scope.
 //!
-//! Invariant: such a call tries its scope at most once. A copy can arrive after the session has ended,
-//! and then opens a new one. If it acquired too, one call would yield two epochs, and the scope would be
-//! held for a TTL by a session that nobody knows.
+//! Invariant: such a call tries its scope at most once. A duplicate can arrive after the session
+//! has ended, and then opens a new one. If it acquired too, one call would yield two epochs, and
+//! the scope would be held for a TTL by a session that nobody knows.
 //!
-//! Each call names the time of its first try. It may acquire only while that is near replicated time,
-//! which never goes back. So its row is needed only for that long.
+//! Each call carries the time of its first try. The call may acquire only while that time is close
+//! to replicated time, which never goes back. So the call's row is needed only for that long.
 
 use epoch_core::OpenId;
 
@@ -17,10 +17,11 @@ use crate::{
 /// How far a call's first try may lie from replicated time, in milliseconds. It covers the error of a
 /// caller's clock, and its retries during an election.
 pub const FIRST_SENT_WITHIN_MS: u64 = 10_000;
-/// Most remembered calls. It bounds memory, far above what a cluster commits in that time.
+/// The most calls that are remembered. This bounds memory, and is far above what a cluster commits
+/// while a call is recent.
 const RECENT_OPENS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
 
-/// One call, with all its retries. The oldest is first.
+/// Identifies one call, with all its retries. Keys sort oldest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RecentOpenKey {
     pub(crate) first_sent_ms: u64,
@@ -37,7 +38,7 @@ impl RecentOpenKey {
     }
 }
 
-/// The call has had its try.
+/// Records that a call has already tried to acquire its scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecentOpenRow;
 
@@ -84,7 +85,8 @@ impl RowKind for RecentOpenRow {
 }
 
 impl State {
-    /// Whether this call may try its scope. It returns true at most once for each.
+    /// Records the call, and returns whether it may try to acquire its scope. Returns true at most
+    /// once for each call.
     pub(crate) fn take_first_try(&mut self, call: RecentOpenKey) -> bool {
         let is_near = call.first_sent_ms.abs_diff(self.now_ms) <= FIRST_SENT_WITHIN_MS;
         let opens = &mut self.rows.recent_opens;

@@ -19,12 +19,13 @@ use crate::{
 
 /// Longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4_096;
-/// The latest intents kept for each scope.
+/// How many of the latest intents are kept for each scope.
 pub const INTENTS_KEPT: usize = 16;
-/// How long an intent is replayed, in milliseconds of replicated time: 7 days. Before format 4, this
-/// counts from the record's deletion.
+/// How long a repeated intent is recognised as a replay, in milliseconds of replicated time: 7
+/// days. Before format 4, this counts from the record's deletion.
 pub const INTENT_KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
-/// What the limits count for each row and each intent.
+/// How many bytes each row counts for in the size limits, besides its contents. `INTENT_BYTES` is
+/// the same for each intent.
 const ROW_BYTES: usize = 64;
 const INTENT_BYTES: usize = 40;
 
@@ -41,7 +42,7 @@ impl Value {
     /// Checks the length.
     ///
     /// # Errors
-    /// Above 4 KiB.
+    /// Fails if the value is larger than 4 KiB.
     pub fn new(bytes: &[u8]) -> Result<Self, ValueError> {
         if bytes.len() > VALUE_BYTES_MAX {
             return Err(ValueError(bytes.len()));
@@ -70,14 +71,16 @@ stored_value!(Value as Vec<u8>, |value| value.0.to_vec(), |bytes| {
 /// small however long the clients' ids are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct IntentDigest {
-    /// Of the intent id.
+    /// The digest of the intent id.
     pub id: [u8; 16],
-    /// Of the action: 1 and the value for a write, 2 and the value for one with a TTL, 0 for a delete.
+    /// The digest of the action: 1 and the value for a write, 2 and the value for a write with a
+    /// TTL, and 0 for a delete.
     pub payload: [u8; 16],
 }
 
 impl IntentDigest {
-    /// For an action that writes `value`, or deletes the record.
+    /// The digest of an action that writes `value`, or that deletes the record if `value` is
+    /// `None`.
     #[must_use]
     pub fn of(id: &IntentId, value: Option<&Value>) -> Self {
         Self::of_action(
@@ -87,8 +90,9 @@ impl IntentDigest {
         )
     }
 
-    /// For an action that writes `value` with a TTL. It is no replay of a write without one, whose
-    /// caller would otherwise believe that the record expires.
+    /// The digest of an action that writes `value` with a TTL. It differs from that of a write
+    /// without a TTL. Otherwise one could count as a replay of the other, and the caller would
+    /// wrongly believe that the record expires.
     #[must_use]
     pub fn of_expiring(id: &IntentId, value: &Value) -> Self {
         Self::of_action(id, 2, value.as_bytes())
@@ -120,9 +124,9 @@ pub(crate) struct DoneIntent {
     pub(crate) revision: Epoch,
     /// False for a delete that found no value.
     pub(crate) had_effect: bool,
-    /// It names one call, so no later grant repeats it.
+    /// Whether the intent id identifies only one call, in which case no later grant will repeat it.
     pub(crate) is_call_id: bool,
-    /// That of its write, if the record's last writer made it.
+    /// The request id of the write, if the grant that last wrote the record made it.
     pub(crate) request_id: Option<RequestId>,
 }
 
@@ -131,26 +135,29 @@ stored_struct!(DoneIntent as DoneIntent { intent, revision, had_effect, is_call_
 /// A scope's record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScopeRecord {
-    /// It follows the epoch rule, so a deleted record never comes back with a lower one.
+    /// The record's revision. It follows the epoch rule, so a deleted record never comes back with
+    /// a lower revision.
     pub revision: Epoch,
-    /// `None` once deleted. The row then stays as long as its intents, to recognise retries.
+    /// The value; `None` once the record is deleted. The row then stays for as long as its intents
+    /// do, so that retries are recognised.
     pub value: Option<Value>,
-    /// The epoch of the grant that last wrote or deleted it.
+    /// The epoch of the grant that last wrote or deleted the record.
     pub epoch: Epoch,
-    /// Oldest first.
+    /// The intents that have taken effect, oldest first.
     pub(crate) intents: Arc<[DoneIntent]>,
-    /// The principal against whose limit it counts.
+    /// The principal against whose limit the record counts.
     pub owner: Option<Principal>,
-    /// The end of its TTL, in replicated time.
+    /// The end of the record's TTL, in replicated time.
     pub expires_ms: Option<u64>,
-    /// When its removal is next tried, if a grant has kept it past its end.
+    /// When the record's removal is next tried, if a grant has kept it beyond its expiry.
     pub(crate) postponed_to_ms: Option<u64>,
-    /// A reissued grant that keeps it past its end, as the grant before it did.
+    /// The epoch of a reissued grant that keeps the record beyond its expiry, as the grant before
+    /// it did.
     pub(crate) kept_for: Option<Epoch>,
 }
 
 impl ScopeRecord {
-    /// What the limits count.
+    /// The record's size, as the limits count it.
     pub(crate) fn bytes(&self, scope: &Scope) -> usize {
         let value = self.value.as_ref().map_or(0, |value| value.0.len());
         ROW_BYTES + scope.as_str().len() + value + self.intents.len() * INTENT_BYTES
@@ -219,7 +226,8 @@ impl RowKind for ScopeRecord {
             hasher.bytes(&done.intent.id).bytes(&done.intent.payload);
             hasher.u64(done.revision.get()).flag(done.had_effect);
         }
-        // Only if any is set, so that the rows of earlier formats keep their hash.
+        // Hash these fields only if one of them is set, so that the rows of earlier formats keep
+        // their hash.
         let format = self.format();
         if format >= Format::FOURTH {
             hasher.principal(self.owner.as_ref());

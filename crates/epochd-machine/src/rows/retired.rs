@@ -4,15 +4,15 @@ use epoch_core::{BUNDLE_KEYS_MAX, KeyId};
 
 use crate::{LoadError, Loader, RowHasher, RowKind, State, keyed_row, stored_struct};
 
-/// Retired keys that are remembered: more than a bundle can hold.
+/// How many retired keys are remembered: more than a bundle can hold.
 pub const RETIRED_KEPT: usize = if cfg!(test) { 40 } else { 1_024 };
 const _: () = assert!(RETIRED_KEPT > BUNDLE_KEYS_MAX);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RetiredRow {
     pub(crate) kid: KeyId,
-    /// When it retires, in milliseconds of replicated time. For a removed node's key this is in the
-    /// future, when its last certificate has expired.
+    /// When the key retires, in milliseconds of replicated time. For a removed node's key this is
+    /// in the future, when its last certificate has expired.
     pub(crate) time_ms: u64,
 }
 
@@ -56,7 +56,7 @@ impl State {
         self.rows.retired.contains_key(&kid)
     }
 
-    /// Retires a key at a time. The earliest time counts.
+    /// Retires a key at `time_ms`. If the key is retired twice, the earlier time counts.
     pub(crate) fn retire(&mut self, kid: KeyId, time_ms: u64) {
         let known = self.rows.retired.get(&kid);
         if known.is_some_and(|known| known.time_ms <= time_ms) {

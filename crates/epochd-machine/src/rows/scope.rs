@@ -11,8 +11,8 @@ use crate::{
     SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
 };
 
-/// Most current grants, at about 250 bytes each. Scopes in their lock delay count too, because each
-/// keeps a place for its next holder.
+/// The maximum number of current grants, at about 250 bytes each. Scopes in their lock delay count
+/// too, because each reserves room for its next holder.
 #[must_use]
 pub fn grants_max(format: Format) -> usize {
     let first = if cfg!(test) { TEST_BOUND } else { 4_000_000 };
@@ -30,23 +30,25 @@ pub(crate) struct ScopeRow {
     pub(crate) status: ScopeStatus,
 }
 
-// Memory for each held scope is a stated bound, which a larger row would break.
+// The memory for each held scope is a documented figure, which a larger row would exceed.
 const _: () = assert!(size_of::<ScopeRow>() == 48);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ScopeStatus {
-    /// Nobody holds it. Unless the delay is 0, nobody can acquire it either, and it counts against the
-    /// limit of the principal that has lost it.
+    /// Nobody holds the scope. Unless the lock delay is 0, nobody can acquire it either, and it
+    /// counts against the limit of the principal that lost it.
     Free(LockDelay, Option<Principal>),
     Held(CurrentGrant),
 }
 
-/// The session key is flattened, to fit the row into 48 bytes.
+/// A scope's current grant. The session key is flattened into two fields, so that the row fits into
+/// 48 bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CurrentGrant {
     pub(crate) session_index: u64,
     pub(crate) session_offset: u32,
-    /// `None` if it was transferred to a session that did not ask for it.
+    /// The request id of the acquire; `None` if the grant was transferred to a session that did not
+    /// ask for it.
     pub(crate) request_id: Option<RequestId>,
     /// The log position of the grant.
     pub(crate) index: u64,
@@ -54,7 +56,8 @@ pub(crate) struct CurrentGrant {
     pub(crate) origin: Arc<GrantOrigin>,
 }
 
-/// The part of a grant that many have in common. All plain grants of a leadership share one.
+/// The part of a grant that many grants have in common. All grants of one leadership that have only
+/// default values here share one allocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GrantOrigin {
     pub(crate) leadership: Leadership,
@@ -124,7 +127,7 @@ impl ScopeRow {
         }
     }
 
-    /// Whether it is neither held nor in its lock delay.
+    /// Whether the scope is neither held nor in its lock delay.
     pub(crate) fn is_available(&self) -> bool {
         self.status == ScopeStatus::Free(LockDelay::default(), None)
     }
@@ -174,7 +177,7 @@ impl RowKind for ScopeRow {
     type Key = Scope;
     type Message = proto::ScopeRow;
     type Index = ScopeIndex;
-    // `State::restored` keeps the epochs and ends the grants.
+    // The rows are not copied as they are: `State::restored` keeps the epochs and ends the grants.
     const SURVIVES_RESTORE: bool = false;
 
     fn to_message(&self, scope: &Scope) -> proto::ScopeRow {
@@ -211,7 +214,8 @@ impl RowKind for ScopeRow {
         hasher.u64(self.epoch.get()).flag(self.held().is_some());
         let Some(held) = self.held() else {
             hasher.u64(self.delay().map_or(0, LockDelay::ms));
-            // No flag, so that the rows of earlier formats keep their hash.
+            // Hash the owner without a presence flag, so that the rows of earlier formats keep
+            // their hash.
             if let Some(owner) = self.delayed_for() {
                 hasher.text(owner.as_str());
             }
@@ -231,7 +235,7 @@ impl RowKind for ScopeRow {
         if let Some((session, epoch)) = before {
             hasher.session(*session).u64(epoch.get());
         }
-        // No flag, so that the rows of earlier formats keep their hash.
+        // Hash the id without a presence flag, so that the rows of earlier formats keep their hash.
         if let Some(request_id) = forgotten_write {
             hasher.u64(request_id.get());
         }
@@ -265,7 +269,7 @@ pub(crate) struct ScopeIndex {
     pub(crate) free: OrdSet<(Epoch, Scope)>,
     /// Scopes in their lock delay.
     pub(crate) delayed: OrdSet<Scope>,
-    /// How many of them count against each principal. No entry is 0.
+    /// How many lock delays count against each principal. Principals with none have no entry.
     delays: OrdMap<Principal, u32>,
 }
 
@@ -357,13 +361,13 @@ impl State {
         self.rows.scopes.get(scope).map(|row| row.epoch)
     }
 
-    /// What [`grants_max`] counts.
+    /// The number of current grants plus scopes in their lock delay, which [`grants_max`] limits.
     pub(crate) fn grants_and_delays(&self) -> usize {
         let index = &self.rows.scopes.index;
         index.grants.len() + index.delayed.len()
     }
 
-    /// The scope that a request id holds.
+    /// The scope that a session holds under a request id.
     pub(crate) fn scope_held_by(
         &self,
         session: SessionKey,
@@ -400,7 +404,7 @@ impl State {
         self.delays_after("")
     }
 
-    /// Those whose names sort after `after`.
+    /// The scopes in their lock delay whose names sort after `after`.
     pub fn delays_after(&self, after: &str) -> impl Iterator<Item = (Scope, Epoch, LockDelay)> {
         let delayed = &self.rows.scopes.index.delayed;
         delayed

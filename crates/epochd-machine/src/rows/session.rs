@@ -1,5 +1,5 @@
-//! Sessions, keyed by the log position of their open. One that has ended keeps its row until all that it
-//! owns is swept.
+//! Sessions, keyed by the log position of their open. A session that has ended keeps its row until
+//! all that it owns is swept.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     stored_struct, stored_value,
 };
 
-/// Most live sessions. It bounds memory.
+/// The maximum number of live sessions. It bounds memory.
 pub const SESSIONS_MAX: usize = if cfg!(test) { TEST_BOUND } else { 1_000_000 };
 
 /// A session inside the machine: the log position of its open.
@@ -92,36 +92,38 @@ stored_value!(
 /// A session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionState {
-    /// Chosen by the client.
+    /// The id that the client chose for the session's open.
     pub open_id: OpenId,
-    /// Whom it acts for.
+    /// The holder that the session acts for.
     pub holder: Holder,
-    /// Its time to live.
+    /// The session's time to live.
     pub ttl: Ttl,
-    /// How long keepalives renew it without progress.
+    /// How long keepalives may renew the session without reporting progress.
     pub stall_limit: Option<Ttl>,
-    /// Who opened it, if that is known.
+    /// The principal that opened the session, if that is known.
     pub principal: Option<Principal>,
     /// The SHA-256 thumbprint (RFC 7638) of the holder's key.
     pub holder_key: Option<[u8; 32]>,
-    /// Behind a pointer, because most sessions have none.
+    /// The task's attempt that the session belongs to. It is behind a pointer, because most
+    /// sessions have none.
     pub attempt: Option<Arc<SessionAttempt>>,
     /// The highest forgotten request id, or 0.
     pub forgotten: u64,
-    /// `None` while it is live.
+    /// How the session ended; `None` while it is live.
     pub ending: Option<Ending>,
-    /// Derived from other tables; neither stored nor hashed.
+    /// Totals of what the session owns. They are derived from other tables, and neither stored nor
+    /// hashed.
     pub owned: SessionTotals,
 }
 
 impl SessionState {
-    /// The attempt that it belongs to.
+    /// The attempt that the session belongs to.
     #[must_use]
     pub fn attempt_terms(&self) -> Option<&AttemptTerms> {
         Some(&self.attempt.as_ref()?.terms)
     }
 
-    /// The task that it belongs to.
+    /// The task that the session belongs to.
     #[must_use]
     pub fn task(&self) -> Option<TaskKey> {
         Some(TaskKey::new(
@@ -130,7 +132,7 @@ impl SessionState {
         ))
     }
 
-    /// Whether its holder has closed it, and so has stopped working.
+    /// Whether the session's holder has closed it, and so has stopped working.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.ending.is_some_and(|ending| !ending.expired)
@@ -207,7 +209,8 @@ impl RowKind for SessionState {
             .principal(self.principal.as_ref());
         hasher.flag(self.holder_key.is_some());
         hasher.bytes(self.holder_key.as_ref().map_or(&[], |key| key));
-        // No flag, so that the rows of earlier formats keep their hash.
+        // Hash the ending without a presence flag, so that the rows of earlier formats keep their
+        // hash.
         if self.format() >= Format::FOURTH {
             hasher.u32(self.ending.store());
         }
@@ -242,15 +245,16 @@ impl RowKind for SessionState {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SessionIndex {
-    /// Of live sessions. Each principal has its own open ids, so none can find another's session.
+    /// The live sessions, by principal and open id. Each principal has its own open ids, so none
+    /// can find another's session.
     pub(crate) open_ids: OrdMap<(Option<Principal>, OpenId), SessionKey>,
     /// Live sessions, by the first bytes of their public hash.
     hashes: OrdSet<(u64, SessionKey)>,
-    /// The others, by how many grants and waits they have left.
+    /// The sessions that have ended, by how many grants and waits they have left.
     ending: OrdSet<(u32, SessionKey)>,
-    /// Sessions that have a task, by that and by whether they have ended.
+    /// The sessions that have a task, by task and by whether they have ended.
     by_task: OrdSet<(TaskKey, bool, SessionKey)>,
-    /// No entry for a principal without sessions.
+    /// Each principal's usage. A principal without sessions has no entry.
     pub(crate) usage: OrdMap<Principal, Usage>,
 }
 
@@ -319,7 +323,7 @@ impl State {
         all.filter(|(_, session)| session.ending.is_none())
     }
 
-    /// The sessions after `after`, with those that have ended and are not swept yet.
+    /// The sessions after `after`, including those that have ended and are not swept yet.
     pub fn sessions_after(
         &self,
         after: Option<SessionKey>,

@@ -7,7 +7,7 @@ use crate::{
     field, proto, stored_value,
 };
 
-/// Spent request ids kept for each session. Older ones are refused as too old.
+/// How many spent request ids are kept for each session. Older ids are refused as too old.
 pub const SPENT_IDS_KEPT: u32 = 1_024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,7 +131,8 @@ impl State {
         from.map_while(move |((key, request_id), _)| (*key == session).then_some(*request_id))
     }
 
-    /// For loading: the session must exist, and no grant, wait or spent row may have the request id.
+    /// Checks, while loading, that the session exists, and that no grant, wait or spent row has the
+    /// request id.
     pub(crate) fn check_unused(
         &self,
         key: SessionKey,

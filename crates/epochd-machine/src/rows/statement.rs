@@ -30,9 +30,10 @@ impl StatementTopic {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StatementRow {
     pub(crate) topic: StatementTopic,
-    /// In seconds since 1970. An earlier statement never replaces this one, even after it expires.
+    /// When the statement was issued, in seconds since 1970. An earlier statement never replaces
+    /// this one, even after this one expires.
     pub(crate) issued_at_s: u64,
-    /// As it was signed.
+    /// The statement's text, as it was signed.
     pub(crate) text: Arc<str>,
 }
 

@@ -1,10 +1,12 @@
 //! The highest attempts of tasks.
 //!
-//! Invariant: a task has live sessions, all of one attempt, or else at most a row here. Whichever it has
-//! gives its highest attempt, and a lower one is refused. Without the row, an attempt that slept through
-//! its retry would get the highest epoch, and overwrite the finished job's result.
+//! Invariant: a task has live sessions, all of one attempt, or else at most a row here. The
+//! sessions or the row give the task's highest attempt, and a lower attempt is refused. Without the
+//! row, an old attempt that wakes up after a later one has finished would get the highest epoch,
+//! and overwrite the finished job's result.
 //!
-//! Attempt 1 leaves no row, since none is lower. So most jobs leave nothing.
+//! Attempt 1 leaves no row, because there is no lower attempt to refuse. So most jobs leave nothing
+//! behind.
 
 use epoch_core::{AttemptNumber, Principal};
 
@@ -14,16 +16,16 @@ use crate::{
     TableIndex, TaskKey, field, proto,
 };
 
-/// Most remembered tasks. It bounds memory.
+/// The maximum number of remembered tasks. It bounds memory.
 pub const TASKS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
-/// Most live sessions of one task. It bounds the work of replacing them.
+/// The maximum number of live sessions of one task. It bounds the work of replacing them.
 pub const TASK_SESSIONS_MAX: usize = if cfg!(test) { 3 } else { 4_096 };
 
 /// A task without a live session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TaskRow {
     pub(crate) highest: AttemptNumber,
-    /// In milliseconds of replicated time.
+    /// When the row is removed, in milliseconds of replicated time.
     pub(crate) kept_until_ms: u64,
 }
 
@@ -84,11 +86,11 @@ type Owner = Option<Principal>;
 pub(crate) struct TaskIndex {
     /// All rows, by the end of their retention.
     by_time: OrdSet<(u64, TaskKey)>,
-    /// The same for each principal.
+    /// Each principal's rows, by the end of their retention.
     by_owner: OrdSet<(Owner, u64, [u8; 16])>,
     /// How many rows each principal has.
     counts: OrdMap<Owner, usize>,
-    /// The principals, by that number.
+    /// The principals, ordered by their number of rows.
     by_count: OrdSet<(usize, Owner)>,
 }
 
@@ -103,7 +105,8 @@ impl TaskIndex {
         }
     }
 
-    /// The oldest row of the principal that has the most. So a busy tenant evicts only its own.
+    /// The oldest row of the principal that has the most rows. So a busy tenant evicts only its own
+    /// tasks.
     fn next_to_evict(&self) -> Option<TaskKey> {
         let (_, largest) = self.by_count.last()?;
         let mut rows = self.by_owner.iter_from(|(owner, ..)| owner >= largest);
@@ -150,7 +153,7 @@ impl State {
         self.rows.tasks.len()
     }
 
-    /// Those tasks.
+    /// The remembered tasks that have no sessions.
     pub fn remembered_task_keys(&self) -> impl Iterator<Item = &TaskKey> {
         self.rows.tasks.keys()
     }

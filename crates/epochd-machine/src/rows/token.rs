@@ -12,9 +12,9 @@ use crate::{
     stored_value,
 };
 
-/// Most tokens.
+/// The maximum number of tokens.
 pub const TOKENS_MAX: usize = if cfg!(test) { 40 } else { 10_000 };
-/// Most tokens of one principal.
+/// The maximum number of tokens of one principal.
 pub const TOKENS_OF_ONE_MAX: usize = 16;
 /// Longest label, in bytes.
 pub const LABEL_BYTES_MAX: usize = 64;
@@ -37,7 +37,7 @@ impl TokenLabel {
     /// Checks length and characters.
     ///
     /// # Errors
-    /// Empty, longer than 64 bytes, or with another character.
+    /// Fails if the label is empty, longer than 64 bytes, or has any other character.
     pub fn parse(text: &str) -> Result<Self, LabelError> {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
         if (1..=LABEL_BYTES_MAX).contains(&text.len()) && text.bytes().all(fits) {
@@ -71,13 +71,13 @@ impl fmt::Display for TokenLabel {
 pub struct Token {
     /// The hash of the secret.
     pub hash: TokenHash,
-    /// Its owner.
+    /// The token's owner.
     pub principal: Principal,
-    /// Its name.
+    /// The token's name.
     pub label: TokenLabel,
-    /// Replicated time when it was added, in milliseconds since 1970.
+    /// Replicated time when the token was added, in milliseconds since 1970.
     pub created_ms: u64,
-    /// When it expires, in milliseconds since 1970.
+    /// When the token expires, in milliseconds since 1970.
     pub expires_ms: Option<NonZeroU64>,
 }
 
@@ -92,7 +92,7 @@ stored_value!(
 stored_struct!(Token as TokenRow { hash, principal, label, created_ms, expires_ms });
 
 impl Token {
-    /// Whether it has expired at a time, in milliseconds since 1970.
+    /// Whether the token has expired at `now_ms`, in milliseconds since 1970.
     #[must_use]
     pub fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|at_ms| at_ms.get() <= now_ms)

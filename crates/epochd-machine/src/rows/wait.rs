@@ -8,9 +8,9 @@ use crate::{
     State, Stored, TEST_BOUND, TableIndex, Wait, epoch_rule, field, proto,
 };
 
-/// Most waits for one scope.
+/// The maximum number of waits for one scope.
 pub const QUEUE_MAX: usize = if cfg!(test) { 8 } else { 10_000 };
-/// Most waits in all.
+/// The maximum number of waits in all.
 pub const WAITS_MAX: usize = if cfg!(test) { TEST_BOUND } else { 1_000_000 };
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ pub(crate) struct WaitKey {
 pub(crate) struct WaitRow {
     pub(crate) session: SessionKey,
     pub(crate) request_id: RequestId,
-    /// Never 0.
+    /// How long the acquire may wait. Never 0.
     pub(crate) wait: Wait,
     pub(crate) terms: GrantTerms,
 }
@@ -72,7 +72,8 @@ impl RowKind for WaitRow {
         ))
     }
 
-    /// No name contains the byte 0, so it keeps the queue of `a` before that of `a/b`.
+    /// The byte 0 ends the scope. No name contains it, so the queue of `a` sorts before that of
+    /// `a/b`.
     fn key_bytes(key: &WaitKey) -> Vec<u8> {
         let index = key.index.to_be_bytes();
         let offset = key.offset.to_be_bytes();
@@ -124,9 +125,10 @@ impl RowKind for WaitRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct WaitIndex {
     pub(crate) by_request: OrdMap<(SessionKey, RequestId), WaitKey>,
-    /// A session is in a scope's queue at most once.
+    /// The request id of each session's wait for a scope. A session is in a scope's queue at most
+    /// once.
     by_session: OrdMap<(Scope, SessionKey), RequestId>,
-    /// No entry for an empty queue.
+    /// The length of each scope's queue. An empty queue has no entry.
     lengths: OrdMap<Scope, usize>,
 }
 
@@ -220,7 +222,7 @@ impl State {
         from.map_while(move |((owner, id), key)| (*owner == session).then_some((*id, key)))
     }
 
-    /// The scope that a request id waits for.
+    /// The scope that a session waits for under a request id.
     #[must_use]
     pub fn wait(&self, session: SessionKey, request_id: RequestId) -> Option<Scope> {
         let key = self

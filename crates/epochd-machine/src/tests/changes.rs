@@ -71,7 +71,7 @@ fn a_row_that_went_and_came_back_is_recorded_once() {
     assert_eq!(changed(&mut machine), "-session -session -scope");
 }
 
-/// Random runs are too short for a session to forget an id.
+/// This case needs its own test, because random runs are too short for a session to forget an id.
 #[test]
 fn a_session_that_forgets_an_id_is_hashed_and_recorded() {
     let mut machine = TestMachine::new();

@@ -91,7 +91,8 @@ fn bounds(state: &State) -> CheckResult {
             .values()
             .all(|row| row.intents.len() <= INTENTS_KEPT);
     ensure!(within, "a limit is exceeded: {counts:?}");
-    // Each share keeps its newest records, so none is missing after the oldest of the full ones.
+    // The operators' and the tenants' shares each keep their newest records. So no record is
+    // missing after the later of the two shares' oldest records.
     let audit = &state.rows.audit;
     let oldest =
         [false, true].map(|by_tenant| audit.values().find(|record| record.by_tenant == by_tenant));

@@ -183,7 +183,8 @@ pub(crate) fn assert_command(command: impl Into<Command>, stored: &str) {
     assert_command_since(Format::FIRST, command, stored);
 }
 
-/// The same for a command that `format` added. No batch with it may name an earlier one.
+/// Like `assert_command`, for a command that `format` added. Also checks that no batch with the
+/// command can name an earlier format.
 #[track_caller]
 pub(crate) fn assert_command_since(format: Format, command: impl Into<Command>, stored: &str) {
     let batch = batch_of(command);

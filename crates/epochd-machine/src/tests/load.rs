@@ -211,7 +211,7 @@ fn a_key_or_request_id_that_is_there_twice_is_refused() {
         vec![other_scope(), wait("z", 4, 0, 1)],
         vec![other_scope(), wait("z", 3, 1, 5)],
     ]);
-    // Further apart than the loader's runs.
+    // Duplicate ids that lie further apart than the runs in which the loader works.
     cases.push(
         (10..4_900)
             .chain([11])
@@ -307,7 +307,8 @@ fn each_table_loads_up_to_its_bound_and_no_further() {
         format!("p{number}")
     }
     type MakeRow = fn(u64, u8) -> AnyRow;
-    // How many fit beside the consistent rows, and the row of a number.
+    // Each case has the number of rows that fit beside the consistent ones, and a function that
+    // makes row number `n`.
     let cases: [(usize, MakeRow); 11] = [
         (SPENT_IDS_KEPT as usize - 1, |n, _| spent(3, 1, n + 10)),
         (PERMISSIONS_MAX - 1, |n, _| {

@@ -9,7 +9,7 @@ use crate::{
 };
 use crate::{GrantEventKind, WaitEnd, apply};
 
-/// One log entry in the hands of a bug, which calls [`Self::apply`] once.
+/// One log entry, handed to a planted bug. The bug calls [`Self::apply`] once.
 struct Mutation<'a> {
     before: State,
     state: &'a mut State,
@@ -187,7 +187,7 @@ fn assert_found_after_each_change(check: &str, forget: fn(&mut State, &State)) {
             kind(command) && changed(outcome)
         });
     }
-    // Its only change is the audit record.
+    // A refused operator's command changes only the audit log.
     plant(Workload::OPERATORS, &|_, outcome| {
         *outcome == Outcome::Refused(CommandError::FirstOperator)
     });

@@ -1,4 +1,4 @@
-//! A second opinion on each log entry. Small models follow the commands, outcomes and events by
+//! An independent check of each log entry. Small models follow the commands, outcomes and events by
 //! rules of their own, and must arrive at what the state holds.
 
 mod events;

@@ -4,7 +4,7 @@ use super::random::Workload;
 use super::run::{RandomRun, RareEvents};
 use crate::apply;
 
-/// Six runs of consecutive seeds include every workload.
+/// The default length is six runs, because six consecutive seeds cover every workload.
 const STEPS_DEFAULT: u64 = 6 * STEPS_PER_RUN;
 const STEPS_PER_RUN: u64 = 2_000;
 

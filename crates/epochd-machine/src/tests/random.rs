@@ -51,16 +51,17 @@ impl Random {
     }
 }
 
-/// One command in so many is of each kind. The rest are clients' commands.
+/// The mix of commands in a run. A value `n` makes one command in `n` of that kind. The rest are
+/// clients' commands.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Workload {
     /// Permissions, tokens and limits. Without these, sessions have no principal.
     access: Option<u64>,
     /// Bundles, keys and statements.
     trust: Option<u64>,
-    /// Whether it runs at format 4 or later, where sessions end in pieces.
+    /// Whether the run is at format 4 or later, where sessions end in pieces.
     pub(super) sweeps: bool,
-    /// With `sweeps`, whether it runs at format 5, where record writes have request ids.
+    /// With `sweeps`, whether the run is at format 5, where record writes have request ids.
     pub(super) orders_writes: bool,
     /// Whether sessions name tasks. That needs format 4.
     attempts: bool,
@@ -371,7 +372,7 @@ impl CommandSource {
         let is_fourth = format >= Format::FOURTH;
         let ttl =
             (is_fourth && value.is_some() && random.one_in(2)).then(|| 1_000 + random.below(2_000));
-        // 0 is no id.
+        // Request id 0 means that the write has none.
         let request_id = if format >= Format::FIFTH {
             random.below(8)
         } else {

@@ -216,7 +216,8 @@ fn everyone_may_do_everything_until_the_first_permission() {
     assert!(found.contains("may not acquire"), "{found}");
 }
 
-/// So many removed records exceed the tests' byte limit, so no script can create them.
+/// This case needs a Rust test: so many removed records exceed the tests' byte limit, so no script
+/// can create them.
 #[test]
 fn many_removed_records_are_forgotten_over_several_batches() {
     let mut machine = TestMachine::new();

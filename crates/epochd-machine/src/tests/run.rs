@@ -132,7 +132,7 @@ impl<'a> RandomRun<'a> {
         if self.random.one_in(150) && self.time_is_logged {
             self.wall_ms -= self.random.below(1_200_000);
         }
-        // Stands for a change to a leader that does, or does not, know the time.
+        // This simulates a change to a leader that does, or does not, know the time.
         if self.random.one_in(if self.knows_time { 200 } else { 20 }) {
             self.knows_time = !self.knows_time;
             self.time_is_logged = false;
@@ -194,7 +194,8 @@ impl<'a> RandomRun<'a> {
             events: &applied.events,
         };
         self.oracle.check(&step, self.apply)?;
-        // This check is the slowest. Damage from an empty batch lasts until the next command.
+        // Skip this check, the slowest, after an empty batch. Any damage from that batch lasts
+        // until the next command, and is found then.
         if !batch.commands.is_empty() {
             consistent(&self.state)?;
         }
@@ -254,8 +255,9 @@ impl<'a> RandomRun<'a> {
         self.shadow = Shadow::of(&self.state);
         self.oracle = Oracle::of(&self.state);
         self.unwritten.clear();
-        // Time can stand still here, so over 1,024 handovers a millisecond can carry a scope's
-        // epochs ahead of it. Real clocks would have passed them.
+        // Time can stand still in this run, so more than 1,024 handovers in a millisecond can carry
+        // a scope's epochs ahead of the time. Real clocks would have passed those epochs, so move
+        // the clock past them.
         let later = self.now_ms_max.max(self.recording.highest_epoch_ms()) + 1;
         self.wall_ms = self.wall_ms.max(later);
         // Like a new leader, start with an empty batch. If it has no time, nothing is granted
@@ -267,7 +269,8 @@ impl<'a> RandomRun<'a> {
         Ok(())
     }
 
-    /// Continues with a state loaded from rows, so that a difference that `==` misses shows later.
+    /// Continues with a state loaded from rows, so that a difference that `==` misses causes a
+    /// failure later.
     fn reload(&mut self) -> CheckResult {
         let loaded = named("reload", reloaded(&self.state))?;
         let same = loaded == self.state && loaded.hash() == self.state.hash();

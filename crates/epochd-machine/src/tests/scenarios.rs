@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use crate::{CommandError, Outcome};
 pub(super) use script::Scenario;
 
-/// The scripts use at least this many kinds of command.
+/// The scripts must use at least this many kinds of command.
 const COMMAND_KINDS: usize = 29;
 
 /// The names of all variants. A variant that is missing from the list does not compile.

@@ -24,8 +24,8 @@ where
     M::State: Clone + Debug + PartialEq + Hash + Send + Sync + 'static,
     M::Action: Clone + Debug + PartialEq,
 {
-    // The checker keeps the last path found in a block, not the shortest, where there are several
-    // properties.
+    // Allow only one property: with several, the checker keeps the last path found in a block, not
+    // the shortest.
     let [Property { name, .. }] = model.properties()[..] else {
         panic!("a model has one property")
     };

@@ -33,7 +33,8 @@ pub(crate) struct ClusterBounds {
     pub(crate) rollbacks: u64,
     pub(crate) late_appends: u64,
     pub(crate) late_votes: u64,
-    /// Answers that wait for a slow flush. With any, heartbeats keep the leader in contact meanwhile.
+    /// How many answers may wait for a slow flush. If any may, heartbeats keep the leader in
+    /// contact meanwhile.
     pub(crate) late_answers: u64,
 }
 
@@ -60,7 +61,7 @@ impl fmt::Display for ClusterBounds {
 pub(crate) struct ClusterModel {
     pub(crate) removed: Option<SafetyRule>,
     pub(crate) bounds: ClusterBounds,
-    /// Whether unanswered callers retry, and receive the result of their first attempt.
+    /// Whether unanswered callers retry, and receive the result of their first try.
     pub(crate) retries: bool,
     pub(crate) machine: EpochSource,
 }
@@ -94,12 +95,12 @@ struct SentAppend {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ModelNode {
-    /// On the disk: the highest leadership voted for or followed.
+    /// The highest leadership that the node has voted for or followed. It is on the disk.
     vote: Leadership,
-    /// On the disk.
+    /// The node's log, which is on the disk.
     log: Vec<u8>,
     quiet_until: u64,
-    /// Set while it leads: the tick of the last acknowledgement by a quorum.
+    /// While the node leads, the tick of the last acknowledgement by a quorum.
     leading: Option<u64>,
 }
 
@@ -111,7 +112,7 @@ struct ProposedAcquire {
     epoch: u64,
     /// The highest epoch that any caller had received when this was proposed.
     after: u64,
-    /// Whether its caller has been given the epoch.
+    /// Whether the acquire's caller has been given the epoch.
     given: bool,
 }
 
@@ -184,7 +185,7 @@ impl ClusterModel {
             if !self.may_speak(state, node) && self.has(SafetyRule::StepDown) {
                 state.nodes[node].leading = None;
             }
-            // A past deadline would only make equal states differ.
+            // Clear a deadline that has passed, which would only make equal states differ.
             if state.nodes[node].quiet_until <= state.tick {
                 state.nodes[node].quiet_until = 0;
             }
@@ -217,8 +218,8 @@ impl ClusterModel {
         });
     }
 
-    /// A follower acknowledges an append. With the leader it is a quorum, so the entries are
-    /// committed and their callers are answered.
+    /// A follower acknowledges an append. Together with the leader that is a quorum, so the entries
+    /// are committed and their callers are answered.
     fn acknowledged(&self, state: &mut ClusterState, append: &SentAppend) {
         let node = &mut state.nodes[place(append.leadership)];
         if node.vote != append.leadership || node.leading.is_none() {
@@ -379,7 +380,8 @@ impl Model for ClusterModel {
                     to,
                     acknowledged: false,
                 });
-                // Within the tick that would be an append without delay.
+                // Deliver only in a later tick: within the same tick it would be the same as an
+                // append without delay.
                 if append.sent < state.tick {
                     actions.push(ClusterStep::ArriveAppend {
                         to,
@@ -496,7 +498,7 @@ impl Model for ClusterModel {
     }
 }
 
-/// Nodes count from 1.
+/// The node id for an index. Node ids count from 1.
 fn number(node: usize) -> u64 {
     u64::try_from(node).unwrap() + 1
 }

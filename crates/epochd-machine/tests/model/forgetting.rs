@@ -24,7 +24,7 @@ pub(crate) enum ForgettingFlaw {
 }
 
 impl ForgettingFlaw {
-    /// Each with its title and its description, for the document.
+    /// All flaws, each with its title and its description, for the document.
     pub(crate) const ALL: [(Self, &str, &str); 7] = [
         (
             Self::NoFloor,
@@ -73,7 +73,7 @@ pub(crate) struct ForgettingModel {
     pub(crate) certificates: CertificateCache,
 }
 
-/// It is valid while the guard's clock shows the tick of its issue.
+/// A certificate. It is valid while the guard's clock shows the tick in which it was issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ModelCertificate {
     grant: ModelGrant,
@@ -87,7 +87,8 @@ type ModelFloor = Option<(usize, u64)>;
 pub(crate) struct ForgettingState {
     tick: u64,
     incarnation: usize,
-    /// The times of the cluster's acquires. The backup and the old disks have only the first.
+    /// The times of the cluster's acquires. The backup and the old disks have only the first
+    /// acquire.
     log: Vec<u64>,
     acquires: usize,
     is_rolled_back: bool,
@@ -95,7 +96,7 @@ pub(crate) struct ForgettingState {
     guard_clock: u64,
     fence: Option<ModelGrant>,
     floor: ModelFloor,
-    /// What a second transaction is still to raise the floor to.
+    /// The value to which a second transaction has yet to raise the floor.
     floor_due: ModelFloor,
     /// A request whose certificate has been verified, and the floor that it has read too early.
     request: Option<(ModelCertificate, ModelFloor)>,
@@ -203,7 +204,8 @@ impl Model for ForgettingModel {
     }
 
     fn actions(&self, state: &ForgettingState, actions: &mut Vec<ForgettingStep>) {
-        // Real guards wait for more than the epoch's age. That only takes steps away.
+        // Real guards wait for more than the epoch's age. Waiting longer only removes possible
+        // steps, so the model covers them.
         let is_old = |fence: ModelGrant| epoch_time::ms_of(fence.epoch) < state.guard_clock;
         let steps = [
             (ForgettingStep::Tick, state.tick < self.ticks),

@@ -10,7 +10,7 @@ use epochd_machine::{
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-/// A tick, in a story.
+/// The text that describes a tick in a failure's story.
 pub(crate) const TICK: &str = "Half a second passes.";
 
 /// Every entry is one acquire of the same scope, which is free again at the entry's end.

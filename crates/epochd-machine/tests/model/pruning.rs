@@ -16,7 +16,7 @@ pub(crate) enum PruningFlaw {
 }
 
 impl PruningFlaw {
-    /// Each with its title and its description, for the document.
+    /// All flaws, each with its title and its description, for the document.
     pub(crate) const ALL: [(Self, &str, &str); 3] = [
         (
             Self::NoPlaceholder,
@@ -41,10 +41,10 @@ pub(crate) struct PruningModel(pub(crate) Option<PruningFlaw>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct ModelDocument {
-    /// 0 in a placeholder.
+    /// The document's epoch; 0 in a placeholder.
     epoch: u8,
     is_written: bool,
-    /// Who stored it, after how many prunes. That makes each version unique.
+    /// Who stored the document, and after how many prunes. That makes each version unique.
     version: (usize, u8),
 }
 

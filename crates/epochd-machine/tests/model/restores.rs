@@ -39,12 +39,13 @@ pub(crate) struct RestoreState {
     granted: Vec<ModelGrant>,
     /// What the guard has recorded.
     fence: Option<ModelGrant>,
-    /// The newest grant that it has admitted or been raised to.
+    /// The newest grant that the guard has admitted or been raised to.
     newest: Option<ModelGrant>,
     broken: bool,
 }
 
-/// In order of age: a later restore is newer, and in one cluster a higher epoch.
+/// A grant, ordered by age: a later restore is newer, and within one cluster a higher epoch is
+/// newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ModelGrant {
     pub(crate) cluster: usize,
@@ -68,7 +69,7 @@ pub(crate) enum RestoreStep {
     Barrier(ModelGrant),
 }
 
-/// Each grant is signed only once.
+/// A cache of certificates, so that each grant is signed only once.
 #[derive(Debug, Default)]
 pub(crate) struct CertificateCache(Mutex<BTreeMap<(usize, ModelGrant), Certificate>>);
 

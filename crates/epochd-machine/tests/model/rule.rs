@@ -41,7 +41,7 @@ impl SafetyRule {
         }
     }
 
-    /// Where it is in the code, and what happens without it.
+    /// Describes where the rule is in the code, and what happens without it.
     pub(crate) fn removed(self) -> &'static str {
         match self {
             Self::ClockStamp => {

@@ -71,7 +71,7 @@ impl SessionModel {
     }
 }
 
-/// Nodes count from 1.
+/// The index of the leadership's node. Node ids count from 1.
 fn place(leadership: Leadership) -> usize {
     usize::try_from(leadership.node).unwrap() - 1
 }

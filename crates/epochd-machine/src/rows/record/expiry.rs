@@ -1,9 +1,11 @@
 //! When records and their intents end, and the removal of their rows.
 //!
-//! **Invariant: each lookup decides whether a record has expired.** Its row goes later, in bounded
-//! batches, and no outcome but a limit's depends on when.
+//! **Invariant: each lookup decides whether a record has expired.** The record's row is removed
+//! later, in bounded batches. When that happens affects no outcome, except whether a size limit is
+//! reached.
 //!
-//! **Invariant: a row goes only once time has passed its revision,** so revisions never repeat.
+//! **Invariant: a row is removed only once time has passed its revision,** so revisions never
+//! repeat.
 
 use std::ops::RangeInclusive;
 
@@ -14,8 +16,9 @@ use super::{DoneIntent, INTENT_KEPT_MS, ScopeRecord};
 use crate::{Format, State, stored_value};
 
 const TTL_MS: RangeInclusive<u64> = 1_000..=365 * 24 * 3_600 * 1_000;
-/// While a grant keeps a record past its end, the pause between tries to remove it doubles within
-/// these bounds. Removing it with the grant would cost every release a lookup.
+/// While a grant keeps a record beyond its expiry, the pause between tries to remove the record
+/// doubles, within these bounds. Removing the record when the grant ends would instead cost every
+/// release a lookup.
 const POSTPONED_MS_MIN: u64 = 1_000;
 const POSTPONED_MS_MAX: u64 = 600_000;
 
@@ -32,7 +35,7 @@ impl RecordTtl {
     /// Checks the range.
     ///
     /// # Errors
-    /// Out of range.
+    /// Fails if the value is out of range.
     pub fn from_ms(ms: u64) -> Result<Self, RecordTtlError> {
         TTL_MS
             .contains(&ms)
@@ -50,7 +53,7 @@ impl RecordTtl {
 stored_value!(RecordTtl as u64, |ttl| ttl.ms(), |ms| Self::from_ms(ms));
 
 impl DoneIntent {
-    /// From this time on, the same id runs again.
+    /// When the intent is forgotten. From this time on, the same intent id takes effect again.
     pub(crate) fn end_ms(&self) -> u64 {
         ms_of(self.revision.get()) + INTENT_KEPT_MS
     }
@@ -63,7 +66,8 @@ impl ScopeRecord {
         ms_of(self.revision.get())
     }
 
-    /// A deleted record also ends with the last intent that a later grant could repeat.
+    /// When the record ends: at the end of its TTL or, if it is deleted, with the last intent that
+    /// a later grant could repeat.
     fn end_ms(&self) -> Option<u64> {
         if self.value.is_some() {
             return self.expires_ms;
@@ -80,9 +84,9 @@ impl ScopeRecord {
 }
 
 impl State {
-    /// Whether `record` is gone at `time_ms`. It never vanishes under a holder: a grant that began
-    /// before its end keeps it, and so do its reissues. Later grants do not, so an expired record never
-    /// comes back.
+    /// Whether `record` is gone at `time_ms`. A record never vanishes while it is in use: a grant
+    /// that began before the record's end keeps it, and so do that grant's reissues. Later grants
+    /// do not, so an expired record never comes back.
     #[must_use]
     pub fn has_expired(&self, scope: &Scope, record: &ScopeRecord, time_ms: u64) -> bool {
         let Some(end_ms) = record.end_ms().filter(|end_ms| *end_ms <= time_ms) else {
@@ -101,7 +105,8 @@ impl State {
         !is_kept && self.format() >= Format::FOURTH
     }
 
-    /// Call this before a grant is reissued at `epoch`. The new grant keeps what the old one has kept.
+    /// Lets the grant reissued at `epoch` keep an expired record that the old grant was keeping.
+    /// Call it before the reissue.
     pub(crate) fn keep_record_for(&mut self, scope: &Scope, epoch: Epoch) {
         let has_ended = |record: &&ScopeRecord| {
             let end_ms = record.end_ms();
@@ -115,7 +120,7 @@ impl State {
         }
     }
 
-    /// The time from which a log entry has a record to remove.
+    /// The earliest time at which a record is due for removal.
     #[must_use]
     pub fn record_removal_due_ms(&self) -> Option<u64> {
         let (due_ms, _) = self.rows.records.index.due.first()?;
@@ -127,7 +132,7 @@ impl State {
         for _ in 0..most {
             let handled = match self.format() >= Format::FOURTH {
                 true => self.remove_or_postpone_next(),
-                // These formats have no owners.
+                // Before format 4, records have no owners.
                 false => {
                     let before_ms = self.now_ms.saturating_sub(INTENT_KEPT_MS);
                     self.forget_oldest_deleted(&None, before_ms).map(drop)
@@ -139,7 +144,7 @@ impl State {
         }
     }
 
-    /// `None` if nothing is due.
+    /// Removes or postpones the next record that is due. Returns `None` if none is due.
     fn remove_or_postpone_next(&mut self) -> Option<()> {
         let next = self.rows.records.index.due.first();
         let (_, scope) = next.filter(|(due_ms, _)| *due_ms <= self.now_ms)?.clone();

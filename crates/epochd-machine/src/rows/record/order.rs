@@ -1,9 +1,9 @@
 //! The order of a grant's record writes.
 //!
 //! **Invariant: a write takes effect only if its request id is above that of every earlier write of
-//! the grant.** Each id stays with its intent in the record. Before the record forgets an intent, or
-//! goes itself, the grant takes the id over. So the highest id is known for as long as the grant lasts,
-//! and the number of remembered intents decides only how a copy is answered.
+//! the grant.** Each id stays with its intent in the record. Before the record forgets an intent,
+//! or is removed, the id moves to the grant's row. So the highest id is known for as long as the
+//! grant lasts, and the number of remembered intents decides only how a duplicate is answered.
 
 use std::sync::Arc;
 
@@ -13,14 +13,16 @@ use super::ScopeRecord;
 use crate::{CommandError, ScopeRow, ScopeStatus, State};
 
 impl ScopeRecord {
-    /// The highest request id that it remembers. All are of the grant that wrote it last.
+    /// The highest request id that the record remembers. All its ids belong to the grant that wrote
+    /// it last.
     pub(crate) fn last_request_id(&self) -> Option<RequestId> {
         self.intents.iter().rev().find_map(|done| done.request_id)
     }
 }
 
 impl State {
-    /// Refuses a write of the current grant `epoch` that comes after one with the same or a higher id.
+    /// Refuses a write of the current grant `epoch` if an earlier write had the same or a higher
+    /// request id.
     pub(crate) fn check_write_order(
         &self,
         scope: &Scope,
@@ -45,7 +47,8 @@ impl State {
         }
     }
 
-    /// Has the grant `epoch`, if it is current, keep a request id that its record does not remember.
+    /// Stores a request id that the record does not remember in the row of the grant `epoch`, if
+    /// that grant is current.
     pub(crate) fn forget_write(&mut self, scope: &Scope, epoch: Epoch, id: Option<RequestId>) {
         let row = id.and_then(|_| self.rows.scopes.get(scope));
         let held = row

@@ -1,8 +1,8 @@
 //! How much room records take, and how much each principal has.
 //!
-//! Without a limit of its own, an owner may take half of what all others leave. So no tenant can take
-//! the rest, and one that is alone has the whole bound of the earlier formats. Records without a
-//! principal count as one owner's.
+//! Without a limit of its own, an owner may take half of what all others leave. So no tenant can
+//! fill the cluster, and a sole tenant can use as much as the whole limit before format 4. Records
+//! without a principal count as one owner's.
 
 use epoch_core::{Principal, Scope};
 
@@ -11,7 +11,8 @@ use crate::{CommandError, Format, State, epoch_rule};
 
 const EARLIER_BYTES_MAX: usize = if cfg!(test) { 1 << 16 } else { 256 << 20 };
 
-/// Most bytes of all records, with their scopes and intents: 512 MiB, or 256 MiB before format 4.
+/// The most bytes of all records, with their scopes and intents: 512 MiB, or 256 MiB before format
+/// 4.
 #[must_use]
 pub fn record_bytes_max(format: Format) -> usize {
     match format >= Format::FOURTH {
@@ -23,11 +24,11 @@ pub fn record_bytes_max(format: Format) -> usize {
 /// The room that some records take.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RecordUsage {
-    /// How many they are, with the deleted ones that are still remembered.
+    /// The number of records, including deleted ones that are still remembered.
     pub rows: usize,
-    /// Their size, as the limits count it.
+    /// The records' size, as the limits count it.
     pub bytes: usize,
-    /// The part of that which the deleted ones take.
+    /// The part of `bytes` that deleted records take.
     pub deleted_bytes: usize,
 }
 
@@ -120,13 +121,15 @@ impl State {
         let owner = self.owner_with_room(&scope, &record, writer)?;
         record.owner.clone_from(&owner);
         self.rows.records.put(scope, record);
-        // Twice its size, so that an owner above its limit comes back to it in bounded steps.
+        // Free up to twice the record's size, so that an owner above its limit gets back under it
+        // in bounded steps.
         self.make_room(&owner, 2 * bytes);
         Ok(())
     }
 
-    /// A value counts against its writer. A delete, and a write that does not grow the record, are
-    /// never refused: they can stay with the previous owner.
+    /// Chooses the owner against whose limit a record counts, normally its writer. A delete, or a
+    /// write that does not grow the record, is never refused: if the writer has no room, the record
+    /// stays with its previous owner.
     fn owner_with_room(
         &self,
         scope: &Scope,

@@ -7,7 +7,8 @@ use epoch_core::{Cursor, Epoch, RequestId, Scope};
 use super::{CheckResult, Transition, named};
 use crate::{GrantEvent, GrantEventKind, LockDelay, SessionKey, State, StateEvent, WaitEnd};
 
-/// If this differs from the state, an event was missing, wrong or repeated.
+/// The state as rebuilt from events. If it differs from the real state, an event was missing, wrong
+/// or repeated.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct EventModel {
     sessions: BTreeSet<SessionKey>,

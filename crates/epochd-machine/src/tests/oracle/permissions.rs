@@ -161,7 +161,8 @@ impl PermissionModel {
     /// Usage may exceed a lowered limit, but may not grow beyond one.
     fn stays_within_limits(&self, step: &Transition<'_>) -> CheckResult {
         let Transition { before, after, .. } = step;
-        // A retry does not wait until the session that it replaces is swept.
+        // Allow one spare session, because a higher attempt does not wait until the session that it
+        // replaces is swept.
         let spare = u32::from(step.events.contains(&crate::StateEvent::AttemptReplaced));
         for principal in self.sessions.values().filter_map(|(_, who)| who.as_ref()) {
             let limits = after.limits(principal);

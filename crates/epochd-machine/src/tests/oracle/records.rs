@@ -25,7 +25,8 @@ struct ModelRecord {
 }
 
 impl ModelRecord {
-    /// From format 4 on. `held` is the epoch of the scope's current grant.
+    /// Whether the record exists, by the rules of format 4 and later. `held` is the epoch of the
+    /// scope's current grant.
     fn exists(&self, now_ms: u64, held: Option<Epoch>) -> bool {
         let keeps = |held: Epoch| {
             held == self.epoch || Some(held) == self.kept_for || self.lasts_at(held.get() >> 10)
@@ -75,7 +76,8 @@ impl RecordModel {
         }
     }
 
-    /// For a model that begins in the middle of a run, as after a rollback.
+    /// Takes the highest request ids from `state`, for a model that begins in the middle of a run,
+    /// as it does after a rollback.
     pub(super) fn with_request_ids(mut self, state: &State) -> Self {
         for (scope, row) in state.rows.scopes.iter() {
             let forgotten = row.held().and_then(|held| held.origin.forgotten_write);
@@ -149,7 +151,7 @@ impl RecordModel {
         write.request_id.is_some_and(|id| Some(&id) <= highest)
     }
 
-    /// `None` when the write cannot have had this outcome.
+    /// Applies a write to the model. Returns `None` if the write cannot have had this outcome.
     fn write(&mut self, write: &WriteRecord, outcome: &Outcome) -> Option<()> {
         let Outcome::RecordWritten {
             revision,

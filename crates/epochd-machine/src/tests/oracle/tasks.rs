@@ -52,7 +52,8 @@ fn attempt_of(command: &Command) -> Option<(TaskKey, AttemptNumber)> {
     ))
 }
 
-/// Exactly the lower attempts are refused and ended, and no number above 1 is forgotten unannounced.
+/// Checks that exactly the lower attempts are refused and ended, and that no attempt number above 1
+/// is forgotten without an event.
 pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
     let mut running = RunningAttempts::of(step.before);
     let rows = step.before.rows.tasks.iter();

@@ -19,8 +19,8 @@ pub(super) struct RunRecording {
     tick: u64,
     /// When each acquire was first sent.
     first_sent: BTreeMap<(SessionId, Option<RequestId>, Scope), u64>,
-    /// All answers, across rollbacks. A retry counts from its first attempt, because a rollback
-    /// can make an ended grant current again.
+    /// All answers, across rollbacks. A retry counts from its first try, because a rollback can
+    /// make an ended grant current again.
     answered: Vec<AnsweredGrant>,
     /// All epochs that were granted or burnt, across rollbacks, in the order of the log.
     applied: Vec<AnsweredGrant>,

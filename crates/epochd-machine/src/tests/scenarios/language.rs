@@ -88,7 +88,7 @@ impl<'a> ScriptLine<'a> {
         Prefix::parse(self.optional("prefix").unwrap_or("")).map_err(text)
     }
 
-    /// `token=7` stands for a token whose hash is all 7.
+    /// Parses `token=7` as a token whose hash has 7 in every byte.
     pub(super) fn token(&mut self) -> CheckResult<TokenHash> {
         Ok(TokenHash([byte(self.required("token")?)?; 32]))
     }
@@ -346,7 +346,7 @@ fn label(word: &str) -> CheckResult<TokenLabel> {
     TokenLabel::parse(word).map_err(text)
 }
 
-/// `acquire,read`
+/// Parses a list such as `acquire,read`.
 fn verbs(word: &str) -> CheckResult<Verbs> {
     let verbs = word.split(',').map(verb).collect::<CheckResult<Vec<_>>>()?;
     Verbs::new(verbs).map_err(text)
@@ -378,7 +378,7 @@ fn epoch(word: &str) -> CheckResult<Epoch> {
     Epoch::new(stamp(word)?).map_err(text)
 }
 
-/// `1000+1`: the milliseconds and the number within them.
+/// Parses `1000+1`: the milliseconds, and the count within that millisecond.
 fn stamp(word: &str) -> CheckResult<u64> {
     match word.split_once('+') {
         Some((ms, count)) => Ok((number(ms)? << 10) + number(count)?),

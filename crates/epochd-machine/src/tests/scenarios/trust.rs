@@ -190,7 +190,7 @@ fn number_or_root(word: &str) -> CheckResult<u8> {
     }
 }
 
-/// `root`, or `1,2`.
+/// Parses `root`, or a list such as `1,2`.
 fn numbers(word: &str) -> CheckResult<Vec<u8>> {
     word.split(',').map(number_or_root).collect()
 }
