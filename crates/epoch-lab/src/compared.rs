@@ -11,16 +11,16 @@ use crate::recording::Recording;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Compared {
-    /// How many grants.
+    /// The number of grants that were compared.
     pub grants: usize,
-    /// On how many nodes.
+    /// The number of nodes whose history was compared.
     pub nodes: usize,
     /// What was left out, and why.
     pub unchecked: Vec<String>,
 }
 
 impl Compared {
-    /// Counts the listings that are complete.
+    /// Counts the grants and nodes of the listings that were read to the end.
     #[must_use]
     pub fn of(recording: &Recording) -> Self {
         let mut compared = Self::default();

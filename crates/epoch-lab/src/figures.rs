@@ -20,26 +20,26 @@ pub struct Figures {
     pub failed: usize,
     /// The longest time without a grant.
     pub longest_gap_us: u64,
-    /// When that time began.
+    /// When the longest time without a grant began.
     pub longest_gap_from_us: u64,
     /// The latency of the acquires that ended before the first fault.
     pub before: Latency,
-    /// The latency of those that overlap a fault.
+    /// The latency of the acquires that overlap a fault.
     pub during: Latency,
-    /// The latency of the others.
+    /// The latency of all other acquires.
     pub after: Latency,
 }
 
-/// How long acquires took, with their retries. Those that wait in a queue are left out.
+/// How long acquires took, including their retries. Acquires that wait in a queue are left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Latency {
-    /// How many there were. If none, the times are 0.
+    /// The number of acquires. If it is 0, all the times are 0.
     pub acquires: usize,
     /// The median.
     pub p50_us: u64,
     /// The 99th percentile, by nearest rank.
     pub p99_us: u64,
-    /// The longest.
+    /// The longest latency.
     pub max_us: u64,
 }
 

@@ -1,8 +1,9 @@
 //! Turns a recording into records, and checks P1 to P7 on them.
 //!
-//! Lines that contradict each other break a promise in any recording. A line that is missing breaks
-//! one only in a [whole](Recording::is_whole) recording: a call is recorded when it returns, so the log
-//! can show its effect first.
+//! Lines that contradict each other break a promise in any recording. A missing line breaks a
+//! promise only in a [whole](Recording::is_whole) recording. The reason is that a call is recorded
+//! when it returns, so an interrupted recording can have a call's effect in the log without the
+//! call.
 
 mod attempts;
 mod commits;
@@ -26,7 +27,7 @@ pub(crate) struct Judged {
     pub(crate) name: &'static str,
     /// How many records the promise was checked on.
     pub(crate) checked: usize,
-    /// What those records are.
+    /// What kind of record `checked` counts.
     pub(crate) unit: &'static str,
     pub(crate) result: Result<(), Violation>,
 }
@@ -107,7 +108,7 @@ pub(crate) fn promises(recording: &Recording, lives: &[Life<'_>]) -> [Judged; 7]
     })
 }
 
-/// P1 holds for the answers, for the log, and between the two.
+/// Checks P1 among the answers, within the log, and between the answers and the log.
 fn unique_and_rising(lives: &[Life<'_>]) -> Checked {
     let mut records: Vec<_> = lives.iter().flat_map(Life::answered).collect();
     let count = records.len();

@@ -1,9 +1,9 @@
 //! Tools for tests and drills.
 //!
 //! A run is written down as plain records, and one function for each promise checks them. The
-//! checkers do not know where the records come from, so the same ones judge the state machine's
-//! random runs and the runs of real processes. A [`Recording`] has what the clients of such a run saw,
-//! and [`Verdict::of`] judges it.
+//! checkers do not know where the records come from, so the same checkers judge the state machine's
+//! random runs and the runs of real processes. A [`Recording`] holds what the clients of such a run
+//! saw, and [`Verdict::of`] judges it.
 //!
 //! | promise | checker |
 //! | --- | --- |

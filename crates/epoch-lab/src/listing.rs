@@ -20,7 +20,7 @@ pub struct ListedGrant {
 }
 
 impl ListedGrant {
-    /// Its cause, or `held`.
+    /// The cause of the grant's end, or `held` if it has not ended.
     pub(crate) fn state(&self) -> &str {
         self.cause.as_deref().unwrap_or("held")
     }
@@ -42,12 +42,12 @@ impl fmt::Display for ListedGrant {
 /// A backup that a drill has restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredBackup {
-    /// The incarnation that made it.
+    /// The incarnation that made the backup.
     pub incarnation: Incarnation,
-    /// It has no log entry after this one.
+    /// The backup contains no log entry after this index.
     pub index: u64,
-    /// When it was asked for.
+    /// When the backup was requested.
     pub sent_us: u64,
-    /// When it had arrived.
+    /// When the backup had been received.
     pub returned_us: u64,
 }

@@ -48,13 +48,15 @@ pub enum Event {
         after: u64,
         before: u64,
     },
-    /// A live session never released `epoch`. At the end, the scope was held at `found`.
+    /// A live session never released `epoch`. `found` is the epoch at which the scope was held at
+    /// the end of the run.
     Kept {
         scope: Scope,
         epoch: Epoch,
         found: Option<Epoch>,
     },
-    /// A write or barrier took effect in a resource, after those recorded earlier.
+    /// A write or barrier took effect in a resource. These events are recorded in the order in
+    /// which they took effect.
     Admitted {
         resource: String,
         kind: AdmissionKind,
@@ -78,7 +80,7 @@ pub enum Event {
     },
     /// The last observation.
     End,
-    /// All disks were copied, while no call was under way. The next rollback returns to here.
+    /// All disks were copied while no call was in flight. The next rollback restores these copies.
     Copied,
     /// The cluster was replaced by a restore of this backup.
     Restored(RestoredBackup),
@@ -88,13 +90,15 @@ pub enum Event {
         #[serde(flatten)]
         grant: ListedGrant,
     },
-    /// All that these nodes have of the drill's scopes is `Listed`. The drill's holder is `holder`.
+    /// Every grant that these nodes have for the drill's scopes is recorded as `Listed`. `holder`
+    /// is the holder name that the drill uses.
     HistoryRead {
         incarnation: Incarnation,
         nodes: Vec<NodeId>,
         holder: String,
     },
-    /// The history of grants cannot be checked on this node, or with `None` on any.
+    /// The history of grants cannot be checked on `node`. `None` means that it cannot be checked on
+    /// any node.
     HistoryUnread { node: Option<NodeId>, why: String },
 }
 
@@ -108,38 +112,38 @@ pub struct Start {
     pub drill: String,
     /// What the drill does.
     pub about: String,
-    /// The seed of its random choices.
+    /// The seed of the drill's random choices.
     pub seed: u64,
-    /// The version of the program that ran it.
+    /// The version of the program that ran the drill.
     pub version: String,
-    /// The cluster that it ran on.
+    /// The cluster that the drill ran on.
     pub cluster: String,
-    /// When it began, in RFC 3339.
+    /// When the drill began, in RFC 3339 format.
     pub time: String,
 }
 
 impl Start {
-    /// The format that this version writes. It also reads the earlier ones.
+    /// The format that this version writes. Earlier formats can be read too.
     pub const FORMAT: u32 = 3;
 }
 
 /// One call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// When its first attempt was sent.
+    /// When the call's first try was sent.
     pub sent_us: u64,
     /// The caller's session. Absent for an open that got no answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionHash>,
-    /// What was asked.
+    /// The request.
     #[serde(flatten)]
     pub request: Request,
-    /// What came of it.
+    /// How the call ended.
     #[serde(flatten)]
     pub answer: Answer,
 }
 
-/// What a call asked.
+/// The request of a call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the fields are those of the API")]
@@ -156,7 +160,8 @@ pub enum Request {
     Keepalive { ttl_ms: u64 },
     /// Closes the session.
     Close,
-    /// Acquires a scope. If it `waits` in a queue, its duration is no latency.
+    /// Acquires a scope. If `waits` is set, the call may wait in a queue, so it is left out of the
+    /// latency figures.
     Acquire {
         scope: Scope,
         request_id: RequestId,
@@ -170,7 +175,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// The attempt, if it opens a session for one.
+    /// The task and attempt number, if this request opens a session for a task's attempt.
     pub(crate) fn attempt(&self) -> Option<TaskAttempt> {
         let Self::Open { task, attempt, .. } = self else {
             return None;
@@ -187,10 +192,10 @@ impl Request {
 #[serde(tag = "outcome", rename_all = "snake_case")]
 #[expect(missing_docs, reason = "each variant's comment covers its fields")]
 pub enum Answer {
-    /// It succeeded.
+    /// The call succeeded.
     Ok,
-    /// An acquire succeeded. `position` is the certificate's. `certificate_fault` says why the
-    /// certificate does not verify, or how it differs from the answer.
+    /// An acquire succeeded. `position` comes from the certificate. `certificate_fault` says why
+    /// the certificate does not verify, or how it differs from the answer.
     Granted {
         incarnation: Incarnation,
         epoch: Epoch,
@@ -198,11 +203,11 @@ pub enum Answer {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         certificate_fault: Option<String>,
     },
-    /// It was refused for a reason such as `SCOPE_HELD`.
+    /// The call was refused for a reason such as `SCOPE_HELD`.
     Refused { reason: String },
-    /// It got no answer within its deadline, and had no effect.
+    /// The call got no answer within its deadline, and had no effect.
     Failed { error: String },
-    /// It got no answer within its deadline, and may have taken effect.
+    /// The call got no answer within its deadline, and may have taken effect.
     Unknown { error: String },
 }
 
@@ -232,13 +237,13 @@ pub enum LoggedKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It leads in this term, and is ready.
+    /// The node is the leader in this term, and is ready.
     Leader(u64),
-    /// It is ready, and another node leads.
+    /// The node is ready, and another node is the leader.
     Follower,
-    /// It answers, but cannot serve.
+    /// The node answers, but cannot serve calls.
     Unready,
-    /// It does not answer.
+    /// The node does not answer.
     Silent,
 }
 

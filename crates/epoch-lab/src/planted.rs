@@ -1,8 +1,8 @@
 //! Bugs that a test build can switch on, to prove that the drills find them.
 //!
-//! Their code is behind the feature `planted-bugs` of the node and the guard, which only the tests
-//! enable. A process of such a build has the bug that [`VARIABLE`] names at its start. Bugs without a
-//! name are planted only by the simulation; most need its exact timing.
+//! The bugs' code is behind the feature `planted-bugs` of the node and the guard, which only the
+//! tests enable. A process of such a build has the bug that [`VARIABLE`] names at its start. Bugs
+//! without a name are planted only by the simulation, because most of them need its exact timing.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -30,19 +30,19 @@ bugs! {
     UnknownAsGranted = "unknown-as-granted",
     /// P3: the retry of a granted request gets the next epoch.
     RetryReissues = "retry-reissues",
-    /// P3: the leader takes each copy of an Open that acquires for a first try.
+    /// P3: the leader treats every copy of an Open that also acquires a scope as a first try.
     LateOpenAcquires,
     /// P4: a certificate names the log index at the time of signing.
     WrongPosition = "wrong-position",
-    /// P5: a write compares the fence, but does not raise an existing one.
+    /// P5: a write is compared with the fence, but does not raise a fence that already exists.
     FenceNotRaised = "fence-not-raised",
     /// P6: a keepalive is acknowledged, but renews nothing.
     KeepaliveIgnored = "keepalive-ignored",
     /// P7: an attempt below its task's highest is accepted.
     LateAttemptAccepted = "late-attempt-accepted",
-    /// P7: a higher attempt does not end the lower ones.
+    /// P7: a higher attempt does not end the sessions of lower attempts.
     StuckAttemptStays = "stuck-attempt-stays",
-    /// P6: an attempt's second session ends its first.
+    /// P6: a second session of the same attempt ends that attempt's first session.
     EqualAttemptReplaces,
     /// A restarted leader leads again without an election.
     LeaderWithoutElection = "leader-without-election",
@@ -62,7 +62,7 @@ bugs! {
     FenceForced = "fence-forced",
     /// The git hook accepts a push that is not atomic.
     HookWithoutAtomic = "hook-without-atomic",
-    /// A scope's pointer is replaced whatever its version.
+    /// A scope's pointer is overwritten without a check of its version.
     PointerOverwritten = "pointer-overwritten",
     /// A leader applies its own entries, and answers, before they are on its disk.
     AppliedBeforeFlush,
@@ -70,13 +70,15 @@ bugs! {
     EarlierTermCommitted,
     /// A leader that cannot replicate keeps leading, and tries no other connection.
     StuckLeaderStays,
-    /// A membership change counts every voter that answers pings and is not far behind.
+    /// A membership change counts a voter as healthy whenever it answers pings and is not far
+    /// behind, even if it is hung.
     HungVoterCounts,
-    /// A follower expects its leader's disk to have all that it has sent.
+    /// A follower assumes that the leader has flushed every entry that the leader has sent.
     UnflushedAsLost,
-    /// A vote counts from its arrival, however old it is.
+    /// A vote counts as fresh when it arrives, however long ago it was cast.
     LateVoteCounts,
-    /// A leader that has fallen silent does not step down, and counts the answers to what it sent before.
+    /// A leader that has stopped sending does not step down, and still counts the answers to its
+    /// earlier messages.
     SilentLeaderCounts,
     /// A leader without a quorum goes on sending.
     NoSilence,
@@ -84,13 +86,13 @@ bugs! {
     NoQuietVotes,
     /// A new process acknowledges appends at once.
     NoQuietAcknowledgements,
-    /// The row of a free scope is dropped at once.
+    /// A scope's row is dropped as soon as the scope is free.
     RowForgotten,
-    /// A batch is applied under any leadership.
+    /// A batch is applied even if it was proposed under another leadership.
     ForeignBatchApplied,
     /// All certificates name one incarnation, so that a fence compares epochs alone.
     FenceWithoutIncarnation,
-    /// A lease counts from before its keepalive arrived.
+    /// A lease is counted from a time before its keepalive arrived.
     LeaseCountsEarly,
     /// A new leader gives each session half of its TTL.
     HastyLeader,
@@ -100,27 +102,28 @@ bugs! {
     RenewalsUnreplicated,
     /// A leader answers a repeated Open without storing its renewal on a majority.
     RepeatedOpenUnreplicated,
-    /// The leader ignores the request ids of record writes, so only an intent shows a copy.
+    /// The leader ignores the request ids of record writes, so a duplicate is detected only if it
+    /// has an intent.
     RecordWritesUnordered,
     /// A gateway replays an intent for any upstream and any party.
     ReplayForAnyone,
-    /// A gateway takes an equal request for a retry, whatever was written since.
+    /// A gateway treats an identical request as a retry, whatever was written in between.
     GuessNeverEnds,
     /// A gateway stores an answer that asks for a retry as the call's outcome.
     RetryStoredAsDone,
-    /// A gateway takes an error for "done".
+    /// A gateway records an error as the outcome "done".
     ErrorAsDone,
-    /// A gateway takes the JSON-RPC error -32600 for proof that the tool never ran.
+    /// A gateway treats the JSON-RPC error -32600 as proof that the tool never ran.
     InnerErrorAsNotRun,
     /// A gateway sends a task's intent id as the upstream's key, in every scope.
     TaskKeyUnscoped,
-    /// A gateway sends a corrected call under the key of the one that has failed.
+    /// A gateway sends a corrected call with the same idempotency key as the call that failed.
     KeyOutlivesFailure,
-    /// A gateway takes requests that differ in a header for one.
+    /// A gateway treats requests that differ in a header as the same request.
     HeadersIgnored,
     /// A node saves its state without flushing its history of grants.
     HistoryNotFlushed = "history-not-flushed",
-    /// Every expiry is put down to the stall limit.
+    /// Every expiry is attributed to the stall limit.
     ExpiryAsStall = "expiry-as-stall",
 }
 

@@ -59,10 +59,11 @@ pub(crate) fn broken<const N: usize>(
 /// P1: no two grants of a scope share an epoch. If one acquire returned before another was sent,
 /// its (incarnation, epoch) is smaller, unless both were answered with the same grant.
 ///
-/// A rollback of the cluster's disks can make an ended grant current again, and a retry of its
-/// request then returns it after higher ones. That is not a new grant, and a fence refuses it. So
-/// in a recording that spans rollbacks, `sent` must be the time of the request's first attempt. In
-/// any other recording, use the time of the answered attempt, which finds more violations.
+/// A rollback of the cluster's disks can make an ended grant current again. A retry of its request
+/// then returns that grant after higher epochs were granted. This is not a new grant, and a fence
+/// refuses it. So in a recording that spans rollbacks, `sent` must be the time of the request's
+/// first try. In any other recording, use the time of the try that was answered, which finds more
+/// violations.
 ///
 /// # Errors
 /// The first violation, or a record that returned before it was sent.
@@ -181,10 +182,11 @@ pub fn exactly_one(records: &[AnsweredGrant]) -> Result<(), Violation> {
 }
 
 /// P4: each grant's position names an applied entry, the leader that wrote it, and a command of its
-/// batch. No two grants of one scope share a position. Grants of different scopes can: the end of
-/// a session hands over all its scopes.
+/// batch. No two grants of one scope share a position. Grants of different scopes can share a
+/// position, because the end of a session hands over all its scopes.
 ///
-/// This checks the log only. Verifying a certificate checks that it says the same.
+/// This function checks only the log. Verifying a certificate checks that the certificate names the
+/// same position.
 ///
 /// # Errors
 /// The first grant with a wrong position.
@@ -247,7 +249,7 @@ pub fn no_late_write(records: &[AdmittedWrite]) -> Result<(), Violation> {
 /// P6: no session expires within the TTL of an acknowledged keepalive.
 ///
 /// A keepalive counts from when it was sent and an expiry from when it was observed, so network
-/// delay cannot cause a false alarm. Leave out the ends that a
+/// delay cannot cause a false alarm. The caller must leave out each expiry that a
 /// [replacement](crate::Replacements) explains.
 ///
 /// # Errors

@@ -49,13 +49,13 @@ pub struct CommittedGrant {
 /// A log entry that was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AppliedEntry {
-    /// Its index in the log.
+    /// The entry's index in the log.
     pub index: u64,
-    /// The term of the leader that wrote it.
+    /// The term of the leader that wrote the entry.
     pub term: u64,
-    /// That leader's node id.
+    /// The node id of the leader that wrote the entry.
     pub leader: u64,
-    /// The number of commands in its batch.
+    /// The number of commands in the entry's batch.
     pub commands: u32,
 }
 
@@ -85,9 +85,10 @@ pub struct AdmittedWrite {
 /// An acknowledged keepalive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeepaliveAck {
-    /// The session that it renewed.
+    /// The session that the keepalive renewed.
     pub session: SessionHash,
-    /// When it was sent, on any clock that all records share. Clients count the TTL from then.
+    /// When the keepalive was sent, on any clock that all records share. Clients count the TTL from
+    /// then.
     pub sent_ms: u64,
     /// The TTL in the acknowledgement.
     pub ttl_ms: u64,
@@ -99,18 +100,18 @@ pub struct KeepaliveAck {
 pub struct ObservedExpiry {
     /// The session.
     pub session: SessionHash,
-    /// When it was observed, on the keepalives' clock. The session expired then or earlier.
+    /// When the expiry was observed, on the keepalives' clock. The session expired then or earlier.
     pub seen_ms: u64,
 }
 
 /// What an attempt of a task has got from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AttemptGain {
-    /// It opened a session.
+    /// The attempt opened a session.
     Session,
     /// A keepalive was acknowledged.
     Renewal,
-    /// It got this epoch of this scope.
+    /// The attempt was granted this epoch of this scope.
     Grant(Scope, Epoch),
 }
 
@@ -119,9 +120,9 @@ pub enum AttemptGain {
 pub struct AttemptSuccess {
     /// The attempt.
     pub attempt: TaskAttempt,
-    /// Its session.
+    /// The attempt's session.
     pub session: SessionHash,
-    /// What it got.
+    /// What the call obtained.
     pub gain: AttemptGain,
     /// When the call was sent. Any monotonic clock or counter will do, if all records share it.
     pub sent: u64,

@@ -73,8 +73,8 @@ impl Recording {
             .is_some_and(|last| last.event == Event::End)
     }
 
-    /// Whether every call is recorded. A drill that is interrupted or meets a surprise drops the
-    /// calls that are under way, and so does a file that is cut off.
+    /// Whether every call is recorded. The calls in flight are missing if the drill was
+    /// interrupted, if one of its expectations failed, or if the file is cut off.
     pub(crate) fn is_whole(&self) -> bool {
         let is_surprise = |observation: &Observation| matches!(&observation.event, Event::Expected { instead, .. } if instead.is_some());
         self.has_end() && !self.observations.iter().any(is_surprise)
@@ -103,7 +103,8 @@ impl Recording {
             .unwrap_or(0)
     }
 
-    /// The start and end of each time with a fault. One that was never healed lasts to the end.
+    /// The start and end of each period with a fault. A fault that was never healed lasts to the
+    /// end of the recording.
     #[must_use]
     pub fn faults(&self) -> Vec<(u64, u64)> {
         let mut spans = Vec::new();

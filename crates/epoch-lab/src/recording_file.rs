@@ -7,7 +7,8 @@ use epoch_core::without_bom;
 use crate::observation::{Answer, Call, Event, Observation, Request, Start};
 use crate::recording::Recording;
 
-/// Far above any observation. It keeps a file that is no recording from filling the memory.
+/// The longest line that is read, far above the size of any observation. The limit keeps a file
+/// that is not a recording from filling the memory.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a file is not a recording.
@@ -22,9 +23,9 @@ pub enum RecordingError {
     /// A line is wrong.
     #[error("line {line}: {why}")]
     Line {
-        /// Its number, from 1.
+        /// The line's number, counted from 1.
         line: usize,
-        /// What is wrong with it.
+        /// What is wrong with the line.
         why: LineError,
     },
 }
@@ -61,12 +62,12 @@ pub enum LineError {
 }
 
 impl Recording {
-    /// Reads a recording. Blank lines, CRLF and a byte-order mark are ignored. So is a last line that
-    /// was cut off, which leaves the recording without its end.
+    /// Reads a recording. Blank lines, CRLF and a byte-order mark are ignored. A last line that was
+    /// cut off is ignored too, and the recording then has no `end`.
     ///
     /// # Errors
-    /// A line is no observation or follows the `end`. The first one is not the only `start`, or is of
-    /// an unknown format.
+    /// Fails if a line is not an observation or follows the `end`, if the first line is
+    /// not the only `start`, or if the format is unknown.
     pub fn read(mut from: impl BufRead) -> Result<Self, RecordingError> {
         let mut observations = Vec::<Observation>::new();
         let mut cut_line = None;
@@ -108,7 +109,7 @@ impl Recording {
     /// Writes the recording.
     ///
     /// # Errors
-    /// Those of `to`.
+    /// Any error from writing to `to`.
     pub fn write(&self, mut to: impl Write) -> io::Result<()> {
         for observation in &self.observations {
             serde_json::to_writer(&mut to, observation)?;
@@ -118,7 +119,8 @@ impl Recording {
     }
 }
 
-/// The observation after `before`. `None` if the text stops in the middle of it.
+/// Parses the observation that follows `before`. Returns `None` if the text is cut off in the
+/// middle of the observation.
 fn parse(text: &[u8], before: Option<&Event>) -> Result<Option<Observation>, LineError> {
     let is_over = before == Some(&Event::End);
     let observation: Observation = match serde_json::from_slice(text) {

@@ -20,7 +20,7 @@ pub struct SampleGrant {
     pub epoch: Epoch,
     /// The holder.
     pub holder: Holder,
-    /// From the certificate's issue to its expiry, in seconds since 1970.
+    /// The certificate's issue time and expiry time, in seconds since 1970.
     pub valid_s: Range<u64>,
 }
 
@@ -28,7 +28,7 @@ impl SampleGrant {
     /// The claims, for the test's own key to sign.
     ///
     /// # Errors
-    /// Those of [`Claims::new`].
+    /// The errors of [`Claims::new`].
     pub fn claims(self) -> Result<Claims, ClaimsError> {
         let fence = Fence {
             incarnation: self.incarnation,

@@ -2,8 +2,8 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-/// The seeds of a randomized test, and their number. They begin at `EPOCH_SEED` or at random, and
-/// the variable `count_name` says how many there are.
+/// Returns the seeds for a randomized test, and their number. The first seed is `EPOCH_SEED`, or
+/// random. The environment variable `count_name` sets the number.
 ///
 /// # Panics
 /// One of the variables is not a number.

@@ -15,9 +15,9 @@ use crate::recording::Recording;
 
 /// At most one call in this many may fail: 0.05 %.
 const CALLS_PER_FAILURE: usize = 2_000;
-/// The length of the evidence: what a person reads at a glance.
+/// The most lines of evidence for one check: as many as a person reads at a glance.
 const EVIDENCE_LINES_MAX: usize = 10;
-/// Of those, the observations that show the failure itself. The rest tell what led to it.
+/// The most lines of evidence that show the failure itself. The other lines show what led to it.
 const DIRECT_LINES_MAX: usize = 6;
 
 /// The judgement of one recording. The JSON names are stable.
@@ -39,15 +39,15 @@ pub struct Verdict {
 /// One thing that must hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// Its name, such as `P3 exactly one`.
+    /// The check's name, such as `P3 exactly one`.
     pub name: &'static str,
-    /// Whether it held. If nothing was checked, it did.
+    /// Whether the check held. A check without any records holds.
     pub held: bool,
     /// How many records were checked.
     pub checked: usize,
-    /// What those records are.
+    /// What kind of record `checked` counts.
     pub unit: &'static str,
-    /// If it did not hold: what happened, then the observations that show it. At most ten lines.
+    /// If the check failed: what happened, then the observations that show it. At most ten lines.
     pub evidence: Vec<String>,
 }
 
@@ -80,7 +80,8 @@ impl Verdict {
         let surprise = surprise.or_else(|| cut_off(recording)).or_else(|| {
             coverage::lack(recording, &lives).map(|sentence| (sentence.to_owned(), Vec::new()))
         });
-        // The share of unanswered calls in a part says nothing about the whole.
+        // Judge the share of unanswered calls only if the recording has its end. The share in a
+        // part says nothing about the whole run.
         let (calls, unanswered) = match recording.has_end() {
             true => (figures.calls, unanswered(recording, &figures)),
             false => (0, None),
@@ -175,7 +176,7 @@ fn violated(recording: &Recording, found: Violation) -> Failure {
             .any(|suspect| concerns(event, suspect))
     };
     let mut shown = indexes(recording, is_about);
-    // A session's last renewals and the first sign of its end.
+    // Show the session's last renewals and the first sign of its end.
     if let [Suspect::Session(_)] = found.suspects[..]
         && let Some(end) = shown
             .iter()
@@ -229,7 +230,8 @@ fn concerns(event: &Event, suspect: &Suspect) -> bool {
     named == (of_scope, of_epoch)
 }
 
-/// The sentence, then its observations among the latest faults and leader changes before them.
+/// The lines of evidence: the failure's sentence, then its observations, merged in order with the
+/// latest faults and leader changes before them.
 fn evidence(recording: &Recording, (sentence, mut shown): Failure) -> Vec<String> {
     shown.truncate(DIRECT_LINES_MAX);
     let last = shown.last().copied().unwrap_or(0);

@@ -21,13 +21,14 @@ const ROOT_KEY: &str = "root-key.json";
 /// cluster kills them, and removes the folder.
 #[derive(Debug)]
 pub struct LocalCluster {
-    /// The program of the nodes that are started from now on.
+    /// The `epochd` program that later starts of nodes will use.
     pub epochd: PathBuf,
     folder: TempDir,
     ports: Ports,
     /// Extra arguments of every `epochd serve`.
     pub arguments: Vec<String>,
-    /// A program and its arguments that `epochd` runs under. It must keep the process id.
+    /// A wrapper program and its arguments, under which `epochd` runs. The wrapper must keep the
+    /// process id, as `exec` does.
     pub launcher: Vec<OsString>,
     nodes: Vec<LocalNode>,
 }
@@ -35,7 +36,8 @@ pub struct LocalCluster {
 #[derive(Debug)]
 struct LocalNode {
     id: u64,
-    /// The id in the names of its folder and log. A node that was replaced in place keeps those.
+    /// The id in the names of the node's folder and log. A node that was replaced in place keeps
+    /// both names.
     first_id: u64,
     addresses: [String; 3],
     environment: Vec<(String, OsString)>,
@@ -86,7 +88,7 @@ impl LocalCluster {
         Ok(self.node(id)?.addresses.clone())
     }
 
-    /// Notes that a node has moved.
+    /// Records a node's new addresses after it has moved.
     pub fn set_addresses(&mut self, id: u64, addresses: [String; 3]) -> Result<()> {
         self.node_mut(id)?.addresses = addresses;
         Ok(())

@@ -28,8 +28,9 @@ pub struct LocalGateway {
 }
 
 impl LocalGateway {
-    /// The command for a gateway of one cluster. Add its routes. It inherits no settings: on an
-    /// operator's machine those may name a real ledger, or another cluster's credentials.
+    /// Builds the command for a gateway of one cluster. The caller adds the routes. The command
+    /// inherits no settings, because on an operator's machine they may name a real ledger or
+    /// another cluster's credentials.
     pub fn command(program: &Path, endpoints: &str, pin: &Pin) -> Command {
         let mut command = Command::new(program);
         for (name, _) in env::vars_os() {
@@ -50,13 +51,13 @@ impl LocalGateway {
         command.arg(format!("--upstream=http://{}", listener.local_addr()?));
         command.arg(format!("--listen=127.0.0.1:{}", ports.client()));
         command.arg("--ledger").arg(folder.path().join("ledger.db"));
-        // In a group of its own, so that Ctrl-C reaches the drill first.
+        // The gateway gets its own process group, so that Ctrl-C reaches the drill first.
         command
             .env("EPOCHD_DIE_WITH_PARENT", "true")
             .process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(File::create(folder.path().join("log"))?);
-        // It speaks no TLS, and must work on a host that has no CAs.
+        // This client needs no TLS, and must work on a host that has no CA certificates.
         let http = reqwest::Client::builder().tls_certs_only([]);
         let http = http.no_proxy().timeout(wait::BOUND).build()?;
         let process = command.spawn();

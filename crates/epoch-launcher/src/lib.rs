@@ -1,9 +1,9 @@
 //! Starts throwaway servers on this machine, for the drills, the bench and the system tests.
 //!
-//! Each has free loopback ports and a temporary folder, and stops when its value is dropped.
+//! Each server has free loopback ports and a temporary folder, and stops when its value is dropped.
 //!
 //! Architecture invariant: drills run on operators' machines, so a node or gateway inherits none of
-//! this process's settings. Those may name a real data folder, ledger or credential.
+//! this process's settings. Those settings may name a real data folder, ledger or credential.
 //!
 //! | subject | files |
 //! | --- | --- |

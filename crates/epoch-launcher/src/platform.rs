@@ -1,4 +1,5 @@
-//! What differs between Linux and macOS, where recordings can be checked but no drill runs.
+//! The code that differs between Linux and macOS. On macOS, recordings can be checked, but drills
+//! do not run.
 
 use anyhow::Result;
 use rustix::process::Pid;

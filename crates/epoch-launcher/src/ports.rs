@@ -11,8 +11,8 @@ const _: () = assert!(
     FIRST > 10_080,
     "browsers and `fetch` refuse the Fetch Standard's bad ports, of which 10080 is the highest"
 );
-/// Below the ports that the kernel gives to outgoing connections: while a node is down, one of
-/// those could otherwise take its port.
+/// The highest port tried. It is below the ports that the kernel gives to outgoing connections,
+/// because such a connection could otherwise take the port of a node that is down.
 const LAST: u16 = 31_900;
 /// Ports in one block: three listeners for each of up to five nodes, rounded up.
 const BLOCK: u16 = 20;
@@ -23,7 +23,8 @@ const TRIES: u16 = 200;
 #[derive(Debug)]
 pub struct Ports {
     first: u16,
-    /// The block's last port in UDP. Unlike a lock file, it is the same for every user and `TMPDIR`.
+    /// Claims the block by binding its last port for UDP. Unlike a lock file, this claim works
+    /// across users and values of `TMPDIR`.
     _claim: UdpSocket,
 }
 

@@ -30,12 +30,12 @@ pub struct PostgresOptions {
     pub superuser: String,
     /// What the server starts with.
     pub data: Data,
-    /// Whether it listens on [`LOOPBACK`], where every user of the machine can log in. Otherwise it
-    /// listens on a socket in its folder, which other users cannot reach.
+    /// Whether the server listens on [`LOOPBACK`], where every user of the machine can log in.
+    /// Otherwise it listens on a socket in its folder, which other users cannot reach.
     pub tcp: bool,
     /// Whether a commit waits for the disk.
     pub fsync: bool,
-    /// The folder in which it gets its own.
+    /// The folder under which the server's own folder is created.
     pub parent: PathBuf,
     /// Further settings, as `name=value`.
     pub settings: Vec<String>,
@@ -54,7 +54,7 @@ impl PostgresOptions {
         }
     }
 
-    /// For measurements: with `fsync`, on the disk of `parent`.
+    /// Options for measurements: `fsync` is on, and the data is on the disk of `parent`.
     pub fn durable(superuser: &str, parent: &Path) -> Self {
         Self {
             fsync: true,
@@ -116,7 +116,7 @@ impl LocalPostgres {
         self.daemon.stop(IMMEDIATE_SHUTDOWN)
     }
 
-    /// Where it listens.
+    /// Where the server listens.
     pub fn address(&self) -> Address {
         let host = match self.options.tcp {
             true => LOOPBACK.to_owned(),
@@ -133,7 +133,7 @@ impl LocalPostgres {
         self.daemon.port()
     }
 
-    /// Its folder, with `data` and the file `log`.
+    /// The server's folder, which contains `data` and the file `log`.
     pub fn path(&self) -> &Path {
         self.daemon.path()
     }
@@ -145,7 +145,8 @@ impl LocalPostgres {
 
     /// How to connect to a server that does not listen on TCP.
     pub fn socket_options(&self, user: &str) -> PgConnectOptions {
-        // Each of these overrides a PG variable, which may name the operator's real database.
+        // Each of these options overrides a `PG*` environment variable, which may name the
+        // operator's real database.
         PgConnectOptions::new_without_pgpass()
             .socket(self.path())
             .port(self.port())

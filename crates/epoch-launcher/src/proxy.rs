@@ -16,12 +16,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::LocalCluster;
 
-/// Reads that a proxy has delayed, in one direction of a connection.
+/// The most delayed reads that a proxy buffers for one direction of a connection.
 const DELAYED_MAX: usize = 256;
-/// More than any heartbeat or handshake.
+/// The largest write that [`Pass::SmallWrites`] forwards. Every heartbeat and handshake is smaller.
 const SMALL_BYTES_MAX: usize = 8_000;
 
-/// What a proxy forwards. It holds back the rest until that may pass or the connection is cut.
+/// What a proxy forwards. Other traffic is held back until the rule changes or the connection is
+/// cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pass {
     /// Everything.
@@ -32,7 +33,7 @@ pub enum Pass {
     Responses,
     /// Everything, at this many bytes a second for each connection and direction.
     Slowly(u32),
-    /// Everything, with this round trip.
+    /// Everything, delayed to give this round-trip time.
     Far(Duration),
     /// Everything up to the first large write, as on a path that loses large packets.
     SmallWrites,
@@ -64,7 +65,7 @@ type Delayed = (Instant, Vec<u8>);
 #[derive(Debug, Clone)]
 struct Rules {
     all: Pass,
-    /// Exceptions, by the id of the calling process.
+    /// Rules that override `all`, by the id of the process that opened the connection.
     from: BTreeMap<u32, Pass>,
     /// The process whose new connections are closed at once.
     refused: Option<u32>,
@@ -91,7 +92,8 @@ impl Proxies {
         Self::install_for(cluster, 0, "EPOCHD_CLIENT_LISTEN")
     }
 
-    /// As [`install`](Self::install), for the peer listeners. Clients reach the nodes directly.
+    /// Like [`install`](Self::install), but for the peer listeners. Clients reach the nodes
+    /// directly.
     pub fn install_between(cluster: &mut LocalCluster) -> Result<Self> {
         Self::install_for(cluster, 1, "EPOCHD_PEER_LISTEN")
     }
@@ -149,8 +151,8 @@ impl Proxies {
         }
     }
 
-    /// Holds back responses from the first plaintext request on that contains `text`. So a client's
-    /// greeting is still answered.
+    /// Holds back all responses once a plaintext request contains `text`. Earlier requests, such as
+    /// a client's greeting, are still answered.
     pub fn hold_responses_after(&self, text: &'static str) {
         for proxy in self.proxies.values() {
             proxy.rules.send_modify(|rules| rules.trigger = Some(text));
@@ -164,8 +166,8 @@ impl Proxies {
         Ok(())
     }
 
-    /// Sets what is forwarded on the connections that node `from` opens to node `to`. It lasts until
-    /// `from` restarts, or until the next [`pass`](Self::pass).
+    /// Sets what is forwarded on the connections that node `from` opens to node `to`. The rule
+    /// lasts until `from` restarts, or until the next [`pass`](Self::pass).
     pub fn pass_between(
         &self,
         cluster: &LocalCluster,
@@ -181,7 +183,8 @@ impl Proxies {
         Ok(())
     }
 
-    /// Refuses the connections that node `from` opens from now on, for as long.
+    /// Refuses the connections that node `from` opens from now on. The rule lasts until `from`
+    /// restarts, or until the next [`pass`](Self::pass).
     pub fn refuse_new(&self, cluster: &LocalCluster, from: u64) -> Result<()> {
         let pid = cluster.pid(from)?;
         for proxy in self.proxies.values() {
@@ -214,7 +217,7 @@ impl Proxy {
     async fn forward(self, client: TcpStream, mut cut: watch::Receiver<()>) -> Result<()> {
         let caller = sockets::Caller::new(client.peer_addr()?, client.local_addr()?);
         let refused = self.rules.borrow().refused;
-        // One look can miss the socket.
+        // A single look-up in `/proc` can miss the socket, so try three times.
         if refused.is_some_and(|pid| (0..3).any(|_| caller.is(pid))) {
             return Ok(());
         }
@@ -232,7 +235,8 @@ impl Proxy {
         }
     }
 
-    /// Copies one direction, which `opposite` and [`Pass::Nothing`] hold back.
+    /// Copies one direction of a connection. Traffic is held back while the rule is `opposite` or
+    /// [`Pass::Nothing`].
     async fn carry(
         &self,
         caller: &sockets::Caller,

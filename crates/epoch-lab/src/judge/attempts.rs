@@ -1,4 +1,5 @@
-//! P7, by the clients' clock and by the log's order; and which sessions may have been replaced.
+//! Checks P7, both by the clients' clock and by the log's order. Also finds the sessions that a
+//! higher attempt may have replaced.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,7 @@ fn answered((returned_us, call): (u64, &Call), sessions: &Sessions) -> Option<At
     })
 }
 
-/// A grant in the log, with its index as the time.
+/// Turns a grant in the log into a record for P7, using its log index as the time.
 fn logged(event: &Event, sessions: &Sessions) -> Option<AttemptSuccess> {
     let Event::Logged {
         kind: LoggedKind::Granted,
@@ -84,7 +85,7 @@ fn logged(event: &Event, sessions: &Sessions) -> Option<AttemptSuccess> {
 pub(super) fn replaceable_from_us(recording: &Recording) -> BTreeMap<SessionHash, u64> {
     let sessions = sessions(recording).into_iter();
     if !recording.is_whole() {
-        // The higher attempt's open may be one of the missing calls.
+        // Calls are missing from the recording, and any of them may have opened a higher attempt.
         return sessions.map(|(session, _)| (session, 0)).collect();
     }
     let opens = recording
@@ -97,7 +98,8 @@ pub(super) fn replaceable_from_us(recording: &Recording) -> BTreeMap<SessionHash
         .collect()
 }
 
-/// With these two refusals, the session may have been opened and have ended before the answer.
+/// Whether an open with this answer may have created a session. The two refusals count, because the
+/// session may have been created and then ended before the answer was sent.
 fn may_have_opened(answer: &Answer) -> bool {
     matches!(answer, Answer::Ok | Answer::Unknown { .. })
         || answer.is_refusal(Reason::AttemptReplaced)

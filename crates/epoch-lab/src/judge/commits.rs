@@ -14,7 +14,8 @@ const P2: &str = "P2 committed before seen";
 pub(super) fn check(life: &Life<'_>) -> Checked {
     let mut answered = life.answered();
     let mut places = life.answers.iter().map(|answer| life.coverage(answer));
-    // Without any watched part, nothing is known of the log. The verdict says that.
+    // If the watch covered none of the answers, nothing is known about the log. The verdict reports
+    // that gap.
     let is_all_known = life.is_whole && !life.is_unwatched();
     answered.retain_mut(|record| {
         record.grant.request_id = None;
@@ -58,7 +59,8 @@ fn kept(life: &Life<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-/// A release, write or barrier that succeeded names a grant. Its answer was recorded before.
+/// Checks that each successful release, write or barrier names a grant that the recording has. A
+/// client records a grant's answer before it uses the grant.
 pub(super) fn only_granted_epochs_are_used(
     recording: &Recording,
     lives: &[Life<'_>],

@@ -12,9 +12,9 @@ use crate::promise::{self, Violation, broken};
 use crate::record::{KeepaliveAck, LoggedGrant, ObservedExpiry};
 use crate::recording::{Recording, calls};
 
-/// When each release (with a grant) or close (without) was first sent. Whatever its outcome, it
-/// explains the end from then on, unless it is known to have had no effect. The open of a higher attempt
-/// counts as a close.
+/// When each release or close was first sent. The key has a grant for a release, and `None` for a
+/// close. From that time on, the call explains the end of the grant or session, unless it is known
+/// to have had no effect. The open of a higher attempt counts as a close.
 type GivenUp<'a> = BTreeMap<(SessionHash, Option<(Epoch, &'a Scope)>), u64>;
 
 pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
@@ -55,7 +55,8 @@ pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
             .get(&(*session, None))
             .is_none_or(|given_up_us| at_us < given_up_us)
     });
-    // The log shows a close as a release, so no close explains an expiry there. A replacement does.
+    // The log shows a close as a release, so a close never explains a logged expiry. A replacement
+    // by a higher attempt does explain it.
     let logged = lives.iter().flat_map(|life| &life.expired);
     let logged = logged.map(|expiry| (expiry.grant.session, expiry.seen_us));
     let expiries = logged
@@ -96,7 +97,8 @@ fn grants_last(
     Ok(())
 }
 
-/// Grants that had ended at some time, each with the grant whose lines show that.
+/// The grants that are known to have ended. Each comes with a time by which it had ended, and with
+/// the grant whose observations prove that.
 fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> {
     let mut ends = Vec::new();
     let mut waiters = BTreeSet::new();
@@ -115,7 +117,7 @@ fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> 
         if *waits {
             waiters.insert((call.session, scope));
         }
-        // The retry of a granted request is refused.
+        // If the retry of a granted request is refused, the grant has ended.
         let refusals = [Reason::EpochSuperseded, Reason::ScopeHeld];
         if refusals
             .iter()
@@ -126,7 +128,7 @@ fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> 
             ends.push((&first.grant, returned_us, &first.grant));
         }
     }
-    // The scope's next grant is seen.
+    // A grant has also ended once the next grant of its scope is seen.
     let mut seen = BTreeMap::new();
     for (grant, seen_us) in life.grants() {
         let first = seen.entry(grant).or_insert(seen_us);
@@ -134,7 +136,7 @@ fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> 
     }
     let answered: BTreeSet<_> = life.answers.iter().map(|answer| &answer.grant).collect();
     for (&grant, (&next, &seen_us)) in seen.keys().zip(seen.iter().skip(1)) {
-        // The leader releases a wait's grant that nobody claims.
+        // If a waiter never claims its grant, the leader releases the grant, so it may end early.
         let is_unclaimed =
             !answered.contains(grant) && waiters.contains(&(Some(grant.session), &grant.scope));
         let is_next = (&grant.scope, grant.incarnation) == (&next.scope, next.incarnation)

@@ -8,7 +8,8 @@ use crate::observation::{Answer, Call, Event, LoggedKind, Observation, Request};
 use crate::record::{AnsweredGrant, LoggedGrant};
 use crate::recording::calls;
 
-/// Its grants have no request ids, because the log's events have none.
+/// The observations between two rollbacks, indexed for the checkers. The grants have no request
+/// ids, because the log's events have none.
 pub(crate) struct Life<'a> {
     pub(super) observations: &'a [Observation],
     /// See [`Recording::is_whole`](crate::Recording::is_whole).
@@ -24,7 +25,7 @@ pub(crate) struct Life<'a> {
     watched: BTreeMap<(Incarnation, u64), u64>,
 }
 
-/// A granted answer.
+/// The answer to an acquire that was granted.
 pub(super) struct Received<'a> {
     pub(super) grant: LoggedGrant,
     pub(super) request_id: RequestId,
@@ -45,9 +46,11 @@ pub(super) struct Logged {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Coverage {
     Watched,
-    /// Between two parts. A watch loses events if all nodes that had them restart.
+    /// The position is between two watched parts. A watch loses events if all nodes that had those
+    /// events restart.
     Gap,
-    /// Before the first part or after the last. A drill acquires only while it watches.
+    /// The position is before the first watched part or after the last. A drill acquires only while
+    /// it watches.
     Outside,
 }
 
@@ -127,7 +130,8 @@ impl<'a> Life<'a> {
                 _ => {}
             }
         }
-        // Indexes order the events of one incarnation, and the lines order the incarnations.
+        // Within an incarnation, events are sorted by log index. The incarnations stay in the order
+        // in which they were recorded.
         for part in log.chunk_by_mut(|a, b| a.grant.incarnation == b.grant.incarnation) {
             part.sort_by_key(|logged| (logged.index, logged.grant.epoch));
         }
@@ -158,7 +162,8 @@ impl<'a> Life<'a> {
         self.answers.iter().map(answered).collect()
     }
 
-    /// Each answered or logged grant, with the time at which it was seen. Most come twice.
+    /// Each answered or logged grant, with the time at which it was seen. Most grants appear twice:
+    /// once from the answer, and once from the log.
     pub(super) fn grants(&self) -> impl Iterator<Item = (&LoggedGrant, u64)> {
         let answered = self
             .answers
@@ -183,7 +188,7 @@ impl<'a> Life<'a> {
         }
     }
 
-    /// Whether none of its answers can be compared with the log.
+    /// Whether no answer of this life lies in a watched part of the log.
     pub(crate) fn is_unwatched(&self) -> bool {
         !self
             .answers

@@ -16,7 +16,7 @@ const NAME: &str = "history of grants";
 const NEVER: u64 = u64::MAX;
 
 type GrantKey<'a> = (Incarnation, &'a Scope, Epoch);
-/// One grant of a session, or with `None` all of them.
+/// A session and one of its grants. `None` means all grants of the session.
 type Holding<'a> = (SessionHash, Option<(&'a Scope, Epoch)>);
 
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ struct SeenGrant {
     session: SessionHash,
     seen_us: u64,
     index: u64,
-    /// Only an answer has all of it.
+    /// The grant's full position, if an answer gave it. A watch event has only the index.
     position: Option<Position>,
 }
 
@@ -165,7 +165,8 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// The first time at which each cause could end a grant, and a time by which one had.
+    /// Returns the earliest time at which each cause could have ended the grant, and a time by
+    /// which the grant had certainly ended.
     fn ends(&self, key: GrantKey<'a>, grant: &SeenGrant) -> (Vec<(&'static str, u64)>, u64) {
         let (_, scope, epoch) = key;
         let session = grant.session;
@@ -227,7 +228,8 @@ impl<'a> Seen<'a> {
         Ok(())
     }
 
-    /// `backup` is the one in which the grant is listed as held.
+    /// Checks a listed grant against what the clients saw. `backup` is the restored backup, if the
+    /// grant is listed as held in it.
     fn agrees(
         &mut self,
         key: GrantKey<'a>,
@@ -263,7 +265,8 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// A grant that nobody saw needs a gap in the watch, and an unanswered acquire of its own.
+    /// Explains a listed grant that no client saw. Such a grant must lie in a gap of the watch, and
+    /// it uses up one unanswered acquire of its session and scope.
     fn unseen(&mut self, key: GrantKey<'a>, listed: &ListedGrant) -> Option<SeenGrant> {
         let session = listed.metadata.parse().ok()?;
         let index = listed.position.index;

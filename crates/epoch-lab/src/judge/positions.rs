@@ -35,9 +35,11 @@ fn alone(life: &Life<'_>, received: &Received<'_>) -> Result<(), Violation> {
     broken(P4, evidence, [grant])
 }
 
-/// A watch does not say who wrote an entry, so the certificates are compared with each other.
+/// Compares the certificates' positions with each other, because a watch does not report which
+/// leader wrote an entry.
 fn together(life: &Life<'_>) -> Result<(), Violation> {
-    // A grant that is known not to be in the log has no position. That breaks P2.
+    // Skip a grant that is known not to be in the log. It has no position, and the check of P2
+    // reports it.
     let may_be_logged = |answer: &&Received<'_>| {
         life.indexes.contains_key(&answer.grant) || life.coverage(answer) != Coverage::Watched
     };

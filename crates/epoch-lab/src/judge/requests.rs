@@ -11,7 +11,7 @@ use crate::promise::{self, Violation, broken};
 use crate::recording::calls;
 
 const P3: &str = "P3 exactly one";
-/// A client does not leave a silent node sooner than this.
+/// The shortest time that a client waits for a silent node before it tries another node.
 const SECOND_ATTEMPT_AFTER_US: u64 = 400_000;
 
 /// All calls with one request id.
@@ -30,20 +30,23 @@ pub(super) fn check(life: &Life<'_>, faults: &[(u64, u64)]) -> Checked {
 /// Whether a call without a granted answer may have led to a grant.
 fn may_be_granted(returned_us: u64, call: &Call, faults: &[(u64, u64)]) -> bool {
     match &call.answer {
-        // A refusal spends no request id. So an earlier attempt that arrives late can be granted.
+        // A refusal does not use up the request id, so an earlier try that arrives late can still
+        // be granted.
         Answer::Refused { reason } if reason == Reason::ScopeHeld.as_str() => {
             let begun = faults.partition_point(|(from, _)| *from <= returned_us);
             let fault = faults[..begun].last();
             fault.is_some_and(|(_, until)| call.sent_us <= *until)
                 || returned_us.saturating_sub(call.sent_us) >= SECOND_ATTEMPT_AFTER_US
         }
-        // The grant may have ended before the attempt that was refused.
+        // An earlier try may have been granted, and that grant may have ended before the last try
+        // was refused.
         Answer::Refused { .. } | Answer::Unknown { .. } => true,
         Answer::Ok | Answer::Granted { .. } | Answer::Failed { .. } => false,
     }
 }
 
-/// Finds a second grant whose answer was lost, and a grant that nobody asked for.
+/// Checks that a request explains each logged grant. This finds a request's second grant whose
+/// answer was lost, and a grant that nobody requested.
 fn explained(life: &Life<'_>, faults: &[(u64, u64)]) -> Result<(), Violation> {
     let mut requests = BTreeMap::new();
     for (returned_us, call) in calls(life.observations) {

@@ -91,7 +91,8 @@ fn acknowledged_in_order(
     Ok(())
 }
 
-/// Otherwise the rows are not all that took effect, or a refused write did.
+/// Checks that a resource has a row for each acknowledged write, and none for a refused write. A
+/// write with an unknown outcome may have a row or not.
 fn rows_match_answers(recording: &Recording) -> Result<(), Violation> {
     if !recording.is_whole() {
         return Ok(());

@@ -1,4 +1,5 @@
-//! P7, and the exception that it makes to P6. All records must be of one principal.
+//! Checks P7, and computes the exception that P7 makes to P6. All records must belong to one
+//! principal.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,9 +13,11 @@ pub(crate) const P7: &str = "P7 the newest attempt wins";
 
 /// P7: once a call of an attempt has returned, no later call of a lower attempt of its task succeeds.
 ///
-/// A wait is sent long before its grant. To find a late one, check again with log indexes as the times.
+/// A waiting acquire is sent long before it is granted. To find a wait that was granted too late,
+/// run the check again with log indexes as the times.
 ///
-/// The promise spans neither a restore, a rollback of the cluster's disks, nor the task's retention.
+/// The promise does not hold across a restore or a rollback of the cluster's disks, or beyond the
+/// task's retention period.
 ///
 /// # Errors
 /// The first success of a replaced attempt.
@@ -54,10 +57,12 @@ fn violation(newest: &AttemptSuccess, late: &AttemptSuccess) -> Result<(), Viola
     broken(P7, evidence, [Suspect::Session(newest.session), suspect])
 }
 
-/// From when each attempt may have been replaced. P6 allows its sessions to end from then on.
+/// The earliest time at which each attempt may have been replaced. From then on, P6 allows that
+/// attempt's sessions to end.
 #[derive(Debug, Default)]
 pub struct Replacements {
-    /// When the first open of each number, or of a higher one, was sent.
+    /// For each task and attempt number: when the first open with that number or a higher number
+    /// was sent.
     first_sent: BTreeMap<Task, BTreeMap<AttemptNumber, u64>>,
 }
 

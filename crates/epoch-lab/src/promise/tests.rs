@@ -40,7 +40,8 @@ fn admitted(scope: &str, incarnation: u128, epoch: u64, kind: AdmissionKind) -> 
     }
 }
 
-/// `check` accepts `good`. With any one of `planted` appended, it names the promise and that record.
+/// Asserts that `check` accepts `good`, and that it reports `promise` and the bad record when any
+/// one of `planted` is appended.
 #[track_caller]
 fn assert_finds<R: Clone + Debug>(
     suspect: impl Fn(&R) -> Suspect,
@@ -78,7 +79,7 @@ fn a_lower_epoch_after_a_higher_one_is_found() {
     after_restore.grant.incarnation = Incarnation(Uuid::from_u128(2));
     let good = [
         answer("a", 9, 1, 10..20),
-        // Concurrent with the first, so either order is right.
+        // This acquire is concurrent with the first, so either order of epochs is correct.
         answer("a", 5, 2, 15..40),
         answer("a", 10, 3, 55..60),
         // A retry gets the same answer.
@@ -117,7 +118,7 @@ fn an_answer_that_is_not_in_the_log_is_found() {
 
 #[test]
 fn a_second_grant_for_one_request_is_found() {
-    // Request id 0 stands for none: transferred grants.
+    // Request id 0 means no request id, as in a transferred grant.
     let good = [(1, 1), (2, 2), (1, 1), (4, 0), (5, 0)];
     let good = good.map(|(epoch, id)| answer("a", epoch, id, 1..2));
     let planted = [answer("a", 3, 1, 7..8), answer("b", 1, 1, 7..8)];

@@ -67,7 +67,8 @@ pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static
     .find_map(|(lacks, sentence)| lacks.then_some(sentence))
 }
 
-/// Whether an incarnation's history of grants was left out without a reason. Format 1 has none.
+/// Whether the recording lacks an incarnation's history of grants without giving a reason.
+/// Recordings of format 1 never contain that history.
 fn is_unread(recording: &Recording) -> bool {
     let mut unread = BTreeSet::new();
     for observation in &recording.observations {

@@ -161,12 +161,12 @@ fn what_the_promises_allow_raises_no_alarm() {
     let close = call(60, json!({"call": "close"}));
     for more in [
         vec![],
-        // Outside the watched part of the log.
+        // This grant is outside the watched part of the log.
         vec![granted(60, 3, 300, 20)],
         // After a rollback, a request id and a position repeat.
         after_a_rollback(2, 300),
         vec![used(11, "write", 100), admitted("another db", 100)],
-        // The next grant comes after the lease.
+        // The next grant comes after the lease has ended.
         vec![granted(60, 3, 300, 30), granted(1_000, 4, 400, 31)],
         // Nobody claims the grant of a wait.
         vec![
@@ -218,7 +218,7 @@ fn a_history_that_is_cut_at_any_byte_is_incomplete() {
         let recording = Recording::read(&whole.as_bytes()[..length]).unwrap();
         assert_eq!(Verdict::of(&recording).outcome(), "INCOMPLETE", "{length}");
     }
-    // Lines that contradict each other need no end.
+    // A contradiction fails the run even if the recording has no end.
     let broken = text(&[granted(60, 3, 200, 30)]);
     assert_eq!(verdict(&broken[..broken.len() - 5]).outcome(), "FAILED");
 }

@@ -112,7 +112,7 @@ fn report(folder: &Path, port: u16) -> io::Result<()> {
     writeln!(io::stdout(), "{line}")
 }
 
-/// Reads in a thread of its own. With tokio's stdin, an exit would wait for the next line.
+/// Reads stdin in a separate thread. With tokio's stdin, an exit would wait for the next line.
 fn stdin_lines() -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(1);
     thread::spawn(move || {

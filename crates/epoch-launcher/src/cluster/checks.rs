@@ -19,7 +19,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Stops all nodes, and compares the hashes of their states at the last index that all have.
+    /// Stops all nodes, and compares the hashes of their states at the last log index that every
+    /// node has.
     pub async fn stop_and_compare_states(&mut self) -> Result<()> {
         for id in self.running() {
             self.terminate(id).await?;

@@ -1,4 +1,4 @@
-//! Starting, stopping and signalling the nodes, and harming their clocks and disks.
+//! Starting, stopping and signalling the nodes, and injecting clock and disk faults.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -42,14 +42,15 @@ impl LocalCluster {
     }
 
     fn set_number(&self, id: u64, extension: &str, number: i64) -> Result<()> {
-        // Renamed into place, so that the node never reads half a number.
+        // Rename the file into place, so that the node never reads half a number.
         let new = self.folder(id).with_extension("new");
         fs::write(&new, number.to_string())?;
         Ok(fs::rename(&new, new.with_extension(extension))?)
     }
 
-    /// Makes the kernel refuse a running node's writes, until its next start. A file system of its
-    /// own would need root, so this limits the size of its files. Its log messages still fit.
+    /// Makes the kernel refuse a running node's writes, until its next start. A small file system
+    /// would need root, so this function limits the size of the node's files instead. The limit
+    /// leaves room for the node's log messages.
     pub fn fill_disk(&self, id: u64) -> Result<()> {
         let bytes = fs::metadata(self.log_path(id))?.len() + (16 << 10);
         crate::platform::limit_file_size(Pid::from_child(self.process(id)?), bytes)
@@ -60,7 +61,7 @@ impl LocalCluster {
         let log = self.log_path(id);
         let log = File::options().create(true).append(true).open(log)?;
         let mut serve = self.epochd();
-        // In a group of its own, so that Ctrl-C reaches the drill first.
+        // The node gets its own process group, so that Ctrl-C reaches the drill first.
         serve.env("EPOCHD_DIE_WITH_PARENT", "true").process_group(0);
         serve.args(["serve", "--data-dir"]).arg(self.folder(id));
         serve.args(&self.arguments).stdin(Stdio::null());

@@ -11,9 +11,9 @@ use super::{LocalCluster, LocalNode, ROOT_KEY};
 use crate::command::{launched, stdout_of};
 use crate::ports::Ports;
 
-/// One more than a cluster accepts.
+/// The most nodes that get addresses: one more than a cluster accepts.
 const NODES_MAX: u16 = 10;
-/// A block of ports has room for this many nodes. Further ones get another loopback address.
+/// A block of ports has room for this many nodes. Further nodes get another loopback address.
 const NODES_PER_HOST: u16 = 5;
 const FOLDER_PREFIX: &str = "epochd-local-";
 
@@ -45,7 +45,7 @@ impl LocalCluster {
         Self::empty(epochd, count)?.bootstrapped(arguments)
     }
 
-    /// As [`init`](Self::init) without extra arguments, in a new folder under `parent`.
+    /// Like [`init`](Self::init) without extra arguments, but in a new folder under `parent`.
     pub fn init_in(parent: &Path, epochd: &Path, count: u16) -> Result<Self> {
         let folder = TempDir::with_prefix_in(FOLDER_PREFIX, parent)?;
         Self::empty_in(folder, epochd, count)?.bootstrapped(&[])
@@ -129,8 +129,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// The server's program, without this process's `EPOCHD_*` settings. On an operator's machine
-    /// those may name a real node's folder, files and addresses.
+    /// A command for the `epochd` program, without this process's `EPOCHD_*` settings. On an
+    /// operator's machine, those settings may name a real node's folder, files and addresses.
     pub(super) fn epochd(&self) -> Command {
         let mut command = launched(&self.launcher, &self.epochd);
         for (name, _) in std::env::vars_os() {

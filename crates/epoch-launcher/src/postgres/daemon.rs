@@ -63,7 +63,8 @@ impl Daemon {
             command.uid(NOBODY).gid(NOBODY);
         }
         command.current_dir(self.path()).env("LC_ALL", "C");
-        // Either could send a standby to the operator's real database, whatever host it is given.
+        // Either variable could connect a standby to the operator's real database, whatever host
+        // the standby is given.
         command.env_remove("PGHOSTADDR").env_remove("PGSERVICE");
         command
     }

@@ -26,12 +26,13 @@ pub struct Address {
 pub enum Data {
     /// The result of `initdb`.
     Empty,
-    /// A copy of this folder, which is much quicker. The first server creates it with `initdb`. It
-    /// must be in the temporary folder's file system.
+    /// A copy of this template folder, which is much quicker than `initdb`. The first server
+    /// creates the template with `initdb`. The template must be on the same file system as the
+    /// temporary folder.
     Template(PathBuf),
     /// A base backup of a server that has the same superuser.
     BackupOf(Address),
-    /// Such a backup, which then follows that server as a standby.
+    /// A base backup of this server. The new server then follows it as a standby.
     StandbyOf(Address),
 }
 
@@ -60,7 +61,8 @@ impl Data {
 async fn create_template(template: &Path, superuser: &str) -> Result<()> {
     let never_started = Daemon::new(&env::temp_dir(), Signal::KILL)?;
     run(initdb(&never_started, superuser)).await?;
-    // Of callers that race, one wins: a rename replaces no folder that has files.
+    // If several callers race, exactly one wins, because a rename never replaces a folder that has
+    // files.
     let renamed = fs::rename(never_started.path().join("data"), template);
     ensure!(template.exists(), "cannot create {template:?}: {renamed:?}");
     Ok(())

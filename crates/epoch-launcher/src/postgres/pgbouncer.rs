@@ -9,15 +9,16 @@ use rustix::process::Signal;
 use super::daemon::{Daemon, LOOPBACK};
 use super::data::Address;
 
-/// PgBouncer on loopback, in transaction mode. It uses its connections in turn, so a client that
-/// relies on a session's state fails. Dropping it stops it.
+/// PgBouncer on loopback, in transaction mode. It uses its server connections in turn, so a client
+/// that relies on a session's state fails. Dropping this value stops PgBouncer.
 #[derive(Debug)]
 pub struct LocalPgBouncer {
     daemon: Daemon,
 }
 
 impl LocalPgBouncer {
-    /// Starts it in front of `server`, for these users, with further settings as `name=value`.
+    /// Starts PgBouncer in front of `server`, for these users, with further settings as
+    /// `name=value`.
     pub async fn start(server: Address, users: &[&str], settings: &[&str]) -> Result<Self> {
         let mut daemon = Daemon::new(&env::temp_dir(), Signal::KILL)?;
         let Address { host, port } = server;
@@ -46,12 +47,12 @@ server_round_robin = 1
         Ok(Self { daemon })
     }
 
-    /// Its port.
+    /// The port on which PgBouncer listens.
     pub fn port(&self) -> u16 {
         self.daemon.port()
     }
 
-    /// Its folder, with the file `log`.
+    /// PgBouncer's folder, which contains the file `log`.
     pub fn path(&self) -> &Path {
         self.daemon.path()
     }

@@ -1,7 +1,8 @@
 //! Which process has opened a loopback connection.
 //!
-//! Nodes talk TLS from unbound sockets, so neither the bytes nor the address tell a proxy who
-//! calls. The kernel does: `/proc/net/tcp` has each socket's inode, and `/proc/PID/fd` its owner.
+//! Nodes speak TLS from unbound sockets, so neither the bytes nor the address show a proxy which
+//! node is calling. The kernel knows: `/proc/net/tcp` has each socket's inode, and `/proc/PID/fd`
+//! shows the inode's owner.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,8 +30,8 @@ impl Caller {
         }
     }
 
-    /// Whether it is the process `pid`. The table can miss a socket while others open and close, so
-    /// a miss is not remembered.
+    /// Whether process `pid` opened the connection. `/proc/net/tcp` can miss a socket while other
+    /// sockets open and close, so a miss is not cached.
     pub(super) fn is(&self, pid: u32) -> bool {
         let look_up = || {
             let table = fs::read_to_string("/proc/net/tcp").ok()?;
@@ -52,7 +53,8 @@ impl Caller {
     }
 }
 
-/// The columns are described in the kernel's `Documentation/networking/proc_net_tcp.rst`.
+/// Finds the inode of the socket with these ports. The table's columns are described in the
+/// kernel's `Documentation/networking/proc_net_tcp.rst`.
 fn inode_in(table: &str, ports: [u16; 2]) -> Option<&str> {
     let [local, remote] = ports.map(|port| format!(":{port:04X}"));
     table.lines().find_map(|line| {

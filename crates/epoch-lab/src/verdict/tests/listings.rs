@@ -18,14 +18,14 @@ fn read(incarnation: &str) -> Value {
     event(1_900, "history_read", fields)
 }
 
-/// What the check says. It is empty if the check held.
+/// The first line of evidence from the check "history of grants". Empty if the check held.
 fn sentence(lines: &[Value]) -> String {
     let check = verdict(&text(lines)).checks.pop().unwrap();
     assert_eq!(check.name, "history of grants");
     check.evidence.into_iter().next().unwrap_or_default()
 }
 
-/// With `more` before the listing of the good run's two grants.
+/// Like [`sentence`], for `more` followed by the listing of the good run's two grants.
 fn sentence_with(more: &[Value]) -> String {
     let good = [
         listed(100, 11, "released"),
