@@ -11,7 +11,7 @@ CREATE TEMP TABLE difference AS
     FROM source FULL JOIN description steps USING (kind, name, aspect)
     WHERE source.value IS DISTINCT FROM steps.value;
 
--- One line for each object that differs.
+-- The report has one line for each object that differs.
 CREATE TEMP VIEW report AS
     SELECT format('  %s %s: %s', kind, name, CASE
             WHEN bool_or(aspect = 'existence' AND in_steps IS NULL) THEN 'only in the source'

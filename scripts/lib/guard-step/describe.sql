@@ -3,9 +3,10 @@
 SET search_path = pg_catalog;
 SET jit = off;
 
--- Lower oids are the system's. Each object depends on something, if only on its schema, so this also
--- lists kinds of which `definitions` knows nothing. Internal parts, such as a table's row type, follow
--- from their whole.
+-- Every object that was created in this database; oids below 16384 are the system's. The list comes
+-- from pg_depend, because each object depends on something, if only on its schema. So it also has kinds
+-- of objects that `definitions` does not describe. Internal parts, such as a table's row type, are left
+-- out, because their parent object determines them.
 CREATE TEMP VIEW created AS
     SELECT classid, objid, type AS kind, identity AS name
     FROM (
@@ -41,8 +42,16 @@ BEGIN
     RETURN replace(content, epoch_guard.start_id()::text, 'start_id()');
 END $$;
 
+-- A function's definition without the comments in its body, so that rewording a comment needs no step.
+-- The pattern matches quoted text too and keeps it, because two dashes in quotes begin no comment. It
+-- cannot follow a dollar quote, an escaped quote or a block comment, so such a body stays as it is.
+CREATE FUNCTION pg_temp.definition_of(routine oid, body text) RETURNS text LANGUAGE sql AS $sql$
+    SELECT CASE WHEN body ~ $$[$]\w*[$]|\\'|/[*]$$ THEN pg_get_functiondef(routine)
+        ELSE regexp_replace(pg_get_functiondef(routine), $$('[^']*'|"[^"]*")|\n?[ \t]*--[^\n]*$$, '\1', 'g') END
+$sql$;
+
 CREATE TEMP VIEW definitions (classid, objid, aspect, value) AS
-    SELECT tableoid, oid, 'definition', pg_get_functiondef(oid) FROM pg_proc WHERE prokind <> 'a'
+    SELECT tableoid, oid, 'definition', pg_temp.definition_of(oid, prosrc) FROM pg_proc WHERE prokind <> 'a'
     UNION ALL
     SELECT tableoid, oid, 'definition', pg_get_constraintdef(oid) FROM pg_constraint
     UNION ALL
@@ -71,7 +80,7 @@ CREATE TEMP VIEW definitions (classid, objid, aspect, value) AS
     UNION ALL
     SELECT classoid, objoid, 'comment', description FROM pg_description WHERE objsubid = 0;
 
--- An ACL of NULL stands for PostgreSQL's defaults.
+-- Each object's owner and privileges. An ACL of NULL means PostgreSQL's defaults.
 CREATE TEMP VIEW ownership (classid, objid, owner, acl) AS
     SELECT tableoid, oid, proowner, coalesce(proacl, acldefault('f', proowner)) FROM pg_proc
     UNION ALL

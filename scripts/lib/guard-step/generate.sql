@@ -1,7 +1,8 @@
 -- Prints the generated part of a step, from the `difference` of compare.sql. The variables `writer`
 -- and `gateway` name a role of each kind. Grants to PUBLIC are left to set_privileges().
 
--- The functions come in the order of their names, so one may call a later one.
+-- Functions are created in the order of their names, so a body may call a function that does not exist
+-- yet.
 \echo 'SET LOCAL check_function_bodies = off;\n'
 SELECT rtrim(in_source, E'\n') || E';\n' FROM difference
 WHERE is_routine AND aspect = 'definition' AND in_source IS NOT NULL ORDER BY name;

@@ -143,8 +143,6 @@ BEGIN
             'revision', fence.revision, 'outcome_hex', encode(failure, 'hex'), 'is_failure', true));
     END IF;
 
-    -- The open call that this one must not overtake or repeat. Another request under the id of a call
-    -- in flight is no repeat, so it waits: if that call fails, the id is free again.
     SELECT * INTO blocker FROM (
         SELECT c.id, c.state = 'in_doubt' AS in_doubt, is_same_request,
             (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_older,
@@ -305,7 +303,6 @@ DECLARE
     stem CONSTANT text := call ->> 'stem';
     writer CONSTANT bigint := epoch_guard.last_writer(fence);
     known epoch_guard.guess;
-    -- How many occurrences that are done it passes over. NULL for all.
     skips integer := 0;
 BEGIN
     SELECT * INTO known FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem;
@@ -319,7 +316,6 @@ BEGIN
         AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL)
         AND NOT EXISTS (SELECT FROM epoch_guard.failure f
             WHERE f.scope = fence.scope AND f.acted_revision = fence.revision) THEN
-        -- None of the calls that came between is done, failed or open.
         skips := 0;
     ELSIF writer = fence.epoch OR coalesce(known.epoch, 0) < writer THEN
         skips := NULL;
@@ -370,7 +366,6 @@ AS $function$
 DECLARE
     stem CONSTANT text := call ->> 'stem';
     known epoch_guard.call_order;
-    -- Such a call is nothing new: it makes up for one that was tried in vain.
     was_tried CONSTANT boolean := number IS NOT NULL AND EXISTS (
         SELECT FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem
             AND g.epoch >= epoch_guard.last_writer(fence) AND (number <= g.latest OR EXISTS (
@@ -426,7 +421,6 @@ DECLARE
     payload CONSTANT bytea := coalesce(done.payload_sha256, (
         SELECT f.payload_sha256 FROM epoch_guard.failure f WHERE f.scope = scope AND f.intent = intent
             AND f.outcome IS NOT NULL AND epoch_guard.is_live(f.failed_at) LIMIT 1), (
-        -- An upstream may keep the answer that has caused a doubt under its key.
         SELECT c.payload_sha256 FROM epoch_guard.call c WHERE c.scope = scope AND c.intent = intent LIMIT 1));
 BEGIN
     IF epoch_guard.has_open_call(scope, intent) THEN
@@ -510,7 +504,6 @@ DECLARE
     is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
     asked CONSTANT text := call ->> 'intent';
     intent text := epoch_guard.by_headers(scope, call) ->> 'intent';
-    -- Only for telling a superseded caller that its intent took effect. No guess can tell that.
     recorded bytea := CASE WHEN NOT is_guessed THEN (epoch_guard.live_intent(scope, intent)).payload_sha256 END;
     locked record;
     number bigint;
@@ -524,7 +517,6 @@ BEGIN
     IF locked.raised IS NULL THEN
         RETURN NULL;
     END IF;
-    -- Again, because only the lock keeps another call from taking the id.
     call := epoch_guard.by_headers(scope, call);
     intent := call ->> 'intent';
     IF is_guessed THEN
