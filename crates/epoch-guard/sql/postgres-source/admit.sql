@@ -1,4 +1,4 @@
--- Admitting a write. It repeats epoch_core::decide; vectors/decisions.txt has the cases of both.
+-- Admits a write. The decision mirrors epoch_core::decide, and vectors/decisions.txt tests both.
 --
 -- Invariant: the admission, the record of its intent and the caller's own changes are one
 -- transaction. So an intent is recorded exactly if its write has committed, and a retry is replayed
@@ -10,9 +10,9 @@
 --   admit -> admit_known                         a known certificate, and no intent
 --         -> try_admit -> decide -> lock_fence   every other case
 
--- Admits one write to `scope` in the caller's transaction, and locks the fence until it ends.
--- If `replayed` comes back true, the intent took effect before: skip the write, and commit.
--- It runs with the caller's rights, which end_stalled() needs.
+-- Admits one write to `scope` in the caller's transaction, and locks the fence until that transaction
+-- ends. If `replayed` is true, the intent took effect before: skip the write, and commit. This function
+-- runs with the caller's rights, which end_stalled() needs.
 CREATE FUNCTION epoch_guard.admit(
     certificate text, scope text, intent text DEFAULT NULL, payload text DEFAULT NULL,
     expected_revision bigint DEFAULT NULL, payload_sha256 bytea DEFAULT NULL,
@@ -33,12 +33,12 @@ BEGIN
     END LOOP;
 END $$;
 
--- admit() in the common case: the holder writes again, with a certificate that has verified.
--- Returns the revision; NULL in any other case.
+-- The fast path of admit(): the holder writes again, with a certificate that was already verified.
+-- Returns the new revision, or NULL if the fast path does not apply.
 --
--- Every write pays for each statement and setting here. So instead of SET search_path, every name
--- has its schema, operators too.
--- enable_seqscan: a scan of a small table would make all SERIALIZABLE writers conflict.
+-- Each statement and SET clause here slows every write. So there is no SET search_path, and every name
+-- and operator is schema-qualified instead. enable_seqscan is off because a sequential scan of a small
+-- table would make all SERIALIZABLE writers conflict.
 CREATE FUNCTION epoch_guard.admit_known(certificate text, scope text, expected_revision bigint)
 RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
 #variable_conflict use_variable
@@ -58,14 +58,15 @@ BEGIN
         AND f.revision OPERATOR(pg_catalog.=) coalesce(expected_revision, f.revision)
         AND f.verified_under OPERATOR(pg_catalog.=) epoch_guard.verified_now()
     RETURNING f.revision, f.verified_until INTO revision, until;
-    -- Only now, because the wait for the lock may have been long.
+    -- Check the certificate's expiry after the update, because the wait for the row's lock may have
+    -- been long.
     IF until OPERATOR(pg_catalog.<=) pg_catalog.clock_timestamp() THEN
         PERFORM epoch_guard.verify_again(certificate, scope);
     END IF;
     RETURN revision;
 END $$;
 
--- For a known certificate whose `verified_until` has passed. The caller has locked the fence.
+-- Verifies a cached certificate again after its `verified_until`. The caller has locked the fence.
 CREATE FUNCTION epoch_guard.verify_again(certificate text, scope text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -73,7 +74,8 @@ BEGIN
         certificate, scope, 'write', epoch_guard.pinned_config(), NULL, NULL, at_once => false);
 END $$;
 
--- admit() in every other case. All is NULL if the wait for the lock ran out.
+-- The slow path of admit(), with the owner's rights. All fields are NULL if the wait for the fence's
+-- lock timed out.
 CREATE FUNCTION epoch_guard.try_admit(
     certificate text, scope text, intent text, payload text, expected_revision bigint,
     payload_sha256 bytea
@@ -90,8 +92,8 @@ BEGIN
         expected_revision);
 END $$;
 
--- Passes the fence, and then replays, refuses or admits the write. All is NULL if the wait for the
--- lock ran out.
+-- Checks the certificate against the fence, and then replays, refuses or admits the write. All results
+-- are NULL if the wait for the fence's lock timed out.
 CREATE FUNCTION epoch_guard.decide(
     certificate text, scope text, intent text, payload_sha256 bytea, expected_revision bigint,
     OUT replayed boolean, OUT revision bigint, OUT outcome bytea
@@ -111,7 +113,8 @@ BEGIN
     IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
         PERFORM epoch_guard.announce(epoch_guard.mark(hash));
     END IF;
-    -- As lock_fence() begins, but without reading the settings.
+    -- If the certificate is cached, lock the fence here. That saves reading the settings for
+    -- lock_fence().
     SELECT * INTO fence FROM epoch_guard.fence f
     WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = epoch_guard.verified_now()
     FOR UPDATE;
@@ -137,7 +140,8 @@ BEGIN
         END IF;
     END IF;
 
-    -- A replay comes before the revision check, because the first try has moved the revision on.
+    -- Check for a replay before the expected revision, because the intent's first write has raised the
+    -- revision.
     IF fence.holder IS NOT NULL AND recorded.payload_sha256 = payload_sha256 THEN
         replayed := true;
         revision := recorded.revision;

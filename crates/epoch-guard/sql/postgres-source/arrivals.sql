@@ -1,15 +1,16 @@
--- Rows that arrive without their fences, as with the dump of one table or ATTACH PARTITION.
+-- Detects rows that arrive without their fences, as by restoring one table or by ATTACH PARTITION.
 --
--- Invariant: only a table's insert trigger vouches for its rows. If that trigger is new or was
--- altered, and the table has rows, the scopes of that table get a cutoff (cutoffs.sql). The rows
--- may come from a database that has seen later holders, and an earlier holder could overwrite them
--- here. Other scopes are not disturbed.
+-- Invariant: a table's rows count as fenced only if they passed its insert trigger. If that trigger is
+-- new or was altered, and the table has rows, the table's scopes get a cutoff (cutoffs.sql). The rows
+-- may come from a database that has seen later holders, and without the cutoff an earlier holder could
+-- overwrite them here. Other scopes are not affected.
 --
 -- In the stored names note_tables, note_protect and note_unprotect, "note" means "record".
 
--- The insert triggers that the guard has seen. The scopes that begin with `prefix` have this cutoff,
--- which is 0 if no rows have arrived. It has no key, so that a stalled transaction's row makes nobody
--- wait. Without a replica identity, a publication of all tables would forbid DELETE.
+-- The insert triggers that the guard has examined. `cutoff` applies to the scopes that begin with
+-- `prefix`, and is 0 if no rows have arrived. The table has no key, so that a stalled transaction's
+-- insert blocks nobody. It therefore needs REPLICA IDENTITY FULL, or a publication of all tables would
+-- forbid DELETE.
 CREATE TABLE epoch_guard.seen_trigger (
     target oid NOT NULL,
     trigger oid NOT NULL,
@@ -21,19 +22,20 @@ CREATE INDEX ON epoch_guard.seen_trigger (trigger);
 CREATE INDEX ON epoch_guard.seen_trigger (cutoff);
 ALTER TABLE epoch_guard.seen_trigger REPLICA IDENTITY FULL;
 
--- The insert triggers that are new, or were altered.
+-- The insert triggers that were created or altered since the guard last examined them.
 CREATE VIEW epoch_guard.unseen_triggers AS
     SELECT * FROM epoch_guard.insert_triggers t WHERE NOT EXISTS (
         SELECT FROM epoch_guard.seen_trigger s WHERE s.trigger = t.trigger AND s.written_by = t.written_by);
 
--- The latest cutoff of any table, and a hash of the triggers that were last examined. A refusal rolls
--- `seen_trigger` back. Without these, each retry would meet a new cutoff and a new challenge.
+-- The latest cutoff of any table, and a hash of the triggers that were last examined. Both are
+-- sequences, so they survive the rollback of a refused write, unlike `seen_trigger`. Otherwise each
+-- retry would get a new cutoff and a new challenge.
 CREATE SEQUENCE epoch_guard.arrival_cutoff MINVALUE 0;
 
 CREATE SEQUENCE epoch_guard.examined_triggers MINVALUE -9223372036854775808;
 
--- For protect() and `epochctl guard install`. A certificate that a fence knows is not compared with
--- any cutoff, so after an arrival a new generation makes the fences forget them.
+-- Examines new triggers, for protect() and `epochctl guard install`. If rows have arrived, it raises
+-- the generation to invalidate all cached certificates, because those skip the check of cutoffs.
 CREATE FUNCTION epoch_guard.note_tables(renewed oid[] DEFAULT '{}') RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -46,11 +48,11 @@ BEGIN
         FOR UPDATE SKIP LOCKED));
 END $$;
 
--- Records the unseen triggers, and returns whether rows have arrived. `renewed` are tables whose
--- working triggers this transaction has replaced: they keep the cutoff that they had.
+-- Records the unseen triggers, and returns whether rows have arrived. `renewed` lists the tables whose
+-- working triggers this transaction has replaced. Those tables keep their cutoff.
 CREATE FUNCTION epoch_guard.examine_triggers(renewed oid[]) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    -- Read once: a trigger that appeared later would be recorded without having been examined.
+    -- Read the view once. Otherwise a trigger that appeared later would be recorded unexamined.
     unseen CONSTANT epoch_guard.unseen_triggers[] :=
         ARRAY(SELECT u FROM epoch_guard.unseen_triggers u ORDER BY u.trigger);
     hash CONSTANT bigint := hashtextextended(unseen::text, 0);
@@ -59,13 +61,13 @@ BEGIN
     IF cardinality(unseen) = 0 THEN
         RETURN false;
     ELSIF NOT EXISTS (SELECT FROM epoch_guard.migration WHERE version = 15) THEN
-        -- To a snapshot from before this step, every trigger is unseen.
+        -- This transaction's snapshot predates step 15, so every trigger would wrongly look unseen.
         RETURN false;
     END IF;
     filled := ARRAY(SELECT u.target FROM unnest(unseen) u
         WHERE NOT (u.target = ANY (renewed) AND age(u.written_by) <= 0) AND epoch_guard.has_earlier_rows(u));
     IF hash <> (SELECT last_value FROM epoch_guard.examined_triggers) THEN
-        -- Without `skew`, as for a new guard: a grant made right after protect() must be able to write.
+        -- The cutoff does not add `skew`, so that a grant made right after protect() can write.
         PERFORM epoch_guard.raise_cutoff('epoch_guard.arrival_cutoff', epoch_guard.to_ms(clock_timestamp()))
         WHERE filled <> '{}';
         PERFORM setval('epoch_guard.examined_triggers', hash);
@@ -80,8 +82,9 @@ BEGIN
 END $$;
 
 -- Whether the table may have rows that are older than its trigger. A table that was created as a
--- partition of a protected one has none. ATTACH PARTITION updates each column's row in pg_attribute,
--- so only in such a table do a column and a system column stem from the same command.
+-- partition of a protected table has none. Such a table is recognised in pg_attribute: a user column
+-- and a system column still have rows from the same command, whereas ATTACH PARTITION updates the user
+-- columns' rows.
 CREATE FUNCTION epoch_guard.has_earlier_rows(unseen epoch_guard.unseen_triggers) RETURNS boolean
 LANGUAGE sql AS $$
     SELECT pg_relation_size(unseen.target) > 0 AND NOT EXISTS (
@@ -92,11 +95,11 @@ LANGUAGE sql AS $$
         WHERE t.oid = unseen.trigger AND own.xmin = system.xmin AND own.cmin = system.cmin)
 $$;
 
--- Rows that get into an unused guard's tables without an admission may be another database's. This
--- lists the tables that were unprotected before the guard's first write.
+-- The tables that were unprotected before the guard's first write. Rows that were loaded into them
+-- meanwhile may come from another database.
 CREATE TABLE epoch_guard.opened (target oid PRIMARY KEY);
 
--- For unprotect(): fills `opened`.
+-- Records the table in `opened` if the guard has no fences yet. unprotect() calls it.
 CREATE FUNCTION epoch_guard.note_unprotect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO epoch_guard.opened
@@ -104,8 +107,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     ON CONFLICT DO NOTHING
 $$;
 
--- For protect(): the whole database gets a cutoff if a subscription feeds the table, or if the
--- table is in `opened` and has rows before the guard's first write.
+-- Gives the whole database a cutoff if a subscription feeds the table, or if the table is in `opened`
+-- and has rows before the guard's first write. protect() calls it.
 CREATE FUNCTION epoch_guard.note_protect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.expect_cutoff()

@@ -1,16 +1,19 @@
--- A grant's first call as one statement, for libraries.
+-- Variants of admit() and advance() that let a library make a grant's first call in one statement.
 --
 -- Invariant: these functions either do what admit() and advance() do, or return no row and leave the
--- fence as it was. They refuse nothing, so the caller's transaction survives. And they hardly wait for
--- another transaction, so the server does not log their certificate as that of a slow statement.
+-- fence unchanged. They raise no refusal, so the caller's transaction survives. They wait at most
+-- briefly for another transaction, so the server does not log them, with their certificate, as slow
+-- statements.
 --
 -- They return no row if a challenge is open, bundles are missing, the fence is locked, or the call
--- would fail. The library then asks needs_bundles() and challenge(), and calls admit() or advance().
--- Rows are locked with NOWAIT. If a lock_timeout runs out between two waits for one row, PostgreSQL reports
--- a cancelled statement, which no handler here may catch. So the time-out is left only for an insert that
--- races with a scope's first write.
+-- would fail. The library then calls needs_bundles() and challenge(), and then admit() or advance().
 --
--- Each call is a subtransaction, so a certificate that the fence knows is better given to those two.
+-- Rows are locked with NOWAIT, not with lock_timeout. If a lock_timeout expires between two waits for
+-- one row, PostgreSQL reports a cancelled statement, which no handler here may catch. So the time-out
+-- applies only to an insert that races with a scope's first write.
+--
+-- Each call costs a subtransaction. So once a certificate is cached in its fence, use admit() or
+-- advance().
 
 CREATE FUNCTION epoch_guard.admit_at_once(
     certificate text, scope text, intent text DEFAULT NULL, expected_revision bigint DEFAULT NULL,
@@ -27,7 +30,7 @@ BEGIN
     IF locked.raised IS NULL THEN
         RETURN;
     END IF;
-    -- As admit(), but the fence is locked, and knows the certificate.
+    -- The rest follows admit(). The fence is already locked, and has cached the certificate.
     replayed := false;
     revision := CASE WHEN intent IS NULL
         THEN epoch_guard.admit_known(certificate, scope, expected_revision) END;

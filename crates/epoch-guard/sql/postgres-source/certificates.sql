@@ -1,4 +1,4 @@
--- Verifying a certificate. The checks are those of epoch_core::Verifier.
+-- Verifies a certificate, with the same checks as epoch_core::Verifier.
 --
 -- Invariant: verify() returns claims only if enough nodes of the trusted bundle have signed them,
 -- for this cluster, incarnation and audience, and they are valid now. One forged epoch would raise
@@ -7,13 +7,13 @@
 -- A certificate is a bearer credential here: `cnf` must be well formed, but the caller proves no
 -- possession of that key.
 
--- What a verified certificate says. `origin` is as in `fence`. `holder` is NULL in the certificate
--- of a revoke, which is good for barriers only.
+-- The claims of a verified certificate. `origin` has the form of the column `fence.origin`. `holder` is
+-- NULL in the certificate that a revoke returns, which is valid for barriers only.
 CREATE TYPE epoch_guard.claims AS (
     scope text, incarnation uuid, epoch bigint, origin text, holder text, valid_until timestamptz
 );
 
--- Returns the certificate's claims, or refuses. lock_fence() compares their scope and epoch.
+-- Returns the certificate's claims, or raises a refusal. lock_fence() checks their scope and epoch.
 CREATE FUNCTION epoch_guard.verify(certificate text, config epoch_guard.config)
 RETURNS epoch_guard.claims LANGUAGE plpgsql AS $$
 DECLARE
@@ -41,8 +41,8 @@ BEGIN
     parts := epoch_guard.parts_of(certificate, 'epoch+jwt');
     payload := epoch_guard.decode_object(parts[1].payload);
 
-    -- A restore of the cluster makes new keys, so a certificate of before has no known key. Its
-    -- unverified claim only words the refusal.
+    -- A restored cluster has new keys, so an older certificate's key is unknown. Its unverified
+    -- incarnation is used only to choose the clearer refusal.
     IF NOT config.keys ? parts[1].kid THEN
         PERFORM epoch_guard.refuse_if_void(
             epoch_guard.as_uuid(payload #> '{fence,incarnation}'), trusted);
@@ -73,7 +73,7 @@ BEGIN
     RETURN claims;
 END $$;
 
--- Checks the form of every claim.
+-- Parses the claims, and refuses the certificate if one is missing or malformed.
 CREATE FUNCTION epoch_guard.read_claims(payload jsonb) RETURNS epoch_guard.claims
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -107,7 +107,7 @@ BEGIN
             AND epoch_guard.as_32_bytes(payload #> '{cnf,jkt}') IS NOT NULL) IS NOT TRUE THEN 'cnf'
     END;
     IF malformed IS NULL AND payload ? 'aud' THEN
-        -- One audience may come without a list (RFC 7519, section 4.1.3).
+        -- `aud` may be a single string instead of a list (RFC 7519, section 4.1.3).
         SELECT CASE WHEN count(*) BETWEEN 1 AND 16 AND count(*) = count(DISTINCT audience)
             FILTER (WHERE octet_length(epoch_guard.as_text(audience)) BETWEEN 1 AND 256)
             THEN NULL ELSE 'aud' END
@@ -119,13 +119,13 @@ BEGIN
     RETURN claims;
 END $$;
 
--- Checks the dates. Returns until when the result holds.
+-- Checks the certificate's dates and its epoch's time. Returns the time until which the check holds.
 CREATE FUNCTION epoch_guard.check_dates(payload jsonb, epoch bigint, config epoch_guard.config)
 RETURNS timestamptz LANGUAGE plpgsql AS $$
 DECLARE
     now CONSTANT timestamptz := clock_timestamp();
     expires CONSTANT timestamptz := epoch_guard.as_time(payload -> 'exp');
-    -- An epoch counts 1,024 to the millisecond.
+    -- An epoch is the grant's Unix time in milliseconds, times 1,024.
     granted CONSTANT timestamptz := to_timestamp(epoch / 1024000.0);
     until timestamptz := least(expires, epoch_guard.as_time(config.bundle -> 'exp')) + config.skew;
     check_clocks CONSTANT text := 'check the clocks of the cluster and the database';
@@ -151,7 +151,8 @@ BEGIN
     RETURN until;
 END $$;
 
--- A restore of the cluster begins a higher incarnation, and voids all grants of the lower ones.
+-- Refuses a certificate of a lower incarnation. A restore of the cluster begins a higher incarnation,
+-- which voids all earlier grants.
 CREATE FUNCTION epoch_guard.refuse_if_void(presented uuid, seen uuid, facts jsonb DEFAULT '{}')
 RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -162,7 +163,7 @@ BEGIN
     END IF;
 END $$;
 
--- 1 to `bytes_max` bytes of UTF-8, without control characters.
+-- Whether `value` has 1 to `bytes_max` bytes of UTF-8, and no control characters.
 CREATE FUNCTION epoch_guard.is_name(value text, bytes_max integer) RETURNS boolean
 LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN octet_length(convert_to(value, 'UTF8')) BETWEEN 1 AND bytes_max

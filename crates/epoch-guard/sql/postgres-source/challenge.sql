@@ -1,10 +1,12 @@
 -- How a grant proves that it is still held, after fences may have been lost.
 --
--- Invariant: a holder's certificate from before its scope's cutoff passes only if its grant has
--- answered the challenge, or a reseed has settled that cutoff. The cluster signs only a current
--- grant. So a replaced holder can get neither an answer nor a certificate from after the cutoff.
+-- Invariant: a holder's certificate that was issued before its scope's cutoff (cutoffs.sql) passes only
+-- if its grant has answered the challenge, or a reseed has followed that cutoff. The cluster signs
+-- certificates only for a current grant. So a replaced holder can get neither an answer nor a
+-- certificate from after the cutoff.
 
--- The last grant of each scope that has answered a challenge, and which one.
+-- For each scope, the last grant that has answered a challenge. `cutoff` and `start_id` identify the
+-- challenge.
 CREATE TABLE epoch_guard.proof (
     scope text COLLATE "C" PRIMARY KEY,
     epoch bigint NOT NULL,
@@ -12,10 +14,12 @@ CREATE TABLE epoch_guard.proof (
     start_id bigint NOT NULL
 );
 
--- The challenge that a client should answer before it presents this certificate, or NULL. The
--- answer is a certificate of the same grant that has the challenge as a further audience.
--- STABLE, so that it runs before admit() if it is in the WHERE of that call.
--- jit: with enable_seqscan off, the scan of a sequence seems costly enough to be compiled.
+-- Returns the challenge that a client should answer before it presents this certificate, or NULL. The
+-- answer is a certificate of the same grant that has the challenge as an additional audience.
+--
+-- The function is STABLE, so that PostgreSQL runs it before admit() if it is in the WHERE clause of
+-- that call. jit is off because, with enable_seqscan off, the planner overestimates the scan of a
+-- sequence and would compile it.
 CREATE FUNCTION epoch_guard.challenge(certificate text, scope text) RETURNS text
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -24,7 +28,8 @@ DECLARE
     config epoch_guard.config;
     cutoff bigint;
 BEGIN
-    -- A standby is read-only. It must give no challenge: the answer would be older than a promotion.
+    -- Give no challenge on a standby, which is read-only: the answer would predate a later promotion. A
+    -- certificate that the fence has cached needs no challenge either.
     IF current_setting('transaction_read_only') = 'on' OR EXISTS (
         SELECT FROM epoch_guard.fence f, epoch_guard.config c
         WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified)
@@ -38,15 +43,15 @@ BEGIN
         THEN epoch_guard.challenge_for(cutoff) END;
 END $$;
 
--- The challenge of a cutoff.
--- Nobody can know it before the event: it depends on the microsecond of the start, and the cutoff.
+-- Derives the challenge for a cutoff. Nobody can predict it before the event that caused the cutoff,
+-- because it depends on the cutoff and on the microsecond of the server's start.
 CREATE FUNCTION epoch_guard.challenge_for(cutoff bigint) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT 'epochd-challenge:' || left(epoch_guard.to_base64url(
         sha256(int8send(epoch_guard.start_id()) || int8send(cutoff))), 22)
 $$;
 
--- standing_at() with the cutoff that applies.
--- An answer must be to the latest challenge. Any other certificate meets only its scope's cutoff.
+-- Calls standing_at() with the right cutoff. An answer must match the latest challenge, so it is
+-- checked against `cutoff`. Any other certificate is checked only against its own scope's cutoff.
 CREATE FUNCTION epoch_guard.standing(payload jsonb, config epoch_guard.config, cutoff bigint)
 RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
@@ -91,8 +96,8 @@ BEGIN
     RETURN 'good';
 END $$;
 
--- Refuses a grant that has ended, or may have. 'restarted' passes: after a clean restart, only the
--- clients that call challenge() give a proof.
+-- Refuses a grant whose standing is 'ended' or 'unproven'. 'restarted' passes, so after a clean restart
+-- only the clients that call challenge() prove their grants.
 CREATE FUNCTION epoch_guard.require_standing(
     standing text, claims epoch_guard.claims, cutoff bigint, facts jsonb
 ) RETURNS void LANGUAGE plpgsql AS $$
@@ -120,8 +125,8 @@ BEGIN
     END IF;
 END $$;
 
--- A certificate's payload, NOT verified; NULL if it cannot be read. No write is admitted on this
--- alone: lock_fence() verifies the same certificate.
+-- Returns a certificate's payload WITHOUT verifying it, or NULL if it is unreadable. No write is
+-- admitted on this alone: lock_fence() verifies the same certificate.
 CREATE FUNCTION epoch_guard.unverified(certificate text) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     RETURN convert_from(epoch_guard.from_base64url(split_part(left(certificate, 8200), '.', 2)),
@@ -130,13 +135,13 @@ EXCEPTION WHEN data_exception OR statement_too_complex THEN
     RETURN NULL;
 END $$;
 
--- The challenge that a certificate answers, which is one of its audiences.
+-- Returns the challenge that a certificate answers, or NULL. The challenge is one of its audiences.
 CREATE FUNCTION epoch_guard.answer_in(payload jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT jsonb_path_query_first(payload, '$.aud[*] ? (@ starts with "epochd-challenge:")') #>> '{}'
 $$;
 
--- When the certificate was issued.
--- `iat` has whole seconds. The cluster's `jti` is a UUID of version 7, which has the millisecond.
+-- When the certificate was issued, in milliseconds. `iat` has only whole seconds, so the millisecond
+-- comes from `jti`, which the cluster makes as a UUID of version 7.
 CREATE FUNCTION epoch_guard.issued_ms(payload jsonb) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT least(epoch_guard.as_integer(payload -> 'iat', 50) * 1000 + 999,
         CASE WHEN (payload ->> 'jti') COLLATE "C" ~ '^[0-9a-f]{8}-[0-9a-f]{4}-7'

@@ -2,9 +2,9 @@
 -- them, a signature needs 7 doublings and 64 additions, in place of 252 and about 190.
 --
 -- Invariant: a comb changes only the cost of a verification. If one of its entries is missing,
--- sum_by_combs() returns NULL, and ed25519_verify() does without.
+-- sum_by_combs() returns NULL, and ed25519_verify() falls back to sum_by_bits().
 
--- The point (x, y) as an addition needs it: (y - x)/2, (y + x)/2 and dxy.
+-- A point (x, y), precomputed for additions as (y - x)/2, (y + x)/2 and dxy.
 CREATE TYPE epoch_guard.addend AS (minus numeric, plus numeric, product numeric);
 
 -- The comb of a public key A has 4 blocks of 256 entries. Entry 256n + m is the sum of
@@ -16,10 +16,10 @@ CREATE TABLE epoch_guard.comb_entry (
     PRIMARY KEY (public_key, number)
 );
 
--- [s]B - [k]A, as affine() gives it.
+-- Computes [s]B - [k]A in affine coordinates, or NULL if a comb is missing.
 --
--- The formulas and the letters are those of RFC 8032, section 5.1.4. Reductions cost the most, so
--- the sum is kept as (e/g, h/f), and an addition needs only four of them.
+-- The formulas and the letters are those of RFC 8032, section 5.1.4. Modular reductions cost the most,
+-- so the sum is kept as (e/g, h/f), in which an addition needs only four reductions.
 CREATE FUNCTION epoch_guard.sum_by_combs(s numeric, k numeric, key bytea) RETURNS epoch_guard.point
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -54,8 +54,8 @@ BEGIN
     RETURN epoch_guard.affine(e * f, g * h, f * g);
 END $$;
 
--- The 32 entries for a scalar, in 8 rounds of one from each block. The sum is doubled before each
--- round, so the highest bits come first.
+-- Returns the 32 comb entries for a scalar: 8 rounds, each with one entry from each block. The sum is
+-- doubled before each round, so the highest bits come first.
 CREATE FUNCTION epoch_guard.addends(key bytea, scalar numeric) RETURNS epoch_guard.addend[]
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -72,7 +72,7 @@ BEGIN
         FROM unnest(numbers) WITH ORDINALITY wanted (number, place) ORDER BY wanted.place), NULL);
 END $$;
 
--- A scalar below 2^256 as 32 indexes: bit j of index c is its bit 32j + c.
+-- Splits a scalar below 2^256 into 32 indexes. Bit j of index c is bit 32j + c of the scalar.
 CREATE FUNCTION epoch_guard.comb(scalar numeric) RETURNS integer[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -90,7 +90,7 @@ BEGIN
     RETURN indexes;
 END $$;
 
--- Stores a key's comb, unless it has one, or is no point of the curve.
+-- Computes and stores a key's comb, unless it is stored already or the key is not a point of the curve.
 CREATE FUNCTION epoch_guard.store_comb(key bytea) RETURNS void LANGUAGE plpgsql STRICT AS $$
 DECLARE
     tooth epoch_guard.point;
@@ -118,13 +118,14 @@ BEGIN
     FROM unnest(epoch_guard.as_addends(points)) WITH ORDINALITY a ON CONFLICT DO NOTHING;
 END $$;
 
--- Each point needs 1/2z. One inversion serves all: that of the product of all z (Montgomery's trick).
+-- Converts points to addends. Each point needs 1/2z, and a single inversion of the product of all z
+-- gives them all (Montgomery's trick).
 CREATE FUNCTION epoch_guard.as_addends(points epoch_guard.point[]) RETURNS epoch_guard.addend[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
     last CONSTANT integer := cardinality(points) - 1;
     addends epoch_guard.addend[] := array_fill(NULL::epoch_guard.addend, ARRAY[last + 1], '{0}');
-    -- The product of the z before each point.
+    -- earlier[i] is the product of the z coordinates of all points before point i.
     earlier numeric[];
     product numeric := 1;
     q epoch_guard.point;

@@ -1,12 +1,12 @@
 -- The guard's settings and trusted keys, in one row.
 --
--- Invariant: every change of `config` raises its `generation`. A fence remembers verified
--- certificates for one generation only (fence.sql). Otherwise a certificate would keep passing
--- after its key was retired, or after the owner demanded more signatures.
+-- Invariant: every change of `config` raises its `generation`. A fence caches verified certificates for
+-- one generation only (fence.sql). Otherwise a certificate would keep passing after its key was
+-- retired, or after the owner demanded more signatures.
 
--- This function and the next are the defaults of two columns of `config`, so they come first. This
--- one differs in every restored dump and every copy of the database. It cannot change during a
--- connection, so IMMUTABLE lets a cached plan keep the value.
+-- Returns an id that differs in every restored dump and every copy of the database. The id cannot
+-- change during a connection, so IMMUTABLE lets a cached plan keep it. This function and timeline()
+-- come first because they are defaults of columns of `config`.
 CREATE FUNCTION epoch_guard.database_id() RETURNS bigint LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
     RETURN (
@@ -17,7 +17,8 @@ BEGIN
     );
 END $$;
 
--- Differs after a point-in-time recovery or a promotion. IMMUTABLE as above: on a standby it fails.
+-- Returns the WAL timeline, which changes with a point-in-time recovery or a promotion. IMMUTABLE is
+-- safe, because the function fails on a standby, so no value from before a promotion is cached.
 CREATE FUNCTION epoch_guard.timeline() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
     RETURN left(pg_walfile_name(pg_current_wal_lsn()), 8);
@@ -25,29 +26,31 @@ END $$;
 
 CREATE TABLE epoch_guard.config (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
-    -- Rises with each change of this row, which voids what was verified before.
+    -- The generation rises with each change of this row, which invalidates all cached certificates.
     generation bigint NOT NULL DEFAULT 1,
-    -- Only an upgrade from step 6 reads these two: see is_seeded().
+    -- Only an upgrade from step 6 reads these two columns: see is_seeded().
     database_id bigint NOT NULL DEFAULT epoch_guard.database_id(),
     timeline text NOT NULL DEFAULT epoch_guard.timeline(),
 
-    -- Settings: see configure().
+    -- The settings that configure() changes.
     trust_failover boolean NOT NULL DEFAULT false,
     audience text CHECK (octet_length(audience) BETWEEN 1 AND 256),
     signatures integer NOT NULL DEFAULT 1 CHECK (signatures BETWEEN 1 AND 9),
     skew interval NOT NULL DEFAULT '30 seconds' CHECK (skew BETWEEN '0' AND '1 day'),
     max_future interval NOT NULL DEFAULT '24 hours' CHECK (max_future BETWEEN '0' AND '366 days'),
     intent_age interval NOT NULL DEFAULT '7 days' CHECK (intent_age BETWEEN '0' AND '100 years'),
-    -- A guard begins with unlimited(). An upgrade under load cannot change the column's default.
+    -- A new guard sets this to unlimited(). The column's default stays, because an upgrade cannot alter
+    -- the table while writers use it.
     intents_per_scope bigint NOT NULL DEFAULT 10000 CHECK (intents_per_scope >= 1),
     outcome_bytes integer NOT NULL DEFAULT 65536 CHECK (outcome_bytes >= 0),
     refusals bigint NOT NULL DEFAULT 10000 CHECK (refusals >= 0),
 
-    -- After a reseed: lower epochs of this incarnation pass only if they are listed in `reseeded`.
+    -- Set by a reseed. A lower epoch of this incarnation passes only if it is listed in `reseeded`.
     floor_incarnation uuid,
     floor_epoch bigint,
 
-    -- The pin, and the payloads of the newest bundle and statement that lead back to it.
+    -- The pin (cluster id and root key), and the payloads of the newest trust bundle and statement
+    -- whose signatures lead back to it.
     cluster uuid,
     root bytea,
     bundle jsonb,
@@ -56,7 +59,7 @@ CREATE TABLE epoch_guard.config (
     keys jsonb NOT NULL DEFAULT '{}'
 );
 
--- The row of `config`. Refuses until the owner has called pin().
+-- Returns the row of `config`. Raises NOT_READY until the owner has called pin().
 CREATE FUNCTION epoch_guard.pinned_config() RETURNS epoch_guard.config LANGUAGE plpgsql AS $$
 DECLARE
     config epoch_guard.config;
@@ -69,14 +72,16 @@ BEGIN
     RETURN config;
 END $$;
 
--- The generation of `config` once more, where it costs a write less to read. It is set just before
--- each commit of a change. If that commit fails, the two differ, and writes take the longer way.
+-- A copy of `config.generation` that is cheaper for a write to read. It is set just before a change of
+-- `config` commits. If that commit fails, the copy differs from the column, and writes take the slow
+-- path.
 CREATE SEQUENCE epoch_guard.generation;
 
 CREATE FUNCTION epoch_guard.publish_generation() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    -- Default privileges can let a role put this trigger on a table of its own, with types of its own.
+    -- Ignore other tables. Default privileges can let a role attach this function to its own table,
+    -- whose column types could run that role's code with the owner's rights.
     IF TG_RELID = 'epoch_guard.config'::regclass THEN
         PERFORM setval('epoch_guard.generation', NEW.generation);
     END IF;
@@ -87,8 +92,8 @@ CREATE CONSTRAINT TRIGGER publish_generation AFTER INSERT OR UPDATE ON epoch_gua
     INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.publish_generation();
 ALTER TABLE epoch_guard.config ENABLE ALWAYS TRIGGER publish_generation;
 
--- One more setting: how long a successor waits for a stalled holder (stalled_holders.sql). It has a
--- table of its own, because an upgrade under load cannot alter `config`.
+-- The setting `patience`: how long a successor waits for a stalled holder (stalled_holders.sql). It has
+-- its own table, because an upgrade cannot alter `config` while writers use it.
 CREATE TABLE epoch_guard.patience (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
     patience interval NOT NULL DEFAULT '3 seconds' CHECK (patience BETWEEN '10 ms' AND '1 day')

@@ -7,7 +7,8 @@
 -- Extended coordinates: the point is (x/z, y/z), and t = xy/z.
 CREATE TYPE epoch_guard.point AS (x numeric, y numeric, z numeric, t numeric);
 
--- Section 5.1.7, without the cofactor, as epoch-core: S < L, and [S]B - [k]A encodes to R.
+-- Verifies a signature as in section 5.1.7, without the cofactor, like epoch-core: S < L, and [S]B -
+-- [k]A encodes to R.
 CREATE FUNCTION epoch_guard.ed25519_verify(key bytea, message bytea, signature bytea)
 RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
@@ -34,7 +35,8 @@ BEGIN
         AND total.x % 2 = get_bit(r, 255)) IS TRUE;
 END $$;
 
--- [s]B + [k]q by doubling and adding, as affine() gives it. For a key without a comb (combs.sql).
+-- Computes [s]B + [k]q in affine coordinates, by doubling and adding. This is the fallback for a key
+-- without a comb (combs.sql).
 CREATE FUNCTION epoch_guard.sum_by_bits(s numeric, k numeric, q epoch_guard.point)
 RETURNS epoch_guard.point LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE
@@ -59,7 +61,7 @@ BEGIN
     RETURN epoch_guard.affine(total.x, total.y, total.z);
 END $$;
 
--- The point (x/z, y/z), with both coordinates from 0 to p - 1.
+-- Returns the point (x/z, y/z), with both coordinates reduced to the range 0 to p - 1.
 CREATE FUNCTION epoch_guard.affine(x numeric, y numeric, z numeric) RETURNS epoch_guard.point
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -76,7 +78,7 @@ LANGUAGE sql IMMUTABLE STRICT AS $$
     SELECT ROW(-q.x, q.y, q.z, -q.t)::epoch_guard.point
 $$;
 
--- Section 5.1.3. NULL if the bytes are not the canonical encoding of a point.
+-- Decodes a point (section 5.1.3). Returns NULL if the bytes are not a canonical encoding.
 CREATE FUNCTION epoch_guard.point_decode(bytes bytea) RETURNS epoch_guard.point
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -100,7 +102,8 @@ BEGIN
     RETURN ROW(x, y, 1, x * y % p)::epoch_guard.point;
 END $$;
 
--- Section 5.1.4. The formula is complete: it also doubles, and adds the neutral point.
+-- Adds two points (section 5.1.4). The formula is complete: it also works for equal points and for the
+-- neutral point.
 CREATE FUNCTION epoch_guard.point_add(q epoch_guard.point, r epoch_guard.point)
 RETURNS epoch_guard.point LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -119,7 +122,8 @@ BEGIN
         epoch_guard.field_reduce(z, 159), epoch_guard.field_reduce(t, 159))::epoch_guard.point;
 END $$;
 
--- The encoding of -B, so that its comb holds multiples of B.
+-- The encoding of -B, the negated base point. A comb stores multiples of the negated key, so the comb
+-- of -B holds multiples of B.
 CREATE FUNCTION epoch_guard.negated_base() RETURNS bytea LANGUAGE sql IMMUTABLE AS $$
     SELECT decode('58' || repeat('66', 30) || 'e6', 'hex')
 $$;
@@ -134,18 +138,21 @@ CREATE FUNCTION epoch_guard.field_prime() RETURNS numeric LANGUAGE sql IMMUTABLE
     SELECT 57896044618658097711785492504343953926634992332820282019728792003956564819949
 $$;
 
--- A number below 2p in size that equals `value` modulo p, for a value of up to `digits` digits.
--- Two products cost half as much as % (Barrett reduction). Whatever the estimate of the quotient,
--- a whole multiple of p is subtracted. Pass a variable and a constant, so that it is inlined.
+-- Reduces `value`, of up to `digits` digits, modulo p to an absolute value below 2p. Barrett reduction
+-- takes two multiplications, which cost half as much as %. The result is congruent even if the
+-- estimated quotient is off, since a whole multiple of p is subtracted. Pass a variable and a constant,
+-- so that PostgreSQL inlines the call.
 CREATE FUNCTION epoch_guard.field_reduce(value numeric, digits integer) RETURNS numeric
 LANGUAGE sql IMMUTABLE AS $$
     SELECT value - epoch_guard.field_prime()
         * trunc(trunc(value, -76) * (round(1, digits + 1) / epoch_guard.field_prime()))
 $$;
 
--- 1/value modulo p, for a value that is no multiple of p. The extended Euclidean algorithm.
--- Each remainder r equals v * value modulo p, for a v below p in size. The number r * 10^80 + v holds
--- both, so one % is a whole step: v is too small to change a quotient. At r = 1, v is the result.
+-- Computes 1/value modulo p by the extended Euclidean algorithm. `value` must not be a multiple of p.
+--
+-- Each remainder r equals v * value modulo p, for some v with |v| < p. Both are packed into the number
+-- r * 10^80 + v, so a single % performs a whole step: v is too small to change a quotient. When r is 1,
+-- v is the result.
 CREATE FUNCTION epoch_guard.field_inverse(value numeric) RETURNS numeric
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -180,7 +187,7 @@ BEGIN
     RETURN result;
 END $$;
 
--- For a multiple of 4 bytes.
+-- Reads bytes as a little-endian number. Their count must be a multiple of 4.
 CREATE FUNCTION epoch_guard.little_endian(bytes bytea) RETURNS numeric
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE

@@ -1,33 +1,37 @@
--- Calls that were answered with an error, and intents that are opened again. It repeats
+-- Records gateway calls that failed, and intents that were reopened. This mirrors
 -- src/sqlite/ledger/failure.rs.
 --
--- Invariant: a failure is never stored as an intent, which every other writer takes for a success.
--- And an intent's round does not change while one of its calls is open: that call may be sent again,
--- and with another key it would take effect twice. So rows change only under the lock of the fence.
--- Nor does the round fall while the intent is done: a reopening would return to a key that was used.
+-- Invariant: a failure is never stored in `intent`, because every other writer treats a row there as a
+-- success.
+--
+-- Invariant: an intent's round, from which the gateway derives the upstream's idempotency key, does not
+-- change while one of the intent's calls is open. That call may be resent, and under another key it
+-- would take effect twice. So these rows change only under the fence's lock. The round also never falls
+-- while the intent is done, or reopening the intent would reuse a key.
 
 CREATE TABLE epoch_guard.failure (
     scope text COLLATE "C",
-    -- Empty for calls without one.
+    -- The intent id, or '' for a call without an intent.
     intent text COLLATE "C",
     payload_sha256 bytea,
-    -- Counts the intent's rows and their updates.
+    -- The intent's round after this failure. Each failure or reopening of the intent adds 1.
     round bigint NOT NULL,
-    -- NULL if an equal call may be sent.
+    -- The error to replay to an equal call, or NULL if an equal call may be sent again.
     outcome bytea,
-    -- The scope's revision when the call last failed and may have acted.
+    -- The scope's revision at the last failure after which the upstream may have acted.
     acted_revision bigint,
     failed_at timestamptz NOT NULL,
-    -- When a call of the intent last came.
+    -- When the intent was last used by a call.
     used_at timestamptz NOT NULL,
     is_reopened boolean NOT NULL,
-    -- That of the last call that may have acted.
+    -- The `check_request` of the last failed call on which the upstream may have acted.
     check_request text,
     PRIMARY KEY (scope, intent, payload_sha256)
 );
 CREATE INDEX ON epoch_guard.failure (scope, acted_revision);
 
--- Ends a call as failed. It may have acted if it has an `outcome`. No row comes back if it has ended before.
+-- Ends a call as failed. Pass an `outcome` if the upstream may have acted. Returns no row if the call
+-- has already ended.
 CREATE FUNCTION epoch_guard.fail_call(id uuid, outcome bytea) RETURNS TABLE (revision bigint, corrected boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -54,7 +58,8 @@ BEGIN
     RETURN QUERY SELECT * FROM epoch_guard.finish_call(id, NULL, NULL, NULL, NULL);
 END $$;
 
--- Records a done intent as failed, if it still has this outcome. The scope's revision stays.
+-- Turns a done intent into a failed one, if its stored outcome is still `outcome`. The scope's revision
+-- does not change.
 CREATE FUNCTION epoch_guard.fail_intent(scope text, intent text, outcome bytea, may_have_acted boolean)
 RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -70,8 +75,8 @@ BEGIN
     END IF;
 END $$;
 
--- Forgets how an intent has ended, and lists that among the resolved calls under `id`. Returns now,
--- not_found or still_open.
+-- Clears an intent's outcome, so that it can be sent again, and logs that as a resolved call with this
+-- `id`. Returns 'now' on success, else 'not_found' or 'still_open'.
 CREATE FUNCTION epoch_guard.reopen_intent(scope text, intent text, id uuid, resolver text, note text)
 RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -82,7 +87,8 @@ DECLARE
     payload CONSTANT bytea := coalesce(done.payload_sha256, (
         SELECT f.payload_sha256 FROM epoch_guard.failure f WHERE f.scope = scope AND f.intent = intent
             AND f.outcome IS NOT NULL AND epoch_guard.is_live(f.failed_at) LIMIT 1), (
-        -- An upstream may keep the answer that has caused a doubt under its key.
+        -- An intent whose call was in doubt can be reopened too, because the upstream may have cached
+        -- the faulty answer under the call's key.
         SELECT c.payload_sha256 FROM epoch_guard.call c WHERE c.scope = scope AND c.intent = intent LIMIT 1));
 BEGIN
     IF epoch_guard.has_open_call(scope, intent) THEN
@@ -100,7 +106,7 @@ BEGIN
     RETURN 'now';
 END $$;
 
--- A scope's done and failed intents, the newest first.
+-- Lists a scope's done and failed intents, the newest first.
 CREATE FUNCTION epoch_guard.ended_intents(scope text, count_max bigint)
 RETURNS TABLE (intent text, state text, at_ms bigint)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -114,8 +120,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     ) latest ORDER BY latest.at_ms DESC, latest.intent LIMIT $2
 $$;
 
--- An intent's round, whether an earlier call of it may have had an effect, and whether one is done or open.
--- A failed call of another intent counts too, if its check begins with `check_start`.
+-- Returns an intent's round, whether an earlier call of the intent may have had an effect, and whether
+-- the intent is done or has an open call. `may_have_acted` is also true if any failed call in the scope
+-- has a `check_request` that begins with `check_start`.
 CREATE FUNCTION epoch_guard.intent_past(scope text, intent text, check_start text)
 RETURNS TABLE (round bigint, may_have_acted boolean, is_used boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -137,7 +144,8 @@ BEGIN
     RETURN fence;
 END $$;
 
--- Ends the intent's round. The call may have acted if it has an `outcome`.
+-- Records a failure, and starts the intent's next round. Pass an `outcome` if the upstream may have
+-- acted.
 CREATE FUNCTION epoch_guard.record_failure(fence epoch_guard.fence, intent text, payload bytea, outcome bytea)
 RETURNS void LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
@@ -150,7 +158,8 @@ BEGIN
         used_at = now(), acted_revision = coalesce(excluded.acted_revision, f.acted_revision);
 END $$;
 
--- The intent's round. Updating its rows stops a sweep whose snapshot is older than the call.
+-- Returns the intent's round, and marks its rows as used. That update keeps a sweep with an older
+-- snapshot from deleting them.
 CREATE FUNCTION epoch_guard.use_round(scope text, intent text) RETURNS bigint LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE
@@ -162,8 +171,8 @@ BEGIN
     RETURN latest;
 END $$;
 
--- The answer to a failed call with the same request, if that may have acted. It is empty unless the
--- call had the same addressee too.
+-- Returns the stored error of an equal request on which the upstream may have acted, or NULL. The
+-- result is empty if that request went to another upstream or had other credentials.
 CREATE FUNCTION epoch_guard.failed_outcome(scope text, intent text, request bytea, addressed bytea) RETURNS bytea
 LANGUAGE plpgsql AS $$
 #variable_conflict use_variable

@@ -5,34 +5,39 @@
 -- holder's write either commits before its successor raises the fence, or is refused. Without the
 -- lock, a write that was checked before a takeover could commit after it.
 --
--- Verifying a signature in SQL is slow. So the row also keeps the hashes of the current grant's
--- verified certificates: the fence "knows" those.
+-- Verifying a signature in SQL is slow. So the row also caches the hashes of the current grant's
+-- verified certificates. A cached certificate is also called "known".
 
--- One row for each scope. Only forgetting.sql deletes any. Spare room keeps updates within their page.
+-- One row for each scope. Only forgetting.sql deletes rows. The low fillfactor keeps updates within
+-- their page.
 CREATE TABLE epoch_guard.fence (
     scope text COLLATE "C" PRIMARY KEY,
     -- The transaction that was last admitted: see require_admission().
     admitted_by xid8,
-    -- The scope's last use, as now_ms(). An upgrade under load cannot rename a column.
+    -- When the scope was last used, as now_ms(). The name misleads, but an upgrade cannot rename a
+    -- column while writers use the table.
     admitted_in bigint,
     -- How many writes and intents were admitted.
     revision bigint NOT NULL DEFAULT 0,
     intents bigint NOT NULL DEFAULT 0,
-    -- Hashes of this grant's certificates that verified, under which verified_now(), and until when.
+    -- The cache of verified certificates: `verified` has the hashes of this grant's certificates. They
+    -- count while verified_now() equals `verified_under`, and until `verified_until`.
     verified_under bigint NOT NULL,
     verified_until timestamptz NOT NULL,
     verified bytea[] NOT NULL,
-    -- The fence itself. The pair is compared in this order.
+    -- The fence itself. Fences are compared by incarnation first, and then by epoch.
     incarnation uuid NOT NULL,
     epoch bigint NOT NULL,
     raised_at timestamptz NOT NULL,
-    -- Position and grant hash: they tell two grants of one epoch apart.
+    -- The grant's position in the cluster's log and its hash, which distinguish two grants with the
+    -- same epoch.
     origin text NOT NULL,
-    -- NULL if a revoke's certificate or an override has set the fence.
+    -- The grant's holder, or NULL if a revoke's certificate or an override has set the fence.
     holder text
 ) WITH (fillfactor = 70);
 
--- What writers may read. The second FROM item makes a view read-only, whatever is granted on it.
+-- The columns of `fence` that writers may read. The second FROM item makes the view read-only, whatever
+-- is granted on it.
 CREATE VIEW epoch_guard.fences AS
     SELECT scope, incarnation, epoch, holder, revision, raised_at
     FROM epoch_guard.fence, (SELECT) read_only;
@@ -54,7 +59,7 @@ CREATE FUNCTION epoch_guard.lock_fence(
 #variable_conflict use_variable
 DECLARE
     hash CONSTANT bytea := sha256(convert_to(certificate, 'UTF8'));
-    -- What was verified before a start of the server is verified again.
+    -- Mixing in start_id() invalidates the certificates that were cached before the server's start.
     generation CONSTANT bigint := config.generation # epoch_guard.start_id();
     claims epoch_guard.claims;
     payload jsonb;
@@ -87,7 +92,7 @@ BEGIN
     payload := epoch_guard.unverified(certificate);
     answer := epoch_guard.answer_in(payload);
     IF at_once THEN
-        -- Before the signature, which would otherwise be verified in vain.
+        -- Check for a challenge or an expired bundle first, so that no signature is verified in vain.
         cutoff := epoch_guard.cutoff(config);
         standing := epoch_guard.standing(payload, config, cutoff);
         IF standing <> 'good' OR epoch_guard.as_time(config.bundle -> 'exp') <= clock_timestamp() THEN
@@ -95,7 +100,8 @@ BEGIN
             RETURN;
         END IF;
     END IF;
-    -- The challenge in an answer does not count as an audience. standing() checks it.
+    -- If a certificate's only audience is the challenge that it answers, let verify() accept that
+    -- audience. standing() checks the challenge.
     IF config.audience IS NULL AND payload #> '{aud,1}' IS NULL THEN
         config.audience := answer;
     END IF;
@@ -126,7 +132,7 @@ BEGIN
         PERFORM FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE NOWAIT;
         locked := epoch_guard.take_fence(fence);
     ELSE
-        -- A grant that is refused below anyway ends nobody's transaction.
+        -- A grant that will be refused below may not terminate another holder's transaction.
         locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
     END IF;
     fence := locked.fence;
@@ -159,7 +165,7 @@ BEGIN
         SET epoch = excluded.epoch, cutoff = excluded.cutoff, start_id = excluded.start_id;
     END IF;
     PERFORM epoch_guard.leave_witness();
-    -- A fence that has risen must survive a crash.
+    -- Make this commit durable, because a raised fence must survive a crash.
     IF current_setting('synchronous_commit') = 'off' THEN
         PERFORM set_config('synchronous_commit', 'local', true);
     END IF;
@@ -184,7 +190,8 @@ BEGIN
             format('epoch %s was admitted here for another grant', claims.epoch),
             'stop and call an operator: disks or machines were rolled back', facts);
     ELSE
-        -- Another certificate of the same grant. Up to 16 are kept, until the first one expires.
+        -- Cache another certificate of the same grant. The cache keeps up to 16, and expires with the
+        -- earliest.
         IF fence.verified_under <> generation
             OR fence.verified_until <= clock_timestamp() THEN
             fence.verified := '{}';
@@ -204,18 +211,18 @@ CREATE FUNCTION epoch_guard.take_fence(
 ) LANGUAGE plpgsql AS $$
 BEGIN
     LOOP
-        -- Before a scope's first write there is no row to lock: the insert is the lock.
+        -- Before a scope's first write there is no row to lock, so the insert serves as the lock.
         INSERT INTO epoch_guard.fence AS f SELECT (first).* ON CONFLICT DO NOTHING RETURNING f.* INTO fence;
         inserted := FOUND;
         EXIT WHEN inserted;
         SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE;
-        -- A sweep can delete the fence between the two.
+        -- Retry if a sweep has deleted the fence between the insert and the select.
         EXIT WHEN FOUND;
     END LOOP;
 END $$;
 
--- The barrier: raises the fence without a write. It lets the transaction change no protected row.
--- It runs with the caller's rights, which end_stalled() needs.
+-- The barrier: raises the fence without a write. It does not allow the transaction to change protected
+-- rows. It runs with the caller's rights, which end_stalled() needs.
 CREATE FUNCTION epoch_guard.advance(
     certificate text, scope text, OUT raised boolean, OUT incarnation uuid, OUT epoch bigint
 ) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -227,7 +234,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- advance() with the owner's rights. `raised` is NULL if the wait for the lock ran out.
+-- The part of advance() that needs the owner's rights. `raised` is NULL if the wait for the fence's
+-- lock timed out.
 CREATE FUNCTION epoch_guard.try_advance(
     certificate text, scope text, OUT raised boolean, OUT incarnation uuid, OUT epoch bigint
 ) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -239,15 +247,16 @@ BEGIN
         certificate, scope, 'barrier', epoch_guard.pinned_config(), NULL, NULL, at_once => false) l;
 END $$;
 
--- The `verified_under` of certificates that need no verification now: the generation XOR
--- start_id(). So a restart or a copy of the database also makes the fences forget them.
+-- Returns the value that `fence.verified_under` must have for its cached certificates to count: the
+-- generation XOR start_id(). So a restart or a copy of the database also invalidates the caches.
 CREATE FUNCTION epoch_guard.verified_now() RETURNS bigint LANGUAGE sql AS $$
     SELECT epoch_guard.start_id()
         OPERATOR(pg_catalog.#) pg_catalog.pg_sequence_last_value('epoch_guard.generation')
 $$;
 
--- Whether the scope's fence knows the certificate, and neither it nor the bundle has expired. Then a
--- client can skip needs_bundles() and challenge(), which cost as much as admit(). It admits nothing.
+-- Whether the scope's fence has cached the certificate, and neither the certificate nor the bundle has
+-- expired. If so, a client can skip needs_bundles() and challenge(), which cost as much as admit().
+-- This function admits nothing.
 CREATE FUNCTION epoch_guard.is_verified(certificate text, scope text) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off AS $$

@@ -1,31 +1,33 @@
--- Forgetting one-time scopes, under the prefixes that the owner names.
+-- Deletes ("forgets") unused scopes under the prefixes that the owner names.
 --
--- Invariant: the transaction that deletes a fence raises a floor to that fence, and a scope without
--- a fence refuses every epoch at or below a floor that it begins with. So a late write is refused
--- whatever the clocks say. They only decide when a fence goes.
+-- Invariant: the transaction that deletes a fence raises its prefix's floor to that fence's epoch. A
+-- scope without a fence refuses every epoch at or below the floor of any of its prefixes. So a late
+-- write is refused even if clocks are wrong. Clocks only decide when a fence is deleted.
 
--- Scopes that begin with `prefix` are forgotten once unused for `after`. The longest prefix counts.
+-- Scopes that begin with `prefix` are forgotten once unused for `after`. If several rules match, the
+-- longest prefix applies.
 CREATE TABLE epoch_guard.forget_rule (
     prefix text COLLATE "C" PRIMARY KEY,
     after interval NOT NULL
 );
 
--- The highest fence that each rule has deleted. It never falls, and outlives its rule. The floor in
--- `config` is another one: see reseed.sql.
+-- The highest fence that each rule has deleted. A floor never falls, and outlives its rule. The floor
+-- columns of `config` are unrelated: see reseed.sql.
 CREATE TABLE epoch_guard.floor (
     prefix text COLLATE "C" PRIMARY KEY,
     incarnation uuid NOT NULL,
     epoch bigint NOT NULL
 );
 
--- An epoch, and the hash of an incarnation, that no floor exceeds. They are sequences, because no
--- snapshot hides their values, and reading them makes no SERIALIZABLE writer conflict with a sweep.
+-- An upper bound for all floors: an epoch, and the hash of an incarnation. A certificate above the
+-- bound skips the table `floor`. Sequences are used because no snapshot hides their values, and reading
+-- them does not make a SERIALIZABLE writer conflict with a sweep.
 CREATE SEQUENCE epoch_guard.floor_epoch_bound MINVALUE 0;
 
 CREATE SEQUENCE epoch_guard.floor_incarnation_bound MINVALUE -9223372036854775808;
 
--- The highest epoch that has passed a fence: the cluster's time, as far as the guard knows it. A race
--- can leave it a little lower, which only delays forgetting.
+-- The highest epoch that has passed any fence, which serves as the guard's view of the cluster's clock.
+-- A race can leave it slightly too low, which only delays forgetting.
 CREATE SEQUENCE epoch_guard.newest_epoch;
 
 -- Sets or changes the rule for a prefix.
@@ -75,7 +77,8 @@ BEGIN
     END IF;
 END $$;
 
--- A forgotten scope has no intents, so no rule may be shorter than their lifetime.
+-- Refuses a rule whose age is shorter than the lifetime of intents, because forgetting a scope would
+-- lose its intents.
 CREATE FUNCTION epoch_guard.require_rules_outlast_intents() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'intent_age',
@@ -94,11 +97,13 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Refuses a grant that a forgotten fence may have superseded. Call it after inserting the scope's
--- fence: that insert waits for a sweep that is deleting the old one, so its floor has committed.
+-- fence. That insert waits for any sweep that is deleting the old fence, so the sweep's floor has
+-- committed by then.
 CREATE FUNCTION epoch_guard.require_above_floors(claims epoch_guard.claims, facts jsonb)
 RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    -- NULL until this database has had a rule. Logical replication brings floors, but no bounds.
+    -- The bound is NULL until a rule is set in this database. A logical replica can have floors without
+    -- a bound, because sequences are not replicated.
     incarnation_bound CONSTANT bigint := pg_sequence_last_value('epoch_guard.floor_incarnation_bound');
     highest epoch_guard.floor;
 BEGIN
@@ -121,8 +126,9 @@ BEGIN
     END IF;
 END $$;
 
--- Fails with a serialization failure if a floor of the scope is newer than the transaction's snapshot.
--- No query finds such a row, but an insert collides with it. So this tries each prefix, and rolls back.
+-- Raises a serialization failure if one of the scope's floors is newer than the transaction's snapshot.
+-- A query cannot see such a row, but an insert conflicts with it. So this inserts a floor for every
+-- prefix of the scope, and rolls the inserts back.
 CREATE FUNCTION epoch_guard.require_current_floors(claims epoch_guard.claims) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -134,8 +140,8 @@ EXCEPTION WHEN no_data_found THEN
     RETURN;
 END $$;
 
--- Call it under the sweep's lock, before a raised floor commits. The incarnation comes last, because
--- writers read it first.
+-- Updates the two bounds of the floors. Call it under the sweep's lock, before a raised floor commits.
+-- The incarnation's bound is set last, because writers read it first.
 CREATE FUNCTION epoch_guard.publish_floor_bounds() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM setval('epoch_guard.floor_epoch_bound',
@@ -146,19 +152,21 @@ BEGIN
         (SELECT incarnation FROM epoch_guard.floor ORDER BY 1 DESC LIMIT 1)), 0));
 END $$;
 
--- The time from which a rule's age counts back. If the database's clock jumps ahead, the newest epoch
--- keeps the scopes that are in use. An epoch counts 1,024 to the millisecond.
+-- Returns the current time for rules: the earlier of the database's clock and the newest epoch's time.
+-- So scopes in use are not forgotten if the database's clock jumps ahead. An epoch is milliseconds
+-- times 1,024.
 CREATE FUNCTION epoch_guard.agreed_now_ms() RETURNS bigint LANGUAGE sql AS $$
     SELECT least(epoch_guard.now_ms(), coalesce(pg_sequence_last_value('epoch_guard.newest_epoch') >> 10, 0))
 $$;
 
--- Forgets the scopes that are due among one batch of fences. A scope stays while it has an open call,
--- and until the sweep has deleted its intents, of which it can have any number.
+-- Forgets the scopes that are due among one batch of fences. A scope stays while it has an open call or
+-- any intent. Intents are left to their own sweep, because a scope can have any number of them.
 CREATE FUNCTION epoch_guard.sweep_fences(page bigint, config epoch_guard.config) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();
-    -- Earlier steps stored no last use: the column is NULL, or has a hash.
+    -- Before step 17, `admitted_in` was NULL or a hash instead of a time. Such a fence counts as last
+    -- used when step 17 was applied.
     upgraded_ms CONSTANT bigint :=
         (SELECT epoch_guard.to_ms(applied_at) FROM epoch_guard.migration WHERE version = 17);
     unused text[];
@@ -186,7 +194,8 @@ LANGUAGE plpgsql AS $$
 BEGIN
     WITH deleted AS (
         DELETE FROM epoch_guard.fence f WHERE f.scope = ANY (scopes)
-        -- An override's fence stands for a cutoff (scope_cutoff), which the floor takes over.
+        -- A fence that an override made acts as a cutoff (see scope_cutoff), so the floor is raised to
+        -- the override's time.
         RETURNING f.scope,
             CASE f.origin WHEN 'override' THEN trusted ELSE f.incarnation END AS incarnation,
             CASE f.origin WHEN 'override' THEN (epoch_guard.to_ms(f.raised_at) + 1) << 10 ELSE f.epoch END AS epoch
@@ -201,12 +210,12 @@ BEGIN
 
     DELETE FROM epoch_guard.call_order WHERE scope = ANY (scopes);
     DELETE FROM epoch_guard.guess WHERE scope = ANY (scopes);
-    -- A gateway locks the proof before the fence.
+    -- SKIP LOCKED avoids a deadlock with a gateway, which locks the proof before the fence.
     DELETE FROM epoch_guard.proof WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM epoch_guard.proof WHERE scope = ANY (scopes) FOR UPDATE SKIP LOCKED));
 END $$;
 
--- Deletes the resolved doubts that are older than their scope's rule, among one batch of calls.
+-- Deletes the resolved calls of one batch that are older than the age in their scope's rule.
 CREATE FUNCTION epoch_guard.sweep_calls(page bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();

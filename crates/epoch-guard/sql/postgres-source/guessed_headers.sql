@@ -1,19 +1,20 @@
--- Which headers a guessed intent id stands for. It repeats src/sqlite/ledger/headers.rs.
+-- Ties a guessed intent id to the request headers of its first call. This mirrors
+-- src/sqlite/ledger/headers.rs.
 --
--- Invariant: two calls with different headers never share an intent. The first headers that come with
--- an id keep it, and a call with others takes the id in its `variant`.
+-- Invariant: two calls with different headers never share an intent. An id belongs to the headers of
+-- the first call that uses it. A call with other headers uses the alternative id in its `variant`.
 
 CREATE TABLE epoch_guard.guessed_headers (
     scope text COLLATE "C",
     intent text COLLATE "C",
     headers bytea NOT NULL,
-    -- The id under which the latest call with this intent id was sent or replayed, and when.
+    -- The id (this one or a variant) under which the latest call was sent or replayed, and when.
     latest text COLLATE "C" NOT NULL,
     used_at timestamptz NOT NULL,
     PRIMARY KEY (scope, intent)
 );
 
--- The call with the intent id that its headers have.
+-- Returns `call`, switched to its variant's id if its own id belongs to other headers.
 CREATE FUNCTION epoch_guard.by_headers(scope text, call jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 BEGIN
@@ -27,7 +28,7 @@ BEGIN
     RETURN call;
 END $$;
 
--- Records that a call that came with the id `asked` is sent or replayed under `latest`.
+-- Records that a call that arrived with the id `asked` was sent or replayed under the id `latest`.
 CREATE FUNCTION epoch_guard.record_headers(scope text, asked text, latest text, call jsonb) RETURNS void
 LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
@@ -38,7 +39,8 @@ BEGIN
     END IF;
 END $$;
 
--- Deletes the expired rows of one batch (sweep.sql). A row stays while its latest call is open or recorded.
+-- Deletes the expired rows of one batch (sweep.sql). A row stays while its latest call is open, or that
+-- call's intent is live.
 CREATE FUNCTION epoch_guard.sweep_headers(page bigint, config epoch_guard.config) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE

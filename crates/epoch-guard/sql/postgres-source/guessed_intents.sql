@@ -1,22 +1,23 @@
--- Whether a gateway's call is a retry, if its intent id was guessed from the payload alone.
+-- Decides whether a gateway's call is a retry, if its intent id was guessed from the payload alone.
 --
--- After the writes A and B, another A must be sent, or its caller gets an outcome that no longer
--- holds. But a successor that runs the job again must get replays for all three. So the occurrences
--- of an intent are numbered, and a successor is given its predecessor's in turn, until it writes
--- something new.
+-- After the writes A and B, a second A must be sent, or its caller would get an outcome that no longer
+-- holds. But a successor that runs the job again must get replays for all three writes. So the
+-- occurrences of an intent are numbered, and a successor gets replays of its predecessor's occurrences
+-- in order, until it writes something new.
 --
--- The first occurrence has the intent's id. Later ones have STEM#NUMBER, where the stem is a hash
--- of that id. All of this runs under the lock of the scope's fence.
+-- The first occurrence has the intent's own id. Later occurrences have the id STEM#NUMBER, where the
+-- stem is a hash of the intent's id. Everything in this file runs under the lock of the scope's fence.
 
--- The order of a scope's calls, as far as guessed intents need it.
+-- What occurrence() needs to know about the order of a scope's calls.
 CREATE TABLE epoch_guard.call_order (
     scope text COLLATE "C" PRIMARY KEY,
-    -- That of the last call that was sent or replayed, if its intent was guessed.
+    -- The stem of the last call that was sent or replayed, or NULL if its intent was not guessed.
     last_stem text COLLATE "C",
-    -- The epoch of the last grant that has sent a new call, and the revision before its first one.
+    -- The epoch of the last grant that has sent a new call, and the scope's revision before that
+    -- grant's first new call.
     sender bigint NOT NULL DEFAULT 0,
     sender_revision bigint NOT NULL DEFAULT 0,
-    -- The epoch of the last grant before the sender that has a done call.
+    -- The epoch of the last grant before `sender` that completed a call.
     earlier_writer bigint NOT NULL DEFAULT 0
 );
 
@@ -27,16 +28,17 @@ CREATE TABLE epoch_guard.guess (
     epoch bigint NOT NULL,
     first bigint NOT NULL,
     latest bigint NOT NULL,
-    -- The caller's own id for the latest one, and the scope's revision at that time.
+    -- The caller's own key for the latest occurrence, and the scope's revision at that occurrence.
     caller_key text,
     revision bigint NOT NULL,
-    -- The latest one's intent id, and when it was sent or replayed.
+    -- The latest occurrence's intent id, and when it was sent or replayed.
     intent text COLLATE "C",
     used_at timestamptz NOT NULL DEFAULT now(),
     PRIMARY KEY (scope, stem)
 );
 
--- Which occurrence of a guessed intent the call is. It repeats src/sqlite/ledger/guess.rs.
+-- Returns the number and the id of the occurrence of a guessed intent that this call is. This mirrors
+-- src/sqlite/ledger/guess.rs.
 CREATE FUNCTION epoch_guard.occurrence(
     fence epoch_guard.fence, call jsonb, OUT number bigint, OUT intent text
 ) LANGUAGE plpgsql AS $$
@@ -45,7 +47,7 @@ DECLARE
     stem CONSTANT text := call ->> 'stem';
     writer CONSTANT bigint := epoch_guard.last_writer(fence);
     known epoch_guard.guess;
-    -- How many occurrences that are done it passes over. NULL for all.
+    -- How many completed occurrences the loop below skips. NULL skips them all.
     skips integer := 0;
 BEGIN
     SELECT * INTO known FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem;
@@ -59,7 +61,8 @@ BEGIN
         AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL)
         AND NOT EXISTS (SELECT FROM epoch_guard.failure f
             WHERE f.scope = fence.scope AND f.acted_revision = fence.revision) THEN
-        -- None of the calls that came between is done, failed or open.
+        -- No call since the latest occurrence is done, failed or open, so this call is a retry of that
+        -- occurrence.
         skips := 0;
     ELSIF writer = fence.epoch OR coalesce(known.epoch, 0) < writer THEN
         skips := NULL;
@@ -80,7 +83,8 @@ CREATE FUNCTION epoch_guard.occurrence_id(call jsonb, number bigint) RETURNS tex
     SELECT CASE number WHEN 1 THEN call ->> 'intent' ELSE (call ->> 'stem') || '#' || number::text END
 $$;
 
--- Records that the grant's latest call is this one. `number` is NULL unless its intent is guessed.
+-- Records `call` as the grant's latest call. `number` is its occurrence, or NULL if its intent is not
+-- guessed.
 CREATE FUNCTION epoch_guard.record_order(
     fence epoch_guard.fence, call jsonb, number bigint, is_sent boolean
 ) RETURNS void LANGUAGE plpgsql AS $$
@@ -88,7 +92,8 @@ CREATE FUNCTION epoch_guard.record_order(
 DECLARE
     stem CONSTANT text := call ->> 'stem';
     known epoch_guard.call_order;
-    -- Such a call is nothing new: it makes up for one that was tried in vain.
+    -- Whether the call repeats an occurrence that was tried without success. Such a call does not count
+    -- as a new write.
     was_tried CONSTANT boolean := number IS NOT NULL AND EXISTS (
         SELECT FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem
             AND g.epoch >= epoch_guard.last_writer(fence) AND (number <= g.latest OR EXISTS (
@@ -117,7 +122,7 @@ BEGIN
         intent = excluded.intent, used_at = excluded.used_at;
 END $$;
 
--- The epoch of the last grant that has a done call in the scope, or 0.
+-- Returns the epoch of the last grant that completed a call in the scope, or 0.
 CREATE FUNCTION epoch_guard.last_writer(fence epoch_guard.fence) RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -126,8 +131,9 @@ BEGIN
         FROM epoch_guard.call_order o WHERE o.scope = fence.scope), 0);
 END $$;
 
--- Deletes the expired guesses of one batch (sweep.sql). A guess stays while its latest occurrence is
--- open or recorded, however late that call ended: without it, a retry would be sent again.
+-- Deletes the expired guesses of one batch (sweep.sql). A guess stays while its latest occurrence is an
+-- open call or a live intent, however late that call ended. Without the guess, a retry would be sent
+-- again.
 CREATE FUNCTION epoch_guard.sweep_guesses(page bigint, config epoch_guard.config) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE

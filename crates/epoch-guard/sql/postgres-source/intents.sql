@@ -1,7 +1,8 @@
 -- Intents: the record that lets a retry be replayed.
 --
--- Invariant: an intent is replayed for exactly `intent_age`. Every lookup checks that, so it does not
--- matter when the sweep deletes the row. Only `intents_per_scope`, if the owner sets it, ends one earlier.
+-- Invariant: an intent is replayed for exactly `intent_age`. Every lookup checks the age, so it does
+-- not matter when the sweep deletes the row. Only the limit `intents_per_scope`, if the owner sets it,
+-- ends an intent earlier.
 
 -- The writes that took effect, by the id that their caller gave them. `number` counts a scope's
 -- intents, and `revision` and `outcome` are what a replay returns.
@@ -18,16 +19,17 @@ CREATE TABLE epoch_guard.intent (
     UNIQUE (scope, number)
 );
 
--- A function of its own, so that a lookup that finds no row does not pay for reading the setting.
+-- Whether a row recorded at this time is younger than `intent_age`. This is a separate function, so
+-- that a lookup that finds no row does not read the setting.
 CREATE FUNCTION epoch_guard.is_live(recorded_at timestamptz) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     RETURN recorded_at > (SELECT epoch_guard.ago(intent_age) FROM epoch_guard.config WHERE single);
 END $$;
 
--- The intent, unless it has expired. Every lookup goes through here.
+-- Returns the intent's row, or NULL if it is missing or has expired. Every lookup uses this function.
 --
--- Where most scopes have one intent, the planner would take the index on (scope, number), and read all
--- intents of a busy scope. A range with an order, and without sorting, leaves it only the primary key.
+-- If most scopes have one intent, the planner would choose the index on (scope, number), and read all
+-- intents of a busy scope. BETWEEN with ORDER BY, and enable_sort off, force it to use the primary key.
 CREATE FUNCTION epoch_guard.live_intent(scope text, intent text) RETURNS epoch_guard.intent
 LANGUAGE plpgsql STRICT SET enable_sort = off AS $$
 #variable_conflict use_variable
@@ -40,8 +42,8 @@ BEGIN
     RETURN live;
 END $$;
 
--- For an intent whose id has a row already. Returns that row if it is live. Otherwise `fresh` takes its
--- place, and NULL comes back. The caller has locked the fence.
+-- Handles an intent id that already has a row. Returns that row if it is live. Otherwise replaces it
+-- with `fresh`, and returns NULL. The caller has locked the fence.
 CREATE FUNCTION epoch_guard.replace_if_expired(fresh epoch_guard.intent) RETURNS epoch_guard.intent
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -66,7 +68,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Stores what a replay of the intent returns. It finds the row as live_intent() does.
+-- Stores the outcome that replays of the intent return. BETWEEN and ORDER BY force the primary key, as
+-- in live_intent().
 CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_sort = off AS $$
@@ -93,7 +96,7 @@ BEGIN
     END IF;
 END $$;
 
--- The same for an outcome that is text.
+-- finish() for a text outcome, which is stored as UTF-8.
 CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome text) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.finish(scope, intent, convert_to(outcome, 'UTF8'))
@@ -111,7 +114,7 @@ BEGIN
         FOR UPDATE SKIP LOCKED));
 END $$;
 
--- Deletes up to 128 of a scope's oldest intents, if they are beyond `intents_per_scope`.
+-- Deletes up to 128 of a scope's oldest intents, if the scope has more than `intents_per_scope`.
 CREATE FUNCTION epoch_guard.forget_intents(scope text, newest bigint, config epoch_guard.config)
 RETURNS void LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
@@ -123,6 +126,6 @@ BEGIN
             ORDER BY i.number LIMIT 128 FOR UPDATE SKIP LOCKED));
     END IF;
 EXCEPTION WHEN serialization_failure THEN
-    -- A sweep has deleted some of them since the snapshot.
+    -- A sweep has deleted some of these rows since this transaction's snapshot.
     RETURN;
 END $$;

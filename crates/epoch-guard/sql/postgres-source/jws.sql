@@ -1,12 +1,12 @@
--- Signed texts. Certificates, trust bundles and statements are all compact JWSs (RFC 7515).
+-- Parses signed texts. Certificates, trust bundles and statements are all compact JWSs (RFC 7515).
 --
--- Invariant: a signed text has one reading, the same as in epoch-core. The algorithm is always
--- EdDSA, `typ` keeps the three kinds apart, and the key comes from the guard's trusted keys, never
--- from the text. A laxer parser could accept what the signer did not mean.
+-- Invariant: a signed text can be parsed in only one way, the same as in epoch-core. The algorithm is
+-- always EdDSA, `typ` distinguishes the three kinds, and the key comes from the guard's trusted keys,
+-- never from the text. A laxer parser could accept something that the signer did not mean.
 --
 -- All input here is untrusted.
 
--- One key's compact JWS.
+-- One parsed JWS of a signed text, which has one JWS for each signing key.
 CREATE TYPE epoch_guard.part AS (kid text, signed bytea, payload text, signature bytea);
 
 -- Splits a signed text: up to 9 compact JWSs over one payload, with commas between them.
@@ -70,7 +70,7 @@ BEGIN
             PERFORM epoch_guard.reject('signature',
                 format('the signature by the key %s does not verify', part.kid));
         END IF;
-        -- The root is no node.
+        -- Count distinct nodes. The root key has no `node`, and is not counted.
         IF keys -> part.kid ? 'node' AND keys -> part.kid -> 'node' <> ALL (nodes) THEN
             nodes := nodes || (keys -> part.kid -> 'node');
         END IF;
@@ -85,7 +85,7 @@ CREATE FUNCTION epoch_guard.key_id(key bytea) RETURNS text LANGUAGE sql STABLE A
     )))
 $$;
 
--- The JSON object in a header or payload.
+-- Decodes a base64url header or payload, and refuses it unless it is a JSON object.
 CREATE FUNCTION epoch_guard.decode_object(encoded text) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     decoded text;
@@ -112,8 +112,9 @@ BEGIN
     RETURN object;
 END $$;
 
--- A cast to jsonb would keep the last of two equal keys, and read 1e3 as 1000. This refuses the
--- first, and turns every number but a plain integer into false, which no claim accepts.
+-- Converts JSON to jsonb strictly. A plain cast would keep the last of two equal keys, and read 1e3 as
+-- 1000. This function refuses duplicate keys, and turns any number that is not a plain integer into
+-- false, which no claim accepts.
 CREATE FUNCTION epoch_guard.strict_json(value json, depth integer DEFAULT 1) RETURNS jsonb
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -139,11 +140,11 @@ BEGIN
     END CASE;
 END $$;
 
--- The same result at less cost, for JSON as the cluster writes it. NULL for any other text.
+-- A faster strict_json() for JSON in the form that the cluster writes. Returns NULL for any other text.
 --
--- The pattern admits only strings without escapes, plain integers and punctuation. Then each quotation
--- mark is a string's end, so jsonb has dropped no member if it has kept them all. And a text with
--- fewer than 128 brackets is not nested too deeply.
+-- The pattern allows only strings without escapes, plain integers and punctuation. So every quotation
+-- mark delimits a string, and if the jsonb value has as many quotation marks as the text, no duplicate
+-- key was dropped. A text with fewer than 128 opening brackets cannot be nested too deeply.
 CREATE FUNCTION epoch_guard.plain_json(value text) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     plain CONSTANT text COLLATE "C" := value;
@@ -157,14 +158,15 @@ BEGIN
         = cardinality(string_to_array(plain, '"')) THEN result END;
 END $$;
 
--- Whether it is an object without other members than these.
+-- Whether `object` is a JSON object whose keys are all in `members`.
 CREATE FUNCTION epoch_guard.has_only(object jsonb, VARIADIC members text[]) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
     RETURN CASE jsonb_typeof(object) WHEN 'object' THEN object - members = '{}' ELSE false END;
 END $$;
 
--- Readers of a member. Each gives NULL if it has another type or is out of range.
+-- The as_*() functions convert a JSON value. Each returns NULL if the value has another type or is out
+-- of range.
 CREATE FUNCTION epoch_guard.as_text(value jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE jsonb_typeof(value) WHEN 'string' THEN value #>> '{}' END
 $$;
@@ -185,7 +187,7 @@ CREATE FUNCTION epoch_guard.as_32_bytes(value jsonb) RETURNS bytea LANGUAGE sql 
         THEN epoch_guard.from_base64url(value #>> '{}') END
 $$;
 
--- Seconds since 1970. A date beyond the year 5000 is as good as that.
+-- Converts seconds since 1970 to a time. Dates beyond about the year 5000 are clamped.
 CREATE FUNCTION epoch_guard.as_time(value jsonb) RETURNS timestamptz
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -194,20 +196,20 @@ BEGIN
     RETURN to_timestamp(CASE WHEN seconds > 100000000000 THEN 100000000000 ELSE seconds END);
 END $$;
 
--- Without the byte-order mark and white space that a file adds.
+-- Strips the byte-order mark and the surrounding white space that a file can add.
 CREATE FUNCTION epoch_guard.trimmed(value text) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT btrim(CASE WHEN substr(convert_to(value, 'UTF8'), 1, 3) = decode('efbbbf', 'hex')
         THEN convert_from(substr(convert_to(value, 'UTF8'), 4), 'UTF8') ELSE value END, E' \t\r\n')
 $$;
 
--- Without padding. It avoids translate(), which is slow: that compares character by character.
+-- Encodes bytes as base64url without padding. It uses replace(), because translate() is slow.
 CREATE FUNCTION epoch_guard.to_base64url(bytes bytea) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
     SELECT replace(replace(replace(replace(
         encode(bytes, 'base64'), '+', '-'), '/', '_'), '=', ''), E'\n', '')
 $$;
 
--- NULL unless the text is the one canonical spelling of its bytes.
+-- Decodes base64url. Returns NULL unless the text is the canonical encoding of its bytes.
 CREATE FUNCTION epoch_guard.from_base64url(value text) RETURNS bytea
 LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE

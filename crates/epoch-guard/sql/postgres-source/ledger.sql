@@ -1,4 +1,4 @@
--- The ledger of effects, for gateways. src/ledger.rs describes it.
+-- The ledger in which gateways record their calls to upstreams. src/ledger.rs describes it.
 --
 -- A call to an upstream cannot share a transaction with its fence, so it takes two commits:
 -- begin_call() before it is sent, and finish_call() afterwards. The gateway process that has begun
@@ -8,11 +8,13 @@
 -- epoch begins while one is open. Otherwise a replaced holder's call could take effect after its
 -- successor's.
 --
--- Only roles given to allow_gateway() may use the ledger: they can vouch for a grant and resolve a
--- doubt. The argument `call` is the JSON object that src/postgres/ledger.rs builds. Older gateways
--- leave out its `addressed`, `stem`, `caller_key`, `headers`, `variant` and `replays_failures`.
+-- Only roles given to allow_gateway() may use the ledger, because they can confirm a grant and resolve
+-- a call in doubt. The argument `call` is the JSON object that src/postgres/ledger.rs builds. An older
+-- gateway may omit the members `addressed`, `stem`, `caller_key`, `headers`, `variant` and
+-- `replays_failures`.
 
--- Open calls, and resolved doubts. A call that its owner finishes is deleted.
+-- Open calls, and calls that were resolved after a doubt. A call is deleted when the gateway that began
+-- it finishes it.
 CREATE TABLE epoch_guard.call (
     id uuid PRIMARY KEY,
     scope text COLLATE "C" NOT NULL,
@@ -21,13 +23,15 @@ CREATE TABLE epoch_guard.call (
     holder text NOT NULL,
     intent text COLLATE "C",
     payload_sha256 bytea NOT NULL,
-    -- For resolving a doubt: what an operator looks up, and how a gateway asks the upstream.
+    -- These two columns help to resolve a doubt. An operator reads `summary`, and a gateway sends
+    -- `check_request` to the upstream.
     summary text NOT NULL,
     check_request text,
     begun_at timestamptz NOT NULL,
-    -- The owner keeps moving this ahead while the call is in flight.
+    -- When the call starts to count as in doubt. Its gateway keeps postponing this while the call is in
+    -- flight.
     doubt_at timestamptz NOT NULL,
-    -- Why the owner has reported the call as in doubt.
+    -- The reason that the call's gateway gave when it reported the call as in doubt.
     cause text,
     resolved text CHECK (resolved IN ('done', 'not_done')),
     resolved_by text,
@@ -45,8 +49,8 @@ CREATE VIEW epoch_guard.calls AS
         greatest(0, extract(epoch FROM now - doubt_at) * 1000)::bigint AS doubted_ms
     FROM epoch_guard.call c, clock_timestamp() now;
 
--- The proofs of possession that calls have used. The gateway verifies them. They are unrelated to
--- the table `proof`.
+-- The proofs of possession that calls have used, so that none is used twice. The gateway verifies them.
+-- They are unrelated to the table `proof`.
 CREATE TABLE epoch_guard.used_proof (
     until_ms bigint,
     hash bytea,
@@ -54,14 +58,15 @@ CREATE TABLE epoch_guard.used_proof (
     PRIMARY KEY (until_ms, hash)
 );
 
--- Written only by probe_ledger().
+-- The row that probe_ledger() writes to test that commits work.
 CREATE TABLE epoch_guard.ledger_probe (
     single boolean PRIMARY KEY CHECK (single),
     probed_at timestamptz NOT NULL
 );
 
--- Decides on a write, raises the fence, and records an admitted call. Without `call`, it is a
--- barrier. It needs READ COMMITTED, and runs with the caller's rights, as admit() does.
+-- Decides on a gateway's call, raises the fence, and records the call if it is admitted. Without
+-- `call`, this is a barrier. It needs READ COMMITTED, and runs with the caller's rights, as admit()
+-- does.
 CREATE FUNCTION epoch_guard.begin_call(certificate text, scope text, call jsonb, confirmed text)
 RETURNS jsonb LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -74,9 +79,10 @@ BEGIN
     RETURN begun;
 END $$;
 
--- NULL if no fence of this grant's successor can be missing. Otherwise a challenge: the gateway asks
--- the cluster, and passes it back as `confirmed`. Unlike standing(), this trusts neither a clean
--- restart nor a new guard in an empty database, because the upstream is older than both.
+-- Returns NULL if the database cannot have lost the fence of a successor of this grant. Otherwise
+-- returns a challenge: the gateway checks with the cluster that the grant is current, and passes the
+-- challenge back as `confirmed`. Unlike standing(), this function trusts neither a clean restart nor a
+-- new guard in an empty database, because the upstream may have seen writes before either.
 CREATE FUNCTION epoch_guard.confirm_grant(certificate text, scope text, confirmed text) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -109,9 +115,9 @@ BEGIN
         'is_recent', issued > greatest(cutoff, epoch_guard.to_ms(opened))));
 END $$;
 
--- begin_call() with the owner's rights. NULL if the wait for the lock ran out. The decision comes
--- under `begun`, beside the final `intent` and its `round`. An older gateway gets the decision alone,
--- unless its intent is guessed.
+-- The part of begin_call() that needs the owner's rights. Returns NULL if the wait for the fence's lock
+-- timed out. Otherwise returns the decision as `begun`, with the final `intent` and its `round`. A
+-- gateway that does not send `replays_failures` gets the bare decision, unless the intent is guessed.
 CREATE FUNCTION epoch_guard.try_begin_call(certificate text, scope text, call jsonb)
 RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -120,7 +126,8 @@ DECLARE
     is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
     asked CONSTANT text := call ->> 'intent';
     intent text := epoch_guard.by_headers(scope, call) ->> 'intent';
-    -- Only for telling a superseded caller that its intent took effect. No guess can tell that.
+    -- The digest of the recorded intent, used only to report to a superseded caller that its write took
+    -- effect. A guessed id cannot prove that, so it gets NULL.
     recorded bytea := CASE WHEN NOT is_guessed THEN (epoch_guard.live_intent(scope, intent)).payload_sha256 END;
     locked record;
     number bigint;
@@ -134,7 +141,7 @@ BEGIN
     IF locked.raised IS NULL THEN
         RETURN NULL;
     END IF;
-    -- Again, because only the lock keeps another call from taking the id.
+    -- Choose the id again under the fence's lock, because another call may have claimed it meanwhile.
     call := epoch_guard.by_headers(scope, call);
     intent := call ->> 'intent';
     IF is_guessed THEN
@@ -154,7 +161,8 @@ BEGIN
     RETURN begun;
 END $$;
 
--- The decision on a call or a barrier that has passed the fence, which is locked.
+-- Decides on a call or a barrier whose certificate has passed the fence. The caller has locked the
+-- fence.
 CREATE FUNCTION epoch_guard.decide_call(
     fence epoch_guard.fence, raised boolean, call jsonb, intent text
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
@@ -192,8 +200,8 @@ BEGIN
             'revision', fence.revision, 'outcome_hex', encode(failure, 'hex'), 'is_failure', true));
     END IF;
 
-    -- The open call that this one must not overtake or repeat. Another request under the id of a call
-    -- in flight is no repeat, so it waits: if that call fails, the id is free again.
+    -- Find an open call that this call must not overtake or repeat. A different request under the id of
+    -- a call in flight is not a repeat, so it waits: if that call fails, the id is free again.
     SELECT * INTO blocker FROM (
         SELECT c.id, c.state = 'in_doubt' AS in_doubt, is_same_request,
             (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_older,
@@ -217,7 +225,8 @@ BEGIN
     RETURN '"in_flight"';
 END $$;
 
--- The refusal of a call whose intent is done, with another request or for another addressee.
+-- Builds the refusal for a call whose intent id was already used with another request or another
+-- upstream.
 CREATE FUNCTION epoch_guard.intent_reused(done epoch_guard.intent, request bytea) RETURNS jsonb
 LANGUAGE sql AS $$
     SELECT jsonb_set(epoch_guard.call_refused('INTENT_REUSED',
@@ -229,15 +238,16 @@ LANGUAGE sql AS $$
         '{refused,first_outcome_hex}', to_jsonb(encode(coalesce(done.outcome, ''), 'hex')))
 $$;
 
--- Keeps the scope from being forgotten. A lock would not do: only an update of the fence stops a sweep
--- whose snapshot is older than the call.
+-- Marks the scope as used, so that it is not forgotten. Locking the fence would not be enough: only an
+-- update stops a sweep whose snapshot is older than the call.
 CREATE FUNCTION epoch_guard.record_use(scope text) RETURNS void LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 BEGIN
     UPDATE epoch_guard.fence f SET admitted_in = epoch_guard.now_ms(), admitted_by = NULL WHERE f.scope = scope;
 END $$;
 
--- Whether another call has used the proof. Otherwise it is this call's from now on.
+-- Returns whether another call has used this proof of possession. If not, records the proof as used by
+-- this call.
 CREATE FUNCTION epoch_guard.is_proof_used(call jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE
@@ -246,7 +256,8 @@ BEGIN
     IF call ->> 'proof' IS NULL THEN
         RETURN false;
     END IF;
-    -- Ten minutes late, because the gateways' clocks decide when a proof has expired.
+    -- Delete some expired proofs. They are kept ten minutes longer, because the gateways' clocks decide
+    -- when a proof has expired.
     DELETE FROM epoch_guard.used_proof u WHERE u.ctid = ANY (ARRAY(
         SELECT o.ctid FROM epoch_guard.used_proof o
         WHERE o.until_ms < epoch_guard.to_ms(now()) - 600000 LIMIT 8 FOR UPDATE SKIP LOCKED));
@@ -256,13 +267,14 @@ BEGIN
     RETURN NOT FOUND;
 END $$;
 
--- The first half of a stored digest stands for the request, whoever it went to.
+-- Whether two digests are of the same request. A digest's first 16 bytes cover the request, but not its
+-- upstream or credentials.
 CREATE FUNCTION epoch_guard.is_same_request(one bytea, other bytea) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT pg_catalog.substr(one, 1, 16) OPERATOR(pg_catalog.=) pg_catalog.substr(other, 1, 16)
 $$;
 
--- A refusal that is no error, so that a raised fence is committed.
+-- Builds a refusal as a return value. An SQL error would roll back a raised fence.
 CREATE FUNCTION epoch_guard.call_refused(reason text, message text) RETURNS jsonb LANGUAGE sql AS $$
     SELECT jsonb_build_object('refused', jsonb_build_object('reason', reason, 'message', message))
 $$;
@@ -275,8 +287,9 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     WHERE c.id = $1 AND c.cause IS NULL AND c.resolved IS NULL;
 $$;
 
--- Whether an open call may be sent again. Its owner gives its id twice. Anyone else takes it over
--- under `new_id`, and only while it is in doubt.
+-- Returns whether an open call may be resent, and if so records that. The gateway that began the call
+-- passes the same `id` and `new_id`. Any other gateway takes the call over under a new id, which is
+-- allowed only while the call is in doubt.
 CREATE FUNCTION epoch_guard.resend_call(
     id uuid, new_id uuid, intent text, payload bytea, check_request text, within_ms bigint, lease_ms bigint
 ) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -293,8 +306,8 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- The call is done if it has an `outcome`, in doubt if it has a `cause`, and otherwise not done.
--- With `resolver`, this resolves a doubt. No row comes back if nothing has changed.
+-- Records a call's result: done if `outcome` is given, in doubt if `cause` is given, and otherwise not
+-- done. With `resolver`, this resolves a call in doubt. Returns no row if nothing changed.
 CREATE FUNCTION epoch_guard.finish_call(id uuid, outcome bytea, cause text, resolver text, note text)
 RETURNS TABLE (revision bigint, corrected boolean)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -352,7 +365,8 @@ BEGIN
     RETURN NEXT;
 END $$;
 
--- Fails, or hangs, where a call's commit would: on a read-only server, or without its standby.
+-- Tests that the ledger can commit. Like a call's commit, this fails on a read-only server, and hangs
+-- without a synchronous standby.
 CREATE FUNCTION epoch_guard.probe_ledger() RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.enter_ledger();
@@ -360,8 +374,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     ON CONFLICT (single) DO UPDATE SET probed_at = now();
 $$;
 
--- A gateway acts on each commit, so that must be durable. And one that is paused before its commit
--- must not keep its locks.
+-- Sets up a ledger transaction. Its commit is made durable, because the gateway acts on it. The idle
+-- time-out keeps a paused gateway from holding locks.
 CREATE FUNCTION epoch_guard.enter_ledger() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM set_config('idle_in_transaction_session_timeout', '3s', true);

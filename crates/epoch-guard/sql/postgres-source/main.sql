@@ -3,18 +3,19 @@
 -- `psql -f main.sql` builds it in a scratch database. A real install runs the steps in ../postgres.
 \set ON_ERROR_STOP on
 BEGIN;
--- Callers stand before the functions that they call. scripts/guard-step checks the bodies afterwards.
+-- Functions are defined before the functions that they call, so scripts/guard-step checks the bodies
+-- afterwards.
 SET LOCAL check_function_bodies = off;
 
 -- The role that creates the guard owns it.
 CREATE SCHEMA epoch_guard;
 
--- Who may use what, and the settings.
+-- Privileges and settings.
 \ir privileges.sql
 \ir config.sql
 \ir time.sql
 
--- The way of a write: past the fence, and into a protected table.
+-- The path of a write: through the fence, and into a protected table.
 \ir fence.sql
 \ir admit.sql
 \ir at_once.sql
@@ -24,29 +25,29 @@ CREATE SCHEMA epoch_guard;
 \ir overrides.sql
 \ir refusals.sql
 
--- Why a certificate is believed.
+-- Verification of certificates.
 \ir certificates.sql
 \ir jws.sql
 \ir trust.sql
 \ir ed25519.sql
 \ir combs.sql
 
--- When a replaced holder keeps the fence locked.
+-- Ending the transaction of a replaced holder that keeps the fence locked.
 \ir stalled_holders.sql
 
--- When the database may have lost fences.
+-- Recovery after the database may have lost fences.
 \ir cutoffs.sql
 \ir arrivals.sql
 \ir challenge.sql
 \ir reseed.sql
 
--- For gateways only.
+-- The ledger, which only gateways use.
 \ir ledger.sql
 \ir failures.sql
 \ir guessed_intents.sql
 \ir guessed_headers.sql
 
--- Why the tables do not grow without end.
+-- Deletion of expired rows and unused scopes.
 \ir forgetting.sql
 \ir sweep.sql
 
@@ -57,7 +58,8 @@ CREATE SCHEMA epoch_guard;
 
 CALL epoch_guard.set_privileges();
 
--- The initial rows. refill() leaves two columns empty, because managed services refuse their defaults.
+-- Insert the initial rows. refill() puts placeholders into two columns of `config`, because managed
+-- services forbid the functions behind their defaults. The UPDATE fills those in.
 CALL epoch_guard.refill();
 UPDATE epoch_guard.config SET database_id = DEFAULT, timeline = DEFAULT;
 COMMIT;

@@ -3,11 +3,11 @@
 -- Invariant: is_exempt() is the only exception that the row triggers make. An override counts only
 -- through its row in `overridden`, so its changes cannot commit without that record.
 
--- The roles given to allow_override().
--- By name, so that a dump restores on a server without the role.
+-- The roles given to allow_override(). They are stored by name, so that a dump restores on a server
+-- that lacks the role.
 CREATE TABLE epoch_guard.maintainer (role name PRIMARY KEY);
 
--- One row for each transaction that was let through without a certificate. None is ever deleted.
+-- The audit log of overrides, with one row for each call of override(). Rows are never deleted.
 CREATE TABLE epoch_guard.overridden (
     transaction xid8 NOT NULL DEFAULT pg_current_xact_id(),
     at timestamptz NOT NULL DEFAULT clock_timestamp(),
@@ -16,11 +16,11 @@ CREATE TABLE epoch_guard.overridden (
     PRIMARY KEY (transaction, at)
 );
 
--- What `epochctl guard overrides` shows. Read-only, as `fences` is.
+-- The view that `epochctl guard overrides` shows. The second FROM item makes it read-only.
 CREATE VIEW epoch_guard.overrides AS
     SELECT at, role, reason FROM epoch_guard.overridden, (SELECT) read_only;
 
--- Lets a role and its members call override(), or no longer.
+-- Lets a role and its members call override(). With `allowed` false, withdraws that right.
 CREATE FUNCTION epoch_guard.allow_override(maintainer regrole, allowed boolean DEFAULT true)
 RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     DELETE FROM epoch_guard.maintainer WHERE role = pg_get_userbyid($1);
@@ -32,7 +32,7 @@ $$;
 CREATE FUNCTION epoch_guard.override(reason text, pause_writers boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = 500 AS $$
 BEGIN
-    -- Here current_user is the guard's owner.
+    -- Under SECURITY DEFINER, current_user is the guard's owner, and session_user is the caller.
     IF NOT EXISTS (
         SELECT FROM pg_roles WHERE pg_has_role(session_user, oid, 'MEMBER')
             AND (rolname = current_user OR rolname IN (SELECT role FROM epoch_guard.maintainer))
@@ -45,7 +45,8 @@ BEGIN
             'the reason is empty, or longer than 4,096 characters', 'say why the rows are changed');
     END IF;
     INSERT INTO epoch_guard.overridden (reason) VALUES (reason) ON CONFLICT DO NOTHING;
-    -- Writers queue behind each try. Between two, a stalled holder's successor can go on.
+    -- Try the table lock repeatedly, with a time-out. Writers queue behind each try, and the pause
+    -- between tries lets a successor end a stalled holder.
     WHILE pause_writers LOOP
         BEGIN
             LOCK epoch_guard.fence IN EXCLUSIVE MODE;
@@ -56,8 +57,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- Whether this transaction may change rows without an admission: it has called override(), or it is
--- a subscription's worker. `scope` is NULL if the question is not about one scope.
+-- Whether this transaction may change rows without an admission, because it has called override() or
+-- belongs to a subscription's worker. `scope` is NULL if the change is not about one scope.
 CREATE FUNCTION epoch_guard.is_exempt(scope text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -65,7 +66,7 @@ SET enable_seqscan = off SET jit = off AS $$
 BEGIN
     IF EXISTS (SELECT FROM epoch_guard.overridden o
         WHERE o.transaction = pg_current_xact_id() AND age(o.xmin) <= 0) THEN
-        -- Nobody can hold a longer scope.
+        -- A scope of more than 512 bytes can have no holder, so it needs no fence.
         PERFORM epoch_guard.override_scope(scope) WHERE octet_length(scope) <= 512;
         RETURN true;
     ELSIF current_setting('session_replication_role') = 'replica'
@@ -76,16 +77,19 @@ BEGIN
     RETURN false;
 END $$;
 
--- An override is a write like any other: it waits for the holder's transaction, and moves the
--- revision on. A scope without a fence gets one below every grant, and the floors still bind it.
+-- Records an override's write in a scope. Like any write, it waits for the holder's transaction, and
+-- raises the revision. A scope without a fence gets a fence below every grant, and the floors still
+-- apply to that scope.
 --
--- It has locked a row by now, and a holder locks the fence first. So it gives way as soon as anyone
--- waits for it, before PostgreSQL can pick the holder as the victim of a deadlock.
+-- The override has already locked a data row, while a holder locks the fence first, so the two can
+-- deadlock. The override therefore aborts as soon as anyone waits for it, before PostgreSQL can pick
+-- the holder as the victim.
 CREATE FUNCTION epoch_guard.override_scope(scope text) RETURNS void
 LANGUAGE plpgsql SET lock_timeout = 200 AS $$
 #variable_conflict use_variable
 BEGIN
-    -- As in note_protect().
+    -- Rows written before the guard's first fence may come from another database, so they need a
+    -- cutoff.
     PERFORM epoch_guard.expect_cutoff() WHERE NOT EXISTS (SELECT FROM epoch_guard.fence);
     IF epoch_guard.is_sweep_due() THEN
         PERFORM epoch_guard.request_sweep();

@@ -1,14 +1,14 @@
--- Who may use what.
+-- The privileges on the guard's functions, tables and views.
 --
 -- Invariant: only the guard's owner changes the guard's tables. Other roles reach them through the
 -- SECURITY DEFINER functions that README.md lists. A writer that could update `fence` would admit
 -- itself.
 --
--- PostgreSQL lets PUBLIC call each new function, and ALTER DEFAULT PRIVILEGES can open each new
--- table. So every step ends with set_privileges(), before its commit.
+-- PostgreSQL lets PUBLIC call each new function, and ALTER DEFAULT PRIVILEGES can grant access to each
+-- new table. So every step calls set_privileges() before its commit.
 
--- Who may use an object, beside the owner: everyone, or the roles given to allow(). An object that
--- neither this function nor allow_gateway() names is for the owner alone.
+-- Returns who may use an object besides the owner: 'everyone', or 'writers' (the roles given to
+-- allow()). An object that neither this function nor allow_gateway() names is for the owner alone.
 CREATE FUNCTION epoch_guard.intended_for(object name) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
@@ -49,7 +49,7 @@ BEGIN
             epoch_guard.intent_past TO %1$s', gateway);
 END $$;
 
--- Every object of the schema, named as GRANT wants it, and the privilege that its users need.
+-- Every object of the schema, with its name in GRANT's syntax and the privilege that its users need.
 CREATE VIEW epoch_guard.objects AS
     SELECT proname AS name, 'ROUTINE ' || oid::regprocedure AS target, 'EXECUTE' AS privilege,
         proowner AS owner, coalesce(proacl, acldefault('f', proowner)) AS acl
@@ -59,7 +59,7 @@ CREATE VIEW epoch_guard.objects AS
     FROM pg_catalog.pg_class
     WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind IN ('r', 'v', 'S');
 
--- The roles with login that may call admit(), except superusers: nothing keeps those out.
+-- The login roles that may call admit(). Superusers are left out, because no privilege restricts them.
 CREATE VIEW epoch_guard.writers AS
     SELECT oid::regrole AS role FROM pg_catalog.pg_roles
     WHERE rolcanlogin AND NOT rolsuper AND EXISTS (
@@ -67,8 +67,9 @@ CREATE VIEW epoch_guard.writers AS
         WHERE o.name = 'admit' AND a.grantee NOT IN (0, o.owner)
             AND pg_has_role(pg_roles.oid, a.grantee, 'MEMBER'));
 
--- What lets a role change the guard's tables, and what PostgreSQL gives to PUBLIC by default. An
--- administrator's other grants are harmless: the owner's functions run with their caller's rights.
+-- The privileges that set_privileges() revokes: those that let a role change the guard's tables, and
+-- PUBLIC's default right to call functions. An administrator's other grants are harmless, because the
+-- owner's functions run with their caller's rights.
 CREATE VIEW epoch_guard.excess_privileges AS
     SELECT o.target, a.privilege_type AS privilege,
         CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
@@ -79,8 +80,8 @@ CREATE VIEW epoch_guard.excess_privileges AS
             AND epoch_guard.intended_for(o.name) IS DISTINCT FROM 'everyone'
         ELSE true END;
 
--- Revokes the excess privileges, grants what is for everyone, and gives each of the guard's tables
--- the trigger require_owner. `epochctl guard install` calls it on every run.
+-- Revokes the excess privileges, grants PUBLIC the objects meant for everyone, and gives each of the
+-- guard's tables the trigger require_owner. `epochctl guard install` calls it on every run.
 CREATE PROCEDURE epoch_guard.set_privileges()
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -105,7 +106,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- Keeps out a member of pg_write_all_data. Only the table's owner has this grant option.
+-- Refuses changes to the guard's tables by any role but their owner, even by a member of
+-- pg_write_all_data. Only a table's owner has TRUNCATE WITH GRANT OPTION.
 CREATE FUNCTION epoch_guard.require_owner() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT pg_catalog.has_table_privilege(TG_RELID, 'TRUNCATE WITH GRANT OPTION') THEN

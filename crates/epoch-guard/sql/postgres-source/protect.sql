@@ -11,22 +11,22 @@
 -- Everyone may call protect() and unprotect(). They run with the caller's rights, so PostgreSQL
 -- itself demands that the caller owns the table.
 
--- From now on, a row changes only in a transaction that has admitted the row's scope. The table's
--- owner calls it; again to change the template, or after adding a partition. arrivals.sql deals
--- with the rows that the table already has.
+-- Protects a table: from now on, a row changes only in a transaction that has admitted the row's scope.
+-- The table's owner calls this, and calls it again to change the template or after adding a partition.
+-- arrivals.sql deals with the rows that the table already has.
 CREATE FUNCTION epoch_guard.protect(target regclass, template text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     renewed CONSTANT oid[] := ARRAY(
         SELECT member FROM epoch_guard.table_tree(target) member WHERE epoch_guard.is_enforced(member));
 BEGIN
-    -- First the old triggers, which may have come with a dump.
+    -- Examine the old triggers before replacing them, because they may have come with a restored dump.
     PERFORM epoch_guard.note_tables();
     PERFORM epoch_guard.create_triggers(target, template);
     PERFORM epoch_guard.note_tables(renewed);
 END $$;
 
--- Lets the table take writes without a certificate again. The fences stay.
+-- Lets the table accept writes without a certificate again. The fences stay.
 CREATE FUNCTION epoch_guard.unprotect(target regclass) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.drop_triggers(target);
@@ -49,7 +49,7 @@ BEGIN
             format('%s is not a table that can be protected', target),
             'name an ordinary or partitioned table; for a view, name the table under it');
     END IF;
-    -- First as a whole, so that a refusal quotes the template as it was given.
+    -- Validate the whole template first, so that an error quotes it as it was given.
     PERFORM epoch_guard.scope_sql(target, template, 'OLD');
     old_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'OLD');
     new_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'NEW');
@@ -62,7 +62,8 @@ BEGIN
             ON %s EXECUTE FUNCTION epoch_guard.refuse_change(%L)', member.name, template);
         PERFORM epoch_guard.note_protect(member.name);
         CONTINUE WHEN member.copies_row_triggers;
-        -- AFTER, to see the row as other triggers and generated columns have left it.
+        -- The row triggers are AFTER triggers, so that they see the effects of other triggers and of
+        -- generated columns.
         FOR event IN SELECT * FROM (VALUES
             ('insert', new_rest, new_rest), ('update', old_rest, new_rest), ('delete', old_rest, old_rest)
         ) events (name, rest, new_rest) LOOP
@@ -72,7 +73,7 @@ BEGIN
                 event.name, member.name, prefix, event.rest, event.new_rest, member.name);
         END LOOP;
     END LOOP;
-    -- session_replication_role = replica switches off ordinary triggers.
+    -- Use ENABLE ALWAYS, because session_replication_role = replica switches off ordinary triggers.
     FOR member IN SELECT tgname, tgrelid::regclass AS name FROM pg_trigger
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target))
             AND tgfoid = 'epoch_guard.refuse_change'::regproc
@@ -87,11 +88,12 @@ DECLARE
     command text;
 BEGIN
     FOR command IN
-        -- A partition's copy of a trigger goes with the original.
+        -- Skip a partition's copy of a trigger, which is dropped with the original.
         SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgparentid = 0
             AND tgfoid = 'epoch_guard.refuse_change'::regproc
-        -- epoch_protect_update last, when the table is locked: refuse_change() locks the two in that order.
+        -- Drop epoch_protect_update last, once the table is locked. refuse_change() also locks the
+        -- table before that trigger, so the two cannot deadlock.
         ORDER BY tgname
     LOOP
         EXECUTE command;
@@ -107,17 +109,18 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT member::regclass FROM tree
 $$;
 
--- Refuses unless this transaction has admitted the row's scope, and its new one if that differs.
--- It is the WHEN condition of the row triggers. It never returns true, so no event is queued,
--- however many rows a statement changes. Every name has its schema, as in admit_known().
--- `target` is unused, but the triggers of protected tables pass it.
--- Both scopes begin with `prefix`: PostgreSQL parses the condition anew for each statement, so a
--- shorter one costs less.
+-- Refuses a change unless this transaction has admitted the row's scope, both the old and the new one.
+-- This function is the WHEN condition of the row triggers. It never returns true, so no trigger event
+-- is queued, however many rows a statement changes.
+--
+-- The scopes are `prefix || rest` and `prefix || new_rest`. The prefix is passed once, because
+-- PostgreSQL parses the condition for each statement, and a shorter condition costs less. `target` is
+-- unused, but existing triggers pass it. Every name is schema-qualified, because no search_path is set.
 CREATE FUNCTION epoch_guard.require_admission(prefix text, rest text, new_rest text, target regclass)
 RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
 BEGIN
-    -- Another database counts its transactions anew, so the id alone would open a restored table.
-    -- A row that this transaction has written has no age.
+    -- The transaction id alone is not enough, because a restored database reuses ids. So the fence's
+    -- row must also have been written by this transaction, which age(xmin) <= 0 shows.
     PERFORM FROM epoch_guard.fence f
     WHERE f.scope OPERATOR(pg_catalog.=) (prefix OPERATOR(pg_catalog.||) rest)
         AND f.admitted_by OPERATOR(pg_catalog.=) pg_catalog.pg_current_xact_id()
@@ -148,10 +151,14 @@ BEGIN
     END IF;
 END $$;
 
--- Runs after each statement. Dropping a column of the template drops the row triggers, which name
--- it; this trigger names none. Every name has its schema, as in admit_known().
--- pg_get_object_address() fails if the trigger is gone, even if the transaction's snapshot still shows it.
--- It also fails for a writer that reaches the table through a view, without USAGE on its schema.
+-- The statement trigger of a protected table. It refuses TRUNCATE, and any write after the row triggers
+-- are gone. Dropping a column of the template drops the row triggers, but not this trigger, which names
+-- no column.
+--
+-- pg_get_object_address() fails if the row trigger is gone, even if the transaction's snapshot still
+-- shows it. It also fails for a writer that reaches the table through a view, without USAGE on the
+-- table's schema, so check_statement() decides. Every name is schema-qualified, because no search_path
+-- is set.
 CREATE FUNCTION epoch_guard.refuse_change() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF TG_OP OPERATOR(pg_catalog.=) 'TRUNCATE' OR (pg_catalog.pg_get_object_address('trigger',
@@ -175,7 +182,7 @@ BEGIN
         OR epoch_guard.is_exempt(NULL) THEN
         RETURN;
     ELSIF operation = 'TRUNCATE' THEN
-        -- It also removes rows that its snapshot cannot see, so no admission covers it.
+        -- TRUNCATE also removes rows that its snapshot cannot see, so no admission can cover it.
         PERFORM epoch_guard.refuse('PERMISSION_DENIED', 'not_admitted',
             format('TRUNCATE is not allowed on the protected table %s', target),
             'admit the rows'' scopes and DELETE them, or call override() first',
@@ -187,8 +194,9 @@ BEGIN
         'have the table''s owner call protect() with a new template, or unprotect()');
 END $$;
 
--- The insert trigger of each protected table. A restore gives it another oid, and DISABLE or ENABLE
--- another xmin. pg_depend has the index that pg_trigger lacks. Type 5 is AFTER INSERT FOR EACH ROW.
+-- The insert trigger of each protected table. A restore changes a trigger's oid, and DISABLE or ENABLE
+-- changes its xmin. The lookup uses pg_depend, because pg_trigger has no index on the function. tgtype
+-- 5 means AFTER INSERT FOR EACH ROW.
 CREATE VIEW epoch_guard.insert_triggers AS
     SELECT t.tgrelid AS target, t.oid AS trigger, t.xmin AS written_by
     FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_trigger t ON t.oid = d.objid

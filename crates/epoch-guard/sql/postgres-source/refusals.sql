@@ -1,10 +1,10 @@
 -- How the guard refuses, and the record of refusals.
 --
--- A refusal is an SQL error, so a caller that ignores it still cannot commit its write. The
--- rollback would also undo a record of it. So the writer reports it afterwards, in a new
+-- A refusal is an SQL error, so a caller that ignores it still cannot commit its write. The rollback
+-- would also undo any record of the refusal. So the writer reports the refusal afterwards, in a new
 -- transaction.
 
--- Raises the guard's error: an SQLSTATE for each reason, and everything as JSON in DETAIL.
+-- Raises the guard's error. Each reason has its own SQLSTATE, and DETAIL has all fields as JSON.
 CREATE FUNCTION epoch_guard.refuse(
     reason text, check_name text, message text, next_step text, facts jsonb DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -22,7 +22,7 @@ BEGIN
         ));
 END $$;
 
--- Refuses a signed text.
+-- Raises CERTIFICATE_INVALID, for a certificate, a trust bundle or a statement.
 CREATE FUNCTION epoch_guard.reject(
     check_name text, message text,
     next_step text DEFAULT 'pass it on exactly as the cluster issued it', facts jsonb DEFAULT '{}'
@@ -30,8 +30,8 @@ CREATE FUNCTION epoch_guard.reject(
     SELECT epoch_guard.refuse('CERTIFICATE_INVALID', check_name, message, next_step, facts)
 $$;
 
--- The same unless `holds` is true. NULL is not true. A call costs a query and its message even if
--- it passes, so the checks of each new certificate use IF and reject().
+-- Raises CERTIFICATE_INVALID if `holds` is false or NULL. Even a passing call costs a query and builds
+-- its message, so the checks that run for each new certificate use IF and reject() instead.
 CREATE FUNCTION epoch_guard.demand(
     holds boolean, check_name text, message text,
     next_step text DEFAULT 'pass it on exactly as the cluster issued it', facts jsonb DEFAULT '{}'
@@ -42,8 +42,9 @@ BEGIN
     END IF;
 END $$;
 
--- A caller's text for a message: quoted, cut, and without control characters.
--- PostgreSQL plans an SQL function that it cannot inline at each call, and PL/pgSQL once.
+-- Formats a caller's text for a message: quoted, truncated, and without control characters. It is
+-- written in PL/pgSQL, which is planned once; an SQL function that cannot be inlined is planned at each
+-- call.
 CREATE FUNCTION epoch_guard.shown(value text) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -51,7 +52,8 @@ BEGIN
         regexp_replace(to_json(left(value, 512))::text COLLATE "C", '[[:cntrl:]]', '?', 'g'), 'NULL');
 END $$;
 
--- What writers have reported. The guard does not verify it, and no decision reads it.
+-- The refusals that writers have reported. The guard does not verify them, and no decision depends on
+-- them.
 CREATE TABLE epoch_guard.refusal (
     number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     at timestamptz NOT NULL DEFAULT clock_timestamp(),
@@ -66,11 +68,12 @@ CREATE TABLE epoch_guard.refusal (
     reported_by text NOT NULL DEFAULT session_user
 );
 
--- What writers may read. Read-only, as `fences` is.
+-- The refusals as writers may read them. The second FROM item makes the view read-only.
 CREATE VIEW epoch_guard.refusals AS SELECT * FROM epoch_guard.refusal, (SELECT) read_only;
 
--- Keeps a refusal: call it after the rollback, with the error's DETAIL. The rollback also undid a
--- raise of the fence. Pass the certificate, and the raise is made again, with the caller's rights.
+-- Records a refusal. Call it after the rollback, with the error's DETAIL. If the refused write had
+-- raised the fence, the rollback undid that. Pass the certificate to raise the fence again; that runs
+-- with the caller's rights.
 CREATE FUNCTION epoch_guard.record_refusal(detail jsonb, certificate text DEFAULT NULL)
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -78,15 +81,15 @@ BEGIN
         BEGIN
             PERFORM epoch_guard.advance(certificate, detail ->> 'scope');
         EXCEPTION WHEN SQLSTATE 'ZE000' THEN
-            -- A higher epoch came meanwhile, or the certificate expired.
+            -- Ignore the refusal: a higher epoch has arrived meanwhile, or the certificate has expired.
             NULL;
         END;
     END IF;
     PERFORM epoch_guard.keep_refusal(detail);
 END $$;
 
--- Stores a refusal, and deletes those beyond the setting `refusals`. record_refusal() has raised
--- the fence itself, and passes no certificate.
+-- Stores a refusal, and deletes the oldest ones beyond the setting `refusals`. record_refusal() passes
+-- no certificate, because it has raised the fence itself.
 CREATE FUNCTION epoch_guard.keep_refusal(detail jsonb, certificate text DEFAULT NULL)
 RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -102,7 +105,7 @@ BEGIN
         BEGIN
             PERFORM epoch_guard.advance(certificate, detail ->> 'scope');
         EXCEPTION WHEN SQLSTATE 'ZE000' THEN
-            -- A higher epoch came meanwhile, or the certificate expired.
+            -- Ignore the refusal: a higher epoch has arrived meanwhile, or the certificate has expired.
             NULL;
         END;
     END IF;

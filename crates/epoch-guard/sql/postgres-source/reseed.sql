@@ -1,9 +1,9 @@
--- Reseeding: the owner tells the guard which grants are current (`epochctl guard reseed`). The name
--- has nothing to do with a random generator's seed.
+-- In a reseed (`epochctl guard reseed`), the owner gives the guard a list of the current grants. The
+-- name has nothing to do with a random generator's seed.
 --
--- Invariant: a grant that was made before the last reseed and is not in its list is refused, unless
--- it answers the challenge. That holds whichever fences were lost, so it also covers the events
--- that cutoffs.sql cannot notice.
+-- Invariant: a grant that was made before the last reseed and is not in its list is refused, unless it
+-- answers the challenge. This holds whichever fences were lost, so it also covers the losses that
+-- cutoffs.sql cannot detect.
 
 -- The grants that were current at the last reseed.
 CREATE TABLE epoch_guard.reseeded (
@@ -11,17 +11,18 @@ CREATE TABLE epoch_guard.reseeded (
     epoch bigint NOT NULL
 );
 
--- The last reseed's place in the cluster's log, and the cutoff that it has settled.
+-- The last reseed's index in the cluster's log, and the cutoff up to which it makes challenges
+-- unnecessary.
 CREATE TABLE epoch_guard.last_reseed (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
     log_index bigint,
     cutoff bigint NOT NULL DEFAULT 0
 );
 
--- Tells the guard which grants are current, so that none has to answer a challenge. `epoch` is one
--- that the cluster has just issued, in any scope, and `log_index` its certificate's `fence.index`.
--- `grants` are those it held after that, as [{"scope": ..., "epoch": ...}]. Every other grant of
--- before is refused from now on.
+-- Records which grants are current, so that none of them has to answer a challenge. All other earlier
+-- grants are refused from now on. `epoch` is an epoch that the cluster has just issued, in any scope,
+-- and `log_index` is the claim `fence.index` of its certificate. `grants` lists the grants that were
+-- held after that, as [{"scope": ..., "epoch": ...}].
 CREATE FUNCTION epoch_guard.reseed(incarnation uuid, epoch bigint, grants jsonb, log_index bigint)
 RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_variable
@@ -44,7 +45,8 @@ BEGIN
             'the cluster''s time is ahead, so epochs do not tell old grants from new ones',
             'pass log_index too, or run `epochctl guard reseed`');
     END IF;
-    -- Epochs of one millisecond are not ordered across scopes, so the floor is the next one.
+    -- Epochs within one millisecond are not ordered across scopes, so the floor is the start of the
+    -- next millisecond.
     UPDATE epoch_guard.config c SET generation = c.generation + 1,
         floor_incarnation = incarnation, floor_epoch = ((epoch >> 10) + 1) << 10 WHERE c.single;
     PERFORM epoch_guard.cutoff(config), epoch_guard.leave_witness();
@@ -56,14 +58,14 @@ BEGIN
     GROUP BY g.scope;
 END $$;
 
--- The same without `log_index`. It is refused while the cluster's time is ahead.
+-- reseed() without `log_index`. It is refused while the cluster's clock is ahead of the database's.
 CREATE FUNCTION epoch_guard.reseed(incarnation uuid, epoch bigint, grants jsonb DEFAULT '[]')
 RETURNS void LANGUAGE sql AS $$
     SELECT epoch_guard.reseed(incarnation, epoch, grants, NULL)
 $$;
 
--- Whether a grant had ended at the last reseed. Most guards were never reseeded, and skip the
--- query.
+-- Whether a grant had ended at the last reseed. A guard that was never reseeded skips the query in
+-- is_below_floor().
 CREATE FUNCTION epoch_guard.had_ended(fence jsonb, config epoch_guard.config) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -76,9 +78,10 @@ CREATE FUNCTION epoch_guard.is_below_floor(fence jsonb, config epoch_guard.confi
 LANGUAGE sql STABLE AS $$
     SELECT (epoch_guard.as_uuid(fence -> 'incarnation') = config.floor_incarnation AND CASE
         WHEN log_index IS NULL THEN epoch < config.floor_epoch
-        -- While the cluster's time is ahead, it stands still, and only the log orders the scopes.
-        -- After a rollback of all disks the log goes back, and only the time does. No scope is
-        -- handed over so often that its epoch gets a minute ahead.
+        -- Both the epoch and the log index are needed. While the cluster's time is ahead of its clocks,
+        -- that time stands still, and only the log orders grants of different scopes. After a rollback
+        -- of all disks, the log index goes back, and only the time orders them. The one-minute margin
+        -- is safe, because no scope changes hands so often that its epoch gets a minute ahead.
         ELSE epoch < config.floor_epoch - 1024 OR epoch < config.floor_epoch + 60 * 1024000
             AND epoch_guard.as_integer(fence -> 'index') <= log_index
     END AND NOT EXISTS (

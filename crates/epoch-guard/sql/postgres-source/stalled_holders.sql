@@ -5,12 +5,12 @@
 -- only for a verified certificate. Without that, a writer could use the owner's rights to end other
 -- roles' connections.
 --
--- Others cannot see what an open transaction has written, but they can see its locks. So before a
--- transaction waits for a fence, it announces what it presents, as shared advisory locks that
--- exclude nobody. Such a lock is called a mark.
+-- Other sessions cannot see what an open transaction has written, but they can see its locks. So before
+-- a transaction waits for a fence, it announces its certificate or epoch by taking shared advisory
+-- locks, which block nobody. Such a lock is called a mark.
 
--- take_fence() with a bounded wait. If it takes longer than the patience, `inserted` is NULL: the
--- writer then runs end_stalled(), and tries again.
+-- Calls take_fence() with a bounded wait. If the wait exceeds the setting `patience`, `inserted` is
+-- NULL. The writer then runs end_stalled(), and tries again.
 CREATE FUNCTION epoch_guard.await_fence(
     first epoch_guard.fence, may_end boolean, OUT fence epoch_guard.fence, OUT inserted boolean
 ) LANGUAGE plpgsql AS $$
@@ -29,10 +29,12 @@ BEGIN
         RETURN;
     END IF;
     patience := coalesce((SELECT p.patience FROM epoch_guard.patience p WHERE p.single), '3 seconds');
-    -- The caller's own time-outs must not end each of its tries before the patience does.
+    -- Shorten the wait to half of the caller's own time-outs. Otherwise they could cancel every try
+    -- before a stalled holder is ended.
     wait := least(patience, nullif(lock_timeout::interval, '0') / 2,
         nullif(current_setting('statement_timeout')::interval, '0') / 2);
-    -- A short wait first, since most are: pg_locks is not cheap.
+    -- Wait in two parts, a short one first. Most waits end in it, and so avoid the costly read of
+    -- pg_locks.
     FOREACH share IN ARRAY ARRAY[0.1, 0.9] LOOP
         BEGIN
             PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000 * share)::text, true);
@@ -43,33 +45,35 @@ BEGIN
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             inserted := NULL;
-            -- Only those that were there for the whole wait, and have presented no higher epoch since.
+            -- Keep only the superseded transactions that were open after both waits, and have not
+            -- presented a higher epoch since.
             stalled := ARRAY(SELECT it FROM unnest(epoch_guard.superseded(first.scope, first.epoch)) it
                 WHERE stalled IS NULL OR it = ANY (stalled));
         END;
     END LOOP;
-    -- After a shortened wait, the patience counts from the successor's grant.
+    -- After a shortened wait, end nobody until `patience` has passed since the successor's grant.
     IF NOT may_end OR wait < patience
         AND to_timestamp(first.epoch / 1024000.0) + patience > clock_timestamp() THEN
         stalled := '{}';
     END IF;
-    -- This works if the guard's owner is a member of pg_signal_backend.
+    -- Try to end the stalled transactions with the owner's rights, which works if the owner is a member
+    -- of pg_signal_backend. Otherwise leave their list in a setting for end_stalled().
     PERFORM set_config('epochd.stalled',
         CASE WHEN stalled <> '{}' AND epoch_guard.terminate(stalled) THEN '' ELSE stalled::text END, true);
 END $$;
 
--- Ends what await_fence() has found. It runs with the writer's rights, because every role may end
--- its own connections. It returns NULL: no decision yet.
+-- Ends the stalled transactions that await_fence() has found. It runs with the writer's rights, because
+-- every role may end its own connections. It always returns NULL, which admit() reads as "try again".
 CREATE FUNCTION epoch_guard.end_stalled() RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    -- NULL if the guard's owner has ended them.
+    -- The transactions to end, or NULL if await_fence() has already ended them.
     stalled CONSTANT text[] := nullif(current_setting('epochd.stalled', true), '');
     role CONSTANT text := current_setting('role');
     is_ended boolean := epoch_guard.terminate(stalled);
 BEGIN
     IF NOT is_ended AND role <> 'none' THEN
-        -- After SET ROLE, the connections still belong to the role that logged in.
+        -- Retry as the login role, which still owns the connections after SET ROLE.
         BEGIN
             PERFORM set_config('role', 'none', true);
             is_ended := epoch_guard.terminate(stalled);
@@ -90,7 +94,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Ends the connections of those transactions that are still open. False if the caller may not.
+-- Ends the connection of each listed transaction that is still open. Returns false if the caller lacks
+-- the right.
 CREATE FUNCTION epoch_guard.terminate(transactions text[]) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -112,9 +117,9 @@ BEGIN
     RETURN is_allowed;
 END $$;
 
--- The transactions that have presented only lower epochs of this scope. Each has announced either
--- the hash of a certificate that the fence knows, or a verified epoch: as the lock -epoch, together
--- with the mark of epoch and scope.
+-- Returns the transactions that have presented only lower epochs of this scope. A transaction announces
+-- its epoch in one of two ways: by the mark of a certificate that the fence has cached, or by the
+-- advisory lock -epoch together with the mark of that epoch and scope.
 CREATE FUNCTION epoch_guard.superseded(scope text, epoch bigint) RETURNS text[] LANGUAGE sql AS $$
     WITH held AS MATERIALIZED (
         SELECT virtualtransaction, classid::bigint << 32 | objid::bigint AS key FROM pg_locks
@@ -137,16 +142,16 @@ BEGIN
         epoch_guard.announce(epoch_guard.mark(int8send(-epoch) || convert_to(scope, 'UTF8')));
 END $$;
 
--- The lock that stands for these bytes, in this guard. Here and in announce_first(), every name has
--- its schema, because admit_known() sets no search_path.
+-- Hashes bytes to an advisory lock key that is specific to this guard. Here and in announce_first(),
+-- every name is schema-qualified, because admit_known() sets no search_path.
 CREATE FUNCTION epoch_guard.mark(value bytea) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT pg_catalog.hashtextextended(pg_catalog.encode(value, 'hex') COLLATE pg_catalog."C",
         'epoch_guard.fence'::pg_catalog.regclass::bigint)
 $$;
 
--- Takes the mark until the transaction ends. Returns whether it did.
--- The setting lists the latest marks. All transactions share one table of locks, so after each 64
--- marks it looks there, and stops announcing once that is half full.
+-- Takes the mark's advisory lock until the transaction ends, and returns whether it did. The setting
+-- epochd.marks lists the transaction's latest marks. All transactions share the server's lock table, so
+-- after every 64 marks this checks pg_locks, and stops announcing if the table is half full.
 CREATE FUNCTION epoch_guard.announce(mark bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -165,8 +170,9 @@ BEGIN
     RETURN pg_try_advisory_xact_lock_shared(mark);
 END $$;
 
--- The same at less cost, if the transaction has written nothing yet. Then it is no batch, because
--- each admission writes or locks a row.
+-- A cheaper announce() for a transaction that has written nothing yet; otherwise it returns false. Such
+-- a transaction needs no count of its marks: this is its first admission, because each admission writes
+-- or locks a row.
 CREATE FUNCTION epoch_guard.announce_first(mark bigint) RETURNS boolean LANGUAGE sql AS $$
     SELECT CASE WHEN pg_catalog.pg_current_xact_id_if_assigned() IS NULL
         THEN pg_catalog.pg_try_advisory_xact_lock_shared(mark) ELSE false END

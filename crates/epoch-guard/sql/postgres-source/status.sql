@@ -1,10 +1,10 @@
--- What `epochctl guard status` reports. No decision depends on this file.
+-- The report of `epochctl guard status`. No admission depends on this file.
 --
--- The problems are found in three layers: problems() calls problems_13(), which calls
--- problems_12(). The numbers are those of the steps that wrote them. The outer two recognise some
--- rows by their text, so change such a text in both places.
+-- The problems are found in three layers: problems() calls problems_13(), which calls problems_12().
+-- The numbers name the steps that added the functions. The outer two functions recognise some rows by
+-- their text, so change such a text in both places.
 
--- What `epochctl guard status` shows.
+-- Returns the JSON that `epochctl guard status` shows.
 CREATE FUNCTION epoch_guard.status() RETURNS jsonb
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
@@ -34,8 +34,9 @@ CREATE VIEW epoch_guard.protected_tables AS
     SELECT target::regclass AS name, epoch_guard.enforced_template(trigger) COLLATE "C" AS template
     FROM epoch_guard.insert_triggers WHERE epoch_guard.is_enforced(target);
 
--- Every problem; one that `blocks` fails the command. This layer makes an error of a table that
--- takes unfenced writes, and adds the tables whose rows may lack fences.
+-- Returns every problem. If a problem has `blocks` set, `epochctl guard status` fails. On top of
+-- problems_13(), this sets `blocks` for a table that accepts unfenced writes, and adds the tables whose
+-- rows may lack fences.
 CREATE FUNCTION epoch_guard.problems(OUT blocks boolean, OUT problem text, OUT next_step text)
 RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH unfenced AS (
@@ -48,7 +49,7 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
         UNION
         SELECT target FROM epoch_guard.insert_triggers JOIN epoch_guard.seen_trigger s USING (target),
             epoch_guard.last_reseed r
-        -- Certificates live for 12 hours.
+        -- A cutoff matters for 12 hours, which is the lifetime of a certificate.
         WHERE s.cutoff > greatest(r.cutoff, epoch_guard.to_ms(now() - interval '12 hours'))
     )
     SELECT p.blocks OR u.problem IS NOT NULL,
@@ -64,7 +65,7 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT false, * FROM epoch_guard.retention_problems()
 $$;
 
--- Where intents go too early, or expired rows stay although new grants have written since.
+-- Warns if intents expire too early, or if the sweep has fallen behind although new grants are writing.
 CREATE FUNCTION epoch_guard.retention_problems(OUT problem text, OUT next_step text)
 RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('a scope keeps only %s intents, so a retry within intent_age can take effect twice',
@@ -79,15 +80,16 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('writes do not keep up with deleting expired rows from: %s', string_agg(target, ', ')),
         'as the guard''s owner, repeat SELECT epoch_guard.sweep() until it is false'
     FROM epoch_guard.swept_tables t LEFT JOIN epoch_guard.sweep_pass p USING (target), epoch_guard.migration m
-    -- A table without a pass has only just got its rule, unless it is `intent`. 86400000 ms is a day.
+    -- Skip a table that has had no pass yet, because its rule was only just set. `intent` needs no
+    -- rule. 86400000 ms is a day.
     WHERE m.version = 17 AND (p.began_ms IS NOT NULL OR target = 'intent')
         AND greatest(p.began_ms, epoch_guard.to_ms(m.applied_at))
             < epoch_guard.agreed_now_ms() - greatest(t.age_ms, 86400000)
     HAVING count(*) > 0
 $$;
 
--- Adds the calls in doubt. If all writers are gateways, it drops the warning that no table is
--- protected: a ledger needs none.
+-- Returns problems_12(), and a warning for calls in doubt. If all writers are gateways, it drops the
+-- warning that no table is protected, because a ledger needs no protected table.
 CREATE FUNCTION epoch_guard.problems_13(OUT blocks boolean, OUT problem text, OUT next_step text)
 RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM epoch_guard.problems_12() p WHERE p.next_step <> 'call epoch_guard.protect' OR (
@@ -98,7 +100,7 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     FROM epoch_guard.calls WHERE state = 'in_doubt' HAVING count(*) > 0
 $$;
 
--- What stops writes (`blocks`), or lets a writer get around the guard.
+-- Returns the problems that stop writes (`blocks`), or that let a writer bypass the guard.
 CREATE FUNCTION epoch_guard.problems_12(OUT blocks boolean, OUT problem text, OUT next_step text)
 RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH config AS (
@@ -124,7 +126,7 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
             || 'grants from before must prove that they are still held',
         'the libraries do that by themselves; for plain SQL writers, run `epochctl guard reseed`'
     FROM config, epoch_guard.last_reseed r, epoch_guard.last_cutoff(trust_failover) latest
-    -- Certificates live for 12 hours.
+    -- A cutoff matters for 12 hours, which is the lifetime of a certificate.
     WHERE latest > greatest(r.cutoff, epoch_guard.to_ms(now() - interval '12 hours'))
         OR epoch_guard.cutoff_due() = 'epoch_guard.copy_cutoff'::regclass
         OR epoch_guard.cutoff_due() IS NOT NULL AND NOT trust_failover

@@ -1,37 +1,41 @@
 -- The sweep: ordinary writes delete expired intents and forgotten scopes, a batch at a time.
 --
--- Invariant: a batch is the last thing that its transaction does before the commit, skips what is
--- locked, and gives up on any error. If it ran in admit(), a stalled writer would keep other scopes'
--- rows locked. No lookup depends on the sweep: it only frees space.
+-- Invariant: a batch is the last thing that its transaction does before the commit. It skips locked
+-- rows, and gives up on any error. If the batch ran in admit(), a stalled writer would keep other
+-- scopes' rows locked. No lookup depends on the sweep, which only frees space.
 --
--- A pass goes through a table's pages in order, one batch for each write. So it needs no index on a
--- time, which an upgrade under load could not build, and which every write would have to update.
+-- A pass reads a table's pages in order, one batch for each write. So the sweep needs no index on a
+-- time column. An upgrade could not build such an index while writers run, and every write would have
+-- to update it.
 --
 --   a write -> is_sweep_due -> request_sweep ... COMMIT -> sweep_at_commit -> sweep
 
--- The latest pass through each table. `next_page` is NULL once it has ended.
+-- The latest pass through each table. `next_page` is NULL once the pass has ended.
 CREATE TABLE epoch_guard.sweep_pass (
     target text PRIMARY KEY,
     began_ms bigint NOT NULL DEFAULT 0,
     next_page bigint
 );
 
--- When sweep() has to run again, at most a minute ahead. Between passes, a write only reads this.
+-- When sweep() must run next, at most a minute ahead. Between passes, reading this sequence is a
+-- write's only cost.
 CREATE SEQUENCE epoch_guard.next_sweep_ms MINVALUE 0;
 
--- Always empty: a row is only inserted to queue the deferred trigger.
+-- This table is always empty. A row is inserted and deleted again only to queue the deferred trigger.
 CREATE UNLOGGED TABLE epoch_guard.sweep_request (is_last boolean NOT NULL);
 
--- Also true after the clock was set back.
+-- Whether the time in next_sweep_ms has come. A time over a minute ahead counts too, since the clock
+-- must have been set back.
 CREATE FUNCTION epoch_guard.is_sweep_due() RETURNS boolean LANGUAGE sql AS $$
     SELECT (pg_sequence_last_value('epoch_guard.next_sweep_ms') - epoch_guard.now_ms()
         <@ '[1, 60001]'::int8range) IS NOT TRUE
 $$;
 
--- Has a batch swept at the commit: one for each 16 requests, so that a pass outruns bulk writers too.
+-- Schedules a batch for this transaction's commit. Every 16 requests add another batch, so that the
+-- sweep keeps up with bulk writers.
 CREATE FUNCTION epoch_guard.request_sweep() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    -- One for each guard of the database.
+    -- The setting that counts this transaction's requests. Each guard in the database has its own.
     counter CONSTANT text := 'epochd.sweep_requests_' || 'epoch_guard.fence'::regclass::oid;
     earlier CONSTANT integer := coalesce(nullif(current_setting(counter, true), ''), '0');
 BEGIN
@@ -45,9 +49,9 @@ CREATE FUNCTION epoch_guard.defer_sweep(is_last boolean) RETURNS void LANGUAGE p
 DECLARE
     request tid;
 BEGIN
-    -- The writer may have run SET CONSTRAINTS ALL IMMEDIATE.
+    -- Defer the trigger explicitly, because the writer may have run SET CONSTRAINTS ALL IMMEDIATE.
     SET CONSTRAINTS epoch_guard.sweep_at_commit DEFERRED;
-    -- Not even for maintenance of this table does a writer wait.
+    -- With NOWAIT, a writer skips the sweep instead of waiting for maintenance of this table.
     LOCK epoch_guard.sweep_request IN ROW EXCLUSIVE MODE NOWAIT;
     INSERT INTO epoch_guard.sweep_request VALUES (is_last) RETURNING ctid INTO request;
     DELETE FROM epoch_guard.sweep_request WHERE ctid = request;
@@ -55,12 +59,13 @@ EXCEPTION WHEN lock_not_available THEN
     RETURN;
 END $$;
 
--- It first queues itself again, behind the writer's own deferred triggers, which may wait for locks.
--- Two other statements than COMMIT fire it too, and after those the locks would stay.
+-- The deferred trigger that runs a batch. It first queues itself again, to run after the writer's own
+-- deferred triggers, which may wait for locks. PREPARE TRANSACTION and SET CONSTRAINTS fire it too. It
+-- sweeps nothing then, because its locks would stay held.
 CREATE FUNCTION epoch_guard.sweep_at_commit() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
-    -- As in publish_generation().
+    -- Ignore other tables, to which another role may have attached this SECURITY DEFINER function.
     IF TG_RELID <> 'epoch_guard.sweep_request'::regclass THEN
         RETURN NULL;
     ELSIF NOT NEW.is_last THEN
@@ -83,8 +88,8 @@ END $$;
 CREATE CONSTRAINT TRIGGER sweep_at_commit AFTER INSERT ON epoch_guard.sweep_request
     INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.sweep_at_commit();
 
--- The swept tables, with the shortest time that their rows stay. Intents come first, because the
--- other rows wait for them.
+-- The swept tables, each with the shortest lifetime of its rows. Intents come first, because the other
+-- tables' rows are deleted only after their intents.
 CREATE VIEW epoch_guard.swept_tables AS
     SELECT t.position, t.target, t.relation, epoch_guard.duration_ms(t.age) AS age_ms
     FROM epoch_guard.config, (SELECT min(after) AS after FROM epoch_guard.forget_rule) shortest, LATERAL (VALUES
@@ -96,8 +101,9 @@ CREATE VIEW epoch_guard.swept_tables AS
         (6, 'fence', 'epoch_guard.fence'::regclass, after)
     ) t (position, target, relation, age) WHERE t.age IS NOT NULL;
 
--- Sweeps one batch of each table that is due. Returns whether a pass may be unfinished.
--- lock_timeout: only a foreign lock, such as a migration's, can make it wait.
+-- Sweeps one batch of each table that is due. Returns whether a pass may be unfinished. lock_timeout
+-- bounds a wait for a lock from outside the guard, such as a migration's; nothing else can make a sweep
+-- wait.
 CREATE FUNCTION epoch_guard.sweep() RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off SET lock_timeout = 50 AS $$
@@ -116,8 +122,9 @@ BEGIN
     RETURN setval('epoch_guard.next_sweep_ms', next_ms) = 0;
 END $$;
 
--- Sweeps the table's next batch, if a pass is under way or due. Returns when the next pass is due, or
--- 0 while this one is unfinished. With 20 passes in a row's life, expired rows add about 5 %.
+-- Sweeps the table's next batch, if a pass is under way or due. Returns when the next pass is due, or 0
+-- while this pass is unfinished. There are 20 passes per row lifetime, so expired rows add about 5 % to
+-- a table.
 CREATE FUNCTION epoch_guard.continue_pass(swept epoch_guard.swept_tables) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -150,14 +157,16 @@ BEGIN
     RETURN CASE WHEN pass.next_page IS NULL THEN pass.began_ms + period_ms ELSE 0 END;
 END $$;
 
--- Reads a pass by writing it. Above READ COMMITTED, that fails if the snapshot is older than the last
--- batch or reschedule_sweep(). So no batch follows outdated rules, and no two SERIALIZABLE ones conflict.
+-- Returns a table's row of `sweep_pass`, by updating it. Above READ COMMITTED, the update fails if the
+-- snapshot is older than the last batch or reschedule_sweep(). So no batch applies outdated rules, and
+-- no two SERIALIZABLE batches conflict.
 CREATE FUNCTION epoch_guard.claim_pass(target text) RETURNS epoch_guard.sweep_pass LANGUAGE sql AS $$
     INSERT INTO epoch_guard.sweep_pass AS p VALUES ($1)
     ON CONFLICT (target) DO UPDATE SET next_page = p.next_page RETURNING p.*
 $$;
 
--- Call it before changing what is swept. No batch runs until this transaction ends.
+-- Blocks all batches until this transaction ends, and makes a sweep due. Call it before changing a rule
+-- or a lifetime.
 CREATE FUNCTION epoch_guard.reschedule_sweep() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM pg_advisory_xact_lock(epoch_guard.mark('sweep'));
@@ -165,7 +174,7 @@ BEGIN
     PERFORM setval('epoch_guard.next_sweep_ms', 0);
 END $$;
 
--- A few hundred rows, which take milliseconds to delete.
+-- The pages in one batch. They hold a few hundred rows, which take milliseconds to delete.
 CREATE FUNCTION epoch_guard.batch_pages() RETURNS integer LANGUAGE sql IMMUTABLE AS $$
     SELECT 16
 $$;
@@ -180,7 +189,8 @@ LANGUAGE sql IMMUTABLE AS $$
         ELSE place = ANY (epoch_guard.batch_places(page)) END
 $$;
 
--- IMMUTABLE, so that the planner drops the other branch. It cannot change during a connection.
+-- Whether the server has TID range scans (PostgreSQL 14). That cannot change during a connection, so
+-- the function is IMMUTABLE, and the planner drops the unused branch of is_in_batch().
 CREATE FUNCTION epoch_guard.has_tid_range_scan() RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT current_setting('server_version_num')::integer >= 140000
 $$;
@@ -190,7 +200,7 @@ BEGIN
     RETURN format('(%s,0)', page)::tid;
 END $$;
 
--- For PostgreSQL 13: every place that a row of the batch can have. A row takes at least 28 bytes.
+-- Lists every tid that a row of the batch can have, for PostgreSQL 13. A row takes at least 28 bytes.
 CREATE FUNCTION epoch_guard.batch_places(page bigint) RETURNS tid[] LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
     RETURN ARRAY(SELECT format('(%s,%s)', block, item)::tid

@@ -1,13 +1,13 @@
--- Scope templates, such as tenants/{tenant}/reports/{id}: from a row to its scope.
+-- Computes a row's scope from a template, such as tenants/{tenant}/reports/{id}.
 --
 -- Invariant: equal values of the template's columns give the same scope, and different values give
--- different scopes, whatever the session's settings. Otherwise two holders could write the same
--- row, or one holder another's.
+-- different scopes, whatever the session's settings. Otherwise two holders could write the same row, or
+-- one holder could write another holder's row.
 --
 -- The template becomes part of a trigger's SQL. Its text is quoted as literals, and its columns are
 -- looked up in the catalog and quoted as identifiers.
 
--- A template such as reports/{id} as an expression over the row OLD or NEW.
+-- Translates a template such as reports/{id} into an SQL expression over the row OLD or NEW.
 CREATE FUNCTION epoch_guard.scope_sql(target regclass, template text, row_name text)
 RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -32,7 +32,8 @@ BEGIN
     );
 END $$;
 
--- A placeholder as an expression. `separator` is the text up to the next one; NULL for the last.
+-- Translates one placeholder into an SQL expression. `separator` is the text up to the next
+-- placeholder, or NULL for the last placeholder.
 CREATE FUNCTION epoch_guard.scope_column(
     target regclass, placeholder text, separator text, row_name text
 ) RETURNS text LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -66,7 +67,8 @@ BEGIN
                 || 'STORED`', a.name));
     ELSIF a.category NOT IN ('S', 'E', 'B')
         AND a.type <> ALL ('{int2, int4, int8, numeric, uuid, date}'::regtype[]) THEN
-        -- With TimeZone or extra_float_digits, a writer could choose the row's scope.
+        -- The text of other types depends on settings such as TimeZone or extra_float_digits, so a
+        -- writer could choose the row's scope.
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'template',
             format('the column %I has the type %s, whose text can depend on session settings',
                 a.name, a.type),
@@ -78,7 +80,8 @@ BEGIN
         WHEN a.type = 'numeric'::regtype AND a.modifier < 0 THEN 'epoch_guard.scope_number(%s.%I, %L)'
         WHEN a.attcollation NOT IN (0, '"default"'::regcollation) THEN '%s.%I::text COLLATE "C"'
         ELSE '%s.%I::text' END, row_name, a.name, a.name);
-    -- These have a fixed length, or cannot hold the separator.
+    -- The last column needs no check for the separator. Nor do types that have a fixed length, or
+    -- cannot contain the separator.
     IF separator IS NULL OR a.type IN ('uuid'::regtype, 'date')
         OR a.category IN ('N', 'B') AND separator ~ '^[^0-9]'
             AND (a.type, left(separator, 1)) <> ('numeric'::regtype, '.')
@@ -93,8 +96,8 @@ BEGIN
     RETURN format('epoch_guard.scope_part(%s, %L, %L)', term, separator, a.name);
 END $$;
 
--- A value that another column follows in the template. If it held the text between the two, the
--- rows (a, b/c) and (a/b, c) would share a scope.
+-- Returns `value`, and refuses it if it runs into the separator that follows it in the template.
+-- Otherwise the rows (a, b/c) and (a/b, c) would share a scope.
 CREATE FUNCTION epoch_guard.scope_part(value text, separator text, column_name text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -108,7 +111,8 @@ BEGIN
     RETURN value;
 END $$;
 
--- A numeric column without a scale keeps 1.5 and 1.50 as they were written, though they are equal.
+-- Returns a number as text, and refuses trailing zeros. A numeric column without a scale stores 1.5 and
+-- 1.50 as written, so one key would have two scopes.
 CREATE FUNCTION epoch_guard.scope_number(value numeric, column_name text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -121,8 +125,8 @@ BEGIN
     RETURN value;
 END $$;
 
--- The template that protect() was given for a row trigger. A partition's trigger is a copy, so the
--- template stands at the table that has the original.
+-- Returns the template that protect() was given for a row trigger. A partition's trigger is a copy, so
+-- the template is read from the table that has the original.
 CREATE FUNCTION epoch_guard.given_template(trigger oid) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WITH RECURSIVE copied AS (
@@ -134,8 +138,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     FROM copied JOIN pg_trigger USING (tgrelid, tgfoid) WHERE copied.tgparentid = 0 AND tgnargs = 1
 $$;
 
--- That template with the columns that the insert trigger reads, under their present names. The
--- trigger's condition ends with one NEW.column for each placeholder, in order.
+-- Returns given_template() with the current names of its columns, which may have been renamed. The
+-- names come from the insert trigger's condition, which ends with one NEW.column for each placeholder,
+-- in order.
 CREATE FUNCTION epoch_guard.enforced_template(trigger oid) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off AS $$
     WITH columns AS (

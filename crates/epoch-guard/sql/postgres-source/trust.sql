@@ -5,11 +5,11 @@
 -- pin. Writers deliver the bundles, so without this a writer could add its own key, or bring back a
 -- retired one.
 --
--- The database fetches nothing. It trusts a retired key until someone imports a newer bundle, or
--- the trusted one expires.
+-- The database fetches no bundles itself. It trusts a retired key until someone imports a newer bundle,
+-- or until the trusted bundle expires.
 
--- Sets which cluster the guard trusts. `replace` moves it to another one; the fences stay. It first
--- mends a guard that a schema-only dump has left without rows.
+-- Sets which cluster the guard trusts. With `replace`, it may switch to another cluster, and the fences
+-- stay. If a schema-only dump has left the guard without rows, this first restores the initial rows.
 CREATE FUNCTION epoch_guard.pin(pin text, replace boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -17,7 +17,7 @@ BEGIN
     PERFORM epoch_guard.set_pin(pin, replace);
 END $$;
 
--- Stores the pin, and forgets all that was trusted under another one.
+-- Stores the pin, and discards the bundle, statement and keys of any previous pin.
 CREATE FUNCTION epoch_guard.set_pin(pin text, replace boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -44,8 +44,9 @@ BEGIN
         root = new_root, bundle = NULL, statement = NULL, keys = '{}' WHERE single;
 END $$;
 
--- Adopts the newest bundle of {"bundles": [...], "statements": [...]}, oldest first: all or nothing.
--- Returns whether anything was new. Only what leads back to the pin is adopted, so writers may call it.
+-- Imports a chain {"bundles": [...], "statements": [...]}, listed oldest first, and adopts its newest
+-- bundle. The import is atomic. Returns whether anything changed. Writers may call this, because only
+-- signatures that lead back to the pin are accepted.
 CREATE FUNCTION epoch_guard.import_bundles(chain jsonb) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -90,7 +91,7 @@ BEGIN
     UPDATE epoch_guard.config SET generation = generation + 1, bundle = new.bundle,
         statement = new.statement, keys = new.keys WHERE generation = old.generation;
     IF NOT FOUND THEN
-        -- Another import came first.
+        -- A concurrent import has changed `config`, so start again.
         RETURN epoch_guard.import_bundles(chain);
     END IF;
     PERFORM epoch_guard.store_comb(epoch_guard.as_32_bytes(value -> 'x')) FROM jsonb_each(new.keys);
@@ -99,7 +100,8 @@ BEGIN
     RETURN true;
 END $$;
 
--- The payload of a bundle of the pinned cluster. Its signatures are not verified here.
+-- Parses a bundle's payload, and refuses it unless it is from the pinned cluster. Its signatures are
+-- not verified here.
 CREATE FUNCTION epoch_guard.read_bundle(payload text, config epoch_guard.config) RETURNS jsonb
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -133,7 +135,8 @@ BEGIN
     RETURN bundle;
 END $$;
 
--- A newer bundle is signed by the root, or is the next one and signed by a majority of the nodes.
+-- Refuses `bundle` unless it may follow `trusted`. It must be newer and signed by the root key, or be
+-- the very next bundle and signed by a majority of the nodes.
 CREATE FUNCTION epoch_guard.verify_successor(
     parts epoch_guard.part[], bundle jsonb, trusted jsonb, root bytea
 ) RETURNS void LANGUAGE plpgsql AS $$
@@ -149,7 +152,7 @@ BEGIN
             AND (bundle -> 'sequence')::bigint = (trusted -> 'sequence')::bigint + 1),
         'chain', format('bundle %s does not follow the trusted one', bundle -> 'sequence'),
         next_step);
-    -- In a long chain, a node's key signs many bundles.
+    -- Precompute the signing keys' combs, because in a long chain a node's key signs many bundles.
     PERFORM epoch_guard.store_comb(epoch_guard.as_32_bytes(keys -> kid -> 'x')) FROM unnest(parts);
     nodes := epoch_guard.verify_parts(parts, keys || epoch_guard.root_keys(root));
     IF by_root THEN
@@ -169,13 +172,14 @@ BEGIN
         'have the operator check the nodes'' keys');
 END $$;
 
--- Sorts bundles by incarnation, then by sequence. No bundle is the lowest.
+-- Returns a key that sorts bundles by incarnation, then by sequence. NULL sorts below every bundle.
 CREATE FUNCTION epoch_guard.rank_of(bundle jsonb) RETURNS bytea LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce(
         uuid_send((bundle ->> 'incarnation')::uuid) || int8send((bundle -> 'sequence')::bigint), '')
 $$;
 
--- The later of the stored max_future statement and this one. Other kinds are for the cluster.
+-- Verifies and returns this statement if it is a valid max_future statement that is newer than the
+-- stored one. Otherwise returns the stored one. Statements of other kinds concern only the cluster.
 CREATE FUNCTION epoch_guard.later_statement(signed_text text, config epoch_guard.config)
 RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
@@ -200,22 +204,24 @@ BEGIN
     RETURN statement;
 END $$;
 
--- Keys by key id, as verify_parts() takes them.
+-- Returns a bundle's keys by key id, in the form that verify_parts() takes.
 CREATE FUNCTION epoch_guard.keys_of(bundle jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT coalesce(
         jsonb_object_agg(epoch_guard.key_id(epoch_guard.as_32_bytes(key -> 'x')), key), '{}')
     FROM jsonb_array_elements(bundle -> 'keys') key
 $$;
 
--- The root key alone, in the same form.
+-- Returns only the root key, in the form that verify_parts() takes.
 CREATE FUNCTION epoch_guard.root_keys(root bytea) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_build_object(
         epoch_guard.key_id(root), jsonb_build_object('x', epoch_guard.to_base64url(root)))
 $$;
 
 -- Whether a client should call import_bundles() before it presents this certificate.
--- The clients of step 6 answer no challenge. But if this is true, they fetch a fresh certificate.
--- So it is also true where the cutoff has passed, and only the certificate's age is in the way.
+--
+-- A client written for step 6 cannot answer a challenge, but it fetches a fresh certificate whenever
+-- this function returns true. So the function also returns true if the cutoff is in the past, and a
+-- certificate issued now would pass.
 CREATE FUNCTION epoch_guard.needs_bundles(certificate text) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -232,7 +238,7 @@ BEGIN
     END IF;
     SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
     cutoff := epoch_guard.cutoff(config);
-    -- No certificate lives for a day.
+    -- Skip a cutoff in the future, and one older than a day, which every certificate in use postdates.
     IF cutoff NOT BETWEEN now - 86400000 AND now THEN
         RETURN false;
     END IF;
@@ -260,7 +266,8 @@ BEGIN
     FOREACH compact IN ARRAY coalesce(string_to_array(left(certificate, 9 * 8193), ','), '{}') LOOP
         header := epoch_guard.from_base64url(split_part(compact, '.', 1));
         IF NOT config.keys ? substring(encode(header, 'escape') FROM '"kid":"([^"]*)"') THEN
-            -- No bundle helps a certificate from before a restore of the cluster.
+            -- Return false for a certificate from before a restore of the cluster, because no import
+            -- can make it valid.
             incarnation := substring(
                 encode(epoch_guard.from_base64url(split_part(compact, '.', 2)), 'escape')
                 FROM '"incarnation":"([^"]*)"');

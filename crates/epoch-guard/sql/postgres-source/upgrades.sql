@@ -1,6 +1,6 @@
--- What only an upgrade needs, and what remains of earlier guards.
+-- Helpers for upgrades, and functions that only earlier steps or their open transactions call.
 
--- Lets today's writers call the functions that a step has added for them.
+-- Grants all existing writers the functions that a step has added for writers.
 CREATE PROCEDURE epoch_guard.allow_added(VARIADIC names name[])
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -15,8 +15,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- For the first forget(). Until a transaction takes a new lock, it runs the functions that it has cached.
--- So one that was open during step 17 may ignore floors, and has to end before any fence goes.
+-- Waits for transactions that may predate step 17; the first forget() calls it. A transaction runs its
+-- cached functions until it takes a new lock. So a transaction that was open during step 17 may ignore
+-- floors, and must end before any fence is deleted.
 CREATE FUNCTION epoch_guard.await_older_transactions() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     older text[];
@@ -32,10 +33,11 @@ BEGIN
             SELECT virtualtransaction, pid FROM pg_locks
             WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
                 AND pid <> pg_backend_pid() AND (older IS NULL OR virtualtransaction = ANY (older))
-                -- Not VACUUM.
+                -- Ignore the locks of VACUUM.
                 AND mode <> 'ShareUpdateExclusiveLock'
             GROUP BY virtualtransaction, pid
-            -- Only today's functions use that sequence.
+            -- Only the functions of step 17 and later use next_sweep_ms, so a lock on it marks a newer
+            -- transaction.
             HAVING bool_or(relation IN ('epoch_guard.fence'::regclass, 'epoch_guard.config'::regclass))
                 AND NOT bool_or(relation = 'epoch_guard.next_sweep_ms'::regclass)
         ) transactions;
@@ -50,10 +52,10 @@ BEGIN
         'try again when they have ended (see pg_stat_activity)');
 END $$;
 
--- Steps 1 to 6 put row security on the guard's tables.
--- pg_dump refuses a table with row security. This replaces it with require_owner(), on each table
--- that it can lock, and returns whether none is left. Writers lock the tables in any order, so it
--- never waits while it holds one. Under load, call it again in a new transaction.
+-- Removes the row security that steps 1 to 6 put on the guard's tables, because pg_dump refuses such
+-- tables. The trigger require_owner replaces it. Returns whether all tables are done; under load, call
+-- it again in a new transaction. Writers lock the tables in any order, so to avoid a deadlock this
+-- never waits for a table while it holds another.
 CREATE FUNCTION epoch_guard.lift_row_security(wait_ms integer DEFAULT 100) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
 DECLARE
@@ -88,8 +90,8 @@ CREATE VIEW epoch_guard.outdated_tables AS
     SELECT * FROM outdated p WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_inherits JOIN outdated parent
         ON parent.name = inhparent AND parent.template = p.template WHERE inhrelid = p.name);
 
--- Gives such a table today's triggers. The table's owner calls it. False if the table stayed locked
--- for `wait_ms`.
+-- Replaces the triggers of a table in `outdated_tables`. The table's owner calls it. Returns false if
+-- the table stayed locked for `wait_ms`.
 CREATE FUNCTION epoch_guard.protect_again(target regclass, template text, wait_ms integer)
 RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
 DECLARE
@@ -113,25 +115,25 @@ EXCEPTION WHEN lock_not_available THEN
     RETURN false;
 END $$;
 
--- For the triggers of step 6.
+-- The form of require_admission() that triggers created by step 6 call.
 CREATE FUNCTION epoch_guard.require_admission(scope text, new_scope text) RETURNS boolean
 LANGUAGE sql AS $$
     SELECT epoch_guard.require_admission('', scope, new_scope, 0)
 $$;
 
--- How the guard of step 6 noticed lost fences. Step 8 calls it once; since then, cutoffs.sql does
--- that.
+-- The check by which the guard of step 6 detected lost fences. Step 8 calls it once. cutoffs.sql has
+-- the current check.
 CREATE FUNCTION epoch_guard.is_seeded(database_id bigint, timeline text, trust_failover boolean)
 RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT database_id = epoch_guard.database_id()
         AND (trust_failover OR timeline = epoch_guard.timeline())
 $$;
 
--- The rest is for a call that is in flight during step 18. Nothing newer uses it.
+-- The remaining objects serve only a call that is in flight while step 18 is installed.
 CREATE TABLE epoch_guard.multiples (public_key bytea PRIMARY KEY, points epoch_guard.point[]);
 ALTER TABLE epoch_guard.multiples ALTER points SET STORAGE EXTERNAL;
 
--- Entry 1 is -A, and comb_sum() reads no other.
+-- Returns an array with only the negated key, which is the one entry that comb_sum() reads.
 CREATE FUNCTION epoch_guard.multiples_of(key bytea) RETURNS epoch_guard.point[] LANGUAGE plpgsql AS $$
 BEGIN
     RETURN nullif(ARRAY[epoch_guard.negated(epoch_guard.point_decode(key))], '{NULL}');

@@ -3,19 +3,19 @@
 -- Invariant: `migration` lists the installed steps without a gap. Clients rely on it to refuse a
 -- guard that lacks what they need, or that has changed in a way that they do not know.
 
--- Each step inserts its row first, so two installers wait for each other there. A client refuses
--- a schema that has a breaking step it does not know.
+-- The installed steps. Each step inserts its row first, so a second installer waits for the first. A
+-- client refuses a schema that has a breaking step that the client does not know.
 CREATE TABLE epoch_guard.migration (
     version integer PRIMARY KEY,
     breaking boolean NOT NULL,
     applied_at timestamptz NOT NULL DEFAULT now(),
-    -- No step can be skipped.
+    -- This foreign key ensures that no step is skipped.
     previous integer GENERATED ALWAYS AS (nullif(version - 1, 0)) STORED
         REFERENCES epoch_guard.migration
 );
 
--- Refuses a guard that the client cannot use. `known` is the step that the client needs.
--- Libraries call it with each write. Every name has its schema, as in admit_known().
+-- Refuses a guard that the client cannot use. `known` is the step that the client needs. Libraries call
+-- this with each write, so it sets no search_path, and every name is schema-qualified.
 CREATE FUNCTION epoch_guard.require_version(known integer) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER AS $$
 BEGIN
@@ -31,8 +31,8 @@ BEGIN
     RETURN true;
 END $$;
 
--- A schema-only dump restores the guard without its rows. This puts back those of a new guard, and
--- each refill_N() those up to step N. scripts/guard-step adds a new step's row here.
+-- Inserts the rows of a new guard, which a schema-only dump leaves out. Each refill_N() inserts the
+-- rows up to step N. scripts/guard-step adds each new step's row here.
 CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     CALL epoch_guard.refill_15();
@@ -61,7 +61,7 @@ BEGIN
     INSERT INTO epoch_guard.migration VALUES (13, false) ON CONFLICT DO NOTHING;
 END $$;
 
--- Only if the guard has no rows. Steps 1 to 6 are the breaking ones.
+-- Inserts the rows up to step 12, if the guard has none. Steps 1 to 6 are marked as breaking.
 CREATE PROCEDURE epoch_guard.refill_12() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN

@@ -1,7 +1,8 @@
--- What the ledger keeps for each scope. A file that forgets scopes has these tables even without a
--- ledger, so that its triggers see the calls of a gateway that comes later.
+-- The per-scope tables of the gateway's ledger. A file that forgets scopes has these tables even
+-- without a ledger, so that its triggers see the calls of a gateway that is added later.
 
--- Open calls, and resolved doubts. A call that its owner finishes is deleted.
+-- Open calls, and calls that were resolved after a doubt. A call is deleted when the gateway that
+-- began it finishes it.
 CREATE TABLE IF NOT EXISTS epoch_call (
     id TEXT NOT NULL PRIMARY KEY,
     scope TEXT NOT NULL,
@@ -13,7 +14,8 @@ CREATE TABLE IF NOT EXISTS epoch_call (
     summary TEXT NOT NULL,
     check_request TEXT,
     begun_at_ms INTEGER NOT NULL,
-    -- The owner keeps moving this ahead while the call is in flight.
+    -- When the call starts to count as in doubt. Its gateway keeps postponing this while the call
+    -- is in flight.
     doubt_at_ms INTEGER NOT NULL,
     cause TEXT,
     resolved TEXT CHECK (resolved IN ('done', 'not_done')),
@@ -25,15 +27,16 @@ CREATE INDEX IF NOT EXISTS epoch_call_open ON epoch_call (scope) WHERE resolved 
 CREATE INDEX IF NOT EXISTS epoch_call_resolutions ON epoch_call (scope, resolved_at_ms)
 WHERE resolved IS NOT NULL;
 
--- The order of a scope's calls, as far as guessed intents need it.
+-- The order of a scope's calls, for deciding whether a call with a guessed intent id is a retry.
 CREATE TABLE IF NOT EXISTS epoch_call_order (
     scope TEXT NOT NULL PRIMARY KEY,
-    -- That of the last call that was sent or replayed, if its intent was guessed.
+    -- The stem of the last call that was sent or replayed, or NULL if its intent was not guessed.
     last_stem TEXT,
-    -- The epoch of the last grant that has sent a call, and the revision before its first one.
+    -- The epoch of the last grant that has sent a call, and the scope's revision before that
+    -- grant's first call.
     sender INTEGER NOT NULL DEFAULT 0,
     sender_revision INTEGER NOT NULL DEFAULT 0,
-    -- The epoch of the last grant before the sender that has a done call.
+    -- The epoch of the last grant before `sender` that completed a call.
     earlier_writer INTEGER NOT NULL DEFAULT 0
 ) STRICT, WITHOUT ROWID;
 
@@ -45,14 +48,15 @@ CREATE TABLE IF NOT EXISTS epoch_guess (
     first INTEGER NOT NULL,
     latest INTEGER NOT NULL,
     caller_key TEXT,
-    -- The scope's at that time.
+    -- The scope's revision at the latest occurrence.
     revision INTEGER NOT NULL,
     PRIMARY KEY (scope, stem)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS epoch_guess_by_revision ON epoch_guess (scope, revision);
 
--- A guess must outlive its occurrences. They have later revisions if calls overlapped, hence the
--- margin, or if one was in doubt.
+-- Deletes old guesses when an intent is deleted. A guess must outlive the intents of its
+-- occurrences, which can have later revisions than the guess. The margin of 10,000 revisions covers
+-- overlapping calls, and the check of epoch_call covers a call that was in doubt.
 CREATE TRIGGER IF NOT EXISTS epoch_guess_expires AFTER DELETE ON epoch_intent
 WHEN EXISTS (SELECT 1 FROM epoch_guess WHERE scope = OLD.scope)
     AND NOT EXISTS (SELECT 1 FROM epoch_call WHERE scope = OLD.scope AND resolved IS NULL)

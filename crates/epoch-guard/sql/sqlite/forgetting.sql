@@ -1,21 +1,24 @@
--- Forgetting one-time scopes. The first rule adds this to a file, after calls.sql.
+-- Deletes ("forgets") unused scopes. A file gets calls.sql and then this script with its first
+-- rule.
 --
--- Invariant: the statement that deletes a fence raises its prefix's floor to it, and no fence is
--- created at or below a floor. So a late write stays refused whatever any clock says. The ages only
--- keep the floor below the grants that are still at work.
+-- Invariant: the statement that deletes a fence raises its prefix's floor to that fence's epoch,
+-- and no fence is created at or below a floor. So a late write is refused even if clocks are wrong.
+-- A rule's age only serves to keep the floor below the grants that are still in use.
 
--- One row for each fence under a rule.
+-- The last use of each scope that a rule covers.
 CREATE TABLE epoch_use (
     scope TEXT NOT NULL PRIMARY KEY,
-    -- The longest one with a rule.
+    -- The longest prefix of the scope that has a rule.
     prefix TEXT NOT NULL,
-    -- A use sets NULL, and the next sweep its own time: older programs give triggers none.
+    -- A use of the scope sets this to NULL, and the next sweep fills in its own time. A trigger
+    -- cannot get the time from a writer that predates this script.
     used_at_ms INTEGER
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX epoch_use_by_age ON epoch_use (prefix, used_at_ms);
 
--- The next scopes that have been unused for their rule's age. They wait for the sweep of intents to
--- pass them. CROSS JOIN fixes the order of the loops, so that the index finds them.
+-- The next batch of scopes that have been unused for their rule's age. A scope appears only after
+-- all intents up to its last use have been swept. CROSS JOIN fixes the join order, so that SQLite
+-- uses the index.
 CREATE VIEW epoch_idle AS
 SELECT used.scope,
     EXISTS (SELECT 1 FROM epoch_intent WHERE scope = used.scope)
@@ -26,7 +29,7 @@ WHERE used.prefix = rule.prefix AND used.used_at_ms <= min(
     coalesce((SELECT min(recorded_at_ms) FROM epoch_intent) - 1, 9223372036854775807)
 ) LIMIT 64;
 
--- The floor.
+-- The triggers that enforce and raise the floors.
 
 CREATE TRIGGER epoch_fence_is_above_floor BEFORE INSERT ON epoch_fence
 WHEN NOT EXISTS (SELECT 1 FROM epoch_fence WHERE scope = NEW.scope) AND EXISTS (
@@ -69,7 +72,7 @@ BEGIN
     SELECT RAISE(ABORT, 'epoch guard: a floor only rises');
 END;
 
--- The last use, and the newest fence.
+-- Track the newest fence and each scope's last use.
 
 UPDATE epoch_retention SET (newest_incarnation, newest_epoch) = (
     SELECT incarnation, epoch FROM epoch_fence ORDER BY incarnation DESC, epoch DESC LIMIT 1
@@ -95,7 +98,8 @@ CREATE TRIGGER epoch_call_closed AFTER DELETE ON epoch_call BEGIN
     UPDATE epoch_use SET used_at_ms = NULL WHERE scope = OLD.scope AND used_at_ms IS NOT NULL;
 END;
 
--- A rule begins or ends. A fence that was under none has no known last use, so it counts as used now.
+-- Reassigns scopes when a rule begins or ends. A scope that had no rule has no known last use, so
+-- it counts as used now.
 CREATE TRIGGER epoch_rule_changed AFTER UPDATE OF after_ms ON epoch_prefix
 WHEN (OLD.after_ms IS NULL) <> (NEW.after_ms IS NULL)
 BEGIN
@@ -108,10 +112,11 @@ BEGIN
     DELETE FROM epoch_use WHERE prefix = NEW.prefix AND NEW.after_ms IS NULL;
 END;
 
--- The sweep, which follows that of intents.
+-- The sweep of scopes, which runs after the sweep of intents.
 
 CREATE TRIGGER epoch_forget INSTEAD OF DELETE ON epoch_idle BEGIN
-    -- A scope that is still needed goes to the back, so that it holds up no other.
+    -- A scope that still has intents or open calls counts as used again, so that it does not block
+    -- the next batch.
     UPDATE epoch_use SET used_at_ms = NULL WHERE scope = OLD.scope AND OLD.is_needed;
     DELETE FROM epoch_fence WHERE scope = OLD.scope AND NOT OLD.is_needed;
 END;
@@ -126,6 +131,7 @@ END;
 
 CREATE TRIGGER epoch_sweep_scopes AFTER UPDATE OF agreed_ms ON epoch_retention BEGIN
     DELETE FROM epoch_idle;
-    -- By the later clock. So a last use is never before the scope's own epoch.
+    -- Use the later of the writer's clock and the cluster's, so that a scope's last use is never
+    -- before its own epoch.
     UPDATE epoch_undated SET used_at_ms = max(NEW.swept_at_ms, NEW.newest_epoch >> 10);
 END;

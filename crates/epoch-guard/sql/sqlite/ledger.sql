@@ -1,10 +1,10 @@
--- The ledger of effects. It has a version of its own, so that programs which know only the guard's
--- tables can share the file. Its other tables are in calls.sql.
+-- The ledger in which a gateway records its calls. It has its own version, so that programs that
+-- know only the guard's tables can share the file. Its other tables are in calls.sql.
 
 CREATE TABLE IF NOT EXISTS epoch_ledger (
     only INTEGER PRIMARY KEY CHECK (only = 1),
     version INTEGER NOT NULL,
-    -- Goes back if a backup is restored.
+    -- A count of the ledger's commits. If it goes back, a backup was restored.
     commits INTEGER NOT NULL
 ) STRICT;
 INSERT OR IGNORE INTO epoch_ledger (only, version, commits) VALUES (1, 1, 0);
@@ -16,40 +16,41 @@ CREATE TABLE IF NOT EXISTS epoch_used_proof (
     PRIMARY KEY (until_ms, hash)
 ) STRICT, WITHOUT ROWID;
 
--- Written only to see that the file can be written.
+-- A row that is written only to test that the file is writable.
 CREATE TABLE IF NOT EXISTS epoch_ledger_probe (
     only INTEGER PRIMARY KEY CHECK (only = 1),
     filler BLOB NOT NULL
 ) STRICT;
 
--- The calls that were answered with an error, and the intents that were reopened. A row stays as long
--- as an intent would, and while its intent is done or has an open call.
+-- The calls that failed, and the intents that were reopened. A row stays for the lifetime of
+-- intents, and longer while its intent is done or has an open call.
 CREATE TABLE IF NOT EXISTS epoch_failure (
     scope TEXT NOT NULL,
-    -- Empty for calls without one.
+    -- The intent id, or '' for a call without an intent.
     intent TEXT NOT NULL,
     payload BLOB NOT NULL,
-    -- Counts the intent's rows and their updates.
+    -- The intent's round after this failure. Each failure or reopening of the intent adds 1.
     round INTEGER NOT NULL,
-    -- NULL if an equal call may be sent.
+    -- The error to replay to an equal call, or NULL if an equal call may be sent again.
     outcome BLOB,
-    -- The scope's revision when the call last failed and may have acted.
+    -- The scope's revision at the last failure after which the upstream may have acted.
     acted_revision INTEGER,
     failed_at_ms INTEGER NOT NULL,
     is_reopened INTEGER NOT NULL,
-    -- That of the last call that may have acted.
+    -- The `check_request` of the last failed call on which the upstream may have acted.
     check_request TEXT,
     PRIMARY KEY (scope, intent, payload)
 ) STRICT;
 CREATE INDEX IF NOT EXISTS epoch_failure_by_revision ON epoch_failure (scope, acted_revision);
 CREATE INDEX IF NOT EXISTS epoch_failure_by_age ON epoch_failure (failed_at_ms);
 
--- The headers that a guessed intent id stands for. A row stays while its latest call is open or recorded.
+-- Ties a guessed intent id to the request headers of its first call. A row stays while its latest
+-- call is open, or that call's intent is stored.
 CREATE TABLE IF NOT EXISTS epoch_guessed_headers (
     scope TEXT NOT NULL,
     intent TEXT NOT NULL,
     headers BLOB NOT NULL,
-    -- The id under which the latest call with this intent id was sent or replayed, and when.
+    -- The id (this one or a variant) under which the latest call was sent or replayed, and when.
     latest TEXT NOT NULL,
     used_at_ms INTEGER NOT NULL,
     PRIMARY KEY (scope, intent)

@@ -1,25 +1,27 @@
--- The lifetime of intents. A writer adds this to a file that lacks it. The version in epoch_meta
--- stays, so older programs keep working, and the triggers bind them too.
+-- Expires intents. A writer runs this script on a file that lacks these tables. The version in
+-- epoch_meta does not change, so programs that predate the script keep working, and its triggers
+-- apply to them too.
 
 CREATE TABLE epoch_retention (
     only INTEGER PRIMARY KEY CHECK (only = 1),
-    -- NULL until someone sets a lifetime.
+    -- The configured lifetime of intents, or NULL for the default of 7 days.
     chosen_intent_age_ms INTEGER CHECK (chosen_intent_age_ms > 0),
     intent_age_ms INTEGER GENERATED ALWAYS AS (coalesce(chosen_intent_age_ms, 604800000)),
-    -- A writer sweeps by storing its time here.
+    -- A writer starts a sweep by storing its current time here, which fires epoch_sweep_intents.
     swept_at_ms INTEGER NOT NULL DEFAULT 0,
-    -- The highest fence, once forgetting.sql is installed. An epoch is the cluster's time << 10.
+    -- The highest fence, tracked once forgetting.sql is installed. An epoch is the cluster's time
+    -- in milliseconds, shifted left by 10 bits.
     newest_incarnation TEXT NOT NULL DEFAULT '',
     newest_epoch INTEGER NOT NULL DEFAULT 0,
-    -- The time that both the writer's clock and the cluster's had reached at the last sweep.
+    -- The earlier of the writer's time and the cluster's time at the last sweep.
     agreed_ms INTEGER NOT NULL DEFAULT 0
 ) STRICT;
 INSERT INTO epoch_retention (only) VALUES (1);
 
--- Empty until forgetting.sql is installed.
+-- The rule and the floor of each prefix. The table is empty until forgetting.sql is installed.
 CREATE TABLE epoch_prefix (
     prefix TEXT NOT NULL PRIMARY KEY,
-    -- NULL once forgetting has stopped.
+    -- How long a scope must be unused before it is forgotten, or NULL once the rule is removed.
     after_ms INTEGER CHECK (after_ms > 0),
     -- The highest fence that was deleted. The defaults are below every certificate.
     floor_incarnation TEXT NOT NULL DEFAULT '',
@@ -28,10 +30,12 @@ CREATE TABLE epoch_prefix (
 
 CREATE INDEX epoch_intent_by_age ON epoch_intent (recorded_at_ms);
 
--- What one sweep deletes. A write adds at most one intent, so a backlog shrinks.
+-- The batch of expired intents that one sweep deletes. A write adds at most one intent, so a
+-- backlog shrinks.
 --
 -- Each batch, here and in forgetting.sql, is a view that names its index, and is changed row by
--- row. With `WHERE ... IN`, SQLite would scan the table for good after an ANALYZE of a young file.
+-- row. With `WHERE ... IN`, an ANALYZE of a nearly empty file would make SQLite scan the whole
+-- table from then on.
 CREATE VIEW epoch_expired AS
 SELECT rowid AS place FROM epoch_intent INDEXED BY epoch_intent_by_age
 WHERE recorded_at_ms <= (SELECT swept_at_ms - intent_age_ms FROM epoch_retention)
@@ -45,8 +49,9 @@ CREATE TRIGGER epoch_sweep_intents AFTER UPDATE OF swept_at_ms ON epoch_retentio
     UPDATE epoch_retention SET agreed_ms = min(swept_at_ms, newest_epoch >> 10);
 END;
 
--- Older programs delete by their own age, and past 10,000 in a scope. An error would fail their
--- write, so the row is skipped. They never sweep, which is why SQLite's clock counts too.
+-- Protects live intents from programs that predate this script, which delete intents by their own
+-- age limit, and beyond 10,000 in a scope. An error would fail their write, so the row is skipped
+-- instead. Those programs never update swept_at_ms, so SQLite's own clock counts too.
 CREATE TRIGGER epoch_intent_stays BEFORE DELETE ON epoch_intent
 WHEN OLD.recorded_at_ms > (
     SELECT max(swept_at_ms, strftime('%s', 'now') * 1000) - intent_age_ms FROM epoch_retention

@@ -1,5 +1,6 @@
--- The triggers keep fences from sinking on any path, the guard's own bugs included. The admission
--- table has a row only inside a guard's transaction, so that nobody else ever sees one.
+-- The guard's tables. Their triggers keep any statement from lowering a fence, even one from a bug
+-- in the guard. epoch_admission has a row only inside a guarded transaction, so no other connection
+-- ever sees one.
 
 CREATE TABLE epoch_meta (
     only INTEGER PRIMARY KEY CHECK (only = 1),
