@@ -2,9 +2,9 @@
 
 usage: fence_race.py sqlite FILE | postgres CONNINFO
 
-The examples must be on PYTHONPATH. One writer is held before its n-th statement while the other
-runs from start to end. If the other meets a lock, it gives up and runs again afterwards. So no
-thread is needed, and every run tries the same interleavings.
+The examples must be on PYTHONPATH. One writer is paused before its n-th statement while the other
+writer runs from start to end. If the other writer meets a lock, it gives up and runs again
+afterwards. So no thread is needed, and every run tries the same interleavings.
 """
 
 import itertools
@@ -53,7 +53,7 @@ class Interrupted:
 
 @contextmanager
 def planted(db, claims):
-    """The obvious way, which loses the race: read the row if there is one, then write it."""
+    """A deliberately wrong fence that must lose the race: it reads the row, and then writes it."""
     new = fence_of(claims)
     with db if KIND == "sqlite" else db.transaction():
         row = db.execute(EXAMPLE.SELECT, new).fetchone()
@@ -75,7 +75,7 @@ def write(fenced, db, scope, epoch):
 
 
 def race(fenced, first, second, n, epochs, has_row):
-    """The epochs in the order in which they were written; None if there is no n-th statement."""
+    """Runs one race. Returns the epochs in write order, or None if there is no n-th statement."""
     scope = next(SCOPES)
     if has_row:
         write(fenced, first, scope, 40)

@@ -2,8 +2,9 @@
 
 usage: stripe_jobs.py own|random STAND_IN_PORT GATEWAY_URL
 
-With `own`, a job names its idempotency key. With `random`, the SDK draws one for each call. Only
-the SDK and the gateway retry. The jobs run in turn, so that none meets two failures in a row.
+With `own`, a job names its idempotency key. With `random`, the SDK generates a key for each call.
+Only the SDK and the gateway retry. The jobs run one at a time, so that no job meets two failures in
+a row.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ import stripe
 from stripe_stand_in import API_KEY, FAILS_EVERY, StandIn
 
 JOBS = 1_000
-# When a job's first worker is replaced, and in how many jobs. 30 is five times each fault.
+# The moments at which a job's first worker is replaced, and in how many jobs. 30 jobs cover each of
+# the six faults five times.
 HANDOVERS = Counter({"at a failure": 30, "before the call": 10, "after the call": 10})
 
 
@@ -36,7 +38,7 @@ class Workers:
         self.stand_in = stand_in
         self.gateway = epochd.Gateway(url)
         self.has_own_keys = keys == "own"
-        # The ids of the charges that each job's workers were told of.
+        # For each job, the ids of the charges that the SDK returned to its workers.
         self.told: dict[str, set[str]] = defaultdict(set)
 
     def charge(self, g: epochd.Grant) -> None:
@@ -54,7 +56,7 @@ class Workers:
             self.charge(g)
 
     def lose(self, job: str, moment: str) -> None:
-        """Works on a job, and loses it. Any other error than the loss ends the test."""
+        """Works on a job, and loses its grant at `moment`. Any other error fails the test."""
         grant = self.client.grant(job, barriers=[self.gateway])
         with contextlib.suppress(epochd.GrantLost), grant as g:
             if moment == "at a failure":

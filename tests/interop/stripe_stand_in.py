@@ -12,7 +12,8 @@ from urllib.parse import parse_qs
 API_KEY = "sk_test_dummy"
 FAILS_EVERY = 10
 DROPPED = 0
-# The status of a failed call, and whether the charge is made first. They take turns.
+# The faults, which are used in turn. Each has a status, and whether the charge is made before the
+# call fails.
 FAULTS = [(status, charges) for status in (503, 409, DROPPED) for charges in (False, True)]
 
 Answer = tuple[int, object]

@@ -1,4 +1,4 @@
-"""The installed wheels, where systems differ. `tests/scripts/wheels.sh` runs this on macOS too."""
+"""Tests what differs between systems in installed wheels. `tests/scripts/wheels.sh` runs it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from epochd.testing import Cluster
 RUN = ["epochctl", "run", "job", "--holder=h", "--ttl=10m", "--grace=200ms", "--"]
 PATIENCE_SECONDS = 60
 
-# Starts a daemon that ignores TERM and keeps the output open. Exits at the end of its input.
+# A script that starts a daemon, which ignores TERM and keeps stdout open. The script exits when its
+# stdin ends.
 DAEMONISE = """
 import os, signal, sys, time
 if os.fork() == 0:

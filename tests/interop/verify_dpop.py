@@ -2,9 +2,9 @@
 
 usage: verify_dpop.py METHOD URL CERTIFICATE PROOF
 
-The certificate must have been verified before; only its `cnf` is read here. Exits 1, with the
-reason on stderr, when the proof does not hold. A resource also remembers each `jti` for as long as
-it takes proofs of that age, and refuses it the second time.
+The certificate must have been verified before; only its `cnf` is read here. If the proof is
+invalid, the program prints the reason on stderr and exits with 1. A real resource must also
+remember each `jti` for as long as it accepts proofs of that age, and refuse a second use.
 """
 
 import base64

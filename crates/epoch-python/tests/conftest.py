@@ -1,4 +1,4 @@
-"""Fixtures over the servers that `tests/tests/system/python.rs` starts: `scripts/test python`."""
+"""Fixtures for the servers that `tests/tests/system/python.rs` starts."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def client() -> Iterator[epochd.Client]:
 
 @pytest.fixture
 def report_id() -> str:
-    """A row of the table `report` that no other test uses."""
+    """An id for a row of the table `report` that no other test uses."""
     return uuid.uuid4().hex
 
 
@@ -52,7 +52,7 @@ def admin() -> Iterator[psycopg.Connection[Any]]:
 
 @pytest.fixture(scope="session")
 def database_url(admin: psycopg.Connection[Any]) -> str:
-    """The role `app` in a guarded database. The table `report` is protected; `note` is not."""
+    """The role `app`'s URL for a guarded database. Its table `report` is protected, `note` not."""
     with admin.transaction():
         admin.execute("""
             SET LOCAL ROLE guard_owner;
@@ -66,13 +66,13 @@ def database_url(admin: psycopg.Connection[Any]) -> str:
 
 @pytest.fixture(scope="session")
 def pooler_url(database_url: str) -> str:
-    """The same through PgBouncer in transaction mode."""
+    """The URL of `database_url`'s database through PgBouncer in transaction mode."""
     return _given("EPOCHD_TEST_POOLER_URL")
 
 
 @pytest.fixture(params=[*POSTGRES, *(f"{driver} pgbouncer" for driver in POOLED), *SQLITE])
 def database(request: pytest.FixtureRequest) -> Iterator[Database]:
-    """Each driver in turn, on a database with the tables `report` and `note`."""
+    """Runs a test once for each driver, on a database with the tables `report` and `note`."""
     driver, _, pooled = request.param.partition(" ")
     if driver in POSTGRES:
         url = request.getfixturevalue("pooler_url" if pooled else "database_url")
@@ -92,7 +92,7 @@ def database(request: pytest.FixtureRequest) -> Iterator[Database]:
 
 @pytest.fixture
 def empty_url(admin: psycopg.Connection[Any]) -> str:
-    """The superuser in a new database without a guard."""
+    """The superuser's URL for a new database without a guard."""
     name = f"empty_{uuid.uuid4().hex}"
     admin.execute(f"CREATE DATABASE {name}".encode())
     return f"{_given('EPOCHD_TEST_ADMIN_URL').rpartition('/')[0]}/{name}"

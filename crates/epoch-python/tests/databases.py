@@ -1,4 +1,4 @@
-"""Each driver's own way to begin, nest and query, so that one test can run on all of them."""
+"""Adapts each driver's way to begin, nest and query, so that one test can run on all drivers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,8 @@ POSTGRES = [
     "sqlalchemy-asyncpg-connection",
     "sqlalchemy-asyncpg-session",
 ]
-#: A pooler affects only how statements are prepared, which is one setting of each base driver.
+#: The drivers that are also tested through PgBouncer. These few suffice: a pooler affects only how
+#: statements are prepared, which each base driver decides.
 POOLED = ["psycopg", "psycopg2", "asyncpg"]
 POOLED += ["psycopg-async", "sqlalchemy-psycopg-session"] if IS_LONG else []
 SQLITE = [
@@ -51,9 +52,9 @@ SQLITE = [
 
 settings.configure()
 django.setup()
-# The tests run blocking drivers in an event loop, too.
+# Django refuses blocking calls in an event loop by default, but these tests make them.
 os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"
-#: What a session with `binds` finds its engine by.
+#: The table by which a session with `binds` looks up its engine.
 BOUND = sqlalchemy.Table("bound", sqlalchemy.MetaData())
 
 
@@ -83,7 +84,7 @@ class Database:
     driver: str
     #: A URL, or the path of a SQLite file.
     location: str
-    #: Reads what is committed, on another connection.
+    #: Runs a query on another connection, and so sees only committed data.
     query: Callable[[str], list[Any]]
 
     @property
@@ -121,7 +122,7 @@ class Database:
     async def _psycopg2(self, stack: AsyncExitStack) -> Connected:
         opened = psycopg2.connect(self.location, cursor_factory=psycopg2.extras.RealDictCursor)
         stack.enter_context(closing(opened))
-        # It has no nested blocks.
+        # psycopg2 has no nested transaction blocks.
         return Connected(opened, lambda: opened, nullcontext, lambda sql: _run(opened, sql))
 
     async def _django(self, stack: AsyncExitStack) -> Connected:
@@ -140,7 +141,7 @@ class Database:
             pool = await stack.enter_async_context(pool)
             connection = await stack.enter_async_context(pool.acquire())
         else:
-            # As asyncpg demands behind PgBouncer.
+            # asyncpg needs its statement cache turned off behind PgBouncer.
             connection = await asyncpg.connect(self.location, statement_cache_size=0)
             stack.push_async_callback(connection.close)
         begin = connection.transaction
@@ -174,7 +175,7 @@ class Database:
 
 
 def django_database(url: str) -> dict[str, Any]:
-    """An entry of the setting DATABASES."""
+    """Converts a URL to an entry of Django's setting DATABASES."""
     parts = sqlalchemy.make_url(url)
     server = {"HOST": parts.host, "PORT": parts.port, "USER": parts.username}
     return {"ENGINE": "django.db.backends.postgresql", "NAME": parts.database, **server}

@@ -21,7 +21,7 @@ import epochd
 
 
 def view(request: object, id: int) -> HttpResponse:
-    """Runs under ATOMIC_REQUESTS."""
+    """A view that Django wraps in a transaction, because of ATOMIC_REQUESTS."""
     with client.grant(f"reports/{id}", wait=30) as g:
         g.admit(connection)
     Report.objects.filter(pk=id).update(body="by the view")

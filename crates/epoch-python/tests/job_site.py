@@ -1,4 +1,4 @@
-"""The servers of the tests in `jobs/`, which start their own cluster so that they can harm it."""
+"""The servers for the tests in `jobs/`, which need their own cluster to kill and pause."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support import PATIENCE, epochctl, until
 
 import epochd
 
-#: Without a key, so that a second effect would show as a second row.
+#: The tables have no primary key, so that a duplicate effect shows as a second row.
 _TABLES = """CREATE TABLE report (id text, body text); CREATE TABLE job (id text, body text);
     GRANT SELECT, INSERT ON report, job TO app;
     SELECT epoch_guard.protect('report', 'reports/{id}'), epoch_guard.protect('job', 'jobs/{id}')"""
@@ -25,13 +25,13 @@ _TEMPORAL_SETTINGS = [
     "activity.enableStandalone=true",
     "frontend.enableServerVersionCheck=false",
     "system.enableActivityEagerExecution=true",
-    # By default, each timer fires up to a second late.
+    # By default, Temporal fires each timer up to a second late.
     'history.timerProcessorMaxTimeShift="20ms"',
 ]
 
 
 class Site(contextlib.ExitStack):
-    """It names each server in the environment, and stops all at its end."""
+    """Starts servers, puts their addresses into environment variables, and stops them on exit."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
@@ -58,7 +58,7 @@ class Site(contextlib.ExitStack):
 
     @contextlib.contextmanager
     def leader_killed(self) -> Iterator[None]:
-        # It fails while a node is down.
+        # `epochctl status` fails while a node is down, so this waits until all nodes are up.
         status = [os.environ["EPOCHCTL_BIN"], "status"]
         until(lambda: subprocess.run(status, capture_output=True).returncode == 0)
         leader = epochctl("status")["leader"]
@@ -123,7 +123,10 @@ class Site(contextlib.ExitStack):
         self._nodes[id] = self.start(os.environ["EPOCHD_BIN"], "serve", *flags)
 
     def _address(self) -> str:
-        """The socket keeps the port from other tests. It does not listen, so a server can."""
+        """Reserves a port with a bound socket.
+
+        That does not listen, so a server can use the port.
+        """
         reserved = self.enter_context(socket.socket())
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind(("127.0.0.1", 0))

@@ -44,14 +44,14 @@ def tables(schema: str) -> str:
 
 
 def rows(url: str, thread_id: str) -> list[list[str]]:
-    """All that is stored of a thread, table by table."""
+    """Returns all stored rows of a LangGraph thread, table by table."""
     with psycopg.connect(url) as db:
         query = "SELECT (to_jsonb(t) - 'thread_id')::text FROM {} t WHERE thread_id = %s ORDER BY 1"
         return [[row for (row,) in db.execute(query.format(t), [thread_id])] for t in TABLES]
 
 
 def tips(url: str, thread_id: str) -> list[str]:
-    """The checkpoints without a child. A thread that has forked has several."""
+    """Returns the checkpoints without a child. A thread whose history has forked has several."""
     with psycopg.connect(url) as db:
         query = """SELECT checkpoint_id FROM checkpoints WHERE thread_id = %(id)s
             EXCEPT SELECT parent_checkpoint_id FROM checkpoints WHERE thread_id = %(id)s"""
@@ -99,7 +99,7 @@ class SaverWorker:
         stack.callback(lambda: self._await(manager.__aexit__(None, None, None)))
 
     def holds(self, client: epochd.Client, thread_id: str) -> epochd.Grant:
-        """Takes the thread's scope until the end of the test, whatever becomes of the grant."""
+        """Holds the thread's scope until the end of the test, and ignores a loss of the grant."""
         hold = client.grant(f"threads/{thread_id}")
         self._stack.callback(hold.__exit__, Exception, Exception(), None)
         return self._context.run(hold.__enter__)

@@ -1,6 +1,6 @@
 """PostgreSQL servers of a test's own, which it can stop, copy and promote.
 
-The program `launch-postgres` of epoch-launcher runs each. Its `--help` has the commands.
+Each server runs under `launch-postgres` of epoch-launcher, whose `--help` lists the commands.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from typing import Any
 import psycopg
 from support import PATIENCE, epochctl, until
 
-#: As on a managed service: the administrator is no superuser, and may not call two functions.
+#: Imitates a managed service: the administrator is not a superuser, and may not call two system
+#: functions.
 MANAGED = """REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn, pg_control_system FROM PUBLIC;
     CREATE ROLE admin LOGIN CREATEROLE; CREATE ROLE owner ADMIN admin; CREATE ROLE app LOGIN;
     ALTER DATABASE postgres OWNER TO admin"""
@@ -32,7 +33,7 @@ def url_of(folder: Path, port: int, user: str) -> str:
 
 
 class Server:
-    """It listens only on a socket in its folder. Its superuser is `test`."""
+    """A PostgreSQL server that listens only on a socket in its folder. Its superuser is `test`."""
 
     def __init__(self, name: str, *flags: str) -> None:
         settings = [f"--set=cluster_name={name}", "--set=wal_level=logical"]
@@ -130,14 +131,15 @@ class Servers:
         server.sql(f"{TABLE}; {PROTECT}")
         return server
 
-    # Each of these copies a server as it is now. The copy accepts writes after `take_over`.
+    # Each of the following methods copies a server in its current state. The copy accepts writes
+    # after `take_over`.
 
     def base_backup(self, source: Server) -> Server:
         return self._launch(f"--backup-of={source.folder}:{source.port}")
 
     def standby(self, source: Server) -> Server:
         copy = self._launch(f"--standby-of={source.folder}:{source.port}")
-        # From here on it lags.
+        # Disconnect the standby, so that it misses all later writes.
         copy.sql("ALTER SYSTEM SET primary_conninfo = ''", "test")
         copy.sql("SELECT pg_reload_conf()", "test")
         until(lambda: not copy.sql("SELECT 1 FROM pg_stat_wal_receiver", "test"))
@@ -150,7 +152,7 @@ class Servers:
         return copy
 
     def logical_replica(self, source: Server, protect_first: bool = False) -> Server:
-        """It has the table's rows, and a new guard."""
+        """Returns a logical replica that has the table's rows, and a newly installed guard."""
         copy = self.empty()
         copy.sql(TABLE)
         if protect_first:
@@ -168,7 +170,7 @@ class Servers:
         return copy
 
     def take_over(self, old: Server | None, new: Server) -> str:
-        """Moves an address to the new server, as a name service would. Returns its URL."""
+        """Points an address at the new server, as DNS would. Returns the address's URL."""
         if old is not None:
             old.crash()
         new.sql("SELECT pg_promote() WHERE pg_is_in_recovery()", "test")

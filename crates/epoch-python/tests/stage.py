@@ -38,7 +38,7 @@ class Api(ThreadingHTTPServer):
         self.outbox = outbox
         self.seen: list[Message] = []
         self.may_answer = threading.Event()
-        #: The statuses with which the next requests are turned away.
+        #: The HTTP statuses with which the API rejects its next requests.
         self.rejections: list[int] = []
 
 
@@ -71,7 +71,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 class Stage(contextlib.ExitStack):
-    """Starts servers that share one ledger and one outbox, and stops them at its end."""
+    """Starts servers that share one ledger and one outbox, and stops them on exit."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
@@ -98,7 +98,7 @@ class Stage(contextlib.ExitStack):
         return api
 
     def gateway(self, upstream: str, *flags: str) -> str:
-        """Its URL."""
+        """Starts a gateway in front of `upstream`, and returns its URL."""
         log = self.folder / f"{uuid.uuid4().hex}.log"
         command = [self._program, "--listen", "127.0.0.1:0", "--upstream", upstream]
         with log.open("w") as errors:
@@ -119,7 +119,7 @@ class Stage(contextlib.ExitStack):
         return [sys.executable, str(TESTS / "programs/tool_server.py"), library, str(self._outbox)]
 
     def tools(self, transport: str, *flags: str, library: str = "mcp") -> list[str]:
-        """A fenced MCP server: the gateway's URL alone, or the wrapper's command."""
+        """Returns a fenced MCP server, as `[URL]` of its gateway or as the command for stdio."""
         if transport == "stdio":
             return self.wrapper(self.tool_server(library), *flags)
         with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -134,7 +134,7 @@ class Stage(contextlib.ExitStack):
         return subprocess.check_output(command, text=True, timeout=PATIENCE)
 
     def refusals(self, scope: str) -> list[tuple[str, str]]:
-        """The holder and the reason of each."""
+        """Returns the holder and the reason of each refusal in `scope`."""
         rows = json.loads(self.ask("refusals", "-o", "json"))
         return [(row["holder"], row["reason"]) for row in rows if row["scope"] == scope]
 

@@ -15,7 +15,7 @@ from typing import Any, Callable
 
 import epochd
 
-#: Far more than any step takes, in seconds: what has not happened by then has hung.
+#: The time-out of each step, in seconds. A step that takes this long has hung.
 PATIENCE = 60
 IS_LONG = os.environ.get("EPOCHD_LONG") == "1"
 TESTS = Path(__file__).parent
@@ -66,10 +66,10 @@ def former_grant(client: epochd.Client, scope: str) -> epochd.Grant:
 
 
 class Worker:
-    """A Python process that is steered by lines."""
+    """A Python process that the test controls through lines on stdin and stdout."""
 
     def __init__(self, program: str, *arguments: str, python: str | None = None) -> None:
-        """Another `python` uses the package that it has installed."""
+        """If `python` is given, that interpreter uses its own installed copy of the package."""
         command = [python or sys.executable, "-u", str(TESTS / "programs" / program), *arguments]
         pipe = subprocess.PIPE
         paths = filter(None, [None if python else os.environ.get("PYTHONPATH"), str(EXAMPLES)])
@@ -90,7 +90,7 @@ class Worker:
         self.process.stdin.flush()
 
     def wait(self) -> tuple[int, str]:
-        """Its exit code and its stderr."""
+        """Waits for the process to exit, and returns its exit code and its stderr."""
         errors = self.process.communicate(timeout=PATIENCE)[1]
         return self.process.returncode, errors
 

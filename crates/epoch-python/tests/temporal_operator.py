@@ -1,4 +1,4 @@
-"""Starts workflows, and does to their activity what Temporal's operators can."""
+"""Starts workflows, and pauses, resets or times out their activity as an operator can."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _AT_ONCE = timedelta(milliseconds=1)
 
 
 class Temporal:
-    """A client, and the worker of `QUEUE`, in a thread that ends with `stack`."""
+    """A Temporal client and the worker of `QUEUE`. Their thread ends when `stack` closes."""
 
     def __init__(self, stack: ExitStack, *activities: Any) -> None:
         self._loop = asyncio.new_event_loop()
@@ -40,7 +40,8 @@ class Temporal:
         )
 
         async def start_worker() -> Worker:
-            # In debug mode, a slow machine does not count as a deadlock.
+            # Debug mode turns off Temporal's deadlock detection, which a slow machine could
+            # trigger.
             return await Worker(
                 self.client,
                 task_queue=QUEUE,
@@ -85,18 +86,18 @@ class Run:
         until(lambda: not self.is_attempt_running())
 
     def lift_limit(self) -> None:
-        """After a time-out, any change of options also ends the back-off."""
+        """Lifts the time-out. If an attempt has timed out, this change also ends the back-off."""
         self._update("start_to_close_timeout", start_to_close_timeout=NEVER)
 
     def time_out(self, next_queue: str) -> None:
-        """The server times the attempt out. The next one waits for `unpause` or `reset`."""
+        """Makes the server time the attempt out. The next one waits for `unpause` or `reset`."""
         self.exceed_limit()
         self.pause()
         self.lift_limit()
         self._update("task_queue.name", task_queue={"name": next_queue})
 
     def retry(self) -> None:
-        """Ends the back-off, and all later ones."""
+        """Starts the next attempt at once, and removes the back-off of all later ones."""
         self._update("retry_policy.initial_interval", retry_policy={"initial_interval": _AT_ONCE})
 
     def reset(self, **options: Any) -> None:
@@ -113,7 +114,7 @@ class Run:
         )
 
     def reset_workflow(self) -> None:
-        """To the end of its first task."""
+        """Resets the workflow to the end of its first workflow task."""
         request = api.ResetWorkflowExecutionRequest(
             namespace="default",
             workflow_execution=self._execution,

@@ -11,7 +11,7 @@ from temporalio.common import RetryPolicy
 
 import epochd
 
-#: No time-out and no retry comes before the test brings it forward.
+#: A duration so long that no time-out or retry happens unless the test triggers it.
 NEVER = timedelta(hours=1)
 ACTIVITY_ID = "job"
 

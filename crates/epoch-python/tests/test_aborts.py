@@ -1,4 +1,4 @@
-"""A transaction that stored nothing never ends as a success, and none waits for itself."""
+"""An aborted transaction never ends as a success, and no transaction waits for itself."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ def on(*drivers: str) -> pytest.MarkDecorator:
 
 
 async def catch_an_error(database: Database, db: Connected, report_id: str) -> None:
-    """Writes the report twice. SQLite undoes only the second statement, unless it is told more."""
+    """Aborts the transaction with a duplicate insert. SQLite needs OR ROLLBACK for that."""
     statement = insert("report", report_id, "lost")
     await done(db.execute(statement))
     if database.is_sqlite:
         statement = statement.replace("INSERT", "INSERT OR ROLLBACK")
     with pytest.raises(Exception, match="(?i)unique"):
         cursor = await done(db.execute(statement))
-        # In a pipeline, the error comes with the result.
+        # In pipeline mode, the error is raised only when the result is fetched.
         cursor.fetchall()
 
 
@@ -116,7 +116,7 @@ async def test_a_request_that_has_ended_does_not_hide_a_caught_error(
             transaction.set_rollback(False)
             with transaction.atomic():
                 transaction.set_rollback(True)
-            # As `Model.delete` fails.
+            # Fail inside an atomic block without a savepoint, as a failing `Model.delete` does.
             with suppress(ZeroDivisionError), transaction.atomic(savepoint=False):
                 raise ZeroDivisionError
 
@@ -134,7 +134,7 @@ async def test_an_error_that_is_caught_after_admit_is_raised_unless_the_caller_r
         with pytest.raises(epochd.UsageError, match="has aborted"):
             async with entered(db.begin()):
                 await epochd.fenced(scope)(write)()
-        # psycopg2 shows nothing of a transaction that has ended.
+        # With psycopg2, the package cannot detect an abort once the transaction has ended.
         if database.driver != "psycopg2":
             with pytest.raises(Exception, match="has aborted"):
                 async with client.grant(scope), entered(db.begin()):
@@ -164,7 +164,7 @@ def test_a_flush_that_failed_and_was_caught_is_reported(
             flush()
 
 
-# Django gives a thread one connection for each alias.
+# Django is left out: this test needs two connections, and Django gives a thread only one.
 @on(*(name for name in (*POSTGRES, *SQLITE, "psycopg pgbouncer") if "django" not in name))
 @in_event_loop
 async def test_a_block_inside_another_is_refused_and_the_outer_one_commits(
@@ -213,7 +213,8 @@ def test_a_thread_waits_for_a_busy_transaction_but_not_for_one_that_waits_for_it
 ) -> None:
     async def write() -> Any:
         async with database.connect() as db, entered(g.transaction(db.connection)) as admission:
-            # It divides by zero if the wait has left its time-out behind.
+            # This query divides by zero if the wait for the fence has left its statement_timeout
+            # set.
             await done(db.execute("SELECT 1 / (current_setting('statement_timeout') = '0')::int"))
             return admission.revision
 

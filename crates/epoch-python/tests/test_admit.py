@@ -28,7 +28,7 @@ async def test_a_write_is_undone_by_a_rollback_admitted_once_and_replayed_with_i
             await done(g.finish(db.connection, intent, b"\x00stored"))
         async with entered(g.transaction(db.connection, intent=intent, payload="é".encode())) as a:
             assert a == epochd.Admission(replayed=True, revision=1, outcome=b"\x00stored")
-        # More often than psycopg needs to prepare a statement.
+        # Repeat often enough that psycopg would prepare the statement.
         for revision in range(1, 8):
             async with entered(g.transaction(db.connection, expected_revision=revision)):
                 pass
@@ -52,7 +52,7 @@ async def test_a_late_write_in_nested_blocks_is_refused_and_recorded(
                     await done(old.admit(db.connection, intent="late", payload="draft"))
         with pytest.raises(epochd.Superseded):
             await done(old.advance(db.connection))
-        # The connection is as good as before.
+        # The connection is still usable after the refusals.
         async with entered(new.transaction(db.connection)):
             await done(db.execute(insert("report", report_id, "new")))
     error = refused.value
@@ -72,7 +72,7 @@ async def test_a_late_write_in_nested_blocks_is_refused_and_recorded(
 
 def commit_fails(database: Database) -> AbstractContextManager[object]:
     if database.driver == "sqlite3":
-        # Without foreign keys, nothing can make its commit fail.
+        # With plain sqlite3, foreign keys are off, so the package cannot make the commit fail.
         return nullcontext()
     is_by_key = database.driver == "django-sqlite"
     return pytest.raises(Exception, match="FOREIGN KEY" if is_by_key else "guard refused this")
@@ -94,7 +94,7 @@ async def test_the_commit_after_a_caught_refusal_raises_and_stores_nothing(
                 with pytest.raises(epochd.RevisionMismatch):
                     async with entered(db.nest()):
                         await done(g.admit(db.connection, expected_revision=7))
-        # The next transaction commits, and stores nothing of those.
+        # The next transaction commits, without storing any write of the refused transactions.
         async with entered(g.transaction(db.connection)):
             pass
     assert database.bodies("note", report_id) == []
@@ -103,7 +103,7 @@ async def test_the_commit_after_a_caught_refusal_raises_and_stores_nothing(
 
 @pytest.mark.parametrize("database", ["psycopg", "sqlite3"], indirect=True)
 class TestDecisions:
-    """What does not depend on the driver."""
+    """Tests of the guard's decisions, which do not depend on the driver."""
 
     @in_event_loop
     async def test_a_refused_write_of_a_new_holder_still_raises_the_fence(

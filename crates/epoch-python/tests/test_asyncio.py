@@ -1,4 +1,4 @@
-"""Holding a scope in a task: loss cancels it, and the caller's own cancellation stays one."""
+"""Grants in asyncio: a loss cancels the task, and the caller's own cancellation stays unchanged."""
 
 from __future__ import annotations
 

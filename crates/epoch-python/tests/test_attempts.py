@@ -1,4 +1,4 @@
-"""A higher attempt of a task replaces the lower ones. `jobs/` has the real job systems."""
+"""A higher attempt of a task replaces the lower ones. `jobs/` tests this with real job systems."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def task() -> str:
 
 
 def retry(client: epochd.Client, scope: str, task: str, *barriers: object) -> None:
-    """Attempt 3 comes and goes, as in another worker. It does not wait for the scope."""
+    """Takes and releases the scope as attempt 3, without a wait, as another worker would."""
 
     def run() -> None:
         with client.grant(scope, task=task, attempt=3, barriers=barriers):

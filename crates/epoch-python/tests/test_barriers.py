@@ -53,7 +53,7 @@ async def test_the_callers_own_transaction_is_left_as_it_is(
                 pass
 
     async with database.connect() as db, client.grant(scope) as g, entered(db.begin()):
-        # The blocks of these two begin nothing.
+        # With psycopg2 and sqlite3, entering `db.begin()` does not begin a transaction yet.
         if database.driver not in ("psycopg2", "sqlite3"):
             await is_left_alone()
         await done(db.execute(insert("note", report_id, "mine")))

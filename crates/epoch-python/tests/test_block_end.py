@@ -1,4 +1,4 @@
-"""What a block's start and end do about the caller's transactions and connections."""
+"""How the start and the end of a grant's block treat the caller's transactions and connections."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def db(database_url: str) -> Iterator[Connection]:
 
 
 def admitted(client: epochd.Client, scope: str, db: Connection, **options: Any) -> epochd.Grant:
-    """Leaves the block with the transaction open."""
+    """Admits a write, and leaves the grant's block while the transaction is still open."""
     with client.grant(scope, **options) as g:
         g.admit(db)
     return g

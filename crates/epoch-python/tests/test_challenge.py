@@ -38,7 +38,8 @@ async def test_in_a_copy_holders_write_on_and_former_ones_do_not(
             mine = f"{scope}/{driver}"
             old = former_grant(client, mine)
             async with database.connect() as db, client.grant(mine) as g:
-                # No fence stands in its way: only the challenge does.
+                # The scope has no fence in this database, so only the challenge can refuse the old
+                # grant.
                 with pytest.raises(epochd.GrantLost):
                     await done(old.advance(db.connection))
                 assert database.fence(mine) == []

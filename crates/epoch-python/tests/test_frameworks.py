@@ -1,4 +1,4 @@
-"""The page "Django and SQLAlchemy", with Django's and Alembic's own commands."""
+"""Runs the examples of the page "Django and SQLAlchemy" with Django's and Alembic's commands."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Project:
             "ROOT_URLCONF": "django_cases",
             "SECRET_KEY": "test",
         }
-        # Django takes psycopg2 only where it cannot import psycopg.
+        # Hide the other driver, because Django uses psycopg2 only if it cannot import psycopg.
         hidden = "psycopg" if driver == "psycopg2" else "psycopg2"
         lines = [f"import sys; sys.modules[{hidden!r}] = None", f"globals().update({settings})"]
         (folder / "settings.py").write_text("\n".join(lines))
@@ -108,7 +108,7 @@ def test_removing_the_templates_field_leaves_the_table_closed_and_the_status_bad
         migrations.RemoveField("Report", "body")"""
     removal = MIGRATION.format([("reports", "0002_guard")], operations)
     if django.VERSION >= (6,):
-        # It drops the column without CASCADE, so the migration itself fails.
+        # Django 6 drops the column without CASCADE, so the migration itself fails.
         (project.migrations / "0003_remove.py").write_text(removal)
         with pytest.raises(AssertionError, match="epoch_protect_update"):
             project.manage("migrate")

@@ -63,7 +63,7 @@ def test_threads_of_one_client_exclude_each_other(client: epochd.Client, scope: 
     def work(_: int) -> None:
         with client.grant(scope, wait=PATIENCE) as g:
             assert inside.acquire(blocking=False)
-            # The others run into the queue meanwhile.
+            # The first holder waits until the five other threads are queued.
             until(lambda: epochs or waiting_for(scope) == 5)
             epochs.append(g.epoch)
             inside.release()
@@ -82,7 +82,7 @@ def test_a_loss_sets_lost_and_raises_at_the_check_and_at_the_end(
         with pytest.raises(epochd.GrantLost):
             g.check()
     assert lost.value.reason == "EPOCH_SUPERSEDED"
-    # As a process pool sends it back.
+    # The error must survive pickling, which is how a process pool returns it.
     copy = pickle.loads(pickle.dumps(lost.value))
     assert (type(copy), str(copy), copy.detail) == (
         epochd.GrantLost,
@@ -102,7 +102,8 @@ def test_a_stall_limit_ends_only_the_grant_that_makes_no_progress(
 
 
 def test_closing_the_client_ends_its_grants_and_waits(scope: str) -> None:
-    # A scope that the close releases could go to the waiter before its wait is ended.
+    # The waiter waits for another client's scope. A scope of its own client could be released by
+    # the close, and granted to the waiter before its wait is ended.
     taken = f"{scope}/taken"
     client = epochd.connect()
     with (
@@ -164,7 +165,7 @@ def test_a_fenced_function_runs_under_the_scope_of_its_arguments(
         return epochd.current_grant()
 
     assert write(Report(report_id)).scope == f"reports/{report_id}"
-    # A thread has no context, and finds the only open client.
+    # A plain thread inherits no context, so @fenced falls back to the only open client.
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(write, Report(report_id), folder="{x}").result().lost
         with epochd.connect(), pytest.raises(epochd.UsageError, match="client="):

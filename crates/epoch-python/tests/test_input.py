@@ -1,4 +1,4 @@
-"""Values as people type them work, and bad ones get an error that names the cause."""
+"""Values are accepted as people type them, and a bad value's error names the cause."""
 
 from __future__ import annotations
 

@@ -34,7 +34,8 @@ async def test_the_scope_is_kept_for_the_admitted_transaction_and_for_no_later_o
             g = await block.enter_async_context(client.grant(scope, wait=30))
             async with entered(db.begin()):
                 await done(g.admit(db.connection))
-            # SQLite cannot tell one transaction from the next, and Django's block begins one.
+            # Begin no second transaction with Django on SQLite: the package could not tell it from
+            # the admitted one, and would keep the scope.
             async with entered(nullcontext() if database.driver == "django-sqlite" else db.begin()):
                 await done(db.execute("SELECT 1"))
                 await block.aclose()
@@ -59,7 +60,8 @@ def test_two_workers_that_commit_after_the_function_lose_no_increment(
             for _ in range(10):
                 with db.begin():
                     increment(db, report_id)
-                    # More work before the commit.
+                    # A slow call widens the gap between the end of the grant's block and the
+                    # commit.
                     epochctl("get", scope)
 
     with client.grant(scope) as g, psycopg.connect(database.location) as first:
@@ -83,7 +85,7 @@ def test_a_connection_that_is_dropped_frees_the_fence_and_the_scope(
         warnings.simplefilter("ignore", ResourceWarning)
         del db
         until(lambda: gc.collect() >= 0 and holder_of(scope) is None)
-        # A sqlite3 connection is freed only after the release.
+        # The package holds a sqlite3 connection until the release, so collect once more to free it.
         gc.collect()
     assert database.fence(scope) == []
 
@@ -110,7 +112,7 @@ def test_a_session_does_not_commit_if_the_scope_was_lost_while_it_was_kept(
     assert admin.execute("SELECT FROM report WHERE id = %s", [report_id]).fetchall() == []
 
 
-# Django gives a thread one connection for each alias.
+# Django is left out: this test needs two connections, and Django gives a thread only one.
 @pytest.mark.parametrize(
     "database", [*sorted(set(POSTGRES) - {"django"}), "psycopg pgbouncer"], indirect=True
 )

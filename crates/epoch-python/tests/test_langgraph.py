@@ -1,4 +1,4 @@
-"""Only a thread's present owner changes it, even if the tables are not protected."""
+"""Only the current holder can change a LangGraph thread, even if the tables are not protected."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def thread() -> str:
 
 
 def history(worker: SaverWorker, thread: str) -> RunnableConfig:
-    """Two checkpoints of the run that is named like the thread, and a pending write."""
+    """Saves two checkpoints, with the thread's name as their run id, and one pending write."""
     tip = worker.puts(worker.puts(config_of(thread), "one", thread), "two", thread)
     worker.does("put_writes", tip, [("notes", "pending")], "task")
     return tip
@@ -61,7 +61,7 @@ def changes(worker: SaverWorker, thread: str, tip: RunnableConfig) -> list[Calla
     ]
 
 
-# The next test shows the refusal on single connections.
+# The short run uses only pools here, because the next test covers single connections.
 @pytest.mark.parametrize("kind", KINDS if IS_LONG else ["sync-pool", "async-pool"])
 def test_a_replaced_worker_is_refused_and_stores_nothing(
     client: epochd.Client, admin: psycopg.Connection[Any], url: str, thread: str, kind: str
@@ -71,7 +71,8 @@ def test_a_replaced_worker_is_refused_and_stores_nothing(
         tip = history(a, thread)
         revoke(old)
         b.holds(client, thread)
-        # B has only read. That must be enough, or A could add a tip that B does not know.
+        # B has only read, which must already fence A out. Otherwise A could add a checkpoint that B
+        # does not know of.
         assert b.does("get_tuple", config_of(thread)).config == tip
         before, late = rows(url, thread), changes(a, thread, tip)
         for change in late:
@@ -130,7 +131,7 @@ def test_a_takeover_leaves_the_workers_other_threads_alone(
 
 
 class Stalling(JsonPlusSerializer):
-    """Stops a `put` where it serialises its blobs: after the admission, before the commit."""
+    """Pauses a `put` while it serialises its blobs: after the admission, before the commit."""
 
     def __init__(self) -> None:
         super().__init__()

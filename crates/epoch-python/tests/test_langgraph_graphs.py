@@ -47,7 +47,7 @@ def thread() -> str:
 
 
 class Threaded:
-    """The conformance suite calls only async methods. These run the blocking ones."""
+    """Exposes the blocking saver through async methods, which are all that the suite calls."""
 
     def __init__(self, saver: FencedSaver) -> None:
         self.saver = saver
@@ -89,7 +89,7 @@ async def test_langgraphs_conformance_suite_passes_with_every_capability(
 
 
 class Agent:
-    """Three steps that each ask a stub model. The second can be held up."""
+    """A graph of three steps that each call a stub model. The test can pause the second step."""
 
     def __init__(self, name: str, saver: Any, *, stalls: bool = False) -> None:
         self.model = FakeListChatModel(responses=[f"{name}{call}" for call in range(1, 5)])
@@ -215,7 +215,7 @@ def test_copying_a_thread_and_deleting_runs_keep_the_state_that_remains(
 def test_the_grant_reaches_parallel_branches_subgraphs_tasks_and_interrupts(
     client: epochd.Client, url: str, thread: str, kind: str, durability: str
 ) -> None:
-    # Neither branch ends before the other has begun, so each ends on a thread of LangGraph's.
+    # Each branch waits for the other to start, which forces both onto LangGraph's worker threads.
     both_run = threading.Barrier(2, timeout=PATIENCE)
 
     @task

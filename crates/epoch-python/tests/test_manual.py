@@ -1,4 +1,4 @@
-"""The examples of the page "Use it from Python". Its first pattern is the story's worker."""
+"""Runs the examples of the page "Use it from Python"."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ def contents(tmp_path: Path) -> list[Path]:
 
 
 class Stalling(io.BytesIO):
-    """Waits before it reports its end."""
+    """A file that blocks just before its end, which pauses an upload."""
 
     def __init__(self) -> None:
         super().__init__(b"part")
@@ -119,7 +119,7 @@ def test_a_paused_writer_is_refused_after_its_successor_has_read(
         assert not g.advance(store)
         late.send_line()
         late.process.send_signal(signal.SIGCONT)
-        # Its notice of the loss and the store's refusal race.
+        # Either error can come: the cluster's notice of the loss races with the store's refusal.
         assert re.search("Superseded: |GrantLost: ", late.wait()[1])
         assert g.objects(store).get("k") == read == ObjectContent(b"first", 1)
 
@@ -191,7 +191,8 @@ def test_ctrl_c_ends_an_upload_from_a_silent_pipe(
     worker = workers.start("stores_objects.py", way, store.url, scope)
     worker.send_line("x" * 2 * MIB)
     until(lambda: any(file.stat().st_size == 2 * MIB for file in contents(tmp_path)))
-    # Python misses a signal that arrives just before it blocks in a read.
+    # Wait until the worker is blocked in its read, because Python misses a signal that arrives just
+    # before that.
     stat = Path(f"/proc/{worker.process.pid}/stat")
     until(lambda: stat.read_text().split()[2] == "S")
     worker.process.send_signal(signal.SIGINT)
@@ -326,7 +327,7 @@ def test_a_folders_download_reports_progress_and_ends_with_its_block(
     with ThreadPoolExecutor() as pool:
         with client.grant(scope) as g:
             g.objects(store).put_many({"k": "text"})
-            # As a pipe, the content never ends.
+            # Replace the stored content by a pipe, so that its download never ends.
             (content := contents(tmp_path)[0]).unlink()
             os.mkfifo(content)
             pipe = io.FileIO(os.open(content, os.O_RDWR | os.O_NONBLOCK), "r+")

@@ -48,7 +48,7 @@ class Cart(Base):
 
 @pytest.fixture
 def carts(admin: psycopg.Connection[Any], database_url: str) -> Iterator[None]:
-    """Cart 1, with the lines 1 and 2."""
+    """Creates the tables, and stores cart 1 with the lines 1 and 2."""
     url = f"postgresql://{admin.info.user}@{database_url.partition('@')[2]}"
     with Session(engine_of(url)) as session, session.begin():
         Base.metadata.create_all(session.connection())

@@ -65,7 +65,7 @@ def test_a_guard_in_another_schema_says_what_it_lacks_and_is_given_its_bundles(
         fails(epochd.NotReady, "pin")
         admin.execute('SELECT "user".pin(%s)', [os.environ["EPOCHD_TEST_PIN"]])
 
-        # The refusal undoes the import, and the fence must rise all the same.
+        # The refusal rolls back the import of keys, but the fence must still rise.
         fails(epochd.RevisionMismatch, "revision 0")
         assert admin.execute('SELECT epoch FROM "user".fences').fetchall() == [(g.epoch,)]
         assert g.admit(db).revision == 1
@@ -161,7 +161,7 @@ def test_a_session_with_several_engines_is_admitted_by_its_connection(
         with pytest.raises(epochd.UsageError, match="2 engines.*bind_arguments"):
             g.admit(session)
         connection = session.connection(bind_arguments={"mapper": Report})
-        # Only the session may end that transaction.
+        # A barrier on the session's connection must not commit the session's transaction.
         with pytest.raises(epochd.UsageError, match="in a transaction already"):
             g.advance(connection)
         g.admit(connection)
@@ -202,7 +202,8 @@ async def test_no_error_shows_the_certificate_or_logs_it(
         await fails(epochd.RevisionMismatch, "SELECT 1", expected_revision=7)
         await fails(Exception, "SELECT 1 / 0")
         await fails(Exception, "SET TRANSACTION READ ONLY")
-        # SQLAlchemy shortens long parameters, and leaves their end.
+        # Search for the certificate's end, which SQLAlchemy keeps when it shortens a long
+        # parameter.
         signature = g.certificate[-40:]
     log = Path(os.environ["EPOCHD_TEST_POSTGRES_LOG"]).read_text()
     assert scope in log
@@ -219,7 +220,8 @@ async def test_a_terminated_session_is_told_from_other_errors(database: Database
         return failure.value
 
     assert not is_disconnect(await error_of("SELECT 1 / 0"))
-    # pg8000 leaves the socket of a terminated session to the garbage collector.
+    # Ignore a ResourceWarning: pg8000 leaves a terminated session's socket to the garbage
+    # collector.
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
         assert is_disconnect(await error_of("SELECT pg_terminate_backend(pg_backend_pid())"))
@@ -258,8 +260,11 @@ async def test_a_first_call_is_one_statement_unless_it_waits_and_then_it_has_no_
     client: epochd.Client, admin: psycopg.Connection[Any], empty_url: str, scope: str, driver: str
 ) -> None:
     def statements() -> list[tuple[str, bool]]:
-        """The guard's statements since the last call: their function, and if the log has the
-        certificate. Setting the certificate has no function."""
+        """Lists the guard's statements that the server has logged since the last call.
+
+        Each entry has the called function, and whether the certificate was logged. The function is
+        empty for the statement that only stores the certificate.
+        """
         entries = [e for e in log.read().split("LOG: ") if re.match(".*execute (?s:.*)guard", e)]
         return [("".join(re.findall(r"FROM \S+guard\W+(\w+)", e)), "'eyJ" in e) for e in entries]
 
@@ -269,7 +274,8 @@ async def test_a_first_call_is_one_statement_unless_it_waits_and_then_it_has_no_
 
     install(empty_url)
     with closing(psycopg.connect(empty_url, autocommit=True)) as other:
-        # Within `skew` of the server's start, there is a challenge.
+        # Set `skew` to 0, because the guard challenges grants made within `skew` of the server's
+        # start.
         other.execute("SELECT epoch_guard.configure('skew', '0')")
         other.execute("SELECT epoch_guard.configure('patience', '10 ms')")
         name = empty_url.rpartition("/")[2]
@@ -304,7 +310,8 @@ async def test_two_tasks_never_share_a_transaction_or_hide_its_abort(
             async with g.transaction(db):
                 pass
 
-        # While a statement is in flight, neither block can send its BEGIN.
+        # Hold the connection's lock, as a statement in flight does, so that neither block can send
+        # its BEGIN.
         async with db.lock:
             first = asyncio.create_task(write())
             with pytest.raises(epochd.UsageError, match="another task"):
@@ -355,7 +362,8 @@ def test_after_its_barriers_a_batch_verifies_no_signature(
     calls = "SELECT funcname, calls FROM pg_stat_xact_user_functions"
     install(empty_url)
     with psycopg.connect(empty_url, autocommit=True) as db, ExitStack() as held:
-        # Within `skew` of the server's start, a barrier presents the answer to a challenge instead.
+        # Set `skew` to 0. Within `skew` of the server's start, a barrier would present the answer
+        # to a challenge instead of the grant's certificate.
         db.execute("SELECT epoch_guard.configure('skew', '0')")
         grants = [held.enter_context(client.grant(f"{scope}/{n}", barriers=[db])) for n in range(3)]
         with db.transaction():

@@ -1,4 +1,4 @@
-"""Runs `tests/situations.txt`, which Rust and TypeScript run too. That file explains the words."""
+"""Runs the cases of `tests/situations.txt`, as Rust and TypeScript do. That file has the terms."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TYPES: dict[str, Callable[[str], object]] = {
 
 
 def read_table() -> dict[str, list[str]]:
-    """The cells of each situation, from `told` on."""
+    """Returns each situation's expected results: its cells from the column `told` on."""
     lines = (TESTS.parents[2] / "tests/situations.txt").read_text(encoding="utf-8").splitlines()
     table: dict[str, list[str]] = {}
     for line in lines:
@@ -59,7 +59,7 @@ def word_for(error: Exception) -> str:
 
 
 class Steps:
-    """The words of the table's stage."""
+    """Implements the steps from which `tests/situations.txt` builds its situations."""
 
     def __init__(
         self, client: epochd.Client, database: Database, db: Connected, scope: str
@@ -109,7 +109,7 @@ class Steps:
 
 
 class Situations(Steps):
-    """One method for each row."""
+    """Has one method for each row of `tests/situations.txt`."""
 
     async def commit(self) -> None:
         await self.whole_block("a")

@@ -1,4 +1,4 @@
-"""The lifetime of intents and the floor, from Python. `epoch-guard` tests the shared SQL itself."""
+"""Tests intent expiry and forgotten scopes from Python. `epoch-guard` tests the shared SQL."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DAY = timedelta(days=1)
 
 @pytest.fixture
 def db() -> Iterator[sqlite3.Connection]:
-    """With the tables that an older package has installed."""
+    """A database with only the guard's base tables, without those for retention."""
     with closing(sqlite3.connect(":memory:")) as connection:
         connection.executescript(_native.SQLITE_STATEMENTS["TABLES"])
         yield connection

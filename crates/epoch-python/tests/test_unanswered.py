@@ -1,4 +1,4 @@
-"""A grant that the cluster has made, but whose answer comes too late, is given back."""
+"""If the cluster makes a grant but its answer comes too late, the client releases the grant."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from contextlib import closing, suppress
 import pytest
 from support import Workers, epochctl, holder_of, in_event_loop
 
-#: How long the outage goes on after the worker's error. Its next step begins within that time.
+#: How long the outage continues after the worker's error. The worker's next step begins within this
+#: time.
 OUTAGE_REST_SECONDS = 0.3
 
 
 class Relay:
-    """Passes every request to a node. Once one has named the scope, the answers wait."""
+    """A proxy for a node. Once a request has named the scope, it holds back all answers."""
 
     def __init__(self, scope: str) -> None:
         self._scope = scope.encode()

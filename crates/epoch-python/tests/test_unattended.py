@@ -1,4 +1,4 @@
-"""Nobody is called at night: failovers, restores, paused workers, backups and upgrades."""
+"""Failovers, restores, paused workers, backups and upgrades need no operator's intervention."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def servers() -> Iterator[Servers]:
 
 
 def write(server: Server, certificate: str, scope: str) -> Any:
-    """A write in plain SQL. Returns the refusal's diagnostics, or None."""
+    """Admits a write in plain SQL. Returns the refusal's diagnostics, or None."""
     with psycopg.connect(server.url("app")) as db:
         try:
             db.execute("SELECT epoch_guard.admit(%s, %s)", (certificate, scope))
@@ -77,7 +77,8 @@ def test_holders_go_on_and_replaced_workers_are_refused(
     slowest = 0.0
     for _ in range(20 if IS_LONG and kind == "standby" else 1):
         copy = getattr(servers, kind)(primary)
-        # The copy never learns that half of the workers were replaced.
+        # Replace half of the workers after the copy was made, so that the copy lacks their
+        # successors' fences.
         revoked = {it: epochctl("revoke", f"reports/{it}")["epoch"] for it in reports[::2]}
         until(lambda: all(has_written(*item) for item in revoked.items()))  # noqa: B023
         servers.take_over(primary, copy)
@@ -109,12 +110,14 @@ def test_plain_sql_goes_on_after_a_restart_and_is_told_how_after_a_crash(
 
 
 def test_a_certificate_issued_after_the_event_needs_no_answer(servers: Servers, scope: str) -> None:
-    # Here the timeline is known, so the guard can tell that the crash came before the start.
+    # This server is not managed, so the guard can read the timeline, and knows that the crash came
+    # before the server's start.
     server = servers.guarded("--set=skew=0", managed=False)
     grant = acquire(scope)
     server.crash().start()
     fresh = certify(grant)
-    # This is what makes the clients of step 6 fetch one.
+    # needs_bundles() is true for the old certificate, which makes a client written for step 6 fetch
+    # a fresh one.
     needs = "SELECT epoch_guard.needs_bundles('{}')"
     assert server.sql(needs.format(grant["certificate"]), "app") == [(True,)]
     assert server.sql(needs.format(fresh), "app") == [(False,)]
@@ -159,7 +162,7 @@ def test_a_new_guard_with_another_databases_rows_accepts_no_ended_grant(
         copy = servers.guarded("--set=skew=0")
         opens = "unprotect('entry')" if how == "unprotected" else "override('load')"
         copy.sql(f"SELECT epoch_guard.{opens}; {rows}; {PROTECT}")
-    # The other database is still in use.
+    # The source database is still in use, so a grant can begin and end there after the copy.
     ended = former_grant(client, scope).certificate
     if how == "before the guard":
         copy.install()
@@ -282,24 +285,25 @@ def test_a_stored_guard_of_step_6_upgrades_whole(servers: Servers) -> None:
     assert stored[0] and stored[1]
     for step in STEPS[6:]:
         server.sql(step.read_text(), "test")
-    # The one change: the old default of intents_per_scope becomes unlimited.
+    # The upgrade changes only one value: intents_per_scope goes from its old default to unlimited.
     (config,) = stored[3]
     at = config.index(10_000)
     stored[3] = [(*config[:at], 2**63 - 1, *config[at + 1 :])]
     assert [server.sql(table, "test") for table in tables] == stored
-    # A dump is a copy, whichever step it was made at.
+    # A restored dump counts as a copy that may lack fences, whichever step it was made at.
     assert "may lack fences" in str(server.sql("SELECT epoch_guard.problems()", "test"))
 
 
 def test_a_guard_of_step_6_upgrades_under_load(
     servers: Servers, workers: Workers, report_id: str
 ) -> None:
-    """With EPOCHD_RELEASE_PYTHON, an interpreter with the last release's wheel writes too."""
+    """If EPOCHD_RELEASE_PYTHON is set, that interpreter also writes, with the released wheel."""
 
     def keep_writing(number: int) -> None:
         report = f"{report_id}-{number}"
         grant = acquire(f"reports/{report}")
-        # As the package of step 6 calls it, and as plain SQL does: they lock in different orders.
+        # Half of the writers call admit() as the package of step 6 does, and half as plain SQL
+        # does, because the two take their locks in different orders.
         known = "WHERE epoch_guard.require_version(6) AND NOT epoch_guard.needs_bundles(%(c)s)"
         admit = f"SELECT * FROM epoch_guard.admit(%(c)s, %(s)s, %(i)s) {known * (number % 2)}"
         with psycopg.connect(server.url("app")) as db:

@@ -21,10 +21,12 @@ import epochd
 import psycopg
 
 PLAN: dict[str, Any] = json.loads(sys.argv[1])
-#: Each statement uses its parameters once, and in order.
+#: The plan's statements with psycopg's placeholders. Replacing each $N by %s works because each
+#: statement uses its parameters once, and in order.
 SQL = {name: re.sub(r"\$\d", "%s", text) for name, text in PLAN.get("sql", {}).items()}
 
-#: Does the job with this id. Returns when it had the scope, by `time.perf_counter`.
+#: A function that runs the job with this id. It returns the `time.perf_counter` value at which it
+#: acquired the scope.
 Job = Callable[[str], float]
 
 
@@ -116,7 +118,7 @@ def run_jobs(jobs: list[Job]) -> None:
 
 
 async def hold(client: epochd.Client, count: int, spread_s: float) -> None:
-    """A block that has lost its grant raises, so a clean exit shows that all were kept."""
+    """Holds `count` grants until stdin ends. A lost grant raises, so a clean exit means no loss."""
     stop = asyncio.Event()
     asyncio.get_running_loop().add_reader(0, stop.set)
     held = 0

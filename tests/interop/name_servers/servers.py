@@ -1,6 +1,7 @@
-"""Two name servers, of which the first is silent, and a web server: issuer, API and S3 in one.
+"""Runs two name servers, of which the first never answers, and one web server.
 
-Its arguments are NAME=ADDRESS. It runs in the network of `silent_name_server.sh`.
+The web server acts as OIDC issuer, API and S3. The arguments are NAME=ADDRESS. The program runs in
+the network of `silent_name_server.sh`.
 """
 
 import json
@@ -38,7 +39,7 @@ class Web(BaseHTTPRequestHandler):
 
 
 def answer(query: bytes, addresses: dict[str, str]) -> bytes:
-    """Looks only at the name's first label (RFC 1035, section 4.1)."""
+    """Answers a DNS query (RFC 1035, section 4.1) by the first label of its name."""
     question = query[HEADER_BYTES : query.index(0, HEADER_BYTES) + 5]
     address = addresses.get(question[1 : 1 + question[0]].decode())
     kind, _ = struct.unpack("!HH", question[-4:])

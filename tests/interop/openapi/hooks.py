@@ -1,11 +1,12 @@
-"""What schemathesis must know of a node."""
+"""Hooks that adapt the requests that schemathesis generates to an epochd node."""
 
 import itertools
 import os
 
 import schemathesis
 
-# A node dials the addresses that these calls give it, and generated ones could be anybody's.
+# These routes make the node connect to an address in the request, and a generated address could be
+# anybody's.
 DIALLING = ("/v1/members/add", "/v1/identity")
 calls = itertools.count()
 
@@ -22,7 +23,8 @@ def before_call(context, case, kwargs):
         case.body = without_addresses(case.body)
     if not isinstance(case.body, dict):
         return
-    # Nobody guesses a session id, and without one no call gets past the parser.
+    # Give most calls a real session id. A generated id is never valid, so the call would not get
+    # past the parser.
     if "session_id" in case.body and next(calls) % 4:
         case.body["session_id"] = os.environ["SESSION_ID"]
     if isinstance(case.body.get("wait"), str) and case.body["wait"][:1].isdigit():

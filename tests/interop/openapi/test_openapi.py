@@ -1,4 +1,4 @@
-"""A node's answers against its own OpenAPI document. EPOCHD_BIN names the program."""
+"""Checks a node's answers against its own OpenAPI document. EPOCHD_BIN names the program."""
 
 import base64
 import copy
@@ -38,7 +38,8 @@ class Node:
             for method, operation in methods.items()
         }
         self.succeeded = set()
-        # A client must ignore unknown fields. This version must not send any.
+        # Forbid unknown fields. A client must ignore them, but a node must send none that its own
+        # document lacks.
         self.schemas = copy.deepcopy(self.document["components"]["schemas"])
         for schema in self.schemas.values():
             schema["additionalProperties"] = False
@@ -71,7 +72,7 @@ class Node:
             yield from self.schemas[name]["required"]
 
     def __call__(self, name, optional=None, /, **fields):
-        """`fields` are those that the call cannot do without."""
+        """Calls an operation. `fields` are its required fields, and omitting each must fail."""
         operation = self.operations[name][2]
         assert set(self.required(operation)) == set(fields) - {"id"}, name
         whole = fields | (optional or {})
@@ -139,7 +140,7 @@ def operate(node):
     node("PermissionService_RemoveToken", principal="app", label="t")
     node("PermissionService_Revoke", principal="app", prefix="")
     node("ClusterService_RaiseFormat", format=node("ClusterService_Status")["format"])
-    # With keys of its own, a rule makes the node ask nobody.
+    # Give the rule its own keys, so that the node contacts no issuer.
     keys = {"keys": json.dumps(node("TrustService_Jwks"))}
     rule = {"issuer": "no-address", "audience": "epochd", "subject": "job", "principal": "app"}
     node("IdentityService_PutRule", keys, name="r", **rule)
@@ -166,7 +167,7 @@ def test_the_document_describes_each_successful_call(node):
     openapi_spec_validator.validate(node.document)
     work(node)
     operate(node)
-    # These succeed only with the root key's signature, or with more nodes.
+    # These operations are left out, because they need the root key's signature or more nodes.
     left_out = ("PutBundle", "PutStatement", "PromoteMember", "Retire", "TransferLeader")
     for name in sorted(set(node.operations) - node.succeeded):
         if not name.endswith(left_out):
@@ -181,7 +182,8 @@ def test_schemathesis_finds_nothing(node, tmp_path):
         f"--config-file={HERE / 'schemathesis.toml'}",
         *["run", f"{node.url}/openapi.json", "--seed=1", "--suppress-health-check=all", *effort],
         f"--header=Authorization: Bearer {TOKEN}",
-        # It reads each answer to its end. The test above checks the streams' lines.
+        # Skip the streams, because schemathesis reads each answer to its end. The test above checks
+        # them.
         *(f"--exclude-operation-id={name}" for name in STREAMS),
     ]
     variables = {
@@ -191,5 +193,6 @@ def test_schemathesis_finds_nothing(node, tmp_path):
         "SESSION_ID": session,
     }
     subprocess.run(command, env=variables, cwd=tmp_path, check=True)
-    # It has not locked itself out, and tested only refusals from then on.
+    # Check that the token still works. If schemathesis had revoked it, the rest of its run would
+    # have tested only refusals.
     node("PermissionService_List")

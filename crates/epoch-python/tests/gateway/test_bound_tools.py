@@ -1,4 +1,4 @@
-"""Tool clients that are bound to a grant, and what a repeated call means."""
+"""Tests MCP clients that are bound to a grant, and when a repeated call counts as a retry."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ async def test_each_view_of_a_shared_client_keeps_its_own_grant(
         for_a = epochd.fence_tools(shared, grant=a)
         async with client.grant(new_job()) as b:
             for_b = epochd.fence_tools(shared, grant=b)
-            # Under one grant, the second would be a replay.
+            # Both calls use the same intent id. If both views carried one grant, the second call
+            # would be a replay.
             for view in (for_a, for_b):
                 await view.call_tool("send", {"to": "ada"}, meta={"epochd/intent": "one"})
         plain = await shared.session.call_tool("send", {"to": "unbound"})

@@ -28,7 +28,7 @@ CLIENTS = ["httpx.Client", "httpx.AsyncClient", "httpx2.Client", "httpx2.AsyncCl
 
 
 class Http:
-    """Any of the clients, called as a blocking one that follows redirects."""
+    """Wraps any supported HTTP client as a blocking client that follows redirects."""
 
     def __init__(self, name: str) -> None:
         module, kind = name.split(".")
@@ -58,7 +58,7 @@ def http(request: pytest.FixtureRequest) -> Iterator[Http]:
 def test_only_the_gateways_origin_gets_the_certificate(
     client: epochd.Client, stage: Stage, http: Http
 ) -> None:
-    # A recorder stands in for the gateway, which would strip the headers.
+    # A recording server replaces the gateway, which would strip the headers under test.
     own, other = stage.api(), stage.api()
     epochd.Gateway(own.url).fence(http.client)
     with client.grant(new_job(), proof=True) as g:

@@ -1,4 +1,4 @@
-"""Unchanged MCP servers and clients of PyPI and npm, in both revisions."""
+"""Tests unmodified MCP servers and clients from PyPI and npm, in both protocol revisions."""
 
 from __future__ import annotations
 
@@ -60,7 +60,8 @@ async def test_each_client_calls_replays_and_is_refused(
     for library in ["mcp", "fastmcp"]:
         async with epochd.fence_tools(python_client(library, target, mode)) as mail:
             assert mail.protocol_version == REVISIONS[mode]
-            # A plain block is not cancelled by the loss, so the late call is made.
+            # Unlike `async with`, a plain `with` block is not cancelled by the loss, so the late
+            # call is really sent.
             with pytest.raises(epochd.Superseded), client.grant(new_job()) as g:
                 for _ in range(2):
                     sent = await mail.call_tool(
@@ -223,7 +224,7 @@ async def test_a_corrected_call_runs_and_one_that_failed_after_its_effect_does_n
 ) -> None:
     from mcp import MCPError
 
-    # The intent of the page "Fence an agent's tools".
+    # Use the intent template that the manual's page "Fence an agent's tools" shows.
     server = stage.wrapper(stage.tool_server("subjects"), "--intent", "{tool} {arguments.to}")
     job, corrected = new_job(), {"to": "ada", "subject": "Report"}
     async with epochd.fence_tools(python_client("mcp", server)) as mail:

@@ -1,4 +1,4 @@
-"""A is paused, B takes over, A resumes: one mail, and A ends with `Superseded`."""
+"""Worker A pauses, B takes over, and A resumes. One mail is sent, and A gets `Superseded`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CASTS = [
 
 
 class Mailer:
-    """Steers `programs/mailer.py`."""
+    """Controls a process of `programs/mailer.py`."""
 
     def __init__(self, stage: Stage, holder: str, library: str, target: list[str]) -> None:
         workers = Workers()
@@ -43,7 +43,7 @@ class Mailer:
         os.waitpid(self._worker.process.pid, os.WUNTRACED)
 
     def say(self, line: str) -> str:
-        """Resumes it with this line. Returns `turn` if the run goes on, else how it ended."""
+        """Sends the worker a line, and resumes it. Returns `turn`, or else how its run ended."""
         self._worker.send_line(line)
         self._worker.process.send_signal(signal.SIGCONT)
         return self._worker.read_line()
@@ -57,10 +57,11 @@ class Cast:
     has_model: bool
 
     def hand_over(self, barrier: bool, expires: bool) -> str:
-        """Unless its lease expires, A is revoked and knows nothing of that."""
+        """Pauses A, and gives its job to B. Unless `expires`, A is revoked without noticing."""
         job = new_job()
         self.a.begin(job, barrier, expires)
-        # A new gateway asks the cluster about a grant's first call. Then only the fence counts.
+        # A makes a first call now, because a new gateway checks a grant's first call with the
+        # cluster. After that, only the fence can refuse A.
         assert self.a.say("first") == "turn"
         self.a.pause()
         assert self.stage.take_mails() == ["first"]
@@ -105,7 +106,7 @@ def test_the_barrier_stops_a_before_b_has_mailed(cast: Cast) -> None:
 
 
 def test_without_a_barrier_a_mails_first_and_b_gets_the_replay(cast: Cast) -> None:
-    """This also shows that A's own client does not stop it in the tests above."""
+    """A's late mail passes here. So in the tests above, the gateway stops A, not A's own client."""
     cast.hand_over(barrier=False, expires=False)
     assert cast.a.say("ada") == "turn"
     assert cast.stage.take_mails() == ["ada"]

@@ -1,4 +1,4 @@
-"""The manual's recipe on a real prefork worker, to which Valkey delivers a running task again."""
+"""Runs the manual's Celery example on a prefork worker, while Valkey redelivers its task."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_the_stall_limit_hands_a_stuck_task_to_its_next_delivery(site: Site) -> 
 
 def test_a_task_that_makes_progress_keeps_its_scope_and_is_replayed(site: Site) -> None:
     job = Job(site)
-    # More often than Celery retries by default.
+    # Wait for four refusals, which is more retries than Celery allows by default.
     job.wait_for("ScopeHeld", 4)
     job.file(".finish").touch()
     job.wait_for("SUCCESS", 2)

@@ -1,6 +1,6 @@
 """Two worker processes of a real Temporal write to PostgreSQL, and send mail through a gateway.
 
-With `-s`, the tests print how long each retry took from asking to holding.
+With `-s`, the tests print how long each retry took to acquire its scope.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def temporal(site: Site) -> Temporal:
 
 
 class Team:
-    """Each worker has a queue of its own, so that the test decides which gets an attempt."""
+    """Two workers, each with its own queue, so that the test decides which one gets an attempt."""
 
     def __init__(self, site: Site, stage: Stage, temporal: Temporal, kind: str) -> None:
         self.site, self.stage, self.temporal = site, stage, temporal
@@ -58,7 +58,7 @@ class Team:
         gateway = stage.gateway(stage.api().url)
         for queue in (self.old, self.new):
             program = str(TESTS / "programs/temporal_activities.py")
-            # It ends when its input closes.
+            # The worker process exits when its stdin closes.
             stage.enter_context(
                 subprocess.Popen(
                     [sys.executable, program, queue, kind, gateway], stdin=subprocess.PIPE
@@ -92,7 +92,7 @@ class Job(ExitStack):
         self.run = Run(team.temporal, Plan(team.old, [self.id, self._listener.getsockname()[1]]))
 
     def attempt(self, count: int = 1) -> Steered:
-        """Waits for the next attempt, to which Temporal must give this count."""
+        """Waits for the next attempt, and checks that Temporal's attempt count is `count`."""
         connection = self.enter_context(self._listener.accept()[0])
         connection.settimeout(PATIENCE)
         lines = self.enter_context(connection.makefile("rw"))
@@ -234,7 +234,7 @@ def test_without_a_cluster_an_attempt_past_a_time_out_is_silent(site: Site) -> N
 
     (interceptor,) = cast(Any, EpochdPlugin().interceptors)
     run = interceptor.intercept_activity(Activity(mock.Mock())).execute_activity
-    # Its activity has started in 1970.
+    # ActivityEnvironment reports a start time in 1970, so the activity is past its time-out.
     environment = ActivityEnvironment()
     with pytest.raises(BaseException) as silence:
         activity.raise_complete_async()

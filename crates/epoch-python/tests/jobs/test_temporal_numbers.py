@@ -1,4 +1,4 @@
-"""What `attempt_of` relies on in Temporal's server."""
+"""Checks the behaviour of Temporal's server that `attempt_of` relies on."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def temporal(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Temporal]:
 
 
 class Started:
-    """Waits for the next attempt. It runs on the workflow's worker, so a first one is eager."""
+    """Waits for the next attempt. A first attempt starts eagerly, on the workflow's own worker."""
 
     def __init__(self, temporal: Temporal) -> None:
         info = started.get(timeout=PATIENCE)

@@ -10,7 +10,7 @@ import epochd
 from epochd import _session
 
 client = epochd.connect(ttl="1h")
-# No poll comes before the exit.
+# Delay the poll for the transaction's end, so that only the exit hook can release the scope.
 _session._POLL_MS_FIRST = 3_600_000
 
 

@@ -39,7 +39,7 @@ def daemon(pairs: int) -> None:
 
 
 def fork() -> None:
-    """Returns in the child."""
+    """Forks, and returns only in the child. The parent exits with the child's status."""
     if child := os.fork():
         sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 

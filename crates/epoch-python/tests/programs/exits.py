@@ -1,4 +1,4 @@
-"""Ends with open grants and waits: in a daemon thread, a generator and a task of a stopped loop."""
+"""Exits with open grants and waits: in a daemon thread, a generator and a stopped loop's task."""
 
 import asyncio
 import contextlib

@@ -23,7 +23,7 @@ with epochd.connect() as client, client.grant(scope) as g:
             print("held by the parent")
         with client.grant(f"{scope}/child") as own:
             print(own.holder.endswith(f":{os.getpid()}"))
-        # Through both blocks and the exit handlers.
+        # The child's exit unwinds both `with` blocks, and runs the exit handlers.
         sys.exit(0)
     print("child ended with", os.waitpid(child, 0)[1])
     input()

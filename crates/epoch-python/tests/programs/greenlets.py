@@ -14,7 +14,7 @@ from typing import Any
 gevent: Any = importlib.import_module("gevent")
 monkey: Any = importlib.import_module("gevent.monkey")
 order, scope, count = sys.argv[1], sys.argv[2], int(sys.argv[3])
-# Of a fork in a process with threads, and of patching after `ssl` was imported.
+# Ignore the warnings about a fork with threads, and about patching after `ssl` was imported.
 warnings.simplefilter("ignore")
 if order != "after use":
     monkey.patch_all()
@@ -22,7 +22,7 @@ if order != "after use":
 import epochd  # noqa: E402
 
 if order == "before a fork":
-    # Descriptors that `select` cannot take.
+    # Use up the low file descriptors, so that the client gets numbers too high for `select`.
     resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
     files = [os.dup(0) for _ in range(1100)]
 client = epochd.connect(ttl="1h", deadline=30)
@@ -79,7 +79,7 @@ with client.grant(scope) as held:
     watcher = gevent.spawn(held.lost.wait)
     gevent.sleep(0)
 assert watcher.get()
-# It would be held if a waiter had stayed in the queue.
+# This grant would fail if a cancelled waiter had stayed in the queue and got the scope.
 with client.grant(scope):
     pass
 with contextlib.suppress(epochd.UsageError):

@@ -1,4 +1,4 @@
-"""Makes the calls of `tests/guesses.txt`, as `tests/system/gateway/guesses.rs` has read them."""
+"""Makes the calls of `tests/guesses.txt`, which `tests/system/gateway/guesses.rs` has parsed."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Interrupts blocks at many points. After each, the scope must be free and the client must work.
+"""Interrupts grant blocks at many points. Each time, the scope must be freed and the client work.
 
-`signals` are real and randomly timed. `blocking` and `asyncio` raise before one bytecode each.
+The style `signals` sends real signals at random times. The styles `blocking` and `asyncio` raise
+KeyboardInterrupt before each bytecode in turn.
 """
 
 from __future__ import annotations
@@ -23,10 +24,11 @@ style, scope, count = sys.argv[1], sys.argv[2], int(sys.argv[3])
 client = epochd.connect(ttl="1h")
 chance = random.Random(1)
 OWN_FILES = (os.path.dirname(epochd.__file__), __file__)
-#: As a REPL or an error reporter does, which keeps the interrupted frames alive.
+#: The interrupts are kept, as a REPL or an error reporter would keep them. That keeps the
+#: interrupted frames alive.
 caught: list[BaseException] = []
 
-# Python reports an interrupt in a finalizer, and a coroutine that an interrupt kept from starting.
+# Silence Python's reports of an interrupt in a finalizer, and of a coroutine that never started.
 sys.unraisablehook = lambda _: None
 warnings.simplefilter("ignore", RuntimeWarning)
 
@@ -42,12 +44,12 @@ async def async_block() -> None:
 
 
 def run_traced(interrupt_at: int) -> int:
-    """Returns how many bytecodes ran."""
+    """Runs a block, interrupted at bytecode `interrupt_at`. Returns how many bytecodes ran."""
     steps = 0
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
         nonlocal steps
-        # asyncio's own code does not survive every interrupt.
+        # Do not interrupt asyncio's own code, which does not survive an interrupt at every point.
         if style == "asyncio" and not frame.f_code.co_filename.startswith(OWN_FILES):
             return None
         frame.f_trace_opcodes = True
@@ -70,7 +72,7 @@ def run_traced(interrupt_at: int) -> int:
 def run_with_signal(delay: float) -> None:
     try:
         signal.setitimer(signal.ITIMER_REAL, delay)
-        # A finalizer can swallow the interrupt.
+        # Loop only until the timer has fired, because a finalizer can swallow the interrupt.
         while signal.getitimer(signal.ITIMER_REAL)[0]:
             block()
     except KeyboardInterrupt as interrupt:
@@ -91,7 +93,8 @@ if style == "signals":
     block()
     duration = time.monotonic() - started
     for _ in range(count):
-        # Most of a block is a wait, so half of the signals aim at its start.
+        # A block spends most of its time waiting, so half of the signals aim at its start, where
+        # the code runs.
         run_with_signal(chance.uniform(1e-6, chance.choice([duration, 3e-4])))
         check()
 else:

@@ -1,7 +1,7 @@
 """Holds a scope and writes, through lost connections and lost grants, until it is killed.
 
-On each new connection it first plays its replaced self, and writes with the certificate of the
-grant that it lost last. Its first row there says how long it took from connecting.
+On each new connection, it first imitates a replaced worker, and tries a write with the certificate
+of the grant that it lost last. Its first row on that connection records the time since connecting.
 """
 
 import contextlib

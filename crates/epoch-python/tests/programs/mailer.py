@@ -1,9 +1,11 @@
-"""A worker that mails with the library in its arguments. The test plays its model, line by line.
+"""A worker that sends mail through the library in its arguments. The test acts as its model.
 
-For each job, it reads the grant's arguments. At each turn it prints `turn`, and reads a recipient,
-or an empty line to end the run. Then it prints how the block ended. One client serves all jobs.
-The holder `a` binds it to each grant, and any other takes the grant from its context.
-After the line `?`, it prints what its model has last read.
+For each job, the worker reads the grant's arguments from stdin. At each turn it prints `turn`, and
+reads a recipient, or an empty line to end the run. Then it prints how the block ended. After the
+line `?`, it prints the last result that the model has read.
+
+One client serves all jobs. The holder `a` binds that client to each grant. For any other holder,
+the client takes the grant from its context.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ def fenced_tools(g: epochd.Grant, server: Any) -> Any:
 
 @contextlib.contextmanager
 def unaware() -> Iterator[None]:
-    """Switches the client's own loss signal off, as if the pause came just after its last check."""
+    """Hides a loss from the client, as if the worker had paused just after its last check."""
     no_loss = mock.patch("epochd._session.Session.loss", return_value=None)
     with no_loss, mock.patch("epochd._canceller.Canceller.start"):
         yield

@@ -23,7 +23,8 @@ def resident_mib() -> float:
 async def main() -> None:
     held: asyncio.Queue[None] = asyncio.Queue()
     release = asyncio.Event()
-    # A burst of all calls at once would test the debug build of the cluster, not this process.
+    # Limit concurrent calls. A burst of all calls would measure the cluster's debug build, not this
+    # process.
     turns = asyncio.Semaphore(CALLS_AT_ONCE)
 
     async def hold(number: int) -> None:

@@ -1,4 +1,4 @@
-"""Waits for a line in the middle of a COPY, with the fence locked."""
+"""Blocks on stdin in the middle of a COPY, while its transaction has the fence locked."""
 
 import sys
 

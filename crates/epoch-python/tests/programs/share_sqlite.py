@@ -1,4 +1,4 @@
-"""Python's turns on a SQLite file that the Rust guard writes in between."""
+"""Writes to a SQLite file, taking turns with the Rust guard."""
 
 import sqlite3
 import sys

@@ -16,7 +16,7 @@ import epochd
 
 way, url, scope = sys.argv[1:]
 store = epochd.ObjectStore(url)
-# Of a fork in a process with threads, and of patching after `ssl` was imported.
+# Ignore the warnings about a fork with threads, and about patching after `ssl` was imported.
 warnings.simplefilter("ignore")
 signal.signal(signal.SIGINT, signal.default_int_handler)
 

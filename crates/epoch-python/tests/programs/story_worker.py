@@ -1,4 +1,4 @@
-"""A worker of the manual's example, whose research ends when it reads a line."""
+"""Runs the manual's example worker. Its slow work lasts until a line arrives on stdin."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""A Temporal worker with one activity, which does what the test says: QUEUE KIND GATEWAY.
+"""A Temporal worker whose one activity runs the test's commands. Arguments: QUEUE KIND GATEWAY.
 
 Each attempt connects to the test's socket, and answers each command there with one line of JSON.
 """
@@ -56,7 +56,7 @@ class Steps(ExitStack):
                 answer = error.reason
 
     def hold(self) -> float:
-        """Milliseconds from asking to holding, with the default settings."""
+        """Acquires the scope with the default settings, and returns the milliseconds it took."""
         asked = time.perf_counter()
         self._grant = self._block.enter_context(client.grant(f"jobs/{self._id}"))
         return (time.perf_counter() - asked) * 1000
@@ -102,7 +102,8 @@ async def main() -> None:
             spawn.Manager()
         )
     temporal = await Client.connect(os.environ["TEMPORAL_ADDRESS"])
-    # With one slot, the next activity starts only after this one's report, or its silence.
+    # With one slot, the next activity starts only after the previous one has reported its result or
+    # withheld it.
     async with Worker(
         temporal, task_queue=queue, plugins=[EpochdPlugin()], max_concurrent_activities=1, **options
     ):

@@ -1,6 +1,6 @@
 """A mail server on `mcp` or `fastmcp`: on stdio, or on the listening socket that it inherits.
 
-As `subjects`, it is on `mcp`, and its tool demands a subject.
+In the mode `subjects`, the server uses `mcp`, and its tool requires a subject.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Gets no answer to a grant through the given endpoint, and then takes the given next step."""
+"""Requests a grant through an endpoint that withholds the answer, then runs a given next step."""
 
 import asyncio
 import os

@@ -1,11 +1,11 @@
-"""Waits for a scope until Ctrl-C, and lives on after it."""
+"""Waits for a scope until Ctrl-C, and keeps running afterwards."""
 
 import signal
 import sys
 
 import epochd
 
-# A shell's background job inherits an ignored SIGINT.
+# Restore the handler of SIGINT, which is ignored if the tests run as a shell's background job.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 with epochd.connect(ttl="1h") as client:
     try:

@@ -1,6 +1,7 @@
 """A Celery task with one effect, however often it is delivered: celery -A celery_worker worker.
 
-Celery does not count deliveries, so none can replace another. A stall limit ends the stuck one.
+Celery does not count deliveries, so a new delivery cannot replace a stuck one. A stall limit ends
+the stuck delivery's grant instead.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import epochd
 import psycopg
 from celery import Celery, Task
 
-#: Longer than any one step of the work.
+#: The stall limit must be longer than any single step of the work.
 STALL_LIMIT = os.environ.get("STALL_LIMIT", "5m")
 
 app = Celery(broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])

@@ -18,7 +18,7 @@ class Refused(Exception):
 
 
 def fence_of(claims: Claims) -> Claims:
-    """The row for a verified certificate. `owner` tells two grants with one epoch apart."""
+    """Builds the fence's row from verified claims. `owner` tells two grants of one epoch apart."""
     fence = claims["fence"]
     names = ("group", "term", "leader", "index", "offset", "grant")
     owner = json.dumps([claims.get("sub"), *(fence.get(name) for name in names)])
@@ -36,6 +36,6 @@ def compare(new: Claims, incarnation: str, epoch: int, owner: str) -> None:
 
 
 def require_holder(claims: Claims) -> None:
-    """The certificate of a revoke has no holder: it may raise a fence, but not write."""
+    """Refuses a certificate without a holder. A revoke's may raise a fence, but not write."""
     if "sub" not in claims:
         raise Refused("CERTIFICATE_INVALID")

@@ -18,17 +18,17 @@ UPDATE = """UPDATE fence SET incarnation = %(incarnation)s, epoch = %(epoch)s, o
 def fenced(db: psycopg.Connection, claims: Claims, barrier: bool = False) -> Iterator[None]:
     """Runs the block in one transaction with the fence. For a barrier, leave the block empty.
 
-    Connect with autocommit=True. In a transaction that is already open this is only a savepoint,
+    Connect with autocommit=True. If a transaction is already open, the block is only a savepoint,
     and the fence stays locked until the caller commits.
     """
     if not barrier:
         require_holder(claims)
     new = fence_of(claims)
     with db.transaction():
-        # FOR UPDATE locks nothing while the scope has no row.
+        # Insert the row first, because FOR UPDATE locks nothing while the scope has no row.
         db.execute(INSERT, new)
         stored = db.execute(SELECT, new)
-        stored.row_factory = tuple_row  # whatever the connection's rows are
+        stored.row_factory = tuple_row  # plain tuples, whatever the connection's row factory is
         compare(new, *stored.fetchall()[0])
         db.execute(UPDATE, new)
         yield

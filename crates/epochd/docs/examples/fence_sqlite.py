@@ -19,12 +19,12 @@ def fenced(db: sqlite3.Connection, claims: Claims, barrier: bool = False) -> Ite
     if not barrier:
         require_holder(claims)
     new = fence_of(claims)
-    # Left alone, Python would begin the transaction at the first write.
+    # Take the write lock now. By default, sqlite3 begins a transaction only at the first write.
     db.execute("BEGIN IMMEDIATE")
     try:
         db.execute(INSERT, new)
         stored = db.execute(SELECT, new)
-        stored.row_factory = None  # a plain tuple, whatever the connection's rows are
+        stored.row_factory = None  # plain tuples, whatever the connection's row factory is
         compare(new, *stored.fetchone())
         db.execute(UPDATE, new)
         yield

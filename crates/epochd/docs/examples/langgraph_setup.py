@@ -1,4 +1,4 @@
-"""Creates and protects LangGraph's tables. OWNER_URL is that of the role that will own them."""
+"""Creates and protects LangGraph's tables. OWNER_URL connects as the role that will own them."""
 
 import os
 

@@ -21,7 +21,7 @@ TLS = ssl.create_default_context(cafile=CERTIFICATE)
 
 
 class OutdatedError(Exception):
-    """The object is missing, or has changed. The next round tries again."""
+    """A Kubernetes object is missing or has changed. The next round of the loop tries again."""
 
 
 def call(method: str, path: str, body: Object | None = None) -> Object:

@@ -1,6 +1,6 @@
 """Containers under runc, on one bridge. `bundles/TAG` has the unpacked image `epochd:TAG`.
 
-It changes the network, so it is only for the namespaces of a part of the package test.
+This module changes the network, so use it only inside the package test's own namespaces.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def connect(number: int) -> str:
 
 
 def publish_names(addresses: dict[str, str]) -> None:
-    """Overwrites the containers' /etc/hosts at a fixed length, so that none finds it empty."""
+    """Overwrites the containers' /etc/hosts in place, so that no container reads it as empty."""
     lines = [f"{address} {name}\n" for name, address in addresses.items()]
     with HOSTS.open("r+") as hosts:
         hosts.write("".join(["127.0.0.1 localhost\n", *lines]).ljust(HOSTS_BYTES, "\n"))
@@ -53,7 +53,7 @@ class Mount:
 
 @dataclass
 class Container:
-    """Runs as the image's user, without capabilities, on a read-only root."""
+    """A container that runs as the image's user, without capabilities, on a read-only root."""
 
     name: str
     image: str
@@ -63,7 +63,7 @@ class Container:
     address: str
 
     def start(self) -> subprocess.Popen[bytes]:
-        """Its output goes to `logs/NAME.log`."""
+        """Starts the container. Its output goes to `logs/NAME.log`."""
         image = image_folder(self.image)
         config = json.loads((image / "config.json").read_text())
         config["root"] = {"path": str(image / "rootfs"), "readonly": True}
@@ -95,6 +95,6 @@ def log_file(container: str) -> Path:
 
 
 def send_signal(container: str, signal: str) -> bool:
-    """False if the container does not run."""
+    """Sends a signal to a container. Returns False if the container is not running."""
     sent = subprocess.run(["runc", "kill", container, signal], capture_output=True, check=False)
     return sent.returncode == 0

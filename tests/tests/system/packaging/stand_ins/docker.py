@@ -27,7 +27,10 @@ ADDRESSES = {name: f"{NETWORK}.{number}" for name, number in NUMBERS.items()}
 
 
 def mounts_of(name: str) -> list[Mount]:
-    """As in Docker, a new volume is a copy of the image's folder, with its owner."""
+    """Returns a service's mounts.
+
+    As in Docker, a new volume copies the image's folder and owner.
+    """
     mounts = []
     for volume in SERVICES[name]["volumes"]:
         folder = Path("volumes", CONFIG["volumes"][volume["source"]]["name"])

@@ -18,7 +18,8 @@ from relay import Address, relay
 
 KUBELET_PORT = 10250
 ROUND_SECONDS = 0.5
-# One for each host. They are uneven, so that pods seldom land in three zones by chance.
+# Each letter is one host's zone. The zones are uneven, so that pods seldom land in three zones by
+# chance.
 ZONES = "aaaaaabc"
 
 
@@ -69,7 +70,7 @@ def advance(pod: Object, started: dict[str, Pod]) -> None:
 
 
 def route_services(backends: dict[str, list[Address]]) -> None:
-    """Only the addresses that a Service publishes get a name, or its connections."""
+    """Gives DNS names and forwarded connections only to the addresses that a Service publishes."""
     names = {}
     for service in every("namespaces/epochd/services"):
         name = service["metadata"]["name"]

@@ -37,7 +37,7 @@ class Pod:
         spec = pod["spec"]
         self.folders = {volume["name"]: volumes.prepare(pod, volume) for volume in spec["volumes"]}
         self.address = connect(next(ADDRESS_NUMBERS))
-        # The first one runs.
+        # The containers that have not finished. The first in the list is the running one.
         self.containers: list[Object] = spec.get("initContainers", []) + spec["containers"]
         self.process = self.start()
         self.has_ended = False

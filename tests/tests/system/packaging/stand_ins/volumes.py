@@ -53,7 +53,7 @@ def prepare(pod: Object, volume: Object) -> Path:
 
 
 def files_of(source: Object, pod: Object, namespace: str) -> dict[str, bytes]:
-    """Knows Secrets, and the three sources of a service account's volume."""
+    """Returns the files of a Secret, or of one of a service account volume's three sources."""
     if secret := source.get("secret"):
         data = call("GET", f"{namespace}/secrets/{secret['name']}")["data"]
         items = secret.get("items", [{"key": key, "path": key} for key in data])
