@@ -14,8 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The last entry is the rest of `long`, so a new tier cannot be forgotten here.
-        tiers: [soak, full-size, long --except soak --except full-size]
+        tier: [slow, soak, versions, packages]
     runs-on: ubuntu-24.04
     # Some tools come from Debian, and the packages' tests boot containers of their own.
     container:
@@ -29,11 +28,11 @@ jobs:
           # Some tests build earlier commits.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - run: scripts/test ${{ matrix.tiers }}
+      - run: scripts/test ${{ matrix.tier }}
       - if: failure()
         uses: actions/upload-artifact@v5
         with:
-          name: failed-tests-${{ strategy.job-index }}
+          name: failed-tests-${{ matrix.tier }}
           path: target/failed-tests
 
   fuzz:

@@ -10,9 +10,12 @@ target=${CARGO_TARGET_DIR:-target}
 export CARGO_TARGET_DIR=$target
 
 PROGRAMS=(epochd epochctl epoch-gateway)
-# The last release. A cluster must roll from it and back, and its public Rust API must still hold.
+# The last release. A program that compiles against its public crates must still compile.
 # shellcheck disable=SC2034
-RELEASE_COMMIT=67c571e
+LAST_RELEASE_COMMIT=3661a94a
+# An earlier release. The tests upgrade a cluster from it and downgrade again, and assert how it behaves.
+# shellcheck disable=SC2034
+ROLLING_UPGRADE_COMMIT=67c571e
 
 # fail MESSAGE [EXIT_CODE]
 fail() {

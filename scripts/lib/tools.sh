@@ -9,7 +9,8 @@ use_tools() {
     for tool; do
         # PostgreSQL's user may not be able to read the path through the build folder.
         folder=$(realpath "$tools/$tool")
-        PATH=$folder/bin:$PATH
+        # The Node.js of mcp-conformance must not replace the one that the other tests use.
+        [[ $tool == mcp-conformance ]] || PATH=$folder/bin:$PATH
         case $tool in
         postgres*) export EPOCHD_POSTGRES_BIN=${EPOCHD_POSTGRES_BIN:-$folder/env/bin} ;;
         s3) export EPOCHD_STORES_BIN=${EPOCHD_STORES_BIN:-$folder/bin} ;;
@@ -23,6 +24,11 @@ use_tools() {
 has_postgres() {
     [[ -n ${EPOCHD_POSTGRES_BIN:-} ]] || command -v initdb >/dev/null ||
         compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null
+}
+
+# Prints the tools that the `#[ignore]` reasons on stdin name, as in "needs tools (node, postgres)".
+tools_in_reasons() {
+    sed -n 's/.*needs .*tools (\([^)]*\)).*/\1/p' | tr -s ', ' '\n' | sort --unique
 }
 
 # Installs tools, and uses them.

@@ -2,46 +2,101 @@
 
 use std::env;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Error, Result, ensure};
 
-/// The path of the binary `name` of this workspace.
+/// The path of the program `name` of this workspace.
 ///
-/// `<NAME>_BIN`, such as `EPOCHD_BIN`, overrides the search. Otherwise the binary is next to the
-/// running executable, or one folder up, because cargo puts tests in `deps`.
+/// `<NAME>_BIN`, such as `EPOCHD_BIN`, overrides the search. Otherwise a test gets a program that was
+/// built from the current sources, and the demo or a measurement gets the one beside itself.
 pub fn binary(name: &str) -> Result<PathBuf> {
+    static BUILD: OnceLock<Result<(), String>> = OnceLock::new();
+    find(name, &BUILD, "--bins")
+}
+
+/// The Python package's native module. The search is that of [`binary`].
+pub fn python_module() -> Result<PathBuf> {
+    static BUILD: OnceLock<Result<(), String>> = OnceLock::new();
+    find("libepoch_python.so", &BUILD, "--lib")
+}
+
+/// Finds the file `name`, which cargo builds with the option `targets`. `built` holds the result of
+/// that build, so that a process runs it at most once.
+fn find(name: &str, built: &OnceLock<Result<(), String>>, targets: &str) -> Result<PathBuf> {
     let variable = format!("{}_BIN", name.to_uppercase().replace('-', "_"));
     if let Some(path) = env::var_os(&variable) {
         let path = PathBuf::from(path);
         ensure!(path.is_file(), "{variable}: there is no file {path:?}");
         return Ok(path);
     }
-    let own = env::current_exe().context("finding the running executable")?;
-    let found = own
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .map(|folder| folder.join(name))
-        .find(|path| path.is_file());
-    found.with_context(|| {
-        format!(
-            "{name} was not found next to {}: run scripts/test (or cargo build --bin epochd \
-             --bin epochctl) first, or set {variable}",
-            own.display()
-        )
-    })
+    let mut folder = env::current_exe().context("finding the running executable")?;
+    folder.pop();
+    // Cargo puts tests into `deps`, and programs one folder up.
+    if folder.ends_with("deps") {
+        folder.pop();
+        // `scripts/test` sets this variable after it has built everything.
+        if env::var_os("EPOCHD_TEST_IS_BUILT").is_none() {
+            let build = || build(&folder, targets).map_err(|error| format!("{error:#}"));
+            built.get_or_init(build).clone().map_err(Error::msg)?;
+        }
+    }
+    let path = folder.join(name);
+    ensure!(
+        path.is_file(),
+        "there is no file {path:?}: run cargo build --workspace, or set {variable}"
+    );
+    Ok(path)
 }
 
-/// The `epochd` of the last release. Only the optimised tier has it.
+/// Brings `targets` up to date in `folder`, such as `target/debug`. Without this, a command such as
+/// `cargo test -p epoch-tests` would test whichever programs an earlier build has left there.
+fn build(folder: &Path, targets: &str) -> Result<()> {
+    let mut cargo = in_checkout(env!("CARGO"));
+    // `--tests` selects the features that `cargo test` does, which include the planted bugs.
+    cargo.args(["build", "--workspace", "--tests", targets, "--target-dir"]);
+    cargo.arg(
+        folder
+            .parent()
+            .context("the tests are in no target folder")?,
+    );
+    if let Some(profile) = folder.file_name().filter(|name| *name != "debug") {
+        cargo.arg("--profile").arg(profile);
+    }
+    let output = cargo.output().context("starting cargo")?;
+    let messages = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "the build failed: {messages}");
+    Ok(())
+}
+
+/// A command that runs in the root of the checkout, without the variables that cargo and nextest set
+/// for a test. Some build scripts watch those variables, so a nested cargo would rebuild their crates.
+pub fn in_checkout(program: &str) -> Command {
+    const PREFIXES: [&str; 4] = ["CARGO_MANIFEST_", "CARGO_PKG_", "NEXTEST", "OUT_DIR"];
+    let mut command = Command::new(program);
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    for (name, _) in env::vars_os() {
+        let text = name.to_string_lossy();
+        if PREFIXES.iter().any(|prefix| text.starts_with(prefix)) {
+            command.env_remove(&name);
+        }
+    }
+    command
+}
+
+/// The `epochd` of the earlier release that the upgrade tests start from: `ROLLING_UPGRADE_COMMIT` in
+/// `scripts/lib/common.sh`.
 pub fn last_release() -> Result<PathBuf> {
     let path = env::var_os("EPOCHD_RELEASE_BIN");
-    Ok(path.context("scripts/test sets EPOCHD_RELEASE_BIN")?.into())
+    let advice = "EPOCHD_RELEASE_BIN is not set: run scripts/test slow";
+    Ok(path.context(advice)?.into())
 }
 
 /// A file that `scripts/tools` has installed, such as `python/venv/bin/python`.
 pub fn installed(path: impl AsRef<Path>) -> Result<PathBuf> {
     let path = target_folder()?.join("tools").join(path);
-    let advice = "name its tool in the test's row of tests/tiers.txt, and use scripts/test";
+    let advice = "name its tool in the test's #[ignore] reason, and run scripts/test";
     ensure!(path.exists(), "{path:?} is missing: {advice}");
     Ok(path)
 }

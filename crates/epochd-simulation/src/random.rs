@@ -163,7 +163,7 @@ fn a_seed_repeats_exactly() {
 }
 
 /// No scenario is written for these bugs. Drawn ones must find them.
-mod drawn_seeds_find {
+mod slow {
     use super::*;
 
     fn is_found(bug: Bug, broken: &str) {
@@ -179,32 +179,32 @@ mod drawn_seeds_find {
     }
 
     #[test]
-    #[ignore = "it takes an optimised build"]
-    fn a_commit_of_an_earlier_leaders_entry() {
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn drawn_seeds_find_a_commit_of_an_earlier_leaders_entry() {
         is_found(Bug::EarlierTermCommitted, "Raft is broken");
     }
 
     #[test]
-    #[ignore = "it takes an optimised build"]
-    fn a_leader_that_cannot_replicate_and_stays() {
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn drawn_seeds_find_a_leader_that_cannot_replicate_and_stays() {
         is_found(Bug::StuckLeaderStays, "a probe gives Err");
     }
 
     #[test]
-    #[ignore = "it takes an optimised build"]
-    fn a_membership_change_that_counts_on_a_hung_disk() {
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn drawn_seeds_find_a_membership_change_that_counts_on_a_hung_disk() {
         is_found(Bug::HungVoterCounts, "service has not resumed");
     }
 
     #[test]
-    #[ignore = "it takes an optimised build"]
-    fn a_late_copy_of_a_record_write_that_takes_effect_again() {
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn drawn_seeds_find_a_late_copy_of_a_record_write_that_takes_effect_again() {
         is_found(Bug::RecordWritesUnordered, "a write took effect twice");
     }
 
     #[test]
-    #[ignore = "it takes an optimised build"]
-    fn a_repeated_open_whose_renewal_no_majority_has() {
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn drawn_seeds_find_a_repeated_open_whose_renewal_no_majority_has() {
         is_found(Bug::RepeatedOpenUnreplicated, "P6 no early loss");
     }
 }

@@ -88,6 +88,7 @@ async fn status(cluster: &Cluster, id: u64) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_typo_costs_no_quorum_and_is_undone_before_or_after_the_restart() -> Result<()> {
     let (mut cluster, ports) = (Cluster::start().await?, Ports::claim()?);
     let [leader, other, _] = cluster.roles().await?;
@@ -126,6 +127,7 @@ async fn a_typo_costs_no_quorum_and_is_undone_before_or_after_the_restart() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_stored_cluster_of_format_3_moves_as_a_whole_and_loses_nothing() -> Result<()> {
     let (mut cluster, ports) = (Cluster::stored("format-3")?, Ports::claim()?);
     let stored = cluster.inspect(1, &[])?;
@@ -144,147 +146,161 @@ async fn a_stored_cluster_of_format_3_moves_as_a_whole_and_loses_nothing() -> Re
     cluster.stop_and_compare().await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn two_nodes_swap_addresses_and_a_backup_has_the_new_ones() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let swap = [(1, cluster.addresses(2)?), (2, cluster.addresses(1)?)];
-    cluster.kill(1)?;
-    cluster.kill(2)?;
-    move_nodes(&mut cluster, &swap).await?;
-    // Node 3 was told nothing, and node 2 is late.
-    cluster.start_node(1)?;
-    cluster.all_ready().await?;
-    eventually!(status(&cluster, 3).await?.contains("node_moving"));
-    settle(&mut cluster).await?;
-    cluster.stop_and_compare().await?;
+mod slow {
+    use super::*;
 
-    for command in [
-        "backup --data-dir node3 last.backup",
-        "restore last.backup --root-key root-key.json --out restored",
-    ] {
-        run(epochd(command.split(' '))?.current_dir(cluster.path()))
-            .await?
-            .exits(0, &[])?;
-    }
-    let seed = fs::read(cluster.path().join("restored/node1/seed.json"))?;
-    let seed: Value = serde_json::from_slice(&seed)?;
-    assert_eq!(seed["nodes"]["1"]["peer"], cluster.addresses(1)?[1]);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_or_missing_file_moves_nothing_back() -> Result<()> {
-    for count in [1, 3] {
-        let mut cluster = Cluster::init_nodes(count, &[])?;
-        let ports = Ports::claim()?;
-        let file = cluster.folder(1).join("addresses.json");
-        let mut files = Vec::new();
-        for to in [1, 2, 3].map(|number| place(&ports, number)) {
-            move_nodes(&mut cluster, &[(1, to)]).await?;
-            files.push(fs::read(&file)?);
-            settle(&mut cluster).await?;
-            grants::take(cluster.client(1)?, &format!("{}/", files.len()), 1).await?;
-            cluster.terminate(1).await?;
-        }
-        for old in files {
-            fs::write(&file, old)?;
-            settle(&mut cluster).await?;
-            cluster.kill(1)?;
-        }
-        fs::write(&file, "{}")?;
-        ensure!(cluster.start_fails(1, 1).await?.contains("or remove it"));
-        fs::remove_file(&file)?;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn two_nodes_swap_addresses_and_a_backup_has_the_new_ones() -> Result<()> {
+        let mut cluster = Cluster::start().await?;
+        let swap = [(1, cluster.addresses(2)?), (2, cluster.addresses(1)?)];
+        cluster.kill(1)?;
+        cluster.kill(2)?;
+        move_nodes(&mut cluster, &swap).await?;
+        // Node 3 was told nothing, and node 2 is late.
+        cluster.start_node(1)?;
+        cluster.all_ready().await?;
+        eventually!(status(&cluster, 3).await?.contains("node_moving"));
         settle(&mut cluster).await?;
         cluster.stop_and_compare().await?;
-    }
-    Ok(())
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_down_finds_the_others_and_later_fetches_their_snapshot() -> Result<()> {
-    let (mut cluster, ports) = (Cluster::start().await?, Ports::claim()?);
-    cluster.agreed().await?;
-    cluster.kill_all()?;
-    move_nodes(&mut cluster, &[1, 2].map(|id| (id, place(&ports, id)))).await?;
-    cluster.start_node(1)?;
-    cluster.start_node(2)?;
-    cluster.all_ready().await?;
-    let held = grants::take(cluster.client(1)?, "held/", 2).await?;
-    update_is_refused(&cluster, 2, &place(&ports, 4), "node 3 does not answer").await?;
-    settle(&mut cluster).await?;
-
-    for id in [3, 1] {
-        cluster.purge_log(id).await?;
+        for command in [
+            "backup --data-dir node3 last.backup",
+            "restore last.backup --root-key root-key.json --out restored",
+        ] {
+            run(epochd(command.split(' '))?.current_dir(cluster.path()))
+                .await?
+                .exits(0, &[])?;
+        }
+        let seed = fs::read(cluster.path().join("restored/node1/seed.json"))?;
+        let seed: Value = serde_json::from_slice(&seed)?;
+        assert_eq!(seed["nodes"]["1"]["peer"], cluster.addresses(1)?[1]);
+        Ok(())
     }
-    cluster.terminate(3).await?;
-    for state in ["snapshots", "checkpoint"] {
-        fs::remove_dir_all(cluster.folder(3).join(state))?;
-    }
-    settle(&mut cluster).await?;
-    assert_eq!(cluster.log_count(3, "snapshot fetched")?, 1);
-    assert_eq!(grants::held(cluster.client(3)?, "held/").await?, held);
-    cluster.stop_and_compare().await
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn bad_input_is_refused_by_name_and_changes_nothing() -> Result<()> {
-    let mut cluster = Cluster::init_nodes(2, &[])?.started().await?;
-    update_is_refused(&cluster, 1, &cluster.free_addresses()?, "epochd move").await?;
-    run_move(&cluster, 1, &["1=a"])
-        .await?
-        .exits(1, &["stop the node first"])?;
-    cluster.terminate(1).await?;
-    let taken = format!("1={}", cluster.addresses(2)?.join(","));
-    for (nodes, code, why) in [
-        ("a", 2, "ID=HOST"),
-        ("1=a:1,a:2", 2, "ID=HOST"),
-        ("1=https://a", 2, "without a scheme"),
-        ("1=a:7600", 1, "the host alone"),
-        ("1=a 7=b", 1, "no member 7, only 1, 2"),
-        ("1=a 1=b", 1, "twice"),
-        ("1=0.0.0.0 2=b", 1, "cannot dial"),
-        (&taken, 1, "is an address of node 2"),
-    ] {
-        run_move(&cluster, 1, &nodes.split(' ').collect::<Vec<_>>())
-            .await?
-            .exits(code, &[why])?;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn an_old_or_missing_file_moves_nothing_back() -> Result<()> {
+        for count in [1, 3] {
+            let mut cluster = Cluster::init_nodes(count, &[])?;
+            let ports = Ports::claim()?;
+            let file = cluster.folder(1).join("addresses.json");
+            let mut files = Vec::new();
+            for to in [1, 2, 3].map(|number| place(&ports, number)) {
+                move_nodes(&mut cluster, &[(1, to)]).await?;
+                files.push(fs::read(&file)?);
+                settle(&mut cluster).await?;
+                grants::take(cluster.client(1)?, &format!("{}/", files.len()), 1).await?;
+                cluster.terminate(1).await?;
+            }
+            for old in files {
+                fs::write(&file, old)?;
+                settle(&mut cluster).await?;
+                cluster.kill(1)?;
+            }
+            fs::write(&file, "{}")?;
+            ensure!(cluster.start_fails(1, 1).await?.contains("or remove it"));
+            fs::remove_file(&file)?;
+            settle(&mut cluster).await?;
+            cluster.stop_and_compare().await?;
+        }
+        Ok(())
     }
-    ensure!(!cluster.folder(1).join("addresses.json").exists());
-    cluster.unharmed()
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn beside_the_last_release_an_update_is_refused_until_all_are_upgraded() -> Result<()> {
-    let mut cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?
-        .started()
-        .await?;
-    let new = cluster.free_addresses()?;
-    cluster.epochd = binary("epochd")?;
-    cluster.terminate(1).await?;
-    settle(&mut cluster).await?;
-    for (node, why) in [(2, "the leader runs an older"), (1, "node 2 runs an older")] {
-        let leader = cluster.leader_client().await?;
-        leader.transfer_leader(&json!({ "node": node })).await?;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_node_that_was_down_finds_the_others_and_later_fetches_their_snapshot() -> Result<()>
+    {
+        let (mut cluster, ports) = (Cluster::start().await?, Ports::claim()?);
         cluster.agreed().await?;
+        cluster.kill_all()?;
+        move_nodes(&mut cluster, &[1, 2].map(|id| (id, place(&ports, id)))).await?;
+        cluster.start_node(1)?;
+        cluster.start_node(2)?;
+        cluster.all_ready().await?;
+        let held = grants::take(cluster.client(1)?, "held/", 2).await?;
+        update_is_refused(&cluster, 2, &place(&ports, 4), "node 3 does not answer").await?;
         settle(&mut cluster).await?;
-        update_is_refused(&cluster, 3, &new, why).await?;
-    }
-    for id in [2, 3] {
-        cluster.terminate(id).await?;
-        settle(&mut cluster).await?;
-    }
-    update(&cluster, 3, &new).await?;
-    cluster.agreed().await?;
-    cluster.terminate(3).await?;
-    cluster.expect_at(3, new.clone())?;
-    settle(&mut cluster).await?;
 
-    // The release reads its own addresses only from seed.json and its settings.
-    cluster.kill_all()?;
-    cluster.epochd = last_release()?;
-    for (listener, address) in ["CLIENT", "PEER", "ADMIN"].into_iter().zip(new) {
-        cluster.set_environment(3, &format!("EPOCHD_{listener}_LISTEN"), address)?;
+        for id in [3, 1] {
+            cluster.purge_log(id).await?;
+        }
+        cluster.terminate(3).await?;
+        for state in ["snapshots", "checkpoint"] {
+            fs::remove_dir_all(cluster.folder(3).join(state))?;
+        }
+        settle(&mut cluster).await?;
+        assert_eq!(cluster.log_count(3, "snapshot fetched")?, 1);
+        assert_eq!(grants::held(cluster.client(3)?, "held/").await?, held);
+        cluster.stop_and_compare().await
     }
-    settle(&mut cluster).await?;
-    cluster.stop_and_compare().await
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn bad_input_is_refused_by_name_and_changes_nothing() -> Result<()> {
+        let mut cluster = Cluster::init_nodes(2, &[])?.started().await?;
+        update_is_refused(&cluster, 1, &cluster.free_addresses()?, "epochd move").await?;
+        run_move(&cluster, 1, &["1=a"])
+            .await?
+            .exits(1, &["stop the node first"])?;
+        cluster.terminate(1).await?;
+        let taken = format!("1={}", cluster.addresses(2)?.join(","));
+        for (nodes, code, why) in [
+            ("a", 2, "ID=HOST"),
+            ("1=a:1,a:2", 2, "ID=HOST"),
+            ("1=https://a", 2, "without a scheme"),
+            ("1=a:7600", 1, "the host alone"),
+            ("1=a 7=b", 1, "no member 7, only 1, 2"),
+            ("1=a 1=b", 1, "twice"),
+            ("1=0.0.0.0 2=b", 1, "cannot dial"),
+            (&taken, 1, "is an address of node 2"),
+        ] {
+            run_move(&cluster, 1, &nodes.split(' ').collect::<Vec<_>>())
+                .await?
+                .exits(code, &[why])?;
+        }
+        ensure!(!cluster.folder(1).join("addresses.json").exists());
+        cluster.unharmed()
+    }
+}
+
+mod optimised {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn beside_the_last_release_an_update_is_refused_until_all_are_upgraded() -> Result<()> {
+        let mut cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?
+            .started()
+            .await?;
+        let new = cluster.free_addresses()?;
+        cluster.epochd = binary("epochd")?;
+        cluster.terminate(1).await?;
+        settle(&mut cluster).await?;
+        for (node, why) in [(2, "the leader runs an older"), (1, "node 2 runs an older")] {
+            let leader = cluster.leader_client().await?;
+            leader.transfer_leader(&json!({ "node": node })).await?;
+            cluster.agreed().await?;
+            settle(&mut cluster).await?;
+            update_is_refused(&cluster, 3, &new, why).await?;
+        }
+        for id in [2, 3] {
+            cluster.terminate(id).await?;
+            settle(&mut cluster).await?;
+        }
+        update(&cluster, 3, &new).await?;
+        cluster.agreed().await?;
+        cluster.terminate(3).await?;
+        cluster.expect_at(3, new.clone())?;
+        settle(&mut cluster).await?;
+
+        // The release reads its own addresses only from seed.json and its settings.
+        cluster.kill_all()?;
+        cluster.epochd = last_release()?;
+        for (listener, address) in ["CLIENT", "PEER", "ADMIN"].into_iter().zip(new) {
+            cluster.set_environment(3, &format!("EPOCHD_{listener}_LISTEN"), address)?;
+        }
+        settle(&mut cluster).await?;
+        cluster.stop_and_compare().await
+    }
 }

@@ -49,6 +49,7 @@ pub(crate) async fn burst(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_stream_that_breaks_with_1000_calls_in_flight_loses_and_doubles_none() -> Result<()> {
     const CALLS: u64 = 1_010;
     let mut cluster = Cluster::init()?;
@@ -95,6 +96,7 @@ async fn a_stream_that_breaks_with_1000_calls_in_flight_loses_and_doubles_none()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn calls_that_queue_hold_up_no_other_and_are_each_served() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = scale::client(&cluster.endpoints())?;
@@ -118,6 +120,7 @@ async fn calls_that_queue_hold_up_no_other_and_are_each_served() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn each_call_of_a_message_has_its_own_answer_and_deadline() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, one, other] = cluster.roles().await?;

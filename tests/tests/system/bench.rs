@@ -83,27 +83,7 @@ fn check_figures(report: &Value, systems: &[&str], expected: &[&str]) -> Result<
 }
 
 #[tokio::test]
-async fn an_added_flush_and_round_trip_reach_both_systems() -> Result<()> {
-    let folders = Folders::new()?;
-    let arguments = format!("stability --flush 20ms --round-trip 30ms {TINY}");
-    run_long(&mut folders.beside_etcd(&arguments)?)
-        .await?
-        .exits(0, &[])?;
-    let report = folders.report()?;
-    let rows = report["results"].as_array().context("no results")?;
-    let p50 = rows.iter().find(|row| row["figure"] == "p50");
-    for system in ["epochd", "etcd"] {
-        // A busy machine only adds to that.
-        ensure!(
-            p50.context("no p50")?[system]["median"].as_f64() >= Some(50.0),
-            "{report}"
-        );
-    }
-    eventually!(folders.servers("")? == 0);
-    folders.check_clean()
-}
-
-#[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("acquire acquire-release handover keepalive watch idle {TINY}");
@@ -135,6 +115,7 @@ async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("acquire-release --against postgres {TINY} --clients 40");
@@ -148,6 +129,7 @@ async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test system"]
 async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
     let folders = Folders::new()?;
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bench"));
@@ -178,6 +160,7 @@ async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn without_python_and_node_only_rusts_grant_is_timed_in_round_trips() -> Result<()> {
     let (folders, empty) = (Folders::new()?, tempfile::tempdir()?);
     let mut bench = folders.bench(&format!("job hold --round-trip 20ms {TINY}"))?;
@@ -196,6 +179,7 @@ async fn without_python_and_node_only_rusts_grant_is_timed_in_round_trips() -> R
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test system"]
 async fn jobs_that_write_no_row_fail_the_run() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let idle = scripts.path().join("idle");
@@ -210,6 +194,7 @@ async fn jobs_that_write_no_row_fail_the_run() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn faults_are_timed_on_both_systems() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("failover restart -o json {TINY}");
@@ -226,38 +211,7 @@ async fn faults_are_timed_on_both_systems() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_shapes_that_fill_a_cluster_run_on_epochd_alone() -> Result<()> {
-    let folders = Folders::new()?;
-    let arguments = format!("memory growth --held 1000 {TINY}");
-    let output = run_long(&mut folders.bench(&arguments)?).await?;
-    output.exits(0, &[])?;
-    let expected = [
-        "memory: own sessions, 1,000 scopes: memory",
-        "growth: 1,000 scopes: relative rate",
-    ];
-    check_figures(&folders.report()?, &["epochd"], &expected)?;
-    folders.check_clean()
-}
-
-#[tokio::test]
-async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
-    let folders = Folders::new()?;
-    let arguments = format!("verify guard steady flood {TINY}");
-    let output = run_long(&mut folders.bench(&arguments)?).await?;
-    output.exits(0, &[])?;
-    let expected = [
-        "verify: first use: time",
-        "guard: SQLite, guarded: time",
-        "guard: PostgreSQL, guarded: time",
-        "steady: 1s: follower 2",
-        "steady: 1s: servers' CPU",
-        "flood: beside 3 callers: p99 over the quiet one",
-    ];
-    check_figures(&folders.report()?, &["epochd"], &expected)?;
-    folders.check_clean()
-}
-
-#[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
     for (signal, system) in [(Signal::TERM, "local"), (Signal::KILL, "etcd")] {
         let folders = Folders::new()?;
@@ -299,6 +253,7 @@ fn broken(folder: &TempDir, real: &Path, failing: &str) -> Result<PathBuf> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let broken = broken(&scripts, &installed("etcd/bin/etcd")?, "--name")?;
@@ -316,6 +271,7 @@ async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let broken = broken(&scripts, &binary("epochd")?, "serve")?;
@@ -326,6 +282,7 @@ async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
 async fn mistakes_are_named_before_anything_starts() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let report = &folder.path().join("report.html");
@@ -351,4 +308,64 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
     }
     assert_eq!(fs::read_to_string(report)?, "earlier");
     Ok(())
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, etcd, postgres): run scripts/test slow"]
+    async fn an_added_flush_and_round_trip_reach_both_systems() -> Result<()> {
+        let folders = Folders::new()?;
+        let arguments = format!("stability --flush 20ms --round-trip 30ms {TINY}");
+        run_long(&mut folders.beside_etcd(&arguments)?)
+            .await?
+            .exits(0, &[])?;
+        let report = folders.report()?;
+        let rows = report["results"].as_array().context("no results")?;
+        let p50 = rows.iter().find(|row| row["figure"] == "p50");
+        for system in ["epochd", "etcd"] {
+            // A busy machine only adds to that.
+            ensure!(
+                p50.context("no p50")?[system]["median"].as_f64() >= Some(50.0),
+                "{report}"
+            );
+        }
+        eventually!(folders.servers("")? == 0);
+        folders.check_clean()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell): run scripts/test slow"]
+    async fn the_shapes_that_fill_a_cluster_run_on_epochd_alone() -> Result<()> {
+        let folders = Folders::new()?;
+        let arguments = format!("memory growth --held 1000 {TINY}");
+        let output = run_long(&mut folders.bench(&arguments)?).await?;
+        output.exits(0, &[])?;
+        let expected = [
+            "memory: own sessions, 1,000 scopes: memory",
+            "growth: 1,000 scopes: relative rate",
+        ];
+        check_figures(&folders.report()?, &["epochd"], &expected)?;
+        folders.check_clean()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, etcd, postgres): run scripts/test slow"]
+    async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
+        let folders = Folders::new()?;
+        let arguments = format!("verify guard steady flood {TINY}");
+        let output = run_long(&mut folders.bench(&arguments)?).await?;
+        output.exits(0, &[])?;
+        let expected = [
+            "verify: first use: time",
+            "guard: SQLite, guarded: time",
+            "guard: PostgreSQL, guarded: time",
+            "steady: 1s: follower 2",
+            "steady: 1s: servers' CPU",
+            "flood: beside 3 callers: p99 over the quiet one",
+        ];
+        check_figures(&folders.report()?, &["epochd"], &expected)?;
+        folders.check_clean()
+    }
 }

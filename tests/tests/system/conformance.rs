@@ -67,6 +67,7 @@ fn conforms_everywhere(isolation: Isolation) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn postgresql_conforms_at_read_committed() -> Result<()> {
     if is_long()? {
         return conforms_everywhere(Isolation::ReadCommitted);
@@ -75,6 +76,7 @@ fn postgresql_conforms_at_read_committed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn postgresql_conforms_at_repeatable_read() -> Result<()> {
     if is_long()? {
         return conforms_everywhere(Isolation::RepeatableRead);
@@ -83,13 +85,18 @@ fn postgresql_conforms_at_repeatable_read() -> Result<()> {
     conforms::<Client>(races, DatabaseRoute::PgBouncer, Isolation::RepeatableRead)
 }
 
-#[test]
-fn postgresql_conforms_at_serializable() -> Result<()> {
-    if is_long()? {
-        return conforms_everywhere(Isolation::Serializable);
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs tools (postgres, pgbouncer): run scripts/test slow"]
+    fn postgresql_conforms_at_serializable() -> Result<()> {
+        if is_long()? {
+            return conforms_everywhere(Isolation::Serializable);
+        }
+        // The vectors send one request at a time, so the isolation level makes no difference to them.
+        let names = Suite::names().filter(|name| *name != "decision vectors");
+        let suite = suite()?.only(&names.collect::<Vec<_>>());
+        conforms::<Client>(suite, DatabaseRoute::Direct, Isolation::Serializable)
     }
-    // The vectors send one request at a time, so the isolation level makes no difference to them.
-    let names = Suite::names().filter(|name| *name != "decision vectors");
-    let suite = suite()?.only(&names.collect::<Vec<_>>());
-    conforms::<Client>(suite, DatabaseRoute::Direct, Isolation::Serializable)
 }

@@ -21,6 +21,7 @@ const TOKEN: &str = "epochd_ops_secret";
 
 /// Each part waits out a time limit of the node, of up to 30 s, so they all run at once.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_node_closes_idle_and_unread_connections_and_keeps_serving() -> Result<()> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;

@@ -17,6 +17,7 @@ use rand::rngs::StdRng;
 const NODE: u64 = 1;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn damage_to_a_data_folder_is_named_or_harmless() -> Result<()> {
     let mut random = seed::rng(0)?;
     // Small enough for several segments, two snapshots and a checkpoint.

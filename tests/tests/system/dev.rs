@@ -38,6 +38,7 @@ async fn stop(mut dev: Child, signal: Signal) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn three_nodes_serve_from_one_process_and_keep_their_data() -> Result<()> {
     let (ports, folder) = (Ports::claim()?, tempfile::tempdir()?);
     let data = format!("--data-dir={}/data", folder.path().display());
@@ -59,6 +60,7 @@ async fn three_nodes_serve_from_one_process_and_keep_their_data() -> Result<()> 
 /// Except in the first round, the signal comes when one node listens and the others are starting.
 /// What it interrupts differs from round to round.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn an_ephemeral_cluster_leaves_nothing_behind_even_if_stopped_while_starting() -> Result<()> {
     let (ports, temporary) = (Ports::claim()?, tempfile::tempdir()?);
     for round in 0..6 {
@@ -90,6 +92,7 @@ async fn on_free_ports(arguments: &[&str], folder: &Path) -> Result<(Child, Valu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn clusters_on_free_ports_run_side_by_side_and_end_with_their_input() -> Result<()> {
     let temporary = tempfile::tempdir()?;
     let (one, three) = tokio::try_join!(
@@ -117,6 +120,7 @@ async fn clusters_on_free_ports_run_side_by_side_and_end_with_their_input() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_folder_keeps_its_number_of_nodes() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let (dev, _) = on_free_ports(&["--nodes=1"], folder.path()).await?;

@@ -11,20 +11,28 @@ const PLANTED: &str = "test/endurance/planted.test";
 /// Without it, these tests are skipped.
 const LONG: &[(&str, &str)] = &[("EPOCHD_LONG", "1")];
 
-#[tokio::test]
-#[ignore = "takes minutes"]
-async fn ten_thousand_jobs_with_faults_have_one_effect_each_and_no_late_write() -> Result<()> {
-    run_tests(JOBS, LONG).await
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (node, postgres, valkey, sqlite): run scripts/test slow"]
+    async fn planted_bugs_fail_the_long_runs() -> Result<()> {
+        run_tests(PLANTED, LONG).await
+    }
 }
 
-#[tokio::test]
-#[ignore = "takes minutes"]
-async fn one_time_jobs_leave_nothing_behind_and_late_writes_stay_refused() -> Result<()> {
-    run_tests(GROWTH, LONG).await
-}
+mod optimised {
+    use super::*;
 
-#[tokio::test]
-#[ignore = "takes minutes"]
-async fn planted_bugs_fail_the_long_runs() -> Result<()> {
-    run_tests(PLANTED, LONG).await
+    #[tokio::test]
+    #[ignore = "needs release builds and tools (node, postgres, valkey, sqlite): run scripts/test slow"]
+    async fn ten_thousand_jobs_with_faults_have_one_effect_each_and_no_late_write() -> Result<()> {
+        run_tests(JOBS, LONG).await
+    }
+
+    #[tokio::test]
+    #[ignore = "needs release builds and tools (node, postgres, valkey, sqlite): run scripts/test slow"]
+    async fn one_time_jobs_leave_nothing_behind_and_late_writes_stay_refused() -> Result<()> {
+        run_tests(GROWTH, LONG).await
+    }
 }

@@ -2,18 +2,27 @@
 //!
 //! `site`, `process`, `upstream` and `answer` are the harness.
 
-/// Makes two tests of an `async fn(Site)`: one for each kind of ledger.
+/// Makes two tests of an `async fn(Site)`: one for each kind of ledger. A test of another tier than
+/// `system` passes its own `#[ignore]`.
 macro_rules! on_both_ledgers {
     ($test:ident) => {
+        on_both_ledgers!(
+            #[ignore = "needs tools (postgres): run scripts/test system"]
+            $test
+        );
+    };
+    (#[$ignore:meta] $test:ident) => {
         mod $test {
             use crate::gateway::site::Site;
 
             #[tokio::test]
+            #[$ignore]
             async fn on_sqlite() -> anyhow::Result<()> {
                 Box::pin(super::$test(Site::sqlite().await?)).await
             }
 
             #[tokio::test]
+            #[$ignore]
             async fn on_postgres() -> anyhow::Result<()> {
                 Box::pin(super::$test(Site::postgres().await?)).await
             }

@@ -39,6 +39,7 @@ async fn stop(mut node: Child) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_node_whose_log_is_not_read_serves_on_and_counts_the_dropped_lines() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     let mut node = serve(&cluster, &["--log", "trace,openraft=trace"]).await?;
@@ -89,6 +90,7 @@ async fn open_with(address: &str, path: &str) -> Result<TcpStream> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn connections_on_every_listener_leave_files_for_the_log_and_room_for_a_probe() -> Result<()>
 {
     let mut files = getrlimit(Resource::Nofile);
@@ -127,6 +129,7 @@ async fn connections_on_every_listener_leave_files_for_the_log_and_room_for_a_pr
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     let node = serve(&cluster, &[]).await?;
@@ -152,6 +155,7 @@ async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_stopping_node_refuses_its_long_calls_and_cuts_none_off() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, follower, _] = cluster.roles().await?;

@@ -24,10 +24,11 @@ pub(crate) const EXAMPLES: &str = concat!(
 );
 
 macro_rules! pages {
-    ($($test:ident: $page:tt in $folder:ident;)*) => {
-        const RUN_PAGES: &[&str] = &[$($page,)*];
+    ($($(#[$attribute:meta])* $test:ident: $page:tt in $folder:ident;)*) => {
+        pub(super) const RUN_PAGES: &[&str] = &[$($page,)*];
 
         $(#[tokio::test]
+        $(#[$attribute])*
         async fn $test() -> Result<()> {
             run_page(&ManualPage::named($page)?, PageFolder::$folder).await
         })*
@@ -37,44 +38,54 @@ macro_rules! pages {
 pages! {
     the_readme_runs_as_printed: README in Empty;
     the_quickstart_runs_as_printed: "start/quickstart.md" in Empty;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_http_page_runs_as_printed: "workers/http.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_run_page_runs_as_printed: "workers/run.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_history_page_runs_as_printed: "operate/history.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_patterns_run_as_printed: "workers/patterns.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_certificates_page_runs_as_printed: "resources/certificates.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_fencing_page_runs_as_printed: "resources/fencing.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_postgres_page_runs_as_printed: "resources/postgres.md" in Database;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_postgres_reference_runs_as_printed: "reference/postgres.md" in Database;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_gateway_page_runs_as_printed: "resources/gateway.md" in Python;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_tools_page_runs_as_printed: "resources/tools.md" in Python;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_git_page_runs_as_printed: "resources/git.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_objects_page_runs_as_printed: "resources/objects.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_trust_page_runs_as_printed: "operate/trust.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_audit_page_runs_as_printed: "operate/audit.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_health_page_runs_as_printed: "operate/ui.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_deployment_page_runs_as_printed: "operate/deploy.md" in Empty;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_folders_page_runs_as_printed: "operate/folders.md" in Empty;
-    the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_upgrade_page_runs_as_printed: "operate/upgrade.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_tls_page_runs_as_printed: "operate/tls.md" in Empty;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_permissions_page_runs_as_printed: "operate/permissions.md" in Empty;
+    #[ignore = "needs tools (shell): run scripts/test system"]
     the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_runbook_runs_as_printed: "operate/runbook.md" in Rehearsal;
 }
 
 #[tokio::test]
-async fn the_addresses_page_grows_a_node_of_the_last_release() -> Result<()> {
-    let release = epoch_tests::binaries::last_release()?;
-    let mut text = ManualPage::named("operate/addresses.md")?.text;
-    for command in ["init", "serve"] {
-        let first = format!("\nepochd {command} ");
-        ensure!(text.contains(&first));
-        text = text.replacen(&first, &format!("\n{release:?} {command} "), 1);
-    }
-    run_page(&ManualPage::parse("released", &text), PageFolder::Empty).await
-}
-
-#[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<()> {
     let check = async |text: &str| {
         run_page(&ManualPage::parse("planted.md", text), PageFolder::Empty).await
@@ -90,6 +101,7 @@ async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
 async fn cron_once_keeps_its_scope_over_a_signal_and_refuses_a_bad_time() -> Result<()> {
     const PAGE: &str = r#"```sh
 once=crates/epochd/docs/examples/cron-once
@@ -114,12 +126,14 @@ other text: 2
 }
 
 #[test]
+#[ignore = "too slow for core: run scripts/test system"]
 fn only_builds_and_measurements_are_left_out() -> Result<()> {
+    let run_pages = [RUN_PAGES, slow::RUN_PAGES].concat();
     for page in ManualPage::all()? {
         let has_commands = page.blocks("sh").next().is_some();
         assert_eq!(
             has_commands,
-            RUN_PAGES.contains(&page.name.as_str()),
+            run_pages.contains(&page.name.as_str()),
             "{}",
             page.name
         );
@@ -139,6 +153,7 @@ fn only_builds_and_measurements_are_left_out() -> Result<()> {
 }
 
 #[test]
+#[ignore = "too slow for core: run scripts/test system"]
 fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
     let mut sources = String::new();
     let mut paths: Vec<PathBuf> = vec![
@@ -190,4 +205,30 @@ fn the_readme_is_short_and_the_manuals_index_lists_every_page() -> Result<()> {
         ensure!(is_listed || page.name == index.name, "{}", page.name);
     }
     Ok(())
+}
+
+mod slow {
+    use super::*;
+
+    pages! {
+        #[ignore = "needs tools (shell): run scripts/test slow"]
+        the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
+    }
+}
+
+mod optimised {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs release builds and tools (shell): run scripts/test slow"]
+    async fn the_addresses_page_grows_a_node_of_the_last_release() -> Result<()> {
+        let release = epoch_tests::binaries::last_release()?;
+        let mut text = ManualPage::named("operate/addresses.md")?.text;
+        for command in ["init", "serve"] {
+            let first = format!("\nepochd {command} ");
+            ensure!(text.contains(&first));
+            text = text.replacen(&first, &format!("\n{release:?} {command} "), 1);
+        }
+        run_page(&ManualPage::parse("released", &text), PageFolder::Empty).await
+    }
 }

@@ -20,6 +20,7 @@ async fn members(cluster: &Cluster) -> Result<Vec<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let mut load = Load::start(&cluster, 4, 100).await?;
@@ -52,6 +53,7 @@ async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn no_change_counts_on_a_voter_whose_disk_hangs() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -80,6 +82,7 @@ async fn no_change_counts_on_a_voter_whose_disk_hangs() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -122,6 +125,7 @@ async fn key_of(cluster: &Cluster, node: u64) -> Result<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Result<()> {
     let mut cluster = with_a_removed_signer().await?;
     let [leader, leaving, _] = cluster.roles().await?;
@@ -139,6 +143,7 @@ async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_signer_whose_disk_hangs_fails_a_retirement_and_can_be_removed() -> Result<()> {
     let mut cluster = with_a_removed_signer().await?;
     let [leader, hung, _] = cluster.roles().await?;
@@ -152,59 +157,6 @@ async fn a_signer_whose_disk_hangs_fails_a_retirement_and_can_be_removed() -> Re
     let remove = json!({"node": hung});
     eventually!(client.post("/v1/members/remove", &remove).await?.ok()?["needs_root"] == true);
     cluster.kill(hung)?;
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn beside_a_hung_last_signer_nothing_is_claimed_granted_or_removed() -> Result<()> {
-    let mut cluster = Cluster::init()?;
-    cluster.make_bendable()?;
-    cluster.start_all().await?;
-    let [leader, hung, well] = cluster.roles().await?;
-    let client = cluster.client(leader)?;
-    for node in [leader, well] {
-        let old = key_of(&cluster, node).await?["kid"].clone();
-        let rotate = json!({"node": node});
-        client.post("/v1/keys/rotate", &rotate).await?.ok()?;
-        let is_next = |key: &Value| key["node"] == node && key["state"] == "aging";
-        eventually!(keys(&cluster).await?.iter().any(is_next));
-        let retire = json!({"kid": old});
-        client.post("/v1/keys/retire", &retire).await?.ok()?;
-        eventually!(key_of(&cluster, node).await?["state"] == "aging");
-    }
-    cluster.slow_disk(hung, 3_600_000)?;
-    eventually!(cluster.log_count(hung, "the flushes of this process are delayed")? > 0);
-    let session = client.open("worker", "1h").await?;
-    for node in cluster.clients() {
-        eventually!(node.cluster().await?["health"]["verdict"] == "unavailable");
-    }
-
-    // A new leader has not found any follower stalled yet, and must go by the reported flush.
-    let hangs = |node: &Value| node["flush_us"].as_u64() >= Some(FLUSH_HANGS_MS * 1_000);
-    for node in cluster.clients() {
-        eventually!(array(&node.cluster().await?, "nodes")?.iter().any(hangs));
-    }
-    let transfer = json!({"node": well});
-    client.transfer_leader(&transfer).await?;
-    eventually!(cluster.metric(well, "epochd_is_leader").await? == 1);
-    eventually!(cluster.metric(leader, "epochd_followers_stalled").await? == 0);
-    for node in cluster.clients() {
-        assert_eq!(node.cluster().await?["health"]["verdict"], "unavailable");
-    }
-
-    let refused = client.acquire("scope", &session, 1).await?;
-    ensure!(refused.text.contains("is stalled"), "{refused:?}");
-    assert_eq!(cluster.metric(leader, "epochd_grants_held").await?, 0);
-    let remove = json!({"node": hung});
-    let refused = client.post("/v1/members/remove", &remove).await?;
-    ensure!(
-        refused.text.contains("stop it and try again"),
-        "{refused:?}"
-    );
-    cluster.kill(hung)?;
-    let client = cluster.client(leader)?;
-    eventually!(client.post("/v1/members/remove", &remove).await?.status == 200);
-    assert_eq!(client.cluster().await?["health"]["verdict"], "unavailable");
     cluster.unharmed()
 }
 
@@ -228,6 +180,7 @@ fn new_member(ports: &Ports) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Result<()> {
     let (mut cluster, [leader, followers @ ..]) = with_slow_followers().await?;
     let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
@@ -248,6 +201,7 @@ async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_promotion_in_the_place_of_an_unknown_node_changes_nothing() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let new = cluster.join().await?;
@@ -266,6 +220,7 @@ async fn a_promotion_in_the_place_of_an_unknown_node_changes_nothing() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_member_is_listed_only_once_it_is_committed() -> Result<()> {
     let (mut cluster, [leader, ..]) = with_slow_followers().await?;
     let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
@@ -287,6 +242,7 @@ async fn a_member_is_listed_only_once_it_is_committed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_leader_without_followers_does_not_say_that_it_leads_already() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, followers @ ..] = cluster.roles().await?;
@@ -301,6 +257,7 @@ async fn a_leader_without_followers_does_not_say_that_it_leads_already() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_replacement_of_the_only_voter_is_refused_with_the_next_step() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let new = cluster.join().await?;
@@ -309,4 +266,62 @@ async fn a_replacement_of_the_only_voter_is_refused_with_the_next_step() -> Resu
     let promote = async || client.post("/v1/members/promote", &request).await;
     eventually!(promote().await?.text.contains("promote node 2 first"));
     cluster.unharmed()
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn beside_a_hung_last_signer_nothing_is_claimed_granted_or_removed() -> Result<()> {
+        let mut cluster = Cluster::init()?;
+        cluster.make_bendable()?;
+        cluster.start_all().await?;
+        let [leader, hung, well] = cluster.roles().await?;
+        let client = cluster.client(leader)?;
+        for node in [leader, well] {
+            let old = key_of(&cluster, node).await?["kid"].clone();
+            let rotate = json!({"node": node});
+            client.post("/v1/keys/rotate", &rotate).await?.ok()?;
+            let is_next = |key: &Value| key["node"] == node && key["state"] == "aging";
+            eventually!(keys(&cluster).await?.iter().any(is_next));
+            let retire = json!({"kid": old});
+            client.post("/v1/keys/retire", &retire).await?.ok()?;
+            eventually!(key_of(&cluster, node).await?["state"] == "aging");
+        }
+        cluster.slow_disk(hung, 3_600_000)?;
+        eventually!(cluster.log_count(hung, "the flushes of this process are delayed")? > 0);
+        let session = client.open("worker", "1h").await?;
+        for node in cluster.clients() {
+            eventually!(node.cluster().await?["health"]["verdict"] == "unavailable");
+        }
+
+        // A new leader has not found any follower stalled yet, and must go by the reported flush.
+        let hangs = |node: &Value| node["flush_us"].as_u64() >= Some(FLUSH_HANGS_MS * 1_000);
+        for node in cluster.clients() {
+            eventually!(array(&node.cluster().await?, "nodes")?.iter().any(hangs));
+        }
+        let transfer = json!({"node": well});
+        client.transfer_leader(&transfer).await?;
+        eventually!(cluster.metric(well, "epochd_is_leader").await? == 1);
+        eventually!(cluster.metric(leader, "epochd_followers_stalled").await? == 0);
+        for node in cluster.clients() {
+            assert_eq!(node.cluster().await?["health"]["verdict"], "unavailable");
+        }
+
+        let refused = client.acquire("scope", &session, 1).await?;
+        ensure!(refused.text.contains("is stalled"), "{refused:?}");
+        assert_eq!(cluster.metric(leader, "epochd_grants_held").await?, 0);
+        let remove = json!({"node": hung});
+        let refused = client.post("/v1/members/remove", &remove).await?;
+        ensure!(
+            refused.text.contains("stop it and try again"),
+            "{refused:?}"
+        );
+        cluster.kill(hung)?;
+        let client = cluster.client(leader)?;
+        eventually!(client.post("/v1/members/remove", &remove).await?.status == 200);
+        assert_eq!(client.cluster().await?["health"]["verdict"], "unavailable");
+        cluster.unharmed()
+    }
 }

@@ -29,6 +29,7 @@ use self::site::{KEY, ObjectSite};
 use crate::writers::{Site as _, Writer, checks, is_superseded, story, succeeds, wrapped};
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_late_write_to_a_folder_is_refused_even_if_it_has_the_lock() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     for first in [0, 2] {
@@ -39,6 +40,7 @@ async fn a_late_write_to_a_folder_is_refused_even_if_it_has_the_lock() -> Result
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_write_whose_answer_was_lost_is_not_made_twice() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     checks::an_intent_takes_effect_once(&shell, &ObjectSite::folder()?).await?;
@@ -46,6 +48,7 @@ async fn a_write_whose_answer_was_lost_is_not_made_twice() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_read_under_run_raises_the_barrier_of_its_own_scope() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for (read, code) in [(&*format!("get {KEY}"), 0), ("get missing", 1), ("list", 0)] {
@@ -65,11 +68,13 @@ async fn a_read_under_run_raises_the_barrier_of_its_own_scope() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn another_cluster_is_refused_until_it_replaces_the_first() -> Result<()> {
     checks::only_a_flag_replaces_the_cluster(&ObjectSite::folder()?).await
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn awkward_scopes_get_distinct_fences_and_keys_stay_text() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     checks::awkward_scopes_get_distinct_fences(&shell, &site).await?;
@@ -98,6 +103,7 @@ async fn awkward_scopes_get_distinct_fences_and_keys_stay_text() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_damaged_pointer_or_content_is_named_and_nothing_is_replaced() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let (a, pointer) = (Writer::next(&shell, "a").await?, site.path("pointer.json")?);
@@ -142,37 +148,43 @@ async fn a_damaged_pointer_or_content_is_named_and_nothing_is_replaced() -> Resu
     shell.cluster.unharmed()
 }
 
-#[tokio::test]
-async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
-    let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
-    let (a, b) = (
-        Writer::next(&shell, "a").await?,
-        Writer::next(&shell, "b").await?,
-    );
-    // In each attempt, B finds the lock taken once, and stops there.
-    let mut strace = Command::new("strace");
-    strace.args(
-        "-D -f -o trace --trace=flock --inject=flock:error=EAGAIN:signal=STOP:when=1+2".split(' '),
-    );
-    let barrier = Subprocess::spawn(captured(&mut wrapped(strace, &site.advance(&b)?)))?;
-    let trace = site.folder.path().join("trace");
-    for stop in 1.. {
-        ensure!(stop < 20, "A is never refused");
-        let has_stopped = |it: &str| it.contains("stopped by");
-        eventually!(
-            fs::read_to_string(&trace)?
-                .split("--- SIGSTOP")
-                .nth(stop)
-                .is_some_and(has_stopped)
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell): run scripts/test slow"]
+    async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
+        let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
+        let (a, b) = (
+            Writer::next(&shell, "a").await?,
+            Writer::next(&shell, "b").await?,
         );
-        let overtaking = run(&mut site.write(&a, "busy").await?).await?;
-        barrier.signal(Signal::CONT)?;
-        if overtaking.code != Some(0) {
-            is_superseded(&overtaking)?;
-            break;
+        // In each attempt, B finds the lock taken once, and stops there.
+        let mut strace = Command::new("strace");
+        strace.args(
+            "-D -f -o trace --trace=flock --inject=flock:error=EAGAIN:signal=STOP:when=1+2"
+                .split(' '),
+        );
+        let barrier = Subprocess::spawn(captured(&mut wrapped(strace, &site.advance(&b)?)))?;
+        let trace = site.folder.path().join("trace");
+        for stop in 1.. {
+            ensure!(stop < 20, "A is never refused");
+            let has_stopped = |it: &str| it.contains("stopped by");
+            eventually!(
+                fs::read_to_string(&trace)?
+                    .split("--- SIGSTOP")
+                    .nth(stop)
+                    .is_some_and(has_stopped)
+            );
+            let overtaking = run(&mut site.write(&a, "busy").await?).await?;
+            barrier.signal(Signal::CONT)?;
+            if overtaking.code != Some(0) {
+                is_superseded(&overtaking)?;
+                break;
+            }
         }
+        assert_eq!(barrier.output().await?.json()?["raised"], true);
+        site.writes(&b, "next").await?;
+        shell.cluster.unharmed()
     }
-    assert_eq!(barrier.output().await?.json()?["raised"], true);
-    site.writes(&b, "next").await?;
-    shell.cluster.unharmed()
 }

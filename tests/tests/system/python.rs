@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_client::{TrustFollower, TrustSettings};
 use epoch_core::{Intent, PayloadDigest, Reason};
 use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, Write, WriteError};
-use epoch_tests::binaries::{binary, installed};
+use epoch_tests::binaries::{binary, installed, python_module};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::command_line::{run, run_epochctl};
 use epoch_tests::eventually;
@@ -92,12 +92,13 @@ pub(crate) fn lay_out(package: &Path) -> Result<()> {
             symlink(entry.path(), package.join(entry.file_name()))?;
         }
     }
-    let native = binary("libepoch_python.so")?;
+    let native = python_module()?;
     Ok(symlink(native, package.join("_native.abi3.so"))?)
 }
 
 /// `PYTEST_ADDOPTS="-k story -s"` selects tests and shows what they print.
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_package_passes_its_suite() -> Result<()> {
     // Slow elections: the debug build's leader must keep its lead beside a worker that spins.
     let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
@@ -124,6 +125,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn guards_in_the_process_honour_a_max_future_statement() -> Result<()> {
     const DAY_MS: u32 = 86_400_000;
     let mut cluster = Cluster::init_nodes(1, &[])?;
@@ -173,18 +175,15 @@ async fn run_unattended(tests: &str) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn a_holder_goes_on_after_its_database_fails_over() -> Result<()> {
     let test = "test_holders_go_on_and_replaced_workers_are_refused[standby]";
     run_unattended(&format!("{UNATTENDED}::{test}")).await
 }
 
-#[tokio::test]
-async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
-    run_unattended(UNATTENDED).await
-}
-
 /// In a process of its own: a program that uses a gateway reports each loss as `Superseded`.
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let mut python = Python::of(&cluster)?;
@@ -199,6 +198,7 @@ async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
 
 /// In a process of its own: the fixture points every client at its own cluster.
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
     let mut python = Python::without_cluster()?;
     python.command.env("EPOCHD_BIN", binary("epochd")?);
@@ -209,6 +209,7 @@ async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
 
 /// With them, a child that closes its descriptors after a fork has tokio read its own sockets.
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {
     let mut tree = Command::new(env!("CARGO"));
     tree.args(["tree", "--frozen", "--edges=normal", "--format={p} {f}"]);
@@ -221,6 +222,7 @@ async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let mut python = Python::of(&cluster)?;
@@ -233,6 +235,7 @@ async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
 
 /// Python installs the tables and writes; Rust replays that write; Python replays Rust's.
 #[tokio::test]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let folder = tempfile::tempdir()?;
@@ -286,6 +289,7 @@ async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn a_record_write_that_timed_out_never_undoes_later_ones() -> Result<()> {
     const WORKER: &str = "
 import epochd
@@ -301,4 +305,14 @@ with epochd.connect(ttl='10m') as client, client.grant('crawl') as g:
         python.run(&["-c", WORKER]).await
     })
     .await
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test slow"]
+    async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
+        run_unattended(UNATTENDED).await
+    }
 }

@@ -17,14 +17,20 @@ async fn run_marked(marks: &str, mut python: Python) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (python, postgres, temporal): run scripts/test system"]
 async fn a_retry_replaces_a_stuck_temporal_activity() -> Result<()> {
     run_marked("not slow", Python::without_cluster()?).await
 }
 
-#[tokio::test]
-async fn every_fault_leaves_one_effect_on_temporal_and_celery() -> Result<()> {
-    let mut python = Python::without_cluster()?;
-    let valkey = installed("valkey/bin/valkey-server")?;
-    python.command.env("VALKEY_BIN", valkey);
-    run_marked("slow", python).await
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (python, postgres, temporal, valkey): run scripts/test slow"]
+    async fn every_fault_leaves_one_effect_on_temporal_and_celery() -> Result<()> {
+        let mut python = Python::without_cluster()?;
+        let valkey = installed("valkey/bin/valkey-server")?;
+        python.command.env("VALKEY_BIN", valkey);
+        run_marked("slow", python).await
+    }
 }

@@ -65,86 +65,92 @@ async fn check_new_options(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_session()
--> Result<()> {
-    let old = last_release()?;
-    let new = binary("epochd")?;
-    let mut cluster = Cluster::of(LocalCluster::init(&old, 3, &[])?)?
-        .started()
-        .await?;
-    let client = cluster.library_client()?;
-    crate::limits::for_each(IDLE_SESSIONS, 256, async |_| {
-        scale::open(&client, "idle").await
-    })
-    .await?;
-    let mut bystanders = Vec::new();
-    for number in 0..BYSTANDERS {
-        let session = client
-            .open_session(&"bystander".parse()?, Duration::from_secs(3))
-            .await?;
-        bystanders.push(
-            session
-                .acquire(&format!("bystander/{number}").parse()?)
-                .await?,
-        );
-    }
-    let mut load = Load::start(&cluster, 8, 200).await?;
-    for program in [&new, &old, &new] {
-        roll(&mut cluster, &mut load, program).await?;
-    }
-    eventually!(
-        cluster
-            .epochctl_ok(&["version", "raise"])
-            .await?
-            .contains("format 4")
-    );
-    load.wait_for_grants(200).await?;
-    crate::history::agrees(&cluster, &load.finish(&cluster).await?).await?;
-    for grant in bystanders {
-        assert_eq!(grant.loss(), None);
-        ensure!(grant.release().await?);
-    }
-    for id in cluster.ids() {
-        let errors: Vec<_> = cluster
-            .log(id)?
-            .into_iter()
-            .filter(|it| it["level"] == "ERROR")
-            .collect();
-        ensure!(errors.is_empty(), "node {id}: {errors:?}");
-        ensure!(cluster.metric(id, "epochd_sessions").await? >= IDLE_SESSIONS);
-    }
-    cluster.stop_and_compare().await
-}
+mod optimised {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_last_release_and_this_version_read_each_others_join_tokens() -> Result<()> {
-    let old = last_release()?;
-    let new = binary("epochd")?;
-    for (serves, joins) in [(&old, &new), (&new, &old)] {
-        let mut cluster = Cluster::of(LocalCluster::init(&old, 1, &[])?)?;
-        cluster.epochd.clone_from(serves);
-        cluster.start_all().await?;
-        cluster.epochd.clone_from(joins);
-        let node = cluster.join().await?;
-        cluster.start_node(node)?;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_session()
+    -> Result<()> {
+        let old = last_release()?;
+        let new = binary("epochd")?;
+        let mut cluster = Cluster::of(LocalCluster::init(&old, 3, &[])?)?
+            .started()
+            .await?;
+        let client = cluster.library_client()?;
+        crate::limits::for_each(IDLE_SESSIONS, 256, async |_| {
+            scale::open(&client, "idle").await
+        })
+        .await?;
+        let mut bystanders = Vec::new();
+        for number in 0..BYSTANDERS {
+            let session = client
+                .open_session(&"bystander".parse()?, Duration::from_secs(3))
+                .await?;
+            bystanders.push(
+                session
+                    .acquire(&format!("bystander/{number}").parse()?)
+                    .await?,
+            );
+        }
+        let mut load = Load::start(&cluster, 8, 200).await?;
+        for program in [&new, &old, &new] {
+            roll(&mut cluster, &mut load, program).await?;
+        }
         eventually!(
             cluster
-                .epochctl(&["member", "promote", &node.to_string()])
+                .epochctl_ok(&["version", "raise"])
                 .await?
-                .code
-                == Some(0)
+                .contains("format 4")
         );
-        if *serves == new {
-            let other = LocalCluster::init(&old, 1, &[])?;
-            for file in ["peer-ca.pem", "peer-ca-key.pem"] {
-                std::fs::copy(other.path().join(file), cluster.path().join(file))?;
-            }
-            cluster.epochd.clone_from(&new);
-            let refused = format!("{:#}", cluster.join().await.unwrap_err());
-            ensure!(refused.contains("does not trust this CA"), "{refused}");
+        load.wait_for_grants(200).await?;
+        crate::history::agrees(&cluster, &load.finish(&cluster).await?).await?;
+        for grant in bystanders {
+            assert_eq!(grant.loss(), None);
+            ensure!(grant.release().await?);
         }
-        cluster.unharmed()?;
+        for id in cluster.ids() {
+            let errors: Vec<_> = cluster
+                .log(id)?
+                .into_iter()
+                .filter(|it| it["level"] == "ERROR")
+                .collect();
+            ensure!(errors.is_empty(), "node {id}: {errors:?}");
+            ensure!(cluster.metric(id, "epochd_sessions").await? >= IDLE_SESSIONS);
+        }
+        cluster.stop_and_compare().await
     }
-    Ok(())
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn the_last_release_and_this_version_read_each_others_join_tokens() -> Result<()> {
+        let old = last_release()?;
+        let new = binary("epochd")?;
+        for (serves, joins) in [(&old, &new), (&new, &old)] {
+            let mut cluster = Cluster::of(LocalCluster::init(&old, 1, &[])?)?;
+            cluster.epochd.clone_from(serves);
+            cluster.start_all().await?;
+            cluster.epochd.clone_from(joins);
+            let node = cluster.join().await?;
+            cluster.start_node(node)?;
+            eventually!(
+                cluster
+                    .epochctl(&["member", "promote", &node.to_string()])
+                    .await?
+                    .code
+                    == Some(0)
+            );
+            if *serves == new {
+                let other = LocalCluster::init(&old, 1, &[])?;
+                for file in ["peer-ca.pem", "peer-ca-key.pem"] {
+                    std::fs::copy(other.path().join(file), cluster.path().join(file))?;
+                }
+                cluster.epochd.clone_from(&new);
+                let refused = format!("{:#}", cluster.join().await.unwrap_err());
+                ensure!(refused.contains("does not trust this CA"), "{refused}");
+            }
+            cluster.unharmed()?;
+        }
+        Ok(())
+    }
 }

@@ -15,6 +15,7 @@ use epochd_store::RealFs;
 use epochd_store::snapshot::{self, Snapshots};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_pool_of_a_million_names_is_churned_within_bounds() -> Result<()> {
     let time = Duration::from_secs(setting("EPOCH_CHURN_SECONDS", 3)?);
     // Small, so that a short run has several snapshots too.
@@ -67,31 +68,36 @@ fn plant_divergence(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_state_differs_in_one_byte_stops_and_names_the_index() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let [leader, odd, _] = cluster.roles().await?;
-    take(cluster.client(leader)?, "keep", 5).await?;
-    cluster.agreed().await?;
-    // A backup makes the node write a snapshot.
-    scale::client(cluster.client(odd)?.url())?
-        .backup()
-        .await?
-        .next()
-        .await?;
-    cluster.kill(odd)?;
-    plant_divergence(&cluster.folder(odd))?;
-    // The nodes compare their hashes at every 1,024th index.
-    let load = Load::start(&cluster, 2, 100).await?;
-    cluster.start_node(odd)?;
-    // In steps, because on a busy machine so many commits can outlast one wait.
-    for index in [340, 680] {
-        eventually!(cluster.applied(leader).await? >= index);
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_node_whose_state_differs_in_one_byte_stops_and_names_the_index() -> Result<()> {
+        let mut cluster = Cluster::start().await?;
+        let [leader, odd, _] = cluster.roles().await?;
+        take(cluster.client(leader)?, "keep", 5).await?;
+        cluster.agreed().await?;
+        // A backup makes the node write a snapshot.
+        scale::client(cluster.client(odd)?.url())?
+            .backup()
+            .await?
+            .next()
+            .await?;
+        cluster.kill(odd)?;
+        plant_divergence(&cluster.folder(odd))?;
+        // The nodes compare their hashes at every 1,024th index.
+        let load = Load::start(&cluster, 2, 100).await?;
+        cluster.start_node(odd)?;
+        // In steps, because on a busy machine so many commits can outlast one wait.
+        for index in [340, 680] {
+            eventually!(cluster.applied(leader).await? >= index);
+        }
+        let (status, output) = (cluster.exited(odd).await?, cluster.raw_log(odd)?);
+        let last = output.lines().last().unwrap_or_default();
+        ensure!(status.code() == Some(70), "{status}: {last}");
+        ensure!(last.contains("has diverged: its hash at index"), "{last}");
+        load.finish(&cluster).await?;
+        cluster.unharmed()
     }
-    let (status, output) = (cluster.exited(odd).await?, cluster.raw_log(odd)?);
-    let last = output.lines().last().unwrap_or_default();
-    ensure!(status.code() == Some(70), "{status}: {last}");
-    ensure!(last.contains("has diverged: its hash at index"), "{last}");
-    load.finish(&cluster).await?;
-    cluster.unharmed()
 }

@@ -86,6 +86,7 @@ async fn all_keys_of_a_node_are_retired(cluster: &Cluster, client: &Client) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Result<()> {
     // A new key signs only after the maximum age, so that is short.
     let ages = ["--key-max-age", "2s", "--bundle-lifetime", "1h"];
@@ -178,6 +179,7 @@ async fn not_ready(client: &JsonClient) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn nodes_are_ready_only_once_one_of_them_can_sign() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in cluster.ids() {
@@ -223,6 +225,7 @@ async fn until_key_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_leader_that_cannot_erase_its_key_drops_it_and_is_reported_until_it_has_another()
 -> Result<()> {
     let mut cluster = Cluster::start().await?;
@@ -265,6 +268,7 @@ async fn add_offered_key(cluster: &Cluster, node: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in [2, 3] {
@@ -287,6 +291,7 @@ async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn two_retirements_at_once_do_not_count_on_the_lost_key_of_a_stopped_node() -> Result<()> {
     let mut cluster = Cluster::init()?;
     fs::remove_dir_all(cluster.folder(3).join("keys"))?;

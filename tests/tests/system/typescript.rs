@@ -31,10 +31,11 @@ pub(crate) async fn run_tests(prefixes: &str, variables: &[(&str, &str)]) -> Res
 }
 
 macro_rules! suites {
-    ($($test:ident: $prefix:literal;)*) => {
-        const SUITES: &[&str] = &[$($prefix,)*];
+    ($($(#[$attribute:meta])* $test:ident: $prefix:literal;)*) => {
+        pub(super) const SUITES: &[&str] = &[$($prefix,)*];
 
         $(#[tokio::test]
+        $(#[$attribute])*
         async fn $test() -> Result<()> {
             run_tests($prefix, &[]).await
         })*
@@ -42,16 +43,19 @@ macro_rules! suites {
 }
 
 suites! {
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
     grants_are_kept_and_every_kind_of_loss_is_noticed: "test/core";
-    the_packed_file_works_in_an_empty_folder: "test/packed";
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
     postgresql_refuses_late_writes_on_each_driver:
         "test/postgres/attempts test/postgres/blocks test/postgres/drivers test/postgres/guard";
-    paused_workers_are_refused_by_postgresql: "test/postgres/story";
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
     langgraph_checkpoints_are_fenced: "test/langgraph";
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
     requests_and_tool_calls_are_fenced_by_a_gateway: "test/gateway";
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
     users_tests_get_a_private_cluster: "test/testing";
+    #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test system"]
     jobs_retries_replace_stuck_attempts: "test/jobs/quick";
-    jobs_are_fenced_in_every_kind_of_redelivery: "test/jobs/slow";
 }
 
 #[test]
@@ -60,11 +64,25 @@ fn every_test_file_is_in_a_suite() -> Result<()> {
     ensure!(!files.is_empty(), "{PACKAGE} has no tests");
     for file in files {
         let path = file.strip_prefix(PACKAGE)?.to_string_lossy();
-        let suites = SUITES.iter().chain(&crate::endurance::SUITES);
+        let suites = [SUITES, slow::SUITES, &crate::endurance::SUITES].concat();
         let is_run = suites
+            .iter()
             .flat_map(|suite| suite.split(' '))
             .any(|prefix| path.starts_with(prefix));
         ensure!(is_run || !path.ends_with(".test.ts"), "no suite has {path}");
     }
     Ok(())
+}
+
+mod slow {
+    use super::*;
+
+    suites! {
+        #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test slow"]
+        the_packed_file_works_in_an_empty_folder: "test/packed";
+        #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test slow"]
+        paused_workers_are_refused_by_postgresql: "test/postgres/story";
+        #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test slow"]
+        jobs_are_fenced_in_every_kind_of_redelivery: "test/jobs/slow";
+    }
 }

@@ -211,45 +211,49 @@ fn promises_are_kept_and_without_any_one_rule_broken_as_documented() {
     }
 }
 
-#[test]
-#[ignore = "takes minutes: scripts/test slow runs it"]
-fn promises_are_kept_within_wider_bounds() {
-    let late = ClusterBounds {
-        ticks: 4,
-        rollbacks: 2,
-        ..LATE_APPEND
-    };
-    let long = ClusterBounds {
-        ticks: 5,
-        elections: 3,
-        rollbacks: 3,
-        ..FEW
-    };
-    let three_acquires = ClusterBounds {
-        ticks: 3,
-        acquires: 3,
-        ..LATE_VOTE
-    };
-    let slow = ClusterBounds {
-        ticks: 4,
-        rollbacks: 2,
-        ..LATE_ANSWER
-    };
-    for bounds in [late, long, three_acquires, slow] {
-        let checked = check(cluster(None, bounds));
-        println!("{bounds}: {} states", checked.states);
-        assert_eq!(checked.story, None, "{bounds}");
-    }
-}
+mod slow {
+    use super::*;
 
-#[test]
-#[ignore = "takes long: scripts/test slow runs it"]
-fn the_floor_holds_within_wider_bounds() {
-    let checked = check(ForgettingModel {
-        ticks: 2,
-        acquires: 3,
-        ..forgetting(None)
-    });
-    println!("{} states", checked.states);
-    assert_eq!(checked.story, None);
+    #[test]
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn promises_are_kept_within_wider_bounds() {
+        let late = ClusterBounds {
+            ticks: 4,
+            rollbacks: 2,
+            ..LATE_APPEND
+        };
+        let long = ClusterBounds {
+            ticks: 5,
+            elections: 3,
+            rollbacks: 3,
+            ..FEW
+        };
+        let three_acquires = ClusterBounds {
+            ticks: 3,
+            acquires: 3,
+            ..LATE_VOTE
+        };
+        let slow = ClusterBounds {
+            ticks: 4,
+            rollbacks: 2,
+            ..LATE_ANSWER
+        };
+        for bounds in [late, long, three_acquires, slow] {
+            let checked = check(cluster(None, bounds));
+            println!("{bounds}: {} states", checked.states);
+            assert_eq!(checked.story, None, "{bounds}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn the_floor_holds_within_wider_bounds() {
+        let checked = check(ForgettingModel {
+            ticks: 2,
+            acquires: 3,
+            ..forgetting(None)
+        });
+        println!("{} states", checked.states);
+        assert_eq!(checked.story, None);
+    }
 }

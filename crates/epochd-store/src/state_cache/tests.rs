@@ -274,27 +274,6 @@ fn a_chain_goes_on_while_its_snapshot_is_kept_when_a_newer_one_is_not_what_it_is
 }
 
 #[test]
-fn a_save_of_many_changes_is_loaded_too() {
-    let mut running = Running::new(2, 60_000);
-    running.advance(1);
-    running.snapshot();
-    let mut cache = open(&running.folder());
-    running.save(&mut cache, 1);
-    running.advance(2_500);
-    let mut steps = 0;
-    let saved = running.try_save_paced(&mut cache, &mut || steps += 1);
-    assert!(is_appended(saved.unwrap()));
-    let chunks = cache.held.clone().unwrap().chunks;
-    let chunks = usize::try_from(chunks.end - chunks.start).unwrap() - 1;
-    assert!(chunks > 2 * table::BATCH_CHUNKS, "{chunks}");
-    assert_eq!(steps, (chunks - 1) / table::BATCH_CHUNKS);
-    let mut cache = running.restart(cache);
-    running.snapshot();
-    assert!(is_begun(running.save(&mut cache, 1)));
-    running.restart(cache);
-}
-
-#[test]
 fn changes_that_follow_on_nothing_end_the_chain_until_the_next_snapshot() {
     let (mut running, mut cache) = Running::begun(3);
     // These changes are never saved.
@@ -530,4 +509,30 @@ fn a_head_beyond_the_bound_is_not_saved() {
     let refused = refused.unwrap_err();
     assert_matches!(refused, StateCacheError::HeadTooLarge);
     assert!(is_appended(running.save(&mut cache, 1)));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs an optimised build: run scripts/test slow"]
+    fn a_save_of_many_changes_is_loaded_too() {
+        let mut running = Running::new(2, 60_000);
+        running.advance(1);
+        running.snapshot();
+        let mut cache = open(&running.folder());
+        running.save(&mut cache, 1);
+        running.advance(2_500);
+        let mut steps = 0;
+        let saved = running.try_save_paced(&mut cache, &mut || steps += 1);
+        assert!(is_appended(saved.unwrap()));
+        let chunks = cache.held.clone().unwrap().chunks;
+        let chunks = usize::try_from(chunks.end - chunks.start).unwrap() - 1;
+        assert!(chunks > 2 * table::BATCH_CHUNKS, "{chunks}");
+        assert_eq!(steps, (chunks - 1) / table::BATCH_CHUNKS);
+        let mut cache = running.restart(cache);
+        running.snapshot();
+        assert!(is_begun(running.save(&mut cache, 1)));
+        running.restart(cache);
+    }
 }

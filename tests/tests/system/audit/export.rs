@@ -55,28 +55,33 @@ async fn export_around(
     })
 }
 
-#[tokio::test]
-async fn an_export_survives_a_leader_change_and_reports_what_was_pruned() -> Result<()> {
-    let cluster = &mut Cluster::start_with(&["--history-max-bytes=1MiB"]).await?;
-    let endpoints = &cluster.endpoints();
-    export(cluster, "a").await?;
-    fill(cluster, 1).await?;
-    let continued = history(cluster, "export b --after a").await?;
-    continued.exits(0, &["are pruned"])?;
-    verify(cluster, "a b")
-        .await?
-        .exits(1, &["not provable: entries 1 to"])?;
+mod slow {
+    use super::*;
 
-    let leader = cluster.leader().await?;
-    let piped = export_around(endpoints, async { cluster.kill(leader) }).await?;
-    ensure!(piped.code == Some(0), "{}", piped.stderr);
-    ensure!(piped.stdout.len() > 5 << 18, "it had only one page");
-    fs::write(cluster.path().join("c"), piped.stdout)?;
-    verify(cluster, "b c").await?.exits(0, &[])?;
+    #[tokio::test]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn an_export_survives_a_leader_change_and_reports_what_was_pruned() -> Result<()> {
+        let cluster = &mut Cluster::start_with(&["--history-max-bytes=1MiB"]).await?;
+        let endpoints = &cluster.endpoints();
+        export(cluster, "a").await?;
+        fill(cluster, 1).await?;
+        let continued = history(cluster, "export b --after a").await?;
+        continued.exits(0, &["are pruned"])?;
+        verify(cluster, "a b")
+            .await?
+            .exits(1, &["not provable: entries 1 to"])?;
 
-    let size = number(&continued.json()?, "size")?;
-    export_around(endpoints, fill(cluster, size))
-        .await?
-        .exits(6, &["incomplete"])?;
-    cluster.unharmed()
+        let leader = cluster.leader().await?;
+        let piped = export_around(endpoints, async { cluster.kill(leader) }).await?;
+        ensure!(piped.code == Some(0), "{}", piped.stderr);
+        ensure!(piped.stdout.len() > 5 << 18, "it had only one page");
+        fs::write(cluster.path().join("c"), piped.stdout)?;
+        verify(cluster, "b c").await?.exits(0, &[])?;
+
+        let size = number(&continued.json()?, "size")?;
+        export_around(endpoints, fill(cluster, size))
+            .await?
+            .exits(6, &["incomplete"])?;
+        cluster.unharmed()
+    }
 }

@@ -32,6 +32,7 @@ async fn listen() -> Result<(String, TcpListener)> {
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage() -> Result<()> {
     let ((hanging, silent), (garbled, listener)) = (listen().await?, listen().await?);
     let router = Router::new().route("/add-checkpoint", post(async |_: String| "<html>\n"));
@@ -60,6 +61,7 @@ async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage(
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_fork_that_a_witness_reports_is_a_gap_in_the_history() -> Result<()> {
     let (url, listener) = listen().await?;
     let refuse = async |_: String| StatusCode::UNPROCESSABLE_ENTITY;
@@ -126,36 +128,41 @@ impl Litewitness {
     }
 }
 
-#[tokio::test]
-async fn litewitness_cosigns_across_a_leader_change_and_refuses_a_fork() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (witness, ports) = (Litewitness { folder }, Ports::claim()?);
-    let address = format!("127.0.0.1:{}", ports.client());
-    let flag = format!("--history-witness=http://{address}");
-    let cluster = &mut Cluster::start_with(&[&flag]).await?;
-    let (key, _processes) = witness.start(&address, cluster).await?;
-    let witnessed = async |cluster: &Cluster, files: &str| {
-        verify(cluster, &format!("{files} --witness {key}")).await
-    };
+mod slow {
+    use super::*;
 
-    grow(cluster, "a", 6).await?;
-    export(cluster, "a").await?;
-    witnessed(cluster, "a").await?.exits(0, &[])?;
-    cluster.replace_leader().await?;
-    // The proof then spans two blocks.
-    grow(cluster, "b", 300).await?;
-    export(cluster, "b --after a").await?;
-    witnessed(cluster, "a b").await?.exits(0, &[])?;
+    #[tokio::test]
+    #[ignore = "needs tools (litewitness): run scripts/test slow"]
+    async fn litewitness_cosigns_across_a_leader_change_and_refuses_a_fork() -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        let (witness, ports) = (Litewitness { folder }, Ports::claim()?);
+        let address = format!("127.0.0.1:{}", ports.client());
+        let flag = format!("--history-witness=http://{address}");
+        let cluster = &mut Cluster::start_with(&[&flag]).await?;
+        let (key, _processes) = witness.start(&address, cluster).await?;
+        let witnessed = async |cluster: &Cluster, files: &str| {
+            verify(cluster, &format!("{files} --witness {key}")).await
+        };
 
-    roll_back_all_disks(cluster).await?;
-    witnessed(cluster, "a b lost").await?.exits(0, &[])?;
-    grow(cluster, "fork", 9).await?;
-    export(cluster, "fork --after b").await?;
-    status_says(cluster, "rolled back").await?;
-    // Without the archive of the lost entries, only the witness shows the fork.
-    verify(cluster, "a b fork").await?.exits(0, &[])?;
-    witnessed(cluster, "a b fork")
-        .await?
-        .exits(1, &["has not cosigned"])?;
-    cluster.unharmed()
+        grow(cluster, "a", 6).await?;
+        export(cluster, "a").await?;
+        witnessed(cluster, "a").await?.exits(0, &[])?;
+        cluster.replace_leader().await?;
+        // The proof then spans two blocks.
+        grow(cluster, "b", 300).await?;
+        export(cluster, "b --after a").await?;
+        witnessed(cluster, "a b").await?.exits(0, &[])?;
+
+        roll_back_all_disks(cluster).await?;
+        witnessed(cluster, "a b lost").await?.exits(0, &[])?;
+        grow(cluster, "fork", 9).await?;
+        export(cluster, "fork --after b").await?;
+        status_says(cluster, "rolled back").await?;
+        // Without the archive of the lost entries, only the witness shows the fork.
+        verify(cluster, "a b fork").await?.exits(0, &[])?;
+        witnessed(cluster, "a b fork")
+            .await?
+            .exits(1, &["has not cosigned"])?;
+        cluster.unharmed()
+    }
 }

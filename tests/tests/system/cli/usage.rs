@@ -7,6 +7,7 @@ use epoch_tests::command_line::{epochd, run, run_offline};
 const SESSION: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.42.0";
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id() -> Result<()> {
     // All but the last character: malformed, and still a secret.
     let almost = &SESSION[..SESSION.len() - 1];
@@ -45,6 +46,7 @@ async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id(
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn help_and_completion_need_no_cluster_and_a_call_exits_with_six() -> Result<()> {
     for line in [
         "--help",
@@ -67,6 +69,7 @@ async fn help_and_completion_need_no_cluster_and_a_call_exits_with_six() -> Resu
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn epochd_names_what_is_wrong_with_its_command_line() -> Result<()> {
     let empty = tempfile::tempdir()?;
     for (line, cause) in [

@@ -55,6 +55,7 @@ async fn at_every_await(
 }
 
 #[test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let (scope, old, new) = setup.grants("dropped")?;
@@ -101,6 +102,7 @@ fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
 
 /// A spawned future must be `Send`, which an async closure easily breaks.
 #[test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn a_write_and_the_manuals_example_can_be_spawned() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let (scope, old, new) = setup.grants("notes/7")?;

@@ -86,42 +86,31 @@ impl Target {
 }
 
 #[test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 fn git_conforms_over_a_path() -> Result<()> {
     Target::Git(Transport::Path).conforms(&["both arrival orders", "changed payload"])
 }
 
 #[test]
-fn git_conforms_over_http() -> Result<()> {
-    Target::Git(Transport::Http).conforms(&["barrier", "replay", "failed write"])
-}
-
-#[test]
-fn git_with_the_hook_conforms_over_a_path() -> Result<()> {
-    Target::GitWithHook(Transport::Path)
-        .conforms(&["invalid certificates", "ways around the guard"])
-}
-
-#[test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 fn git_with_the_hook_conforms_over_http() -> Result<()> {
     Target::GitWithHook(Transport::Http).conforms(&["forked epoch", "void incarnation"])
 }
 
 #[test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 fn a_folder_conforms() -> Result<()> {
     Target::Folder.conforms(&["barrier", "replay", "failed write", "crash at every step"])
 }
 
 #[test]
-fn seaweedfs_conforms() -> Result<()> {
-    Target::SeaweedFs.conforms(&["barrier", "replay"])
-}
-
-#[test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 fn a_forced_fence_ref_is_caught() -> Result<()> {
     Target::Git(Transport::Path).catches_a_late_write("fence-forced")
 }
 
 #[test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 fn a_hook_that_accepts_a_non_atomic_push_is_caught() -> Result<()> {
     let (case, symptom) = (
         "ways around the guard",
@@ -131,11 +120,36 @@ fn a_hook_that_accepts_a_non_atomic_push_is_caught() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 fn an_overwritten_pointer_in_a_folder_is_caught() -> Result<()> {
     Target::Folder.catches_a_late_write("pointer-overwritten")
 }
 
-#[test]
-fn an_overwritten_pointer_in_seaweedfs_is_caught() -> Result<()> {
-    Target::SeaweedFs.catches_a_late_write("pointer-overwritten")
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs tools (shell): run scripts/test slow"]
+    fn git_conforms_over_http() -> Result<()> {
+        Target::Git(Transport::Http).conforms(&["barrier", "replay", "failed write"])
+    }
+
+    #[test]
+    #[ignore = "needs tools (shell): run scripts/test slow"]
+    fn git_with_the_hook_conforms_over_a_path() -> Result<()> {
+        Target::GitWithHook(Transport::Path)
+            .conforms(&["invalid certificates", "ways around the guard"])
+    }
+
+    #[test]
+    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    fn seaweedfs_conforms() -> Result<()> {
+        Target::SeaweedFs.conforms(&["barrier", "replay"])
+    }
+
+    #[test]
+    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    fn an_overwritten_pointer_in_seaweedfs_is_caught() -> Result<()> {
+        Target::SeaweedFs.catches_a_late_write("pointer-overwritten")
+    }
 }

@@ -62,6 +62,7 @@ async fn of_write<D: Driver>(
 }
 
 #[test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn a_write_takes_no_more_round_trips_than_its_driver_needs() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let url = setup.server.url();

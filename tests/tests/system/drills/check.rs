@@ -86,6 +86,7 @@ async fn all_fail(kinds: &[Kind], each: usize) -> Result<usize> {
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn histories_of_an_earlier_version_pass() -> Result<()> {
     let samples = Sample::all()?;
     let texts: Vec<_> = samples.iter().map(|it| Edit::of(it).text()).collect();
@@ -94,6 +95,7 @@ async fn histories_of_an_earlier_version_pass() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn every_mutation_that_breaks_a_promise_is_caught_as_that_promise() -> Result<()> {
     let count = all_fail(mutations::KINDS, size(1, 30)?).await?;
     ensure!(count >= size(mutations::KINDS.len(), 1_000)?);
@@ -101,11 +103,13 @@ async fn every_mutation_that_breaks_a_promise_is_caught_as_that_promise() -> Res
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_history_that_shows_too_little_fails() -> Result<()> {
     all_fail(hollow::KINDS, size(1, 6)?).await.map(drop)
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Result<()> {
     let (samples, mut random) = (Sample::all()?, seed::rng(0)?);
     let (mut cuts, mut accused) = (0, Vec::new());
@@ -137,6 +141,7 @@ async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Res
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_stored_history_of_format_2_is_judged_with_its_nodes_listings() -> Result<()> {
     let mut gzip = std::process::Command::new("gzip");
     gzip.current_dir(env!("CARGO_MANIFEST_DIR"));

@@ -75,6 +75,7 @@ async fn revoke(cluster: &Cluster, scope: &str) -> Result<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_second_drill_names_the_first_and_one_that_loses_its_lock_stops() -> Result<()> {
     let mut cluster = closed_cluster().await?;
     let firsts = [
@@ -103,24 +104,29 @@ async fn a_second_drill_names_the_first_and_one_that_loses_its_lock_stops() -> R
     cluster.unharmed()
 }
 
-/// It waits for two leases to expire.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restart_that_was_cut_short_keeps_other_drills_out_until_a_revoke() -> Result<()> {
-    let mut cluster = closed_cluster().await?;
-    for signal in [Signal::KILL, Signal::INT] {
-        let first = begin(&cluster, "ops", "drill/").await?;
-        first.signal(signal)?;
-        first.output().await?;
-        let before = lines(&asked(&cluster));
-        // Until the lease expires, it counts as running.
-        refused(&cluster, "ops", "drill/").await?;
-        let (client, query) = (cluster.leader_client().await?, [("scope", "drill/lock")]);
-        eventually!(client.get("/v1/scope", &query).await?.ok()?["delayed"] == true);
-        let ran = refused(&cluster, "ops", "drill/").await?;
-        ran.exits(3, &["cut short", "epochctl revoke drill/lock"])?;
-        assert_eq!(lines(&asked(&cluster)), before);
-        revoke(&cluster, "drill/lock").await?;
+mod slow {
+    use super::*;
+
+    /// It waits for two leases to expire.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_restart_that_was_cut_short_keeps_other_drills_out_until_a_revoke() -> Result<()> {
+        let mut cluster = closed_cluster().await?;
+        for signal in [Signal::KILL, Signal::INT] {
+            let first = begin(&cluster, "ops", "drill/").await?;
+            first.signal(signal)?;
+            first.output().await?;
+            let before = lines(&asked(&cluster));
+            // Until the lease expires, it counts as running.
+            refused(&cluster, "ops", "drill/").await?;
+            let (client, query) = (cluster.leader_client().await?, [("scope", "drill/lock")]);
+            eventually!(client.get("/v1/scope", &query).await?.ok()?["delayed"] == true);
+            let ran = refused(&cluster, "ops", "drill/").await?;
+            ran.exits(3, &["cut short", "epochctl revoke drill/lock"])?;
+            assert_eq!(lines(&asked(&cluster)), before);
+            revoke(&cluster, "drill/lock").await?;
+        }
+        drop(begin(&cluster, "ops", "drill/").await?);
+        cluster.unharmed()
     }
-    drop(begin(&cluster, "ops", "drill/").await?);
-    cluster.unharmed()
 }

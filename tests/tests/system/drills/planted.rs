@@ -57,10 +57,11 @@ async fn is_caught(bug: &str, (drill, name): (&str, &str)) -> Result<()> {
 }
 
 macro_rules! bugs {
-    ($($test:ident,)*) => {
-        const TESTED: &[&str] = &[$(stringify!($test),)*];
+    ($($(#[$attribute:meta])* $test:ident,)*) => {
+        pub(super) const TESTED: &[&str] = &[$(stringify!($test),)*];
 
         $(#[tokio::test]
+        $(#[$attribute])*
         async fn $test() -> Result<()> {
             let bug = stringify!($test).replace('_', "-");
             is_caught(&bug, documented(&bug)?).await
@@ -69,30 +70,8 @@ macro_rules! bugs {
 }
 
 bugs! {
-    epoch_without_clock,
-    unknown_as_granted,
-    retry_reissues,
-    wrong_position,
-    fence_not_raised,
-    keepalive_ignored,
-    late_attempt_accepted,
-    stuck_attempt_stays,
-    leader_without_election,
-    grant_before_apply,
-    woken_leader_expires,
+    #[ignore = "needs tools (postgres): run scripts/test system"]
     fence_outside_transaction,
-    snapshot_without_queue,
-    history_not_flushed,
-    expiry_as_stall,
-}
-
-#[tokio::test]
-async fn fence_not_raised_in_a_gateway() -> Result<()> {
-    is_caught(
-        "fence-not-raised",
-        ("late-writer-gateway", "P5 no late write"),
-    )
-    .await
 }
 
 /// These show only when a gateway is killed, which the tests in `gateway` do and no drill does.
@@ -102,14 +81,66 @@ const TESTED_FOR_CONFORMANCE: &[&str] =
     &["fence_forced", "hook_without_atomic", "pointer_overwritten"];
 
 #[test]
+#[ignore = "too slow for core: run scripts/test system"]
 fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
     let names: BTreeSet<_> = Bug::NAMED
         .iter()
         .map(|(_, name)| name.replace('-', "_"))
         .collect();
-    let tested = [TESTED, TESTED_WITH_THE_GATEWAY, TESTED_FOR_CONFORMANCE].concat();
+    let tested = [
+        TESTED,
+        slow::TESTED,
+        TESTED_WITH_THE_GATEWAY,
+        TESTED_FOR_CONFORMANCE,
+    ]
+    .concat();
     assert_eq!(names, tested.into_iter().map(str::to_owned).collect());
     Bug::NAMED
         .iter()
         .try_for_each(|(_, name)| row(name).map(drop))
+}
+
+mod slow {
+    use super::*;
+
+    bugs! {
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        epoch_without_clock,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        unknown_as_granted,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        retry_reissues,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        wrong_position,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        fence_not_raised,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        keepalive_ignored,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        late_attempt_accepted,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        stuck_attempt_stays,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        leader_without_election,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        grant_before_apply,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        woken_leader_expires,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        snapshot_without_queue,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        history_not_flushed,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        expiry_as_stall,
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn fence_not_raised_in_a_gateway() -> Result<()> {
+        is_caught(
+            "fence-not-raised",
+            ("late-writer-gateway", "P5 no late write"),
+        )
+        .await
+    }
 }

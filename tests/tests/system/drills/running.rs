@@ -22,6 +22,7 @@ pub(super) fn drill(cluster: &Cluster, arguments: &[&str]) -> Result<(Command, P
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn with_a_node_down_a_drill_says_so_and_changes_nothing() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, down, _] = cluster.roles().await?;
@@ -47,6 +48,7 @@ async fn with_a_node_down_a_drill_says_so_and_changes_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let others = grants::take(&cluster.leader_client().await?, "theirs", 3).await?;
@@ -120,6 +122,7 @@ async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
@@ -154,6 +157,7 @@ async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let hosts_ledger = cluster.path().join("ledger.db");
@@ -178,19 +182,24 @@ async fn printed(cluster: &Cluster, more: &[&str]) -> Result<String> {
     Ok(ran.stdout)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_drill_says_whose_history_it_could_not_check() -> Result<()> {
-    let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
-    let text = printed(&cluster, &[]).await?;
-    ensure!(text.contains("not checked: it needs format 3"), text);
+mod slow {
+    use super::*;
 
-    cluster
-        .epochctl_ok(&["version", "raise", "--to", "3"])
-        .await?;
-    let [leader, follower, _] = cluster.roles().await?;
-    let endpoint = &cluster.addresses(follower)?[0];
-    let text = printed(&cluster, &["--endpoints", endpoint]).await?;
-    let unread = format!("node {leader} was not checked: no endpoint");
-    ensure!(text.contains("on 1 node") && text.contains(&unread), text);
-    cluster.unharmed()
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_drill_says_whose_history_it_could_not_check() -> Result<()> {
+        let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
+        let text = printed(&cluster, &[]).await?;
+        ensure!(text.contains("not checked: it needs format 3"), text);
+
+        cluster
+            .epochctl_ok(&["version", "raise", "--to", "3"])
+            .await?;
+        let [leader, follower, _] = cluster.roles().await?;
+        let endpoint = &cluster.addresses(follower)?[0];
+        let text = printed(&cluster, &["--endpoints", endpoint]).await?;
+        let unread = format!("node {leader} was not checked: no endpoint");
+        ensure!(text.contains("on 1 node") && text.contains(&unread), text);
+        cluster.unharmed()
+    }
 }

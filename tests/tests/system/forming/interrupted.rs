@@ -67,49 +67,56 @@ fn check_enrolments(hosts: &Hosts, disks: usize) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn forming_and_replacing_continue_after_a_kill_at_each_step() -> Result<()> {
-    let mut hosts = Hosts::waiting(3).await?;
-    ensure!(kill_after_each_step(&hosts, "").await? > 1);
-    let epoch = hosts.grant().await?;
-    hosts.wipe(2).await?;
-    ensure!(kill_after_each_step(&hosts, "--replace").await? > 1);
-    assert_eq!(hosts.voters().await?.len(), 3);
-    ensure!(hosts.grant().await? > epoch);
-    check_enrolments(&hosts, 4)
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn three_runs_at_once_agree() -> Result<()> {
-    let mut hosts = Hosts::waiting(3).await?;
-    let mut pins = BTreeSet::new();
-    for lost in [None, Some(1), Some(2)] {
-        if let Some(host) = lost {
-            hosts.wipe(host).await?;
-        }
-        let results = try_join_all((0..3).map(|_| hosts.formed("--replace"))).await?;
-        pins.extend(results.iter().map(|formed| formed["pin"].to_string()));
-        assert_eq!((pins.len(), hosts.voters().await?.len()), (1, 3));
-        hosts.grant().await?;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn forming_and_replacing_continue_after_a_kill_at_each_step() -> Result<()> {
+        let mut hosts = Hosts::waiting(3).await?;
+        ensure!(kill_after_each_step(&hosts, "").await? > 1);
+        let epoch = hosts.grant().await?;
+        hosts.wipe(2).await?;
+        ensure!(kill_after_each_step(&hosts, "--replace").await? > 1);
+        assert_eq!(hosts.voters().await?.len(), 3);
+        ensure!(hosts.grant().await? > epoch);
+        check_enrolments(&hosts, 4)
     }
-    check_enrolments(&hosts, 5)
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_another_command_added_never_lends_its_id() -> Result<()> {
-    let mut hosts = Hosts::waiting(3).await?;
-    hosts.formed("").await?;
-    hosts.wipe(3).await?;
-    hosts.operate("member remove 3").await?;
-    hosts.operate("key retire --node 3").await?;
-    let added = hosts
-        .operate(&format!(
-            "member add {}",
-            hosts.local.addresses(3)?.join(",")
-        ))
-        .await?;
-    assert_eq!(added["node"], 4);
-    hosts.formed("").await?;
-    assert_eq!(hosts.voters().await?, [1, 2, 5]);
-    Ok(())
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn three_runs_at_once_agree() -> Result<()> {
+        let mut hosts = Hosts::waiting(3).await?;
+        let mut pins = BTreeSet::new();
+        for lost in [None, Some(1), Some(2)] {
+            if let Some(host) = lost {
+                hosts.wipe(host).await?;
+            }
+            let results = try_join_all((0..3).map(|_| hosts.formed("--replace"))).await?;
+            pins.extend(results.iter().map(|formed| formed["pin"].to_string()));
+            assert_eq!((pins.len(), hosts.voters().await?.len()), (1, 3));
+            hosts.grant().await?;
+        }
+        check_enrolments(&hosts, 5)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_learner_that_another_command_added_never_lends_its_id() -> Result<()> {
+        let mut hosts = Hosts::waiting(3).await?;
+        hosts.formed("").await?;
+        hosts.wipe(3).await?;
+        hosts.operate("member remove 3").await?;
+        hosts.operate("key retire --node 3").await?;
+        let added = hosts
+            .operate(&format!(
+                "member add {}",
+                hosts.local.addresses(3)?.join(",")
+            ))
+            .await?;
+        assert_eq!(added["node"], 4);
+        hosts.formed("").await?;
+        assert_eq!(hosts.voters().await?, [1, 2, 5]);
+        Ok(())
+    }
 }

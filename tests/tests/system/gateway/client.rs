@@ -104,6 +104,7 @@ fn reason<T>(result: Result<T, Error>) -> Option<Reason> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn the_manuals_worker_mails_once_and_stops_when_it_is_replaced() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&[], api).await?;
@@ -123,6 +124,7 @@ async fn the_manuals_worker_mails_once_and_stops_when_it_is_replaced() -> Result
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_barrier_waits_for_the_earlier_holders_call() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&["--wait=0s"], api).await?;
@@ -153,6 +155,7 @@ async fn a_barrier_waits_for_the_earlier_holders_call() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_redirect_takes_the_certificate_to_no_other_origin() -> Result<()> {
     let seen = Arc::<Mutex<Vec<HeaderMap>>>::default();
     let own = Arc::clone(&seen);
@@ -189,6 +192,7 @@ async fn a_redirect_takes_the_certificate_to_no_other_origin() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn each_request_has_a_fresh_proof_for_the_current_certificate() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&["--proof"], api).await?;
@@ -209,6 +213,7 @@ async fn each_request_has_a_fresh_proof_for_the_current_certificate() -> Result<
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_tool_call_carries_certificate_and_proof_and_a_late_one_is_an_error() -> Result<()> {
     let (server, senders) = mail_tool::server();
     let mut fixture = Fixture::start(&["--mcp", "--proof"], server).await?;

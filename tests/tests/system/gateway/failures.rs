@@ -232,6 +232,7 @@ async fn an_error_that_is_stored_as_done_is_corrected(site: &Site, old: &Gateway
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_refusal_of_an_unread_upload_reaches_the_caller() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;

@@ -103,12 +103,14 @@ async fn start_gateway(cluster: &Cluster, api: &Upstream, is_mcp: bool) -> Resul
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn hold_without_a_library() -> Result<()> {
     let stage = Stage::start(table::rows(&["all"])?).await?;
     stage.run_here(Caller::Bare).await
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn hold_in_rust() -> Result<()> {
     let stage = Stage::start(table::rows(&["all"])?).await?;
     let (caller, _logging) = Caller::library();
@@ -116,6 +118,7 @@ async fn hold_in_rust() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (python): run scripts/test system"]
 async fn hold_in_python() -> Result<()> {
     let stage = Stage::start(table::rows(&["all", "guessing"])?).await?;
     let program = async |file: &Path| {
@@ -126,6 +129,7 @@ async fn hold_in_python() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (node): run scripts/test system"]
 async fn hold_in_typescript() -> Result<()> {
     let stage = Stage::start(table::rows(&["all", "guessing"])?).await?;
     let program = async |file: &Path| {

@@ -128,6 +128,7 @@ async fn fencing_needs_the_ledger_but_not_the_cluster(mut site: Site) -> Result<
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn gateways_on_either_ledger_follow_rotated_and_retired_keys() -> Result<()> {
     let ages = ["--key-max-age", "2s", "--bundle-lifetime", "1h"];
     let site = Site::of(Cluster::init_as(&ages)?).await?;
@@ -166,6 +167,7 @@ async fn gateways_on_either_ledger_follow_rotated_and_retired_keys() -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_mere_writer_cannot_use_the_ledger() -> Result<()> {
     let mut site = Site::postgres().await?;
     let postgres = site.postgres.as_ref().context("no PostgreSQL")?;
@@ -198,6 +200,7 @@ async fn a_mere_writer_cannot_use_the_ledger() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_deleted_or_emptied_ledger_stops_the_gateway_until_its_operator_accepts_that()
 -> Result<()> {
     let mut site = Site::sqlite().await?;

@@ -259,6 +259,7 @@ async fn run(site: &Site, size: Size, bug: Option<&str>) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn no_write_is_late_repeated_or_forgotten_through_handovers_and_kills() -> Result<()> {
     let size = if setting("EPOCHD_LONG", 0)? == 0 {
         SMALL
@@ -284,26 +285,6 @@ async fn fails(mut site: Site, bug: Option<&str>, violations: &[&str]) -> Result
     site.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_planted_forward_before_begin_fails_the_checker() -> Result<()> {
-    fails(
-        Site::postgres().await?,
-        Some("forward-before-begin"),
-        &[OVERTAKEN, REPEATED],
-    )
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_planted_loss_of_doubts_at_a_restart_fails_the_checker() -> Result<()> {
-    fails(
-        Site::postgres().await?,
-        Some("doubt-forgotten"),
-        &[OVERTAKEN, REPEATED],
-    )
-    .await
-}
-
 /// Compares a known certificate with the fence without locking it. In each scope, one call at a time
 /// stalls before it is recorded, which would do no harm under the lock.
 const COMPARE_OUTSIDE_THE_LOCK: &str = "DO $plant$
@@ -326,10 +307,37 @@ const COMPARE_OUTSIDE_THE_LOCK: &str = "DO $plant$
         EXECUTE source;
     END $plant$";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_planted_compare_outside_the_lock_fails_the_checker() -> Result<()> {
-    let site = Site::postgres().await?;
-    let postgres = site.postgres.as_ref().context("no PostgreSQL")?;
-    postgres.sql("db", COMPARE_OUTSIDE_THE_LOCK).await?;
-    fails(site, None, &[OVERTAKEN]).await
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn a_planted_forward_before_begin_fails_the_checker() -> Result<()> {
+        fails(
+            Site::postgres().await?,
+            Some("forward-before-begin"),
+            &[OVERTAKEN, REPEATED],
+        )
+        .await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn a_planted_loss_of_doubts_at_a_restart_fails_the_checker() -> Result<()> {
+        fails(
+            Site::postgres().await?,
+            Some("doubt-forgotten"),
+            &[OVERTAKEN, REPEATED],
+        )
+        .await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn a_planted_compare_outside_the_lock_fails_the_checker() -> Result<()> {
+        let site = Site::postgres().await?;
+        let postgres = site.postgres.as_ref().context("no PostgreSQL")?;
+        postgres.sql("db", COMPARE_OUTSIDE_THE_LOCK).await?;
+        fails(site, None, &[OVERTAKEN]).await
+    }
 }

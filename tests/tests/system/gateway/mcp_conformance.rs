@@ -49,34 +49,40 @@ async fn passed_checks(site: &Site, url: &str, folder: &str) -> Result<BTreeSet<
     Ok(passed)
 }
 
-#[tokio::test]
-async fn the_same_checks_pass_through_the_gateway_as_without_it() -> Result<()> {
-    let mut site = Site::sqlite().await?;
-    // Node.js looks for packages beside the script.
-    symlink(
-        installed("mcp-conformance/node_modules")?,
-        site.path("node_modules"),
-    )?;
-    site.put("server.mjs", SERVER)?;
-    let mut server = Subprocess::spawn(node(&site, "server.mjs")?.stdout(Stdio::piped()))?;
-    let url = wait::bounded("the server listens", server.lines()?.next_line()).await??;
-    let url = url.context("the server has exited")?;
-    let direct = passed_checks(&site, &url, "direct").await?;
-    ensure!(direct.len() >= 40, "only these were checked: {direct:?}");
+mod slow {
+    use super::*;
 
-    let grant = site.grant("jobs/1").await?;
-    site.put("certificate", &grant.certificate)?;
-    let flags = "--mcp --listen 127.0.0.1:0 --scope-prefix jobs/ --certificate-file certificate";
-    let gateway = site
-        .ready(site.command(format!("{flags} --upstream {url}"))?)
-        .await?;
-    let fenced = passed_checks(&site, &gateway.url("mcp"), "fenced").await?;
-    assert_eq!(fenced, direct);
+    #[tokio::test]
+    #[ignore = "needs tools (mcp-conformance): run scripts/test slow"]
+    async fn the_same_checks_pass_through_the_gateway_as_without_it() -> Result<()> {
+        let mut site = Site::sqlite().await?;
+        // Node.js looks for packages beside the script.
+        symlink(
+            installed("mcp-conformance/node_modules")?,
+            site.path("node_modules"),
+        )?;
+        site.put("server.mjs", SERVER)?;
+        let mut server = Subprocess::spawn(node(&site, "server.mjs")?.stdout(Stdio::piped()))?;
+        let url = wait::bounded("the server listens", server.lines()?.next_line()).await??;
+        let url = url.context("the server has exited")?;
+        let direct = passed_checks(&site, &url, "direct").await?;
+        ensure!(direct.len() >= 40, "only these were checked: {direct:?}");
 
-    // Some scenarios would take a refusal's text for the tool's. So count the calls that were done.
-    let receipt = gateway.barrier(&grant).answer().await?.json();
-    assert_eq!(receipt["revision"], DONE_CALLS, "{receipt}");
-    assert_eq!(site.list("doubts --all").await?.len(), 0);
-    println!("{} checks pass both ways", direct.len());
-    site.unharmed()
+        let grant = site.grant("jobs/1").await?;
+        site.put("certificate", &grant.certificate)?;
+        let flags =
+            "--mcp --listen 127.0.0.1:0 --scope-prefix jobs/ --certificate-file certificate";
+        let gateway = site
+            .ready(site.command(format!("{flags} --upstream {url}"))?)
+            .await?;
+        let fenced = passed_checks(&site, &gateway.url("mcp"), "fenced").await?;
+        assert_eq!(fenced, direct);
+
+        // Some scenarios would take a refusal's text for the tool's. So count the calls that were done.
+        let receipt = gateway.barrier(&grant).answer().await?.json();
+        assert_eq!(receipt["revision"], DONE_CALLS, "{receipt}");
+        assert_eq!(site.list("doubts --all").await?.len(), 0);
+        println!("{} checks pass both ways", direct.len());
+        site.unharmed()
+    }
 }

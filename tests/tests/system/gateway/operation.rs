@@ -12,6 +12,7 @@ use super::answer::{Call as _, IN_DOUBT, UNCERTIFIED};
 use super::site::{BY_PATH, Site};
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn flags_make_one_route_and_metrics_count_its_requests() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let (upstream, pin) = (&site.upstream.url, site.cluster.pin()?);
@@ -63,6 +64,7 @@ async fn flags_make_one_route_and_metrics_count_its_requests() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_file_with_bom_and_crlf_is_reloaded_unless_it_is_wrong() -> Result<()> {
     let mut site = Site::sqlite().await?;
     fs::create_dir(site.path("etc"))?;
@@ -99,6 +101,7 @@ async fn a_file_with_bom_and_crlf_is_reloaded_unless_it_is_wrong() -> Result<()>
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn sigterm_waits_until_each_call_has_ended_or_timed_out() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let hasty = "route = [{ path = '/hangs', scope = 'hangs', timeout = '1s' }]";
@@ -147,6 +150,7 @@ const WRONG_SETTINGS: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn wrong_settings_are_named_and_exit_with_2() -> Result<()> {
     let mut site = Site::sqlite().await?;
     for case @ (file, flags, cause) in WRONG_SETTINGS {

@@ -82,6 +82,7 @@ async fn a_grant_that_a_rollback_revives_cannot_write_to_its_forgotten_scope(
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_wrong_command_for_a_sqlite_file_names_its_cause() -> Result<()> {
     let mut site = Site::sqlite().await?;
     guard(&site, "install").await?.exits(2, &["SQLite file"])?;

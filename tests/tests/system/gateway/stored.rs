@@ -9,6 +9,7 @@ use super::site::{BY_PATH, Site};
 
 /// A changed digest would refuse each retry across an upgrade, or forward it again.
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let dump = include_str!("../../../samples/ledger-1.sql")
@@ -55,6 +56,7 @@ async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect() -> Result<()> {
     const CHARGE: &str = "task:0123456789abcdef0123456789abcdef:charge";
     const SETTINGS: &str = "upstream_name = 'api'
@@ -106,6 +108,7 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn streams_uploads_and_redirects_are_forwarded_once() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let gateway = site.gateway(BY_PATH).await?;

@@ -14,17 +14,6 @@ use crate::python::lay_out;
 
 const JOBS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/stripe_jobs.py");
 
-on_both_ledgers!(each_job_charges_once_under_its_own_key);
-async fn each_job_charges_once_under_its_own_key(site: Site) -> Result<()> {
-    run_jobs(site, "own", "").await
-}
-
-on_both_ledgers!(each_job_charges_once_under_the_routes_intent);
-async fn each_job_charges_once_under_the_routes_intent(site: Site) -> Result<()> {
-    // The same intent in every scope: the keys that reach Stripe must still differ.
-    run_jobs(site, "random", "--intent charge").await
-}
-
 async fn run_jobs(mut site: Site, keys: &str, flags: &str) -> Result<()> {
     let port = site.port()?.to_string();
     let command = site.command(format!(
@@ -62,4 +51,25 @@ fn python(site: &Site) -> Result<Command> {
         .env("EPOCHCTL_ENDPOINTS", site.cluster.endpoints())
         .kill_on_drop(true);
     Ok(python)
+}
+
+mod slow {
+    use super::*;
+
+    on_both_ledgers!(
+        #[ignore = "needs tools (python, postgres): run scripts/test slow"]
+        each_job_charges_once_under_its_own_key
+    );
+    async fn each_job_charges_once_under_its_own_key(site: Site) -> Result<()> {
+        run_jobs(site, "own", "").await
+    }
+
+    on_both_ledgers!(
+        #[ignore = "needs tools (python, postgres): run scripts/test slow"]
+        each_job_charges_once_under_the_routes_intent
+    );
+    async fn each_job_charges_once_under_the_routes_intent(site: Site) -> Result<()> {
+        // The same intent in every scope: the keys that reach Stripe must still differ.
+        run_jobs(site, "random", "--intent charge").await
+    }
 }

@@ -25,6 +25,7 @@ fn variants() -> Result<impl Iterator<Item = (Transport, &'static [&'static str]
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_late_push_is_refused_without_the_hook() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for (first, (transport, flags)) in variants()?.enumerate() {
@@ -36,6 +37,7 @@ async fn a_late_push_is_refused_without_the_hook() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_late_push_is_refused_even_after_the_hook_has_accepted_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for (first, (transport, flags)) in variants()?.enumerate() {
@@ -52,50 +54,56 @@ async fn a_late_push_is_refused_even_after_the_hook_has_accepted_it() -> Result<
     shell.cluster.unharmed()
 }
 
-#[tokio::test]
-async fn a_barrier_fails_while_a_paused_push_has_the_refs_locked() -> Result<()> {
-    let mut shell = Shell::with_nodes(1).await?;
-    let site = GitSite::start(Transport::Path).await?;
-    let (a, b) = (
-        Writer::next(&shell, "a").await?,
-        Writer::next(&shell, "b").await?,
-    );
-    succeeds(&mut site.advance(&a)?).await?;
-    let paused = site
-        .pause(site.write(&a, "locked").await?, Prepared)
-        .await?;
-    run(&mut site.advance(&b)?)
-        .await?
-        .exits(6, &["locked on the server"])?;
-    paused.end(Signal::CONT).await?.exits(0, &[])?;
-    succeeds(&mut site.advance(&b)?).await?;
-    assert_eq!(site.read().await?, "locked");
-    shell.cluster.unharmed()
-}
+mod slow {
+    use super::*;
 
-#[tokio::test]
-async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
-    let mut shell = Shell::with_nodes(1).await?;
-    let site = GitSite::guarded(&shell, Transport::Path).await?;
-    let (a, b) = (
-        Writer::next(&shell, "a").await?,
-        Writer::next(&shell, "b").await?,
-    );
-    // B's git lets A push first, each time.
-    let overtake = r#"PATH=${PATH#*:}
+    #[tokio::test]
+    #[ignore = "needs tools (shell): run scripts/test slow"]
+    async fn a_barrier_fails_while_a_paused_push_has_the_refs_locked() -> Result<()> {
+        let mut shell = Shell::with_nodes(1).await?;
+        let site = GitSite::start(Transport::Path).await?;
+        let (a, b) = (
+            Writer::next(&shell, "a").await?,
+            Writer::next(&shell, "b").await?,
+        );
+        succeeds(&mut site.advance(&a)?).await?;
+        let paused = site
+            .pause(site.write(&a, "locked").await?, Prepared)
+            .await?;
+        run(&mut site.advance(&b)?)
+            .await?
+            .exits(6, &["locked on the server"])?;
+        paused.end(Signal::CONT).await?.exits(0, &[])?;
+        succeeds(&mut site.advance(&b)?).await?;
+        assert_eq!(site.read().await?, "locked");
+        shell.cluster.unharmed()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell): run scripts/test slow"]
+    async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
+        let mut shell = Shell::with_nodes(1).await?;
+        let site = GitSite::guarded(&shell, Transport::Path).await?;
+        let (a, b) = (
+            Writer::next(&shell, "a").await?,
+            Writer::next(&shell, "b").await?,
+        );
+        // B's git lets A push first, each time.
+        let overtake = r#"PATH=${PATH#*:}
         if [[ " $* " == *" push "* ]]; then
             env -C ../a -u GIT_CONFIG_COUNT "$EPOCHCTL" git push --certificate "$A" &> ../last
         fi
         exec git "$@""#;
-    let (folder, mut barrier) = (site.server.folder(), site.advance(&b)?);
-    write_script(&folder.join("git"), overtake)?;
-    barrier
-        .env("PATH", site.search_path()?)
-        .env("A", &a.certificate);
-    barrier.env("EPOCHCTL", path::absolute(binary("epochctl")?)?);
-    run(&mut barrier).await?.exits(0, &["keeps pushing"])?;
-    let last = fs::read_to_string(folder.join("last"))?;
-    ensure!(last.contains("EPOCH_SUPERSEDED"), "{last}");
-    site.writes(&b, "next").await?;
-    shell.cluster.unharmed()
+        let (folder, mut barrier) = (site.server.folder(), site.advance(&b)?);
+        write_script(&folder.join("git"), overtake)?;
+        barrier
+            .env("PATH", site.search_path()?)
+            .env("A", &a.certificate);
+        barrier.env("EPOCHCTL", path::absolute(binary("epochctl")?)?);
+        run(&mut barrier).await?.exits(0, &["keeps pushing"])?;
+        let last = fs::read_to_string(folder.join("last"))?;
+        ensure!(last.contains("EPOCH_SUPERSEDED"), "{last}");
+        site.writes(&b, "next").await?;
+        shell.cluster.unharmed()
+    }
 }

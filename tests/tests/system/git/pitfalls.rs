@@ -12,6 +12,7 @@ use super::site::{GitPoint, GitSite, fence_ref};
 use crate::writers::{Site as _, Writer, succeeds};
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_ref_that_the_server_drops_from_an_atomic_push_is_an_error() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (site, a) = (
@@ -36,6 +37,7 @@ async fn a_ref_that_the_server_drops_from_an_atomic_push_is_an_error() -> Result
 
 /// A server that is paused between two renames then still has the fence locked.
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn the_server_moves_an_existing_branch_before_the_fence() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let a = Writer::next(&shell, "a").await?;
@@ -57,6 +59,7 @@ async fn the_server_moves_an_existing_branch_before_the_fence() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_retry_does_not_push_what_was_committed_meanwhile() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (site, a) = (
@@ -81,6 +84,7 @@ async fn a_retry_does_not_push_what_was_committed_meanwhile() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn fence_commits_are_signed_if_the_users_commits_are() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (site, a) = (

@@ -82,13 +82,9 @@ async fn replace_step_by_step(mut cluster: Cluster) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn only_voters_are_ready_and_two_are_not_healthy() -> Result<()> {
     replace_step_by_step(Cluster::init()?).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_half_done_replacement_shows_on_the_folders_of_the_release() -> Result<()> {
-    replace_step_by_step(upgraded(3).await?).await
 }
 
 /// Heartbeats and calls get through at once, and a megabyte takes most of a minute.
@@ -126,103 +122,123 @@ async fn fall_behind(mut cluster: Cluster) -> Result<()> {
     cluster.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_behind_forwards_but_is_neither_ready_nor_a_successor() -> Result<()> {
-    fall_behind(Cluster::init()?).await
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_found_behind_under_a_leader_of_the_release() -> Result<()> {
-    fall_behind(of_the_release(3)?).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_falls_behind_by_a_few_large_entries_is_not_promoted() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let learner = cluster.join().await?;
-    cluster.make_bendable()?;
-    cluster.start_node(learner)?;
-    becomes_unready(&cluster, learner, "is a learner").await?;
-    cluster.slow_disk(learner, 3_600_000)?;
-    eventually!(cluster.log_count(learner, "the flushes of this process are delayed")? > 0);
-    write_megabytes(&cluster, 1).await?;
-    becomes_unready(&cluster, learner, "has not caught up").await?;
-    let client = cluster.leader_client().await?;
-    let promote = json!({"node": learner});
-    eventually!(
-        client
-            .post("/v1/members/promote", &promote)
-            .await?
-            .text
-            .contains("is catching up")
-    );
-    cluster.kill(learner)?;
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn readiness_does_not_flap_under_load_on_slow_disks_and_links() -> Result<()> {
-    let mut cluster = Cluster::init()?;
-    cluster.make_bendable()?;
-    let proxies = Proxies::install_between(&mut cluster)?;
-    cluster.start_all().await?;
-    let [leader, slowest, other] = cluster.roles().await?;
-    let mut load = Load::start(&cluster, 8, 200).await?;
-    proxies.pass(Pass::Far(Duration::from_millis(150)));
-    for (id, flush_ms) in [(leader, 100), (other, 100), (slowest, 1_200)] {
-        cluster.slow_disk(id, flush_ms)?;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_node_that_is_behind_forwards_but_is_neither_ready_nor_a_successor() -> Result<()> {
+        fall_behind(Cluster::init()?).await
     }
-    // It must also get ready, although it never has the newest entry.
-    cluster.kill(slowest)?;
-    cluster.start_all().await?;
-    for _ in 0..50 {
-        load.wait_for_grants(1).await?;
-        for client in cluster.clients() {
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_learner_that_falls_behind_by_a_few_large_entries_is_not_promoted() -> Result<()> {
+        let mut cluster = Cluster::start().await?;
+        let learner = cluster.join().await?;
+        cluster.make_bendable()?;
+        cluster.start_node(learner)?;
+        becomes_unready(&cluster, learner, "is a learner").await?;
+        cluster.slow_disk(learner, 3_600_000)?;
+        eventually!(cluster.log_count(learner, "the flushes of this process are delayed")? > 0);
+        write_megabytes(&cluster, 1).await?;
+        becomes_unready(&cluster, learner, "has not caught up").await?;
+        let client = cluster.leader_client().await?;
+        let promote = json!({"node": learner});
+        eventually!(
             client
-                .without_retries()
-                .get("/readyz", &[])
+                .post("/v1/members/promote", &promote)
                 .await?
-                .ok_text()?;
-        }
+                .text
+                .contains("is catching up")
+        );
+        cluster.kill(learner)?;
+        cluster.unharmed()
     }
-    load.finish(&cluster).await?;
-    cluster.unharmed()
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn readiness_does_not_flap_under_load_on_slow_disks_and_links() -> Result<()> {
+        let mut cluster = Cluster::init()?;
+        cluster.make_bendable()?;
+        let proxies = Proxies::install_between(&mut cluster)?;
+        cluster.start_all().await?;
+        let [leader, slowest, other] = cluster.roles().await?;
+        let mut load = Load::start(&cluster, 8, 200).await?;
+        proxies.pass(Pass::Far(Duration::from_millis(150)));
+        for (id, flush_ms) in [(leader, 100), (other, 100), (slowest, 1_200)] {
+            cluster.slow_disk(id, flush_ms)?;
+        }
+        // It must also get ready, although it never has the newest entry.
+        cluster.kill(slowest)?;
+        cluster.start_all().await?;
+        for _ in 0..50 {
+            load.wait_for_grants(1).await?;
+            for client in cluster.clients() {
+                client
+                    .without_retries()
+                    .get("/readyz", &[])
+                    .await?
+                    .ok_text()?;
+            }
+        }
+        load.finish(&cluster).await?;
+        cluster.unharmed()
+    }
+
+    /// Over this link, one full append would outlast its time-out, and nobody would ever serve.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_new_leader_resends_nothing_to_followers_that_have_caught_up() -> Result<()> {
+        let mut cluster = Cluster::init()?;
+        let proxies = Proxies::install_between(&mut cluster)?;
+        cluster.start_all().await?;
+        write_megabytes(&cluster, 4).await?;
+        cluster.agreed().await?;
+        proxies.pass(TRICKLE);
+        let old = cluster.leader_client().await?;
+        old.transfer_leader(&json!({})).await?;
+        JsonGrant::acquire(&cluster.leader_client().await?, "next").await?;
+        cluster.unharmed()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_broken_link_between_followers_is_found_and_holds_up_a_restart() -> Result<()> {
+        let mut cluster = Cluster::init()?;
+        let proxies = Proxies::install_between(&mut cluster)?;
+        cluster.start_all().await?;
+        let [leader, restarted, other] = cluster.roles().await?;
+        cluster.terminate(restarted).await?;
+        proxies.pass_between(&cluster, other, restarted, Pass::Nothing)?;
+        cluster.start_node(restarted)?;
+        becomes_unready(&cluster, restarted, "do not reach each other").await?;
+        wait::until("the leader reports the link", async || {
+            let status = cluster.client(leader)?.cluster().await?;
+            let health = &status["health"];
+            ensure!(health["findings"][0]["kind"] == "link_down", "{health}");
+            ensure!(health["tolerated_failures"] == 0, "{health}");
+            Ok(())
+        })
+        .await?;
+        proxies.pass(Pass::All);
+        cluster.ready(restarted).await?;
+        cluster.unharmed()
+    }
 }
 
-/// Over this link, one full append would outlast its time-out, and nobody would ever serve.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_resends_nothing_to_followers_that_have_caught_up() -> Result<()> {
-    let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install_between(&mut cluster)?;
-    cluster.start_all().await?;
-    write_megabytes(&cluster, 4).await?;
-    cluster.agreed().await?;
-    proxies.pass(TRICKLE);
-    let old = cluster.leader_client().await?;
-    old.transfer_leader(&json!({})).await?;
-    JsonGrant::acquire(&cluster.leader_client().await?, "next").await?;
-    cluster.unharmed()
-}
+mod optimised {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_broken_link_between_followers_is_found_and_holds_up_a_restart() -> Result<()> {
-    let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install_between(&mut cluster)?;
-    cluster.start_all().await?;
-    let [leader, restarted, other] = cluster.roles().await?;
-    cluster.terminate(restarted).await?;
-    proxies.pass_between(&cluster, other, restarted, Pass::Nothing)?;
-    cluster.start_node(restarted)?;
-    becomes_unready(&cluster, restarted, "do not reach each other").await?;
-    wait::until("the leader reports the link", async || {
-        let status = cluster.client(leader)?.cluster().await?;
-        let health = &status["health"];
-        ensure!(health["findings"][0]["kind"] == "link_down", "{health}");
-        ensure!(health["tolerated_failures"] == 0, "{health}");
-        Ok(())
-    })
-    .await?;
-    proxies.pass(Pass::All);
-    cluster.ready(restarted).await?;
-    cluster.unharmed()
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn a_half_done_replacement_shows_on_the_folders_of_the_release() -> Result<()> {
+        replace_step_by_step(upgraded(3).await?).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn a_node_is_found_behind_under_a_leader_of_the_release() -> Result<()> {
+        fall_behind(of_the_release(3)?).await
+    }
 }

@@ -119,25 +119,32 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
     Ok(were_caught_up)
 }
 
-/// The control: the other tests would notice a node that is ready too early.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_last_release_is_ready_too_early() -> Result<()> {
-    ensure!(!roll(of_the_release(3)?, &last_release()?, CatchUpBy::Log).await?);
-    Ok(())
-}
+mod optimised {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restart_waits_for_the_log_or_the_snapshot() -> Result<()> {
-    for by in [CatchUpBy::Log, CatchUpBy::Snapshot] {
-        ensure!(roll(Cluster::init()?, &binary("epochd")?, by).await?);
+    /// The control: the other tests would notice a node that is ready too early.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn the_last_release_is_ready_too_early() -> Result<()> {
+        ensure!(!roll(of_the_release(3)?, &last_release()?, CatchUpBy::Log).await?);
+        Ok(())
     }
-    Ok(())
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_waits_for_the_log_or_the_snapshot() -> Result<()> {
-    for by in [CatchUpBy::Log, CatchUpBy::Snapshot] {
-        ensure!(roll(of_the_release(3)?, &binary("epochd")?, by).await?);
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn a_restart_waits_for_the_log_or_the_snapshot() -> Result<()> {
+        for by in [CatchUpBy::Log, CatchUpBy::Snapshot] {
+            ensure!(roll(Cluster::init()?, &binary("epochd")?, by).await?);
+        }
+        Ok(())
     }
-    Ok(())
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn an_upgrade_waits_for_the_log_or_the_snapshot() -> Result<()> {
+        for by in [CatchUpBy::Log, CatchUpBy::Snapshot] {
+            ensure!(roll(of_the_release(3)?, &binary("epochd")?, by).await?);
+        }
+        Ok(())
+    }
 }

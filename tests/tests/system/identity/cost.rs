@@ -62,48 +62,53 @@ async fn over_grpc(url: &str, headers: CallHeaders<'_>) -> Result<()> {
         .map(drop)
 }
 
-#[tokio::test]
-async fn a_cached_token_is_verified_once() -> Result<()> {
-    let mut rig = IdentityRig::start(1, &[]).await?;
-    let (jwt, plain) = (rig.token(json!({}))?, token_hash("any"));
-    let add = json!({"principal": "worker", "label": "a", "hash": token_hash(&plain)});
-    rig.post("/v1/tokens/add", add).await?.ok()?;
-    let (url, pid) = (rig.cluster.client(1)?.url(), rig.cluster.pid(1)?);
-    for protocol in ["JSON", "gRPC"] {
-        let cost_us = async |token: &str, padding: &str| {
-            let bearer = format!("Bearer {token}");
-            let (headers, before) = (
-                [("authorization", &*bearer), ("padding", padding)],
-                cpu_us(pid)?,
-            );
-            match protocol {
-                "JSON" => over_json(url, headers).await?,
-                _ => over_grpc(url, headers).await?,
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_cached_token_is_verified_once() -> Result<()> {
+        let mut rig = IdentityRig::start(1, &[]).await?;
+        let (jwt, plain) = (rig.token(json!({}))?, token_hash("any"));
+        let add = json!({"principal": "worker", "label": "a", "hash": token_hash(&plain)});
+        rig.post("/v1/tokens/add", add).await?.ok()?;
+        let (url, pid) = (rig.cluster.client(1)?.url(), rig.cluster.pid(1)?);
+        for protocol in ["JSON", "gRPC"] {
+            let cost_us = async |token: &str, padding: &str| {
+                let bearer = format!("Bearer {token}");
+                let (headers, before) = (
+                    [("authorization", &*bearer), ("padding", padding)],
+                    cpu_us(pid)?,
+                );
+                match protocol {
+                    "JSON" => over_json(url, headers).await?,
+                    _ => over_grpc(url, headers).await?,
+                }
+                anyhow::Ok((cpu_us(pid)? - before) / f64::from(CALLS))
+            };
+            let mut rounds = Vec::new();
+            for _ in 0..setting("EPOCHD_ROUNDS", 5)?.max(1) {
+                let (short, own) = (cost_us(&plain, "").await?, cost_us(&jwt, "").await?);
+                rounds.push([
+                    short,
+                    own - short,
+                    own - cost_us(&plain, &jwt[plain.len()..]).await?,
+                ]);
             }
-            anyhow::Ok((cpu_us(pid)? - before) / f64::from(CALLS))
-        };
-        let mut rounds = Vec::new();
-        for _ in 0..setting("EPOCHD_ROUNDS", 5)?.max(1) {
-            let (short, own) = (cost_us(&plain, "").await?, cost_us(&jwt, "").await?);
-            rounds.push([
-                short,
-                own - short,
-                own - cost_us(&plain, &jwt[plain.len()..]).await?,
-            ]);
+            let [short, added, check] = [0, 1, 2].map(|column| {
+                rounds.sort_by(|a, b| a[column].total_cmp(&b[column]));
+                rounds[rounds.len() / 2][column]
+            });
+            println!(
+                "{protocol}, medians: a Get with a stored token takes {short:.1} µs; a cached JWT of {} \
+                 bytes adds {added:.1} µs, or {check:.1} µs at equal header size",
+                jwt.len()
+            );
         }
-        let [short, added, check] = [0, 1, 2].map(|column| {
-            rounds.sort_by(|a, b| a[column].total_cmp(&b[column]));
-            rounds[rounds.len() / 2][column]
-        });
-        println!(
-            "{protocol}, medians: a Get with a stored token takes {short:.1} µs; a cached JWT of {} \
-             bytes adds {added:.1} µs, or {check:.1} µs at equal header size",
-            jwt.len()
+        assert_eq!(
+            rig.cluster.metric(1, "epochd_jwts_verified_total").await?,
+            1
         );
+        rig.cluster.unharmed()
     }
-    assert_eq!(
-        rig.cluster.metric(1, "epochd_jwts_verified_total").await?,
-        1
-    );
-    rig.cluster.unharmed()
 }

@@ -10,6 +10,7 @@ use super::issuer::{DISCOVERY, KEYS};
 use super::{IdentityRig, JwtSigner, LocalIssuer, says};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_faulty_issuer_is_named_and_blocks_no_other_call() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let (issuer, elsewhere) = (
@@ -56,6 +57,7 @@ async fn a_faulty_issuer_is_named_and_blocks_no_other_call() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_nodes_token_goes_only_to_its_issuer_under_its_own_ca() -> Result<()> {
     let (issuer, folder) = (LocalIssuer::start(true).await?, tempfile::tempdir()?);
     fs::write(folder.path().join("token"), "of-the-node\r\n")?;
@@ -77,6 +79,7 @@ async fn a_nodes_token_goes_only_to_its_issuer_under_its_own_ca() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_follower_learns_a_new_key_and_forgets_the_withdrawn_one() -> Result<()> {
     let mut rig = IdentityRig::start(3, &[]).await?;
     let [_, follower, _] = rig.cluster.roles().await?;
@@ -99,17 +102,6 @@ async fn a_follower_learns_a_new_key_and_forgets_the_withdrawn_one() -> Result<(
     rig.cluster.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_withdrawn_key_stops_working_although_no_new_one_is_presented() -> Result<()> {
-    let mut rig = IdentityRig::start(1, &[]).await?;
-    let token = rig.token(json!({}))?;
-    rig.issuer.publish(&[]);
-    // Half of the interval, so that the rest is within the bound of a wait.
-    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-    eventually!(rig.whoami(&token).await?.status == 401);
-    rig.cluster.unharmed()
-}
-
 /// Returns when a new fetch has ended. A keepalive under an unknown key causes one soonest.
 async fn fetch_again(rig: &IdentityRig, session: &str) -> Result<()> {
     let token = rig
@@ -127,6 +119,7 @@ async fn fetch_again(rig: &IdentityRig, session: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_damaged_a_lagging_or_an_overtaken_answer_changes_no_key() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let key = JwtSigner::new("ES256", "second")?;
@@ -163,4 +156,20 @@ async fn a_damaged_a_lagging_or_an_overtaken_answer_changes_no_key() -> Result<(
     tokio::try_join!(fetch_again(&rig, &session), withdrawal)?;
     assert_ne!(rig.whoami(&old).await?.status, 200);
     rig.cluster.unharmed()
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_withdrawn_key_stops_working_although_no_new_one_is_presented() -> Result<()> {
+        let mut rig = IdentityRig::start(1, &[]).await?;
+        let token = rig.token(json!({}))?;
+        rig.issuer.publish(&[]);
+        // Half of the interval, so that the rest is within the bound of a wait.
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        eventually!(rig.whoami(&token).await?.status == 401);
+        rig.cluster.unharmed()
+    }
 }

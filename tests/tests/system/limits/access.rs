@@ -22,67 +22,73 @@ fn keys() -> Result<String> {
 /// The paths that add and remove, how many can be added beside the operator's, and the request of each.
 type Kind<'a> = (&'a str, &'a str, u64, &'a dyn Fn(u64) -> Value);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn permissions_tokens_limits_rules_and_issuers() -> Result<()> {
-    let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
-    let token_file = cluster.path().join("operator.token");
-    cluster.call_as(std::fs::read_to_string(&token_file)?.trim());
-    cluster.start_all().await?;
-    let operator = &cluster.leader_client().await?;
-    let all = json!({"principal": "ops", "prefix": "", "verbs": ["acquire", "read", "operate"]});
-    operator.post("/v1/permissions/grant", &all).await?.ok()?;
-    let mut rig = Rig::on(cluster, &["--token-file", &token_file.to_string_lossy()]).await?;
-    let keys = keys()?;
-    let permission = |it| json!({"principal": format!("p{}", it / 64), "prefix": format!("{it}/"), "verbs": ["read"]});
-    let token = |it| {
-        let label = format!("{it}");
-        json!({"principal": format!("p{}", it / 16), "hash": token_hash(&label), "label": label})
-    };
-    let limits = |it| json!({"principal": format!("p{it}"), "limits": {"sessions": 1}});
-    let rule = |it| {
-        json!({
-            "name": format!("r{it}"), "issuer": format!("https://issuer{}.invalid", it % 32), "audience": "epochd",
-            "subject": format!("kind:owner:{it}"), "principal": "p0", "keys": keys,
-        })
-    };
-    let kinds: [Kind<'_>; 4] = [
-        (
-            "/v1/permissions/grant",
-            "/v1/permissions/revoke",
-            9_999,
-            &permission,
-        ),
-        ("/v1/tokens/add", "/v1/tokens/remove", 9_999, &token),
-        ("/v1/limits", "/v1/limits", 10_000, &limits),
-        ("/v1/identity/put", "/v1/identity/remove", 512, &rule),
-    ];
-    for (add, _, count, request) in kinds {
-        for_each(count, 64, async |it| {
-            operator.post(add, &request(it)).await?.ok()
-        })
-        .await?;
-        let refused = operator.post(add, &request(count)).await?;
-        ensure!(
-            refused.reason().is_some_and(|it| it.contains("LIMIT")),
-            "{refused:?}"
-        );
-    }
-    rig.passed("all are at their limits").await?;
-    for (_, remove, count, request) in kinds {
-        let remove = async |it| {
-            let mut request = request(it);
-            let naming: &[_] = if request["name"].is_null() {
-                &["principal", "prefix", "label"]
-            } else {
-                &["name"]
-            };
-            if let Value::Object(fields) = &mut request {
-                fields.retain(|name, _| naming.contains(&name.as_str()));
-            }
-            operator.post(remove, &request).await?.ok()
+mod optimised {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn permissions_tokens_limits_rules_and_issuers() -> Result<()> {
+        let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
+        let token_file = cluster.path().join("operator.token");
+        cluster.call_as(std::fs::read_to_string(&token_file)?.trim());
+        cluster.start_all().await?;
+        let operator = &cluster.leader_client().await?;
+        let all =
+            json!({"principal": "ops", "prefix": "", "verbs": ["acquire", "read", "operate"]});
+        operator.post("/v1/permissions/grant", &all).await?.ok()?;
+        let mut rig = Rig::on(cluster, &["--token-file", &token_file.to_string_lossy()]).await?;
+        let keys = keys()?;
+        let permission = |it| json!({"principal": format!("p{}", it / 64), "prefix": format!("{it}/"), "verbs": ["read"]});
+        let token = |it| {
+            let label = format!("{it}");
+            json!({"principal": format!("p{}", it / 16), "hash": token_hash(&label), "label": label})
         };
-        for_each(count, 256, remove).await?;
+        let limits = |it| json!({"principal": format!("p{it}"), "limits": {"sessions": 1}});
+        let rule = |it| {
+            json!({
+                "name": format!("r{it}"), "issuer": format!("https://issuer{}.invalid", it % 32), "audience": "epochd",
+                "subject": format!("kind:owner:{it}"), "principal": "p0", "keys": keys,
+            })
+        };
+        let kinds: [Kind<'_>; 4] = [
+            (
+                "/v1/permissions/grant",
+                "/v1/permissions/revoke",
+                9_999,
+                &permission,
+            ),
+            ("/v1/tokens/add", "/v1/tokens/remove", 9_999, &token),
+            ("/v1/limits", "/v1/limits", 10_000, &limits),
+            ("/v1/identity/put", "/v1/identity/remove", 512, &rule),
+        ];
+        for (add, _, count, request) in kinds {
+            for_each(count, 64, async |it| {
+                operator.post(add, &request(it)).await?.ok()
+            })
+            .await?;
+            let refused = operator.post(add, &request(count)).await?;
+            ensure!(
+                refused.reason().is_some_and(|it| it.contains("LIMIT")),
+                "{refused:?}"
+            );
+        }
+        rig.passed("all are at their limits").await?;
+        for (_, remove, count, request) in kinds {
+            let remove = async |it| {
+                let mut request = request(it);
+                let naming: &[_] = if request["name"].is_null() {
+                    &["principal", "prefix", "label"]
+                } else {
+                    &["name"]
+                };
+                if let Value::Object(fields) = &mut request {
+                    fields.retain(|name, _| naming.contains(&name.as_str()));
+                }
+                operator.post(remove, &request).await?.ok()
+            };
+            for_each(count, 256, remove).await?;
+        }
+        rig.passed("all are removed").await?;
+        rig.change_leader_and_restart().await
     }
-    rig.passed("all are removed").await?;
-    rig.change_leader_and_restart().await
 }

@@ -46,256 +46,6 @@ async fn acquire_range(
     Ok(client.acquire_many(request).await?.grants)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sessions_that_expire_in_the_same_second() -> Result<()> {
-    const SAMPLE: u32 = 20_000;
-    let mut rig = Rig::start().await?;
-    let (client, begun) = (&rig.client.clone(), clock::boot());
-    for_each(SAMPLE.into(), 512, async |_| {
-        open_for(client, Duration::from_secs(1)).await
-    })
-    .await?;
-    // Twice as long as the opens will take.
-    let filling = clock::since(begun) / SAMPLE * u32::try_from(2 * SESSIONS)?;
-    rig.until("epochd_sessions", BYSTANDERS).await?;
-    let end = clock::boot() + filling;
-    for_each(SESSIONS - BYSTANDERS, 512, async |_| {
-        open_for(client, end.saturating_sub(clock::boot())).await
-    })
-    .await?;
-    is_over_limit(open_for(client, filling).await)?;
-    rig.passed("1,000,000 sessions are open").await?;
-    tokio::time::sleep(end.saturating_sub(clock::boot())).await;
-    rig.passed("their TTL has passed").await?;
-    rig.change_leader().await?;
-    rig.until("epochd_sessions", BYSTANDERS).await?;
-    rig.passed("they have ended").await?;
-    rig.change_leader_and_restart().await
-}
-
-/// It also overruns the events kept for watches.
-#[tokio::test(flavor = "multi_thread")]
-async fn grants_of_one_session_that_expires_and_leaves_lock_delays() -> Result<()> {
-    let (mut rig, all) = (Rig::start().await?, setting("EPOCH_GRANTS", GRANTS)?);
-    let (client, count) = (&rig.client.clone(), all - BYSTANDERS);
-    let session = &open_for(client, Duration::from_secs(10)).await?;
-    let fill = for_each(count.div_ceil(SCOPES_PER_CALL), 16, async |call| {
-        let first = call * SCOPES_PER_CALL;
-        if call % 64 == 0 {
-            let renew = format!("/v1/sessions/{session}/keepalive");
-            rig.cluster
-                .client(1)?
-                .post(&renew, &json!({}))
-                .await?
-                .ok()?;
-        }
-        acquire_range(client, session, first..count.min(first + SCOPES_PER_CALL)).await
-    });
-    fill.await?;
-    if all == GRANTS {
-        is_over_limit(acquire_range(client, session, count..count + 1).await)?;
-    }
-    rig.passed(&format!("{all} grants are held")).await?;
-    rig.change_leader().await?;
-    rig.until("epochd_grants_held", BYSTANDERS).await?;
-    rig.passed("they have expired, and their lock delays run")
-        .await?;
-    rig.change_leader_and_restart().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_close_that_outlasts_its_call_says_so_and_can_be_repeated() -> Result<()> {
-    let mut rig = Rig::start().await?;
-    let (client, cluster) = (&rig.client.clone(), &rig.cluster);
-    let session = &open_for(client, Duration::from_hours(1)).await?;
-    let fill = async |call: u64| {
-        let first = call * SCOPES_PER_CALL;
-        acquire_range(client, session, first..first + SCOPES_PER_CALL).await
-    };
-    for_each(500, 16, fill).await?;
-    let follower = cluster.client(rig.leader() % 3 + 1)?;
-    let path = format!("/v1/sessions/{session}");
-    let losses = follower.request("GET", &format!("{path}/losses"))?;
-    let losses = losses.send().await?;
-    for id in cluster.ids() {
-        cluster.slow_disk(id, 200)?;
-    }
-    let close = || follower.request("DELETE", &path);
-    let first = follower.without_retries().send(close()?).await?;
-    first.is_problem(503, "NO_QUORUM")?;
-    ensure!(first.text.contains("still being freed"), "{}", first.text);
-    follower.send(close()?).await?.ok()?;
-    ensure!(follower.scopes("held/", 1).await?.is_empty());
-    ensure!(losses.text().await?.contains("SESSION_EXPIRED"));
-    rig.passed("the session is closed").await?;
-    rig.cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn request_ids_of_sessions_that_close_together() -> Result<()> {
-    const CLOSING: u64 = 128;
-    let mut rig = Rig::start().await?;
-    let (client, mut sessions) = (&rig.client.clone(), Vec::new());
-    for _ in 0..CLOSING {
-        sessions.push(scale::open(client, "tenant").await?);
-    }
-    let session = |number| anyhow::Ok(&sessions[usize::try_from(number % CLOSING)?]);
-    let cycle = async |number| {
-        let (scope, session) = (format!("spent/{number}"), session(number)?);
-        let epoch = scale::acquire(client, &scope, session, number / CLOSING + 1).await?;
-        scale::release(client, &scope, session, epoch).await
-    };
-    for_each(CLOSING * 1_030, 512, cycle).await?;
-    rig.passed("each session remembers 1,024 request ids")
-        .await?;
-    let close = async |number| {
-        let session_id = session(number)?.clone();
-        Ok(client.close(CloseRequest { session_id }).await?)
-    };
-    for_each(CLOSING, 512, close).await?;
-    rig.until("epochd_sessions", BYSTANDERS).await?;
-    rig.change_leader_and_restart().await
-}
-
-/// With them, a backup is too large to be sent to a caller that does not read.
-#[tokio::test(flavor = "multi_thread")]
-async fn records_and_backups_being_sent() -> Result<()> {
-    const BACKUPS: u64 = 16;
-    let mut rig = Rig::start().await?;
-    let client = &rig.client.clone();
-    let (session, mut written) = (&scale::open(client, "tenant").await?, Vec::new());
-    let put = async |grant: Grant| {
-        let request = PutRecordRequest {
-            scope: grant.scope.clone(),
-            epoch: grant.epoch,
-            session_id: session.clone(),
-            value: rand::random::<[u8; 64]>().repeat(64),
-            intent_id: Some("put".to_owned()),
-            ..PutRecordRequest::default()
-        };
-        client.record_put(request).await?;
-        anyhow::Ok((grant.scope, grant.epoch))
-    };
-    for first in (0..).step_by(64) {
-        let grants = acquire_range(client, session, first..first + 64).await?;
-        let all = futures::future::try_join_all(grants.into_iter().map(&put)).await;
-        let Ok(all) = all else {
-            is_over_limit(all)?;
-            break;
-        };
-        written.extend(all);
-    }
-    ensure!(written.len() > 60_000, "only {} records fit", written.len());
-    rig.passed("the records fill 256 MiB").await?;
-    let mut backups = RawStreams::to(&rig.cluster.addresses(rig.leader())?[0]).await?;
-    assert_eq!(
-        backups.get_until_refused("/v1/backup", BACKUPS).await?,
-        BACKUPS
-    );
-    rig.passed("16 backups are being sent").await?;
-    drop(backups);
-    let delete = async |number| {
-        let (scope, epoch) = written[usize::try_from(number)?].clone();
-        let request = DeleteRecordRequest {
-            scope,
-            epoch,
-            session_id: session.clone(),
-            ..DeleteRecordRequest::default()
-        };
-        Ok(client.record_delete(request).await?)
-    };
-    for_each(written.len().try_into()?, 4_096, delete).await?;
-    rig.passed("the records are deleted").await?;
-    rig.change_leader_and_restart().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_at_format_3_that_is_full_of_records_says_so_and_can_be_cleared() -> Result<()> {
-    let mut cluster = Cluster::init_single_as(&["--format", "3"])?
-        .started()
-        .await?;
-    let client = &cluster.library_client()?;
-    let session_id = scale::open(client, "tenant").await?;
-    let put = async |grant: &Grant, bytes| {
-        let request = PutRecordRequest {
-            scope: grant.scope.clone(),
-            epoch: grant.epoch,
-            session_id: session_id.clone(),
-            value: vec![7; bytes],
-            ..PutRecordRequest::default()
-        };
-        anyhow::Ok(client.record_put(request).await?)
-    };
-    let small = acquire_range(client, &session_id, 0..64).await?;
-    put(&small[0], 0).await?;
-    for first in (64..).step_by(64) {
-        let grants = acquire_range(client, &session_id, first..first + 64).await?;
-        let all = futures::future::join_all(grants.iter().map(|grant| put(grant, 4_096))).await;
-        if let Some(refused) = all.into_iter().find(Result::is_err) {
-            is_over_limit(refused)?;
-            break;
-        }
-    }
-    // Each write adds an intent, until not even that fits.
-    for grant in small[1..]
-        .iter()
-        .flat_map(|grant| [grant; 16])
-        .chain([&small[0]; 8])
-    {
-        drop(put(grant, 0).await);
-    }
-    is_over_limit(put(&small[0], 0).await)?;
-    let is_reported = async || {
-        let status = cluster.client(1)?.cluster().await?;
-        anyhow::Ok(status["health"].to_string().contains("records_near_limit"))
-    };
-    ensure!(is_reported().await?);
-
-    let delete = DeleteRecordRequest {
-        scope: small[0].scope.clone(),
-        epoch: small[0].epoch,
-        session_id: session_id.clone(),
-        ..DeleteRecordRequest::default()
-    };
-    ensure!(client.record_delete(delete).await?.deleted);
-    client.close(CloseRequest { session_id }).await?;
-    cluster
-        .epochctl_ok(&["record", "clear", "--all", "--yes"])
-        .await?;
-    ensure!(!is_reported().await?);
-    let left = client.record_list(Default::default()).await?;
-    assert_eq!(left.records, []);
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_resends_little_of_a_long_log() -> Result<()> {
-    const LOG_MIB: u64 = 128;
-    // Without snapshots and checkpoints, an idle node writes almost only to its peers.
-    let cluster = Cluster::start_with(&["--snapshot-log-bytes", "4294967296"]).await?;
-    let mut rig = Rig::on(cluster, &[]).await?;
-    let client = &rig.client.clone();
-    let session_id = scale::open(client, "tenant").await?;
-    let put = PutRecordRequest {
-        scope: "large".to_owned(),
-        epoch: scale::acquire(client, "large", &session_id, 1).await?,
-        session_id,
-        value: vec![7; 4_096],
-        ..PutRecordRequest::default()
-    };
-    for_each(LOG_MIB * 256, 64, async |_| {
-        Ok(client.record_put(put.clone()).await?)
-    })
-    .await?;
-    let before = written_mib(&rig.cluster).await?;
-    rig.change_leader().await?;
-    client.record_put(put).await?;
-    let sent = written_mib(&rig.cluster).await? - before;
-    rig.passed(&format!("that has taken {sent} MiB")).await?;
-    ensure!((1..LOG_MIB / 4).contains(&sent), "{sent} MiB were sent");
-    rig.cluster.unharmed()
-}
-
 /// What all nodes have written to files and sockets, once they have the same log.
 async fn written_mib(cluster: &Cluster) -> Result<u64> {
     cluster.agreed().await?;
@@ -310,35 +60,298 @@ async fn written_mib(cluster: &Cluster) -> Result<u64> {
     Ok(bytes >> 20)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn members() -> Result<()> {
-    let mut rig = Rig::on(Cluster::start().await?, &[]).await?;
-    for _ in 4..=9 {
-        let id = rig.cluster.join().await?;
-        rig.cluster.start_node(id)?;
-        let promote = ["member", "promote", &id.to_string()];
-        eventually!(rig.cluster.epochctl(&promote).await?.code == Some(0));
+mod optimised {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn sessions_that_expire_in_the_same_second() -> Result<()> {
+        const SAMPLE: u32 = 20_000;
+        let mut rig = Rig::start().await?;
+        let (client, begun) = (&rig.client.clone(), clock::boot());
+        for_each(SAMPLE.into(), 512, async |_| {
+            open_for(client, Duration::from_secs(1)).await
+        })
+        .await?;
+        // Twice as long as the opens will take.
+        let filling = clock::since(begun) / SAMPLE * u32::try_from(2 * SESSIONS)?;
+        rig.until("epochd_sessions", BYSTANDERS).await?;
+        let end = clock::boot() + filling;
+        for_each(SESSIONS - BYSTANDERS, 512, async |_| {
+            open_for(client, end.saturating_sub(clock::boot())).await
+        })
+        .await?;
+        is_over_limit(open_for(client, filling).await)?;
+        rig.passed("1,000,000 sessions are open").await?;
+        tokio::time::sleep(end.saturating_sub(clock::boot())).await;
+        rig.passed("their TTL has passed").await?;
+        rig.change_leader().await?;
+        rig.until("epochd_sessions", BYSTANDERS).await?;
+        rig.passed("they have ended").await?;
+        rig.change_leader_and_restart().await
     }
-    let tenth = ["member", "add", &rig.cluster.free_addresses()?.join(",")];
-    let refused = rig.cluster.epochctl(&tenth).await?;
-    ensure!(
-        refused.code != Some(0) && refused.stderr.contains('9'),
-        "{refused:?}"
-    );
-    rig.passed("nine members vote").await?;
-    for id in 4..=9 {
-        rig.cluster
-            .epochctl_ok(&["member", "remove", &id.to_string()])
-            .await?;
-        rig.cluster.forget(id).await?;
-        // Otherwise too few of the bundle's keys would be left to sign the next one.
-        let keys = rig.client.keys(KeysRequest::default()).await?.keys;
-        for key in keys.iter().filter(|key| key.node == id) {
-            rig.cluster
-                .epochctl_ok(&["key", "retire", "--", &key.kid])
-                .await?;
+
+    /// It also overruns the events kept for watches.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn grants_of_one_session_that_expires_and_leaves_lock_delays() -> Result<()> {
+        let (mut rig, all) = (Rig::start().await?, setting("EPOCH_GRANTS", GRANTS)?);
+        let (client, count) = (&rig.client.clone(), all - BYSTANDERS);
+        let session = &open_for(client, Duration::from_secs(10)).await?;
+        let fill = for_each(count.div_ceil(SCOPES_PER_CALL), 16, async |call| {
+            let first = call * SCOPES_PER_CALL;
+            if call % 64 == 0 {
+                let renew = format!("/v1/sessions/{session}/keepalive");
+                rig.cluster
+                    .client(1)?
+                    .post(&renew, &json!({}))
+                    .await?
+                    .ok()?;
+            }
+            acquire_range(client, session, first..count.min(first + SCOPES_PER_CALL)).await
+        });
+        fill.await?;
+        if all == GRANTS {
+            is_over_limit(acquire_range(client, session, count..count + 1).await)?;
         }
+        rig.passed(&format!("{all} grants are held")).await?;
+        rig.change_leader().await?;
+        rig.until("epochd_grants_held", BYSTANDERS).await?;
+        rig.passed("they have expired, and their lock delays run")
+            .await?;
+        rig.change_leader_and_restart().await
     }
-    rig.passed("six are removed").await?;
-    rig.change_leader_and_restart().await
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn a_close_that_outlasts_its_call_says_so_and_can_be_repeated() -> Result<()> {
+        let mut rig = Rig::start().await?;
+        let (client, cluster) = (&rig.client.clone(), &rig.cluster);
+        let session = &open_for(client, Duration::from_hours(1)).await?;
+        let fill = async |call: u64| {
+            let first = call * SCOPES_PER_CALL;
+            acquire_range(client, session, first..first + SCOPES_PER_CALL).await
+        };
+        for_each(500, 16, fill).await?;
+        let follower = cluster.client(rig.leader() % 3 + 1)?;
+        let path = format!("/v1/sessions/{session}");
+        let losses = follower.request("GET", &format!("{path}/losses"))?;
+        let losses = losses.send().await?;
+        for id in cluster.ids() {
+            cluster.slow_disk(id, 200)?;
+        }
+        let close = || follower.request("DELETE", &path);
+        let first = follower.without_retries().send(close()?).await?;
+        first.is_problem(503, "NO_QUORUM")?;
+        ensure!(first.text.contains("still being freed"), "{}", first.text);
+        follower.send(close()?).await?.ok()?;
+        ensure!(follower.scopes("held/", 1).await?.is_empty());
+        ensure!(losses.text().await?.contains("SESSION_EXPIRED"));
+        rig.passed("the session is closed").await?;
+        rig.cluster.unharmed()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn request_ids_of_sessions_that_close_together() -> Result<()> {
+        const CLOSING: u64 = 128;
+        let mut rig = Rig::start().await?;
+        let (client, mut sessions) = (&rig.client.clone(), Vec::new());
+        for _ in 0..CLOSING {
+            sessions.push(scale::open(client, "tenant").await?);
+        }
+        let session = |number| anyhow::Ok(&sessions[usize::try_from(number % CLOSING)?]);
+        let cycle = async |number| {
+            let (scope, session) = (format!("spent/{number}"), session(number)?);
+            let epoch = scale::acquire(client, &scope, session, number / CLOSING + 1).await?;
+            scale::release(client, &scope, session, epoch).await
+        };
+        for_each(CLOSING * 1_030, 512, cycle).await?;
+        rig.passed("each session remembers 1,024 request ids")
+            .await?;
+        let close = async |number| {
+            let session_id = session(number)?.clone();
+            Ok(client.close(CloseRequest { session_id }).await?)
+        };
+        for_each(CLOSING, 512, close).await?;
+        rig.until("epochd_sessions", BYSTANDERS).await?;
+        rig.change_leader_and_restart().await
+    }
+
+    /// With them, a backup is too large to be sent to a caller that does not read.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn records_and_backups_being_sent() -> Result<()> {
+        const BACKUPS: u64 = 16;
+        let mut rig = Rig::start().await?;
+        let client = &rig.client.clone();
+        let (session, mut written) = (&scale::open(client, "tenant").await?, Vec::new());
+        let put = async |grant: Grant| {
+            let request = PutRecordRequest {
+                scope: grant.scope.clone(),
+                epoch: grant.epoch,
+                session_id: session.clone(),
+                value: rand::random::<[u8; 64]>().repeat(64),
+                intent_id: Some("put".to_owned()),
+                ..PutRecordRequest::default()
+            };
+            client.record_put(request).await?;
+            anyhow::Ok((grant.scope, grant.epoch))
+        };
+        for first in (0..).step_by(64) {
+            let grants = acquire_range(client, session, first..first + 64).await?;
+            let all = futures::future::try_join_all(grants.into_iter().map(&put)).await;
+            let Ok(all) = all else {
+                is_over_limit(all)?;
+                break;
+            };
+            written.extend(all);
+        }
+        ensure!(written.len() > 60_000, "only {} records fit", written.len());
+        rig.passed("the records fill 256 MiB").await?;
+        let mut backups = RawStreams::to(&rig.cluster.addresses(rig.leader())?[0]).await?;
+        assert_eq!(
+            backups.get_until_refused("/v1/backup", BACKUPS).await?,
+            BACKUPS
+        );
+        rig.passed("16 backups are being sent").await?;
+        drop(backups);
+        let delete = async |number| {
+            let (scope, epoch) = written[usize::try_from(number)?].clone();
+            let request = DeleteRecordRequest {
+                scope,
+                epoch,
+                session_id: session.clone(),
+                ..DeleteRecordRequest::default()
+            };
+            Ok(client.record_delete(request).await?)
+        };
+        for_each(written.len().try_into()?, 4_096, delete).await?;
+        rig.passed("the records are deleted").await?;
+        rig.change_leader_and_restart().await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn a_cluster_at_format_3_that_is_full_of_records_says_so_and_can_be_cleared() -> Result<()>
+    {
+        let mut cluster = Cluster::init_single_as(&["--format", "3"])?
+            .started()
+            .await?;
+        let client = &cluster.library_client()?;
+        let session_id = scale::open(client, "tenant").await?;
+        let put = async |grant: &Grant, bytes| {
+            let request = PutRecordRequest {
+                scope: grant.scope.clone(),
+                epoch: grant.epoch,
+                session_id: session_id.clone(),
+                value: vec![7; bytes],
+                ..PutRecordRequest::default()
+            };
+            anyhow::Ok(client.record_put(request).await?)
+        };
+        let small = acquire_range(client, &session_id, 0..64).await?;
+        put(&small[0], 0).await?;
+        for first in (64..).step_by(64) {
+            let grants = acquire_range(client, &session_id, first..first + 64).await?;
+            let all = futures::future::join_all(grants.iter().map(|grant| put(grant, 4_096))).await;
+            if let Some(refused) = all.into_iter().find(Result::is_err) {
+                is_over_limit(refused)?;
+                break;
+            }
+        }
+        // Each write adds an intent, until not even that fits.
+        for grant in small[1..]
+            .iter()
+            .flat_map(|grant| [grant; 16])
+            .chain([&small[0]; 8])
+        {
+            drop(put(grant, 0).await);
+        }
+        is_over_limit(put(&small[0], 0).await)?;
+        let is_reported = async || {
+            let status = cluster.client(1)?.cluster().await?;
+            anyhow::Ok(status["health"].to_string().contains("records_near_limit"))
+        };
+        ensure!(is_reported().await?);
+
+        let delete = DeleteRecordRequest {
+            scope: small[0].scope.clone(),
+            epoch: small[0].epoch,
+            session_id: session_id.clone(),
+            ..DeleteRecordRequest::default()
+        };
+        ensure!(client.record_delete(delete).await?.deleted);
+        client.close(CloseRequest { session_id }).await?;
+        cluster
+            .epochctl_ok(&["record", "clear", "--all", "--yes"])
+            .await?;
+        ensure!(!is_reported().await?);
+        let left = client.record_list(Default::default()).await?;
+        assert_eq!(left.records, []);
+        cluster.unharmed()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn a_new_leader_resends_little_of_a_long_log() -> Result<()> {
+        const LOG_MIB: u64 = 128;
+        // Without snapshots and checkpoints, an idle node writes almost only to its peers.
+        let cluster = Cluster::start_with(&["--snapshot-log-bytes", "4294967296"]).await?;
+        let mut rig = Rig::on(cluster, &[]).await?;
+        let client = &rig.client.clone();
+        let session_id = scale::open(client, "tenant").await?;
+        let put = PutRecordRequest {
+            scope: "large".to_owned(),
+            epoch: scale::acquire(client, "large", &session_id, 1).await?,
+            session_id,
+            value: vec![7; 4_096],
+            ..PutRecordRequest::default()
+        };
+        for_each(LOG_MIB * 256, 64, async |_| {
+            Ok(client.record_put(put.clone()).await?)
+        })
+        .await?;
+        let before = written_mib(&rig.cluster).await?;
+        rig.change_leader().await?;
+        client.record_put(put).await?;
+        let sent = written_mib(&rig.cluster).await? - before;
+        rig.passed(&format!("that has taken {sent} MiB")).await?;
+        ensure!((1..LOG_MIB / 4).contains(&sent), "{sent} MiB were sent");
+        rig.cluster.unharmed()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn members() -> Result<()> {
+        let mut rig = Rig::on(Cluster::start().await?, &[]).await?;
+        for _ in 4..=9 {
+            let id = rig.cluster.join().await?;
+            rig.cluster.start_node(id)?;
+            let promote = ["member", "promote", &id.to_string()];
+            eventually!(rig.cluster.epochctl(&promote).await?.code == Some(0));
+        }
+        let tenth = ["member", "add", &rig.cluster.free_addresses()?.join(",")];
+        let refused = rig.cluster.epochctl(&tenth).await?;
+        ensure!(
+            refused.code != Some(0) && refused.stderr.contains('9'),
+            "{refused:?}"
+        );
+        rig.passed("nine members vote").await?;
+        for id in 4..=9 {
+            rig.cluster
+                .epochctl_ok(&["member", "remove", &id.to_string()])
+                .await?;
+            rig.cluster.forget(id).await?;
+            // Otherwise too few of the bundle's keys would be left to sign the next one.
+            let keys = rig.client.keys(KeysRequest::default()).await?.keys;
+            for key in keys.iter().filter(|key| key.node == id) {
+                rig.cluster
+                    .epochctl_ok(&["key", "retire", "--", &key.kid])
+                    .await?;
+            }
+        }
+        rig.passed("six are removed").await?;
+        rig.change_leader_and_restart().await
+    }
 }

@@ -9,6 +9,7 @@ use tokio::process::Command;
 use super::{EXAMPLES, ROOT};
 
 #[tokio::test]
+#[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
 async fn no_interleaving_lets_a_late_write_into_sqlite_or_postgresql() -> Result<()> {
     let (folder, postgres) = (tempfile::tempdir()?, Postgres::start().await?);
     let script = format!("{ROOT}/tests/interop/fence_race.py");

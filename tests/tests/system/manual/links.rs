@@ -61,6 +61,7 @@ pub(crate) fn dead_links(path: &Path) -> Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "too slow for core: run scripts/test system"]
 fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
     for path in ["README.md", ".github", "crates", "tests"] {
         let dead = dead_links(&Path::new(ROOT).join(path))?;
@@ -70,6 +71,7 @@ fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
 }
 
 #[test]
+#[ignore = "too slow for core: run scripts/test system"]
 fn a_missing_file_and_a_missing_heading_are_found() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let page = folder.path().join("a.md");

@@ -12,6 +12,7 @@ use epoch_tests::cluster::Cluster;
 use rusqlite::Connection;
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn the_worker_gives_its_scope_back_and_the_resource_refuses_a_late_write() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     worker::work(vec![cluster.endpoints().parse()?]).await?;

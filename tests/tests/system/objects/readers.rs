@@ -11,6 +11,7 @@ use super::stand_in::{Quirks, S3StandIn};
 use crate::writers::{SCOPE, Site as _, Writer, wrapped};
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn only_a_job_that_can_never_write_reads_without_the_barrier() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = ObjectSite::folder()?;
@@ -41,6 +42,7 @@ async fn only_a_job_that_can_never_write_reads_without_the_barrier() -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
 async fn a_bucket_that_denies_writes_forbids_the_barrier() -> Result<()> {
     let quirks = Quirks {
         is_read_only: true,

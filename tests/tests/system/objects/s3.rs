@@ -19,6 +19,7 @@ async fn seaweedfs() -> Result<(Shell, ObjectSite)> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, s3): run scripts/test system"]
 async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     story::play_with_expiry(&shell, &site).await?;
@@ -28,54 +29,7 @@ async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_folder_appears_at_once_and_a_replaced_holders_not_at_all() -> Result<()> {
-    let (mut shell, site) = seaweedfs().await?;
-    recursive::all_files_or_none(&shell, &site).await?;
-    shell.cluster.unharmed()
-}
-
-#[tokio::test]
-async fn a_sweep_spares_running_writes() -> Result<()> {
-    let (mut shell, site) = seaweedfs().await?;
-    sweep::spares_running_writes(&shell, &site).await?;
-    shell.cluster.unharmed()
-}
-
-#[tokio::test]
-async fn a_write_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()> {
-    let (mut shell, site) = seaweedfs().await?;
-    for error in [None, Some((500, "InternalError"))] {
-        for is_overtaken in [false, true] {
-            let (a, b) = (
-                Writer::next(&shell, "a").await?,
-                Writer::next(&shell, "b").await?,
-            );
-            let revision = site.writes(&a, "before").await? + 1;
-            let mut write = site.write(&a, "unanswered").await?;
-            let mut proxy = site.intercept(&mut write).await?;
-            let write = Subprocess::spawn(&mut write)?;
-            let mut exchange = proxy.held().await?;
-            exchange.forward().await?;
-            if is_overtaken {
-                site.writes(&b, "next").await?;
-            }
-            match error {
-                Some((status, code)) => exchange.fail(status, code).await?,
-                None => drop(exchange),
-            }
-            assert_eq!(
-                write.output().await?.json()?,
-                json!({"revision": revision, "replayed": false})
-            );
-            let expected = if is_overtaken { "next" } else { "unanswered" };
-            assert_eq!(site.read().await?, expected);
-        }
-    }
-    checks::an_intent_takes_effect_once(&shell, &site).await?;
-    shell.cluster.unharmed()
-}
-
-#[tokio::test]
+#[ignore = "needs tools (shell, s3): run scripts/test system"]
 async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
     let (mut shell, server) = (Shell::with_nodes(1).await?, S3Server::rclone().await?);
     let (endpoint, site) = (server.endpoint(), ObjectSite::bucket(server)?);
@@ -99,6 +53,7 @@ async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (shell, s3): run scripts/test system"]
 async fn each_request_of_an_upload_survives_a_passing_error() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     let a = Writer::next(&shell, "a").await?;
@@ -131,13 +86,69 @@ async fn each_request_of_an_upload_survives_a_passing_error() -> Result<()> {
     shell.cluster.unharmed()
 }
 
-#[tokio::test]
-async fn a_prune_admits_no_late_write_and_loses_no_new_one() -> Result<()> {
-    let (mut shell, site) = seaweedfs().await?;
-    pruning::a_paused_first_writer_is_refused(&shell, &site, FirstRequest::Write).await?;
-    let a = Writer::next(&shell, "a").await?;
-    succeeds(&mut site.command(&a, &format!("delete {KEY}"))?).await?;
-    succeeds(&mut site.reader("sweep --grace 0s")?).await?;
-    prune::a_paused_prune_loses_no_write(&shell, &site).await?;
-    shell.cluster.unharmed()
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    async fn a_folder_appears_at_once_and_a_replaced_holders_not_at_all() -> Result<()> {
+        let (mut shell, site) = seaweedfs().await?;
+        recursive::all_files_or_none(&shell, &site).await?;
+        shell.cluster.unharmed()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    async fn a_sweep_spares_running_writes() -> Result<()> {
+        let (mut shell, site) = seaweedfs().await?;
+        sweep::spares_running_writes(&shell, &site).await?;
+        shell.cluster.unharmed()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    async fn a_write_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()> {
+        let (mut shell, site) = seaweedfs().await?;
+        for error in [None, Some((500, "InternalError"))] {
+            for is_overtaken in [false, true] {
+                let (a, b) = (
+                    Writer::next(&shell, "a").await?,
+                    Writer::next(&shell, "b").await?,
+                );
+                let revision = site.writes(&a, "before").await? + 1;
+                let mut write = site.write(&a, "unanswered").await?;
+                let mut proxy = site.intercept(&mut write).await?;
+                let write = Subprocess::spawn(&mut write)?;
+                let mut exchange = proxy.held().await?;
+                exchange.forward().await?;
+                if is_overtaken {
+                    site.writes(&b, "next").await?;
+                }
+                match error {
+                    Some((status, code)) => exchange.fail(status, code).await?,
+                    None => drop(exchange),
+                }
+                assert_eq!(
+                    write.output().await?.json()?,
+                    json!({"revision": revision, "replayed": false})
+                );
+                let expected = if is_overtaken { "next" } else { "unanswered" };
+                assert_eq!(site.read().await?, expected);
+            }
+        }
+        checks::an_intent_takes_effect_once(&shell, &site).await?;
+        shell.cluster.unharmed()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    async fn a_prune_admits_no_late_write_and_loses_no_new_one() -> Result<()> {
+        let (mut shell, site) = seaweedfs().await?;
+        pruning::a_paused_first_writer_is_refused(&shell, &site, FirstRequest::Write).await?;
+        let a = Writer::next(&shell, "a").await?;
+        succeeds(&mut site.command(&a, &format!("delete {KEY}"))?).await?;
+        succeeds(&mut site.reader("sweep --grace 0s")?).await?;
+        prune::a_paused_prune_loses_no_write(&shell, &site).await?;
+        shell.cluster.unharmed()
+    }
 }

@@ -17,6 +17,7 @@ fn names_cause(response: &HttpResponse, status: u16, cause: &str) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools (python): run scripts/test system"]
 async fn requests_are_taken_as_clients_write_them_or_their_fault_is_named() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     // A follower, so that each request must also survive being forwarded.
@@ -115,6 +116,7 @@ async fn a_bad_encoding_or_type_is_named(client: &JsonClient) -> Result<()> {
 /// Some proxies send an empty DATA frame between a request's message and its end. h2 allows one after
 /// each frame with data, and closes a connection at its 101st other one.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools (python): run scripts/test system"]
 async fn a_connection_serves_on_after_hundreds_of_empty_data_frames() -> Result<()> {
     let cluster = Cluster::init_single_as(&[])?.started().await?;
     let url = cluster.client(1)?.url();

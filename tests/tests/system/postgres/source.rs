@@ -80,12 +80,14 @@ impl Checkout {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn the_source_and_the_steps_give_the_same_guard() -> Result<()> {
     let checkout = Checkout::new().await?;
     checkout.guard_step("--check").await?.exits(0, &[])
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn the_comparison_names_every_planted_difference() -> Result<()> {
     let checkout = Checkout::new().await?;
     let planted = format!("SET search_path = epoch_guard;{PLANTED}");
@@ -98,6 +100,7 @@ async fn the_comparison_names_every_planted_difference() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn a_new_step_gets_functions_and_grants_and_keeps_what_is_written_by_hand() -> Result<()> {
     let checkout = Checkout::new().await?;
     let privileges = format!("{SOURCE}/privileges.sql");
@@ -142,6 +145,7 @@ async fn a_new_step_gets_functions_and_grants_and_keeps_what_is_written_by_hand(
 }
 
 #[test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn every_file_of_the_source_is_installed_and_redefines_nothing() -> Result<()> {
     let folder = Path::new(ROOT).join(SOURCE);
     let main = fs::read_to_string(folder.join("main.sql"))?;
@@ -159,6 +163,7 @@ fn every_file_of_the_source_is_installed_and_redefines_nothing() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn the_readme_lists_each_security_definer_function_with_its_callers() -> Result<()> {
     let readme = fs::read_to_string(format!("{ROOT}/{SOURCE}/README.md"))?;
     let mut listed = BTreeSet::new();

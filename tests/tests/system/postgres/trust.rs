@@ -29,6 +29,7 @@ async fn needs_bundles(client: &Client, certificate: &str) -> Result<bool> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
     let now = now_s();
     let first = first_bundle(now);
@@ -96,6 +97,7 @@ async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn a_new_key_a_retired_one_an_expired_bundle_and_a_statement_take_effect() -> Result<()> {
     let (now, invalid) = (now_s(), Some(Reason::CertificateInvalid));
     let postgres = guarded(&first_bundle(now - 7_200)).await?;

@@ -14,6 +14,7 @@ const HELD: &str = "held";
 
 /// The far cluster advertises the near one's address, and is reached at another, as by a tunnel.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn no_call_reaches_another_cluster_or_waits_for_an_address_that_drops_packets() -> Result<()>
 {
     let (mut near, mut far) = (Cluster::init_nodes(1, &[])?, Cluster::init_nodes(1, &[])?);

@@ -23,6 +23,7 @@ fn open_and_acquire(holder: &str, number: u64) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_lost_answer_yields_one_session_and_one_epoch_and_a_late_copy_none() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install(&mut cluster)?;
@@ -63,6 +64,7 @@ async fn a_lost_answer_yields_one_session_and_one_epoch_and_a_late_copy_none() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_malformed_acquire_opens_nothing() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = cluster.leader_client().await?;

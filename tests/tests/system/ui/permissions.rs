@@ -47,6 +47,7 @@ async fn signed_in(cluster: &Cluster, principal: &str) -> Result<Viewer> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_browser_signs_in_with_a_token_and_its_cookie_opens_only_the_page() -> Result<()> {
     let mut cluster = tenants().await?;
     let mut stranger = Viewer::new(&cluster, 1)?;
@@ -82,6 +83,7 @@ async fn a_browser_signs_in_with_a_token_and_its_cookie_opens_only_the_page() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_tenant_sees_only_what_it_may_read_and_only_while_it_may() -> Result<()> {
     let mut cluster = tenants().await?;
     let client = cluster.client(1)?.clone();
@@ -142,6 +144,7 @@ async fn a_tenant_sees_only_what_it_may_read_and_only_while_it_may() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_tenant_cannot_tell_whether_anothers_scope_is_held_was_held_or_never_was() -> Result<()> {
     let mut cluster = tenants().await?;
     let (client, team) = (cluster.client(1)?, signed_in(&cluster, "team").await?);
@@ -181,6 +184,7 @@ async fn a_tenant_cannot_tell_whether_anothers_scope_is_held_was_held_or_never_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn every_viewer_learns_of_a_rollback_but_only_an_operator_of_its_scope() -> Result<()> {
     let mut cluster = tenants().await?;
     let client = cluster.client(1)?.clone();

@@ -5,6 +5,7 @@ use anyhow::Result;
 use super::{DONE, Database, LEVELS, admit_once, answer, begin_call, certificate, finish_call};
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<()> {
     let db = Database::new().await?;
     for revision in ["1", "2", "3"] {
@@ -43,6 +44,7 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn a_failure_and_the_headers_of_a_guess_last_as_long_as_an_intent() -> Result<()> {
     let db = Database::new().await?;
     let begin = |scope, rule: &str| begin_call(scope, 1).replace("'stem', 'stem'", rule);
@@ -67,6 +69,7 @@ async fn a_failure_and_the_headers_of_a_guess_last_as_long_as_an_intent() -> Res
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn an_id_is_used_again_while_a_sweep_deletes_it() -> Result<()> {
     let db = Database::new().await?;
     for level in LEVELS {
@@ -93,22 +96,27 @@ async fn an_id_is_used_again_while_a_sweep_deletes_it() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-async fn a_lookup_reads_no_other_intent_of_a_busy_scope_among_one_time_scopes() -> Result<()> {
-    let db = Database::new().await?;
-    let fill = "ALTER TABLE intent SET (autovacuum_enabled = off);
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn a_lookup_reads_no_other_intent_of_a_busy_scope_among_one_time_scopes() -> Result<()> {
+        let db = Database::new().await?;
+        let fill = "ALTER TABLE intent SET (autovacuum_enabled = off);
         INSERT INTO intent SELECT n, md5(n::text), -n, 1, '1', now(), '' FROM generate_series(1, 3000) n;
         ANALYZE intent;
         INSERT INTO intent SELECT 'busy', intent, number, 1, '1', now(), '' FROM intent";
-    db.run(fill).await?;
-    let write = admit_once("busy", 1);
-    let lookups = format!(
-        "BEGIN; {write} SELECT epoch_guard.finish('busy', 'once', 'outcome'); {write} {}
+        db.run(fill).await?;
+        let write = admit_once("busy", 1);
+        let lookups = format!(
+            "BEGIN; {write} SELECT epoch_guard.finish('busy', 'once', 'outcome'); {write} {}
         SELECT sum(pg_stat_get_xact_tuples_returned(indexrelid)) FROM pg_index
         WHERE indrelid = 'epoch_guard.intent'::regclass",
-        begin_call("busy", 1)
-    );
-    let read: u64 = db.write(&lookups).await.parse()?;
-    assert!((1..100).contains(&read), "{read}");
-    Ok(())
+            begin_call("busy", 1)
+        );
+        let read: u64 = db.write(&lookups).await.parse()?;
+        assert!((1..100).contains(&read), "{read}");
+        Ok(())
+    }
 }

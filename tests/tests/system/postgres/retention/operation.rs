@@ -13,6 +13,7 @@ use super::super::{INCARNATION, connect, first_bundle, now_s, pin};
 use super::{BELOW_FLOOR, Database, admit, admit_once, answer, epoch_now};
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let database = format!("--database {}", postgres.url("test", "db"));
@@ -74,34 +75,7 @@ async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_floor_survives_a_dump_a_reseed_and_lost_sequences() -> Result<()> {
-    let db = Database::new().await?;
-    db.run(&admit("jobs/a", 2)).await?;
-    db.pass_and_sweep("31d").await?;
-    let dump = run(Command::new(program("pg_dump")).arg(db.postgres.url("test", "db"))).await?;
-    let restore = format!("CREATE DATABASE copy;\n\\connect copy\n{}", dump.stdout);
-    db.postgres.sql("db", &restore).await?;
-    let copy = connect(&db.postgres.url("test", "copy")).await?;
-    // A cluster whose disks were rolled back lists the old grant as current.
-    let grants = json!([{"scope": "jobs/a", "epoch": 1}]);
-    let reseed = format!(
-        "SELECT epoch_guard.reseed('{INCARNATION}', {}, '{grants}')",
-        epoch_now()
-    );
-    let as_on_a_logical_replica = "ALTER SEQUENCE epoch_guard.floor_epoch_bound RESTART;
-        ALTER SEQUENCE epoch_guard.floor_incarnation_bound RESTART";
-    for event in ["", &reseed, as_on_a_logical_replica] {
-        copy.batch_execute(event).await?;
-        assert_eq!(
-            answer(&copy, &admit("jobs/a", 1)).await,
-            BELOW_FLOOR,
-            "{event}"
-        );
-    }
-    Ok(())
-}
-
-#[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Result<()> {
     let postgres = Postgres::start().await?;
     let steps: Vec<_> = STEPS
@@ -135,4 +109,37 @@ async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Re
         assert_eq!(answer(&writer, &admit("jobs/a", 1)).await, expected);
     }
     Ok(())
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn a_floor_survives_a_dump_a_reseed_and_lost_sequences() -> Result<()> {
+        let db = Database::new().await?;
+        db.run(&admit("jobs/a", 2)).await?;
+        db.pass_and_sweep("31d").await?;
+        let dump = run(Command::new(program("pg_dump")).arg(db.postgres.url("test", "db"))).await?;
+        let restore = format!("CREATE DATABASE copy;\n\\connect copy\n{}", dump.stdout);
+        db.postgres.sql("db", &restore).await?;
+        let copy = connect(&db.postgres.url("test", "copy")).await?;
+        // A cluster whose disks were rolled back lists the old grant as current.
+        let grants = json!([{"scope": "jobs/a", "epoch": 1}]);
+        let reseed = format!(
+            "SELECT epoch_guard.reseed('{INCARNATION}', {}, '{grants}')",
+            epoch_now()
+        );
+        let as_on_a_logical_replica = "ALTER SEQUENCE epoch_guard.floor_epoch_bound RESTART;
+        ALTER SEQUENCE epoch_guard.floor_incarnation_bound RESTART";
+        for event in ["", &reseed, as_on_a_logical_replica] {
+            copy.batch_execute(event).await?;
+            assert_eq!(
+                answer(&copy, &admit("jobs/a", 1)).await,
+                BELOW_FLOOR,
+                "{event}"
+            );
+        }
+        Ok(())
+    }
 }

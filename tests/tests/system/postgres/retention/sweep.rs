@@ -3,10 +3,12 @@
 use anyhow::Result;
 
 use super::{
-    DONE, Database, LEVELS, admit, admit_once, answer, begin_call, bystander, finish_call,
+    BELOW_FLOOR, DONE, Database, LEVELS, admit, admit_once, answer, begin_call, bystander,
+    epoch_now, finish_call,
 };
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn an_open_transaction_has_swept_nothing_and_its_commit_waits_for_nobody() -> Result<()> {
     const IMMEDIATE: &str = "SET CONSTRAINTS ALL IMMEDIATE;";
     let db = Database::new().await?;
@@ -44,6 +46,7 @@ async fn an_open_transaction_has_swept_nothing_and_its_commit_waits_for_nobody()
 }
 
 #[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn a_sweep_respects_what_has_happened_since_its_snapshot() -> Result<()> {
     let db = Database::new().await?;
     for level in LEVELS {
@@ -83,53 +86,60 @@ const ADD_JOBS: &str = "DO $$ DECLARE name text; BEGIN
     END LOOP;
 END $$";
 
-#[tokio::test]
-async fn ten_periods_of_jobs_leave_as_many_rows_as_two() -> Result<()> {
-    let all_rows = "SELECT sum(rows_in(oid)) FROM pg_class
-        WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind = 'r'";
-    let rows_in = "CREATE FUNCTION public.rows_in(name regclass, OUT count bigint) LANGUAGE plpgsql
-        AS $$ BEGIN EXECUTE 'SELECT count(*) FROM ' || name INTO count; END $$";
-    let db = Database::new().await?;
-    db.run(rows_in).await?;
-    db.run(&bystander()).await?;
-    let model = begin_call("model", 2) + &finish_call("model", DONE);
-    let write = admit_once("bystander", super::epoch_now()).replace("'once'", "random()::text");
-    let mut rows = Vec::new();
-    for _half_period in 0..20 {
-        db.run(&model).await?;
-        db.run(ADD_JOBS).await?;
-        db.pass("15 days 1 hour").await?;
-        for _ in 0..5 {
-            db.app.batch_execute(&write).await?;
-        }
-        db.run("VACUUM fence, intent, guess").await?;
-        rows.push(db.read(all_rows).await.parse::<u64>()?);
-    }
-    assert!(rows[3] > 600 && rows[19] <= rows[3] * 12 / 10, "{rows:?}");
-    assert_eq!(db.write(&admit("jobs/late", 1)).await, super::BELOW_FLOOR);
-    Ok(())
-}
+mod slow {
+    use super::*;
 
-#[tokio::test]
-async fn a_batch_reads_only_its_own_pages() -> Result<()> {
-    let db = Database::new().await?;
-    // The plans are made while the tables are tiny.
-    for epoch in 1..8 {
-        db.run(&admit_once("jobs/a", epoch)).await?;
-        db.pass("31d").await?;
+    #[tokio::test]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn ten_periods_of_jobs_leave_as_many_rows_as_two() -> Result<()> {
+        let all_rows = "SELECT sum(rows_in(oid)) FROM pg_class
+        WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind = 'r'";
+        let rows_in =
+            "CREATE FUNCTION public.rows_in(name regclass, OUT count bigint) LANGUAGE plpgsql
+        AS $$ BEGIN EXECUTE 'SELECT count(*) FROM ' || name INTO count; END $$";
+        let db = Database::new().await?;
+        db.run(rows_in).await?;
         db.run(&bystander()).await?;
+        let model = begin_call("model", 2) + &finish_call("model", DONE);
+        let write = admit_once("bystander", epoch_now()).replace("'once'", "random()::text");
+        let mut rows = Vec::new();
+        for _half_period in 0..20 {
+            db.run(&model).await?;
+            db.run(ADD_JOBS).await?;
+            db.pass("15 days 1 hour").await?;
+            for _ in 0..5 {
+                db.app.batch_execute(&write).await?;
+            }
+            db.run("VACUUM fence, intent, guess").await?;
+            rows.push(db.read(all_rows).await.parse::<u64>()?);
+        }
+        assert!(rows[3] > 600 && rows[19] <= rows[3] * 12 / 10, "{rows:?}");
+        assert_eq!(db.write(&admit("jobs/late", 1)).await, BELOW_FLOOR);
+        Ok(())
     }
-    db.run(&(begin_call("model", 2) + &finish_call("model", DONE)))
-        .await?;
-    db.pass("31d").await?;
-    db.run(&ADD_JOBS.replace("200", "5000")).await?;
-    let read = "SELECT max(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
+
+    #[tokio::test]
+    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    async fn a_batch_reads_only_its_own_pages() -> Result<()> {
+        let db = Database::new().await?;
+        // The plans are made while the tables are tiny.
+        for epoch in 1..8 {
+            db.run(&admit_once("jobs/a", epoch)).await?;
+            db.pass("31d").await?;
+            db.run(&bystander()).await?;
+        }
+        db.run(&(begin_call("model", 2) + &finish_call("model", DONE)))
+            .await?;
+        db.pass("31d").await?;
+        db.run(&ADD_JOBS.replace("200", "5000")).await?;
+        let read = "SELECT max(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
         WHERE relnamespace = 'epoch_guard'::regnamespace AND relname !~ 'forget_rule'";
-    let sweep = format!("BEGIN; SELECT sweep(); {read}");
-    let most: u64 = db.read(&sweep).await.parse()?;
-    // A scan of any table or index would reach 5,000.
-    assert!((1..5_000).contains(&most), "{most}");
-    let left: u64 = db.read("SELECT count(*) FROM fence").await.parse()?;
-    assert!((4_500..4_900).contains(&left), "{left}");
-    Ok(())
+        let sweep = format!("BEGIN; SELECT sweep(); {read}");
+        let most: u64 = db.read(&sweep).await.parse()?;
+        // A scan of any table or index would reach 5,000.
+        assert!((1..5_000).contains(&most), "{most}");
+        let left: u64 = db.read("SELECT count(*) FROM fence").await.parse()?;
+        assert!((4_500..4_900).contains(&left), "{left}");
+        Ok(())
+    }
 }
