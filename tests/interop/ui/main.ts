@@ -16,7 +16,7 @@ const PAGE_BYTES_MAX = 200_000;
 const MEASURED_UPDATES = 30;
 const DESKTOP = { width: 1280, height: 800 };
 const PHONE = { width: 360, height: 740 };
-/** The last two have each size and each colour scheme once. Only the tier `full-size` takes all. */
+/** The last two have each size and each colour scheme once. Only the tier `soak` takes all. */
 const VIEWS = [
   ['phone', PHONE, 'light'],
   ['dark', DESKTOP, 'dark'],
