@@ -43,7 +43,7 @@ impl Figure {
         Self { name, unit, better }
     }
 
-    /// A figure of which less is better.
+    /// A figure for which a lower value is better.
     pub(crate) const fn cost(name: &'static str, unit: &'static str) -> Self {
         Self::new(name, unit, Better::Lower)
     }
@@ -59,7 +59,7 @@ impl Figure {
 /// One measured value.
 #[derive(Debug, Clone)]
 pub(crate) struct Sample {
-    /// What sets it apart within its shape, such as "16 clients".
+    /// What distinguishes this sample from the others of its shape, such as "16 clients".
     pub(crate) case: String,
     pub(crate) figure: Figure,
     pub(crate) value: f64,

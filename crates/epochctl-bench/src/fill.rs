@@ -10,15 +10,16 @@ use tokio::task::JoinSet;
 use crate::scopes;
 use crate::system::{Cluster, Connection as _, System};
 
-/// The most that epochd's AcquireMany takes. etcd's transactions take 128.
+/// The most scopes that epochd's AcquireMany accepts. An etcd transaction accepts 128.
 const SCOPES_A_CALL: u64 = 64;
-/// Enough to keep the leader busy.
+/// Enough concurrent calls to keep the leader busy.
 const CALLS_IN_FLIGHT: usize = 16;
-/// For scopes with their own sessions, which take two calls each.
+/// The number of concurrent clients that fill a cluster with one session for each scope. Each such
+/// scope takes two calls.
 const CLIENTS: usize = 256;
 
-/// Acquires `count` scopes in one new session, and adds each to `held`. After an error, `held` is
-/// still exact.
+/// Acquires `count` scopes in one new session, and counts each granted scope in `held`. `held` is
+/// exact even after an error.
 pub(crate) async fn shared_session<S: System>(
     cluster: &Cluster<S>,
     count: u64,

@@ -1,7 +1,7 @@
 //! The bench: starts epochd, etcd and PostgreSQL on this machine, gives them the same loads, and
 //! reports the figures side by side.
 //!
-//! A [`Shape`] is one kind of load. Each is written once, against the traits in `system`.
+//! A [`Shape`] is one kind of load. Each shape is written once, against the traits in `system`.
 //! [`Bench::run`] repeats the shapes and returns a [`Report`]. `epochctl bench` is the caller.
 //!
 //! | subject | files |

@@ -15,11 +15,11 @@ use crate::figure::Figure;
 use crate::machine::Device;
 use crate::platform::cpu_time;
 
-/// Longer latencies count as this long.
+/// The highest latency that the histograms store. A longer latency is recorded as this value.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
 /// A window that waits for more operations lasts at most this many times its duration.
 const STRETCH_MAX: u32 = 10;
-/// How often such a window counts its operations.
+/// How often a window that waits for more operations counts them.
 const COUNT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Where clients record their operations.
@@ -39,7 +39,7 @@ impl Meter {
         self.latencies_us.lock().saturating_record(in_us(latency));
     }
 
-    /// For an operation that does more than acquire: the time until its grant.
+    /// Records the time until the grant, for an operation that does more than acquire.
     pub(crate) fn record_grant(&self, latency: Duration) {
         self.grants_us.lock().saturating_record(in_us(latency));
     }
@@ -53,9 +53,9 @@ fn in_us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The CPU time of a process and of its children, ended or not.
+/// The CPU time of a process and of its children, including children that have ended.
 fn family_cpu_time(pid: u32) -> Result<Duration> {
-    // A child that has just ended has no clock, and counts among the ended ones.
+    // A child that has just ended has no CPU clock. Its time is part of `ended_children_cpu_time`.
     let children: Duration = procfs::children(pid)?.into_iter().flat_map(cpu_time).sum();
     Ok(cpu_time(pid)? + children + procfs::ended_children_cpu_time(pid)?)
 }
@@ -63,13 +63,13 @@ fn family_cpu_time(pid: u32) -> Result<Duration> {
 /// The processes and the disk that a load uses.
 #[derive(Default)]
 pub(crate) struct Gauges {
-    /// The leader first.
+    /// The servers' process ids, with the leader first.
     pub(crate) servers: Vec<u32>,
     /// Whether the servers work in child processes.
     pub(crate) servers_fork: bool,
     /// The PostgreSQL servers that jobs write to.
     pub(crate) databases: Vec<u32>,
-    /// The process that makes the calls, unless it is this one.
+    /// The id of the process that makes the calls. `None` means this process.
     pub(crate) generator: Option<u32>,
     pub(crate) device: Option<Device>,
 }
@@ -84,7 +84,7 @@ impl Gauges {
         self.servers.iter().map(of_server).collect()
     }
 
-    /// Running totals.
+    /// Reads the running total of each cost.
     fn read(&self) -> Result<Vec<(Figure, f64)>> {
         let in_us = |time: Duration| time.as_secs_f64() * 1e6;
         let servers: Vec<_> = self.cpu_times()?.into_iter().map(in_us).collect();
@@ -116,7 +116,7 @@ pub(crate) struct Window {
     /// Zero, unless the clients call [`Meter::record_grant`].
     pub(crate) grant_p50_ms: f64,
     pub(crate) operations: f64,
-    /// For each operation.
+    /// The costs per operation.
     costs: Vec<(Figure, f64)>,
 }
 
@@ -136,7 +136,7 @@ impl Window {
     }
 }
 
-/// Running clients. Dropping it aborts them.
+/// A set of running clients. Dropping the load aborts them.
 pub(crate) struct Load {
     meter: Arc<Meter>,
     clients: JoinSet<Result<()>>,
@@ -166,18 +166,19 @@ impl Load {
         self.clients.spawn(client);
     }
 
-    /// Starts a task that only receives. It is aborted after the clients have ended.
+    /// Starts a task that only receives. The task is aborted after the clients have ended.
     pub(crate) fn listen(&mut self, listener: impl Future<Output = Result<()>> + Send + 'static) {
         self.listeners.spawn(listener);
     }
 
     /// Measures for `duration`, or until the first operation if that takes longer. Fails as soon as
-    /// a client does.
+    /// a client fails.
     pub(crate) async fn window(&mut self, gauges: &Gauges, duration: Duration) -> Result<Window> {
         self.window_of(gauges, duration, 0).await
     }
 
-    /// As [`window`](Self::window), but goes on until it has `operations`, within a bound.
+    /// Like [`window`](Self::window), but continues until `operations` operations have ended, for
+    /// at most [`STRETCH_MAX`] times `duration`.
     pub(crate) async fn window_of(
         &mut self,
         gauges: &Gauges,
@@ -237,7 +238,8 @@ impl Load {
         self.window(gauges, settings.window()).await
     }
 
-    /// Lets every client end its operation, so that none is left for the next measurement.
+    /// Lets every client finish its operation, so that no operation spills into the next
+    /// measurement.
     pub(crate) async fn finish(self) -> Result<()> {
         self.meter.is_running.store(false, Ordering::Relaxed);
         let ended = wait::bounded("the clients have ended", wait::all(self.clients)).await?;

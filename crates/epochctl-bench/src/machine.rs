@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use rustix::fs::{major, minor, stat, statfs};
 
-/// The block layer counts in these, whatever the device's own sectors are.
+/// The unit in which the block layer counts, whatever the device's own sector size is.
 const SECTOR_BYTES: u64 = 512;
 /// `TMPFS_MAGIC` in statfs(2).
 const TMPFS: i128 = 0x0102_1994;
-/// Flushes of which the median is taken.
+/// The number of flushes from which the median flush time is taken.
 const FLUSHES: usize = 51;
 
 pub(crate) fn cores() -> usize {
@@ -48,9 +48,9 @@ pub(crate) fn is_in_memory(folder: &Path) -> bool {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Ticks {
     pub(crate) all: u64,
-    /// Including waits for a disk.
+    /// Idle time, including waits for a disk.
     pub(crate) idle: u64,
-    /// What the hypervisor gave to other machines.
+    /// The time that the hypervisor gave to other machines.
     pub(crate) stolen: u64,
 }
 
@@ -59,7 +59,8 @@ impl Ticks {
         Self::parse(&fs::read_to_string("/proc/stat")?).context("/proc/stat has no CPU times")
     }
 
-    /// The columns are described in proc(5). Those after the eighth repeat parts of the first two.
+    /// Parses the first line of `/proc/stat`, as described in proc(5). The columns after the eighth
+    /// are ignored, because they repeat parts of the first two.
     fn parse(stat: &str) -> Option<Self> {
         let columns = stat.strip_prefix("cpu ")?.split_whitespace().take(8);
         let ticks: Vec<u64> = columns
@@ -81,7 +82,7 @@ impl FlushProbe {
 
     pub(crate) fn new(folder: &Path) -> Result<Self> {
         let mut file = tempfile::tempfile_in(folder)?;
-        // The systems' logs are allocated ahead too.
+        // Allocate the block in advance, as the measured systems do for their logs.
         file.write_all(&Self::BLOCK)?;
         file.sync_all()?;
         Ok(Self(file))
@@ -104,25 +105,28 @@ pub(crate) fn flush_time(folder: &Path) -> Result<Duration> {
     Ok(times[FLUSHES / 2])
 }
 
-/// A block device's counters. A process's own `write_bytes` would count whole folios.
+/// A block device's counters. The bench uses these because a process's own `write_bytes` counts
+/// whole folios of the page cache.
 #[derive(Debug, Clone)]
 pub(crate) struct Device(PathBuf);
 
 impl Device {
-    /// `None` if the folder's file system names no block device, as tmpfs and overlays do not.
+    /// The device that holds `folder`. `None` if the file system names no block device, as with
+    /// tmpfs and overlays.
     pub(crate) fn of(folder: &Path) -> Option<Self> {
         let number = stat(folder).ok()?.st_dev;
         let path = format!("/sys/dev/block/{}:{}/stat", major(number), minor(number));
         Some(Self(path.into())).filter(|device| device.written_bytes().is_some())
     }
 
-    /// By all processes, since the machine started.
+    /// The bytes that all processes have written to the device since the machine started.
     pub(crate) fn written_bytes(&self) -> Option<u64> {
         written_bytes_in(&fs::read_to_string(&self.0).ok()?)
     }
 }
 
-/// The columns are described in the kernel's `Documentation/block/stat.rst`.
+/// Parses a device's `stat` file. Its columns are described in the kernel's
+/// `Documentation/block/stat.rst`.
 fn written_bytes_in(stat: &str) -> Option<u64> {
     Some(stat.split_whitespace().nth(6)?.parse::<u64>().ok()? * SECTOR_BYTES)
 }

@@ -23,7 +23,7 @@ use tokio::process::{Child, ChildStdout};
 
 const PYTHON_WORKER: &str = include_str!("../workers/worker.py");
 const NODE_WORKER: &str = include_str!("../workers/worker.js");
-/// Lines of a failed worker's stderr in the error.
+/// How many lines of a failed worker's stderr the error includes.
 const LOG_LINES: usize = 30;
 
 /// A language whose worker is a process of its own.
@@ -63,8 +63,9 @@ pub struct Packages {
 }
 
 impl Packages {
-    /// The defaults are `python3` and `node` on the `PATH`, and `./node_modules`. If a default does
-    /// not work, its language is left out. What is named must work.
+    /// Takes the paths that the user gave. The defaults are `python3` and `node` on the `PATH`, and
+    /// `./node_modules`. If a default does not work, its language is left out. If a given path does
+    /// not work, the run fails.
     pub fn new(
         python: Option<PathBuf>,
         node: Option<PathBuf>,
@@ -78,8 +79,8 @@ impl Packages {
         }
     }
 
-    /// Tries each language, in a temporary folder under `data`. Returns a remark for each that is
-    /// left out.
+    /// Tries each language, in a temporary folder under `data`. Returns a remark for each language
+    /// that is left out.
     pub(crate) fn probe(&mut self, data: &Path) -> Result<Vec<String>> {
         let names_node = self.node.is_some() || self.node_modules.is_some();
         let mut remarks = Vec::new();
@@ -140,7 +141,7 @@ impl Packages {
         command.arg(plan.to_string()).envs(variables.to_vec());
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::create(folder.path().join("log"))?);
-        // In a group of its own, so that Ctrl-C reaches the bench first.
+        // The worker gets its own process group, so that Ctrl-C reaches the bench first.
         command.process_group(0);
         let mut command = tokio::process::Command::from(command);
         let mut process = command.kill_on_drop(true).spawn()?;
@@ -166,7 +167,7 @@ pub(crate) fn isolated(program: &Path) -> Command {
     command
 }
 
-/// A running worker program. Dropping it kills it.
+/// A running worker program. Dropping this value kills the program.
 pub(crate) struct Worker {
     language: Language,
     lines: Lines<BufReader<ChildStdout>>,
@@ -179,12 +180,12 @@ impl Worker {
         self.process.id().context("a worker has ended")
     }
 
-    /// Asks it to end its work, and to exit.
+    /// Closes the worker's stdin, which makes it finish its work and exit.
     pub(crate) fn stop(&mut self) {
         self.process.stdin = None;
     }
 
-    /// Its next line, or `None` after it has exited without an error.
+    /// The worker's next line of output, or `None` after it has exited without an error.
     pub(crate) async fn next_line(&mut self) -> Result<Option<String>> {
         if let Some(line) = self.lines.next_line().await? {
             return Ok(Some(line));

@@ -1,10 +1,11 @@
-//! What differs between Linux and macOS, where no benchmark runs.
+//! The code that differs between Linux and macOS. No benchmark runs on macOS.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
-/// User and system time of all threads that a process has had. `/proc` has it only to 10 ms.
+/// The user and system time of all threads that a process has had. This uses the process's CPU
+/// clock, because `/proc` has a resolution of only 10 ms.
 #[cfg(target_os = "linux")]
 pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     use anyhow::Context as _;

@@ -1,4 +1,4 @@
-//! Finding out when a cluster grants, while nodes fail or start.
+//! Measures when a cluster is able to grant, while nodes fail or start.
 //!
 //! The probe starts acquires at a fixed pace, as many independent callers would. A few clients in a
 //! loop would all be stuck in a call to the failed node, and would measure their own time-out.
@@ -16,12 +16,12 @@ use crate::system::{Cluster, RetryingClient as _, SessionOf, System};
 /// The time between two acquires, and so the probe's resolution.
 const PACE: Duration = Duration::from_millis(10);
 
-/// Dropping it abandons the calls in flight.
+/// Starts an acquire every [`PACE`]. Dropping the probe abandons the calls in flight.
 pub(crate) struct Probe<S: System> {
     client: S::Client,
     session: SessionOf<S>,
     pace: Interval,
-    /// Each yields when it began and when it was granted.
+    /// The calls in flight. Each returns the time when it began and the time when it was granted.
     calls: JoinSet<Result<[Duration; 2]>>,
     /// When each grant arrived, by [`epoch_clock::boot`].
     grants: Vec<Duration>,

@@ -22,7 +22,7 @@ pub struct Report {
     results: Vec<Row>,
     /// The programs and the machine.
     pub setup: Setup,
-    /// What a reader should know about the figures: the remarks, under their name in the JSON output.
+    /// Remarks that help a reader to interpret the figures. The JSON output calls them `notes`.
     pub notes: Vec<String>,
     /// One error for each shape and system that failed.
     pub failures: Vec<String>,
@@ -45,14 +45,14 @@ struct Row {
     ratio_range: Option<[f64; 2]>,
     epochd: Summary,
     etcd: Option<Summary>,
-    /// As `ratio`, for the lease table.
+    /// Like `ratio`, but to the lease table with a standby.
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres_ratio: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres_ratio_range: Option<[f64; 2]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres: Option<Summary>,
-    /// The same, for the lease table without a standby.
+    /// Like `ratio`, but to the lease table without a standby.
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres_alone_ratio: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,7 +92,7 @@ impl Row {
         std::iter::once(("epochd", &self.epochd)).chain(rivals.into_iter().flatten())
     }
 
-    /// How many times better than the rival's epochd's figure is.
+    /// The factor by which epochd's figure is better than the rival's.
     fn advantage(&self, rival: Rival) -> Option<f64> {
         match self.figure.better {
             Better::Higher => self.ratio_to(rival),
@@ -101,8 +101,8 @@ impl Row {
         }
     }
 
-    /// The system whose worst repetition is better than the other's best. One repetition
-    /// shows no spread, so it has no winner.
+    /// The system whose worst repetition is better than the other system's best. A run with one
+    /// repetition shows no spread, so it has no winner.
     fn winner(&self, rival: Rival) -> Option<&'static str> {
         let other = self.of(rival).filter(|summary| summary.values.len() > 1)?;
         let overlap = self.epochd.min <= other.max && other.min <= self.epochd.max;
@@ -121,8 +121,9 @@ fn ratio(epochd: &Summary, rival: Option<&Summary>) -> Option<f64> {
     (epochd > 0.0 && rival > 0.0).then(|| epochd / rival)
 }
 
-/// Divides within each repetition, where both systems ran at nearly the same time. The ratio of the
-/// medians always lies in this range.
+/// The lowest and highest ratio of epochd to the rival. Each ratio is taken within one repetition,
+/// where both systems ran at nearly the same time. The ratio of the medians always lies in this
+/// range.
 fn ratio_range(epochd: &Summary, rival: Option<&Summary>) -> Option<[f64; 2]> {
     let rival = rival.filter(|rival| rival.values.len() == epochd.values.len())?;
     let pairs = epochd.values.iter().zip(&rival.values);
@@ -143,7 +144,7 @@ impl Report {
         }
     }
 
-    /// Whether it has no figure.
+    /// Whether the report has no figures.
     pub fn is_empty(&self) -> bool {
         self.results.is_empty()
     }
@@ -196,7 +197,7 @@ impl Report {
         self.results.iter().filter(move |row| row.shape == shape)
     }
 
-    /// The rows of the main figures that the rival has too.
+    /// The rows of the headline figures that were measured on the rival too.
     fn comparisons(&self, rival: Rival) -> Vec<&Row> {
         let mut rows = Vec::new();
         for shape in self.shapes() {

@@ -1,4 +1,4 @@
-//! Running the shapes: each in turn, and within a shape the systems alternately.
+//! Runs the shapes one after another. Within a shape, the systems take turns.
 
 use std::time::Duration;
 
@@ -44,11 +44,12 @@ impl Bench {
         })
     }
 
-    /// Runs the shapes, and blocks meanwhile: the generator has a runtime of its own.
+    /// Runs the shapes. This function blocks, because the load generator has its own runtime.
     ///
-    /// A shape that fails has no figures in the report, or none of the rival that failed. The others
-    /// still run. After `interrupt`, the report has the shapes that had ended. No server or data is
-    /// left either way.
+    /// If a shape fails on epochd, the report has no figures for that shape. If it fails on a
+    /// rival, only that rival's figures are missing. The other shapes still run. After `interrupt`,
+    /// the report has the shapes that had finished. In every case, all servers and their data are
+    /// removed.
     pub fn run(self, interrupt: &CancellationToken) -> Report {
         let runtime = generator(self.setup.generator_threads);
         let mut report = Report::new(self.setup);
@@ -90,8 +91,8 @@ fn fail(shape: Shape, system: &str, error: &Error, settings: &Settings, report: 
     report.failures.push(failure);
 }
 
-/// Asks a new cluster, made like those of the shapes, whether it keeps a history. An older epochd
-/// keeps none, and is measured with a warning.
+/// Starts a cluster as the shapes do, and asks whether it keeps a history of grants. An epochd
+/// below format 3 keeps none, and is measured with a warning.
 async fn check_history(settings: &Settings, report: &mut Report) -> Result<()> {
     let cluster = Cluster::<Epochd>::start(settings).await?;
     let status = cluster.client().await?.0.status().await?;
@@ -107,9 +108,11 @@ async fn check_history(settings: &Settings, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Alternates, so that a machine that changes its speed affects all systems alike.
+/// Runs all repetitions of a shape. The systems take turns, so that a change in the machine's speed
+/// affects all of them alike.
 ///
-/// Fails only if epochd does. If a rival fails, as etcd may on a very slow disk, the others go on.
+/// Fails only if the shape fails on epochd. If a rival fails, as etcd may on a very slow disk, the
+/// other systems continue.
 async fn run_shape(
     shape: Shape,
     settings: &Settings,

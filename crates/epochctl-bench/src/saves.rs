@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use crate::system::NODES;
 use crate::system::epochd::{Epochd, id};
 
-/// A node updates these metrics once a second.
+/// How often the metrics are read. A node updates them once a second.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The counts of all nodes together.

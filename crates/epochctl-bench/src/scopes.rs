@@ -6,13 +6,13 @@ const SCOPE_BYTES: usize = 64;
 
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// A new scope of 64 bytes. Like names made of ids and hashes, these are spread over the whole key
-/// space and compress badly.
+/// A new scope of 64 bytes. Like names made of ids and hashes, the scopes are spread over the whole
+/// key space and compress badly.
 pub(crate) fn fresh() -> String {
     fresh_under("bench/")
 }
 
-/// As [`fresh`], under a prefix of at most 48 bytes.
+/// Like [`fresh`], but under a prefix of at most 48 bytes.
 pub(crate) fn fresh_under(prefix: &str) -> String {
     let mut scope = String::with_capacity(SCOPE_BYTES + 16);
     scope.push_str(prefix);

@@ -21,27 +21,27 @@ pub enum Calls {
 /// The settings of one run.
 #[derive(Clone)]
 pub struct Settings {
-    /// If empty, all shapes; in a quick run, the main ones.
+    /// The shapes to run. If this is empty, all shapes run, or only the main shapes in a quick run.
     pub shapes: Vec<Shape>,
     /// Chooses the shorter defaults.
     pub quick: bool,
     /// Runs only the shapes and cases that the scorecard needs, and all cases of `job`.
     pub scorecard: bool,
-    /// Numbers of clients. If empty, each shape has its own.
+    /// The numbers of clients to measure. If this is empty, each shape uses its own default.
     pub clients: Vec<usize>,
-    /// Limits `acquire` to these cases.
+    /// If set, the shape `acquire` measures only this kind of call.
     pub calls: Option<Calls>,
-    /// Numbers of held scopes. If empty, each shape has its own.
+    /// The numbers of held scopes to measure. If this is empty, each shape uses its own default.
     pub held: Vec<u64>,
-    /// The length of one measurement. If absent, each shape has its own.
+    /// The length of one measurement. With `None`, each shape uses its own default.
     pub duration: Option<Duration>,
     /// How often each measurement is made.
     pub repetitions: u32,
-    /// The generator's threads. If absent, one for every four cores.
+    /// The number of the load generator's threads. The default is one for every four cores.
     pub threads: Option<usize>,
-    /// Added to each `fdatasync` of the servers. This needs strace.
+    /// A delay that is added to each `fdatasync` of the servers. This needs strace.
     pub flush: Option<Duration>,
-    /// Added between the servers. Clients stay next to each of them.
+    /// A round-trip time that is added between the servers. Calls from clients are not delayed.
     pub round_trip: Option<Duration>,
     /// The folder in which the servers get their temporary folders.
     pub data: PathBuf,
@@ -49,7 +49,7 @@ pub struct Settings {
     pub epochd: PathBuf,
     /// The `epochctl` that installs the guard for `job`.
     pub epochctl: PathBuf,
-    /// For the Python and TypeScript rows.
+    /// The packages that the Python and TypeScript rows use.
     pub packages: Packages,
     /// The program `etcd`, if it is to be measured too.
     pub etcd: Option<PathBuf>,
@@ -57,7 +57,7 @@ pub struct Settings {
     pub postgres: bool,
     /// The command line, for the report.
     pub command: Vec<String>,
-    /// Gets a line of progress for each step.
+    /// Called with a line of progress for each step.
     pub on_step: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
@@ -86,7 +86,8 @@ impl Settings {
         rising(&self.clients, default)
     }
 
-    /// For shapes that have one number of clients.
+    /// The highest number of clients that was given, or `default`. For shapes that measure only one
+    /// number of clients.
     pub(crate) fn most_clients_or(&self, default: usize) -> usize {
         self.clients.iter().copied().max().unwrap_or(default)
     }
@@ -100,7 +101,7 @@ impl Settings {
         self.duration.unwrap_or(Duration::from_secs(default_s))
     }
 
-    /// What the servers run under.
+    /// The wrapper command under which the servers run. It is empty unless flushes are delayed.
     pub(crate) fn launcher(&self) -> Vec<OsString> {
         self.flush.map(slowing_flushes).unwrap_or_default()
     }

@@ -35,7 +35,7 @@ impl From<Shape> for &'static str {
 }
 
 impl Shape {
-    /// In the order in which they run.
+    /// All shapes, in the order in which they run.
     pub const ALL: [Self; 17] = [
         Self::Job,
         Self::Acquire,
@@ -53,11 +53,12 @@ impl Shape {
         Self::Verify,
         Self::Guard,
         Self::Steady,
-        // Last, because it writes and deletes gigabytes, after which a disk may stall.
+        // `Growth` runs last, because it writes and deletes gigabytes, after which a disk may
+        // stall.
         Self::Growth,
     ];
 
-    /// Its name on the command line and in reports.
+    /// The shape's name on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Job => "job",
@@ -80,7 +81,7 @@ impl Shape {
         }
     }
 
-    /// What it measures, in one line.
+    /// What the shape measures, in one line.
     pub fn about(self) -> &'static str {
         match self {
             Self::Job => "Workers take a new scope, write one row to PostgreSQL, and give it back",
@@ -105,7 +106,7 @@ impl Shape {
         }
     }
 
-    /// Whether a quick run includes it.
+    /// Whether a quick run includes this shape.
     pub(crate) fn is_main(self) -> bool {
         self.runs_on_etcd()
             && !matches!(
@@ -114,7 +115,7 @@ impl Shape {
             )
     }
 
-    /// Whether the scorecard has one of its figures.
+    /// Whether the scorecard has one of this shape's figures.
     pub(crate) fn is_on_scorecard(self) -> bool {
         matches!(
             self,
@@ -122,12 +123,12 @@ impl Shape {
         )
     }
 
-    /// Whether it runs the Python and npm packages.
+    /// Whether this shape runs the Python and npm packages.
     pub(crate) fn uses_packages(self) -> bool {
         matches!(self, Self::Job | Self::Hold)
     }
 
-    /// Whether etcd has a counterpart.
+    /// Whether this shape can be measured on etcd.
     pub fn runs_on_etcd(self) -> bool {
         !matches!(
             self,
@@ -135,13 +136,13 @@ impl Shape {
         )
     }
 
-    /// Whether a lease table has a counterpart.
+    /// Whether this shape can be measured on a lease table.
     pub(crate) fn runs_on_postgres(self) -> bool {
         matches!(self, Self::Job | Self::Acquire | Self::AcquireRelease)
     }
 
-    /// Whether the runner repeats it. Growth repeats its own measurements, because filling its
-    /// cluster takes minutes. Steady is one long run.
+    /// Whether the runner repeats this shape. `Growth` repeats its own measurements, because
+    /// filling its cluster takes minutes. `Steady` is one long run.
     pub(crate) fn is_repeated(self) -> bool {
         !matches!(self, Self::Growth | Self::Steady)
     }

@@ -1,4 +1,4 @@
-//! Measuring a shape. Each has a file of its own, and starts the clusters that it needs.
+//! Measuring a shape. Each shape has its own file, and starts the clusters that it needs.
 
 mod acquire;
 mod failover;
@@ -43,8 +43,8 @@ impl Shape {
         }
     }
 
-    /// Runs the shape once. For `job`, and unless it [runs on etcd](Self::runs_on_etcd), `S` must be
-    /// epochd.
+    /// Runs the shape once on the system `S`. `S` must be epochd for `job`, and for every shape
+    /// that does not [run on etcd](Self::runs_on_etcd).
     pub(crate) async fn measure<S: System>(self, settings: &Settings) -> Result<Findings> {
         match self {
             Self::Job => Box::pin(job::measure(None, settings)).await,

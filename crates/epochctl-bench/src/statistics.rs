@@ -8,12 +8,12 @@ pub(crate) struct Summary {
     pub(crate) median: f64,
     pub(crate) min: f64,
     pub(crate) max: f64,
-    /// In the order in which they were measured.
+    /// The values, in the order in which they were measured.
     pub(crate) values: Vec<f64>,
 }
 
 impl Summary {
-    /// `None` without values.
+    /// Summarises `values`. Returns `None` if there are none.
     pub(crate) fn of(values: Vec<f64>) -> Option<Self> {
         let mut sorted = values.clone();
         sorted.sort_by(f64::total_cmp);
@@ -38,7 +38,7 @@ impl Summary {
     }
 }
 
-/// At least three digits, except below 0.1.
+/// Formats a value with at least three significant digits, unless it is below 0.1.
 pub(crate) fn rounded(value: f64) -> String {
     match value.abs() {
         0.0 => "0".to_owned(),
@@ -50,7 +50,7 @@ pub(crate) fn rounded(value: f64) -> String {
     }
 }
 
-/// Such as "1 client" and "4,096 clients".
+/// A count with its noun, such as "1 client" or "4,096 clients".
 pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();
     let plural = if count == "1" { "" } else { "s" };

@@ -1,6 +1,7 @@
 //! A system under test: its processes, and its calls in epochd's terms.
 //!
-//! Architecture invariant: every call checks its answer, so a refusal is never an operation.
+//! Architecture invariant: every call checks its answer, so a refusal is never counted as an
+//! operation.
 
 mod cluster;
 pub(crate) mod epochd;
@@ -20,9 +21,9 @@ use self::grpc::Channel;
 pub(crate) use self::store::{Caller, LeaseStore};
 use crate::Settings;
 
-/// Nodes in a cluster. They are numbered from 0.
+/// The number of nodes in a cluster. The nodes are numbered from 0.
 pub(crate) const NODES: u16 = 3;
-/// Outlives every run, so that a shape need not send keepalives.
+/// A TTL that outlasts every run, so that a shape need not send keepalives.
 const SESSION_TTL: Duration = Duration::from_secs(24 * 3_600);
 
 /// The session type of a system.
@@ -37,7 +38,7 @@ pub(crate) trait System: Sized {
     /// Prepares the nodes, and starts none.
     fn create(settings: &Settings) -> Result<Self>;
     fn start(&mut self, node: u16) -> Result<()>;
-    /// With SIGKILL. Waits until the process is gone.
+    /// Kills a node with SIGKILL, and waits until the process is gone.
     fn kill(&mut self, node: u16) -> Result<()>;
     fn is_running(&mut self, node: u16) -> Result<bool>;
     fn pid(&self, node: u16) -> Result<u32>;
@@ -67,7 +68,7 @@ pub(crate) trait Connection: Clone + Send + 'static {
 
     fn over(channel: Channel) -> Self;
 
-    /// Whether the node leads. Fails unless it is ready to serve.
+    /// Whether the node is the leader. Fails unless the node is ready to serve.
     fn leads(&mut self) -> impl Future<Output = Result<bool>> + Send;
 
     /// The node's Raft term.
@@ -113,8 +114,9 @@ pub(crate) trait Connection: Clone + Send + 'static {
         held: Held,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Renews each session that `sessions` yields, on one stream. Yields one item for each, in
-    /// order. The first session must be ready at once: a server may send no headers before it.
+    /// Renews each session that `sessions` yields, on one stream. The returned stream yields one
+    /// item for each renewal, in order. The first session must be ready at once, because a server
+    /// may send no headers before the first request.
     fn keep_alive(
         &mut self,
         sessions: impl Stream<Item = Self::Session> + Send + 'static,

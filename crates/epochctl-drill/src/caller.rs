@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::recorder::Recorder;
 
-/// How often a call without an answer is made again, before the client gives up.
+/// How often the client makes a call that gets no answer, before it gives up.
 const CALLS_MAX: usize = 3;
 
 #[derive(Clone)]
@@ -105,7 +105,8 @@ impl Caller {
         self.open_as(ttl, None).await
     }
 
-    /// Runs in a task of its own: a cancelled open would leave a session that nobody knows.
+    /// Opens a session in a separate task, because a cancelled open would leave a session whose id
+    /// nobody knows.
     pub(crate) async fn open_as(
         &self,
         ttl: Duration,
@@ -174,8 +175,8 @@ impl RecordedSession {
         }));
     }
 
-    /// Calls until there is an answer, and records every call but a successful one. Returns when
-    /// that was sent.
+    /// Repeats a call until it gets an answer, at most [`CALLS_MAX`] times, and records every call
+    /// that fails. On success, returns the time when the successful call was sent, and its reply.
     async fn call<T, F>(&self, request: &Request, call: impl Fn() -> F) -> Result<(u64, T)>
     where
         F: Future<Output = Result<T, Error>>,
@@ -230,7 +231,8 @@ impl RecordedSession {
         Ok(())
     }
 
-    /// Releases a grant. If an earlier attempt did, another client may have the scope by now.
+    /// Releases a grant. `EPOCH_SUPERSEDED` counts as success: an earlier try may have released the
+    /// grant, and another client may hold the scope by now.
     pub(crate) async fn release(&self, grant: &HeldGrant) -> Result<()> {
         let scope = grant.scope.clone();
         let epoch = grant.epoch;
@@ -286,7 +288,8 @@ impl RecordedSession {
             request_id,
             wait: wait.map(|wait| duration::from_ms(duration::ceil_ms(wait))),
             seen,
-            // All sessions share one holder. This tells them apart in the history of grants.
+            // All sessions share one holder name. The metadata distinguishes them in the history of
+            // grants.
             metadata: self.id.hash().to_string(),
             ..v1::AcquireRequest::default()
         };

@@ -1,5 +1,5 @@
-//! The list of drills. Each is a function that injects its faults, says what it expects, and leaves
-//! the cluster healthy. The runner adds the clients and the checks that all drills share.
+//! The list of drills. Each drill is a function that injects its faults, says what it expects, and
+//! leaves the cluster healthy. The runner adds the clients and the checks that all drills share.
 
 mod clocks;
 mod disks;
@@ -32,13 +32,13 @@ type OnRunning = for<'a> fn(&'a mut Run, &'a RunningCluster) -> LocalBoxFuture<'
 /// One drill.
 #[derive(Debug, Clone, Copy)]
 pub struct Drill {
-    /// Its name on the command line.
+    /// The drill's name on the command line.
     pub name: &'static str,
-    /// What it does, in one line.
+    /// What the drill does, in one line.
     pub about: &'static str,
     pub(crate) own: Option<(Setup, OnOwn)>,
     pub(crate) running: Option<OnRunning>,
-    /// With fewer voters, a running cluster could not serve through the drill.
+    /// The fewest voters that a running cluster needs in order to keep serving during the drill.
     pub(crate) voters_min: usize,
     pub(crate) needs: Needs,
 }
@@ -62,7 +62,7 @@ const fn drill(name: &'static str, about: &'static str) -> Drill {
     }
 }
 
-/// A drill for a cluster of its own only.
+/// A drill that runs only on a cluster that it starts itself.
 macro_rules! own {
     ($name:literal, $setup:ident, $scenario:path, $about:literal) => {
         Drill {
@@ -157,17 +157,17 @@ impl Drill {
         DRILLS.iter().find(|drill| drill.name == name)
     }
 
-    /// Whether it can run on a cluster that it starts itself.
+    /// Whether the drill can run on a cluster that it starts itself.
     pub fn runs_on_own(&self) -> bool {
         self.own.is_some()
     }
 
-    /// Whether it can run on a cluster that is in use.
+    /// Whether the drill can run on a cluster that is in use.
     pub fn runs_on_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// How long its faults can outlast its process.
+    /// The lock delay of the drill's lock: how long the drill's faults can outlast its process.
     pub(crate) fn lock_delay(&self) -> Duration {
         match self.needs {
             Needs::RestartCommand => restart_command::OUTLASTS_DRILL,
@@ -175,7 +175,7 @@ impl Drill {
         }
     }
 
-    /// Why it cannot run there, and what would help.
+    /// Why the drill cannot run on `target`, and what would help. `None` if it can run.
     pub fn unfit_for(&self, target: &Target) -> Option<String> {
         let why = match (target, self.needs) {
             (Target::Own(_), _) if !self.runs_on_own() => "it runs only with --cluster",

@@ -1,7 +1,7 @@
 //! Drills: faults on real processes, while clients work and record what they see. `epoch-lab` judges
 //! the recording. The command line, its messages and the report call a recording a "history".
 //!
-//! [`DRILLS`] lists them, [`Drill::run`] runs one, and [`report::html`] draws the results.
+//! [`DRILLS`] lists the drills, [`Drill::run`] runs one, and [`report::html`] draws the results.
 //! `epochctl drill` and the system tests are the callers. `epoch-launcher` starts the processes.
 //!
 //! | subject | files |

@@ -15,7 +15,8 @@ use crate::run::Run;
 /// The first format that has a history.
 const FORMAT: u32 = 3;
 
-/// On a cluster that `is_own`, no node may be out of reach, or have pruned anything.
+/// Records what each node's history lists. If the drill started the cluster (`is_own`), every node
+/// must be reachable and must have pruned nothing.
 pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
     let status = run.client().status().await?;
     let unread = |node, why: String| run.log.record(Event::HistoryUnread { node, why });
@@ -27,7 +28,8 @@ pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
         unread(None, why);
         return Ok(());
     }
-    // Only the given endpoints: from here, an advertised address may lead to another cluster.
+    // Use only the given endpoints. From this machine, an advertised address may lead to another
+    // cluster.
     let mut endpoints = BTreeMap::new();
     for endpoint in &run.access.endpoints {
         let status = directly(run, endpoint)?.status().await;
@@ -42,7 +44,8 @@ pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
     }
     let first = run.log.first_epoch().filter(|_| !is_own);
     let since_ms = first.map(|epoch| epochd_history::start_ms(epoch.get(), u64::MAX));
-    // A session may expire between two pages. Nothing new is granted, so this ends.
+    // A session may expire between two pages, so list again until the held scopes are stable. The
+    // loop ends because nothing new is granted.
     let lists = loop {
         let before = held(&run.caller, &run.prefix).await?;
         let mut lists = Vec::new();
@@ -80,7 +83,8 @@ pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
     Ok(())
 }
 
-/// A client for one call. After its first answer, it would follow the leader.
+/// A client that sends one call to `endpoint`. Use it only once, because after its first answer it
+/// follows the leader.
 fn directly(run: &Run, endpoint: &Endpoint) -> Result<Client> {
     let options = Options {
         deadline: DEADLINE_DEFAULT,
@@ -90,7 +94,8 @@ fn directly(run: &Run, endpoint: &Endpoint) -> Result<Client> {
     Ok(Client::connect([endpoint.clone()], options)?)
 }
 
-/// `None` if the node's history begins after `since_ms`.
+/// Lists the drill's grants from one node's history. Returns `None` if that history begins after
+/// `since_ms`.
 async fn list(
     run: &Run,
     node: NodeId,
@@ -106,7 +111,8 @@ async fn list(
     let what = format!("node {node} lists its history");
     let mut grants = Vec::new();
     loop {
-        // Another node answers while this one still fetches entries, or if a balancer picks it.
+        // Another node may answer: while this node still fetches entries, or because a load
+        // balancer picked it.
         let ask = async || {
             let page = directly(run, endpoint)?.history(request.clone()).await?;
             ensure!(page.node == node, "node {} answers instead", page.node);

@@ -18,14 +18,17 @@ use crate::caller::{Caller, HeldGrant, RecordedSession, is_outcome_unknown, refu
 use crate::log_watch::LogWatch;
 use crate::workers::{Purpose, Worker, WorkerSession, Workers, Workload};
 
-/// Short, so that the drills' pauses outlast it, and long enough to find the next leader.
+/// The sessions' TTL: short enough that the drills' pauses outlast it, and long enough to find the
+/// next leader.
 pub(crate) const TTL: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause between a client's acquires. It keeps the load light enough for a cluster in use.
 const PAUSE_MS_MAX: u64 = 20;
-/// Few, so that clients collide and each scope has many handovers.
+/// The number of shared scopes for each client. It is small, so that clients collide and each scope
+/// has many handovers.
 const SCOPES_PER_CLIENT: usize = 2;
-/// More than one, so that the client library sends them in one message.
+/// How many scopes a worker acquires at once in order to keep them. It is more than one, so that
+/// the client library batches the acquires.
 const KEPT_AT_ONCE: usize = 3;
 
 pub(crate) struct Load {
@@ -40,7 +43,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts a worker for each caller. All scopes begin with `prefix`, whose log `caller` watches.
-    /// Those that stay held begin with `own`.
+    /// The scopes that stay held begin with `own`.
     pub(crate) async fn start(
         caller: Caller,
         callers: Vec<Caller>,
@@ -101,7 +104,8 @@ impl Load {
         let kept = self.workers.finish().await;
         let held = held(&self.caller, &self.prefix).await?;
         self.stop_renewing.cancel();
-        // If a session has expired, its grants are rightly gone.
+        // If a session has expired, it is correct that its grants are gone, so the kept grants are
+        // not checked.
         let are_alive = self.renewers.join_all().await.iter().all(Option::is_some);
         let kept = kept.filter(|_| are_alive);
         let is_whole = kept.is_some();
@@ -157,7 +161,8 @@ pub(crate) async fn renew(session: RecordedSession, stop: CancellationToken) -> 
     }
 }
 
-/// It leaves the answers to repeats unchecked, so that the verdict names the promise that broke.
+/// A worker's session on the client library. It does not check the answers to repeated requests, so
+/// that the verdict can name the promise that broke.
 struct LibrarySession(RecordedSession);
 
 impl WorkerSession for LibrarySession {
@@ -185,8 +190,9 @@ impl WorkerSession for LibrarySession {
 }
 
 impl LibrarySession {
-    /// Acquires a shared scope. If a retry is refused, the unanswered attempt before it may still be
-    /// granted. The request is then repeated until it has its grant, so that none is held unawares.
+    /// Acquires a shared scope. If a retry is refused, the unanswered try before it may still be
+    /// granted. The request is then repeated until it returns its grant, so that the worker never
+    /// holds a grant without knowing it.
     async fn compete(
         &self,
         scope: &Scope,

@@ -1,8 +1,10 @@
-//! One drill at a time on a running cluster. Two could each take a node down, and end the quorum.
+//! Allows one drill at a time on a running cluster. Two drills could each take a node down, and so
+//! break the quorum.
 //!
-//! A drill holds the scope [`SCOPE`]. If its principal may not acquire that, it holds one under its
-//! own prefix. Such drills find each other in the list of sessions, which every operator may read:
-//! each takes its scope first and looks afterwards, so at least one of two sees the other.
+//! A drill holds the scope [`SCOPE`]. If its principal may not acquire that scope, the drill holds
+//! a scope under its own prefix instead. Such drills find each other in the list of sessions, which
+//! every operator may read. Each drill acquires its scope first and reads the list afterwards, so
+//! of any two drills at least one sees the other.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,9 +16,11 @@ use crate::not_run::NotRun;
 use crate::running::RunningCluster;
 
 const SCOPE: &str = "drill/lock";
-/// In the holder's name, between the principal and the description of the drill.
+/// Marks a holder name as a drill's lock. The mark stands between the principal and the description
+/// of the drill.
 const MARK: &str = "/drill-lock ";
-/// Twice that of the drill's clients, so that they fail first.
+/// The TTL of the lock's session. It is twice the TTL of the drill's clients, so that the clients
+/// fail first.
 const TTL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Lock {
@@ -24,7 +28,8 @@ pub(crate) struct Lock {
     pub(crate) grant: Grant,
 }
 
-/// Names the drill, so that another one can say who is in its way.
+/// The holder name of the lock. It describes the drill, so that another drill can report who blocks
+/// it.
 fn holder(cluster: &RunningCluster, drill: &str) -> Result<Holder> {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let mut name = format!(
@@ -38,7 +43,8 @@ fn holder(cluster: &RunningCluster, drill: &str) -> Result<Holder> {
     Ok(name.parse()?)
 }
 
-/// Fails if a session besides `own` holds a drill's lock. It only reads.
+/// Fails if a session other than `own` holds a drill's lock. This check changes nothing on the
+/// cluster.
 pub(crate) async fn check_free(client: &Client, own: Option<SessionHash>) -> Result<(), NotRun> {
     let own = own.map(|hash| hash.to_string());
     let mut request = v1::ListSessionsRequest {
@@ -64,7 +70,8 @@ pub(crate) async fn check_free(client: &Client, own: Option<SessionHash>) -> Res
 }
 
 impl Lock {
-    /// If the process dies or [abandons](Self::abandon) the lock, it stays taken for `delay`.
+    /// Takes the lock. If the process dies or [abandons](Self::abandon) the lock, the lock stays
+    /// taken for `delay`.
     pub(crate) async fn take(
         client: &Client,
         cluster: &RunningCluster,
@@ -75,14 +82,14 @@ impl Lock {
         match acquire(client, &session, &cluster.prefix, delay).await {
             Ok(grant) => Ok(Self { session, grant }),
             Err(why) => {
-                // If this fails, the session expires.
+                // If the close fails, the session expires.
                 drop(session.close().await);
                 Err(why)
             }
         }
     }
 
-    /// If the cluster does not answer, the lock expires.
+    /// Releases the lock. If the cluster does not answer, the lock expires instead.
     pub(crate) async fn release(self) {
         drop(self.session.close().await);
     }

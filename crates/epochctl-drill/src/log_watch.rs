@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::recorder::Recorder;
 
-/// After this long without an event, the watch looks whether it has reached its end.
+/// After this long without an event, the watch checks whether it has reached its end.
 const IDLE: Duration = Duration::from_millis(50);
 
 /// A watch of one prefix, across failovers.
@@ -44,7 +44,7 @@ pub(crate) async fn cursor_now(client: &Client, prefix: &str) -> Result<Cursor> 
 }
 
 impl LogWatch {
-    /// Sees everything that happens after it returns.
+    /// Starts the watch, which sees everything that happens after this function returns.
     pub(crate) async fn start(client: Client, prefix: String, log: Recorder) -> Result<Self> {
         let end = watch::Sender::new(u64::MAX);
         let from = cursor_now(&client, &prefix).await?;
@@ -64,7 +64,8 @@ impl LogWatch {
         })
     }
 
-    /// Makes the watch end once it is past everything committed so far. That takes one more entry.
+    /// Makes the watch end once it is past everything committed so far. The watch ends only after
+    /// one more entry is committed.
     pub(crate) async fn end_here(&self) -> Result<()> {
         self.end
             .send_replace(cursor_now(&self.client, &self.prefix).await?.index);

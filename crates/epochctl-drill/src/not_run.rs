@@ -2,10 +2,11 @@
 
 use epoch_core::Scope;
 
-/// Why a drill did not begin. It has injected no fault.
+/// Why a drill did not begin. No fault has been injected.
 #[derive(Debug)]
 pub enum NotRun {
-    /// It lacks a program or a setting, or does not fit the target. Other drills may still run.
+    /// The drill lacks a program or a setting, or does not fit the target. Other drills may still
+    /// run.
     Unfit(String),
     /// A node of the running cluster is not up.
     Unhealthy(String),

@@ -32,16 +32,17 @@ pub(crate) enum Setup {
     Proxied,
     /// Snapshots after little log, so that kills interrupt snapshots and purges.
     FrequentSnapshots,
-    /// New signing keys are used after two seconds, as are those of new nodes.
+    /// New signing keys come into use after two seconds. So do the keys of new nodes.
     QuickKeys,
-    /// As `QuickKeys`, and the nodes have a ticket: one with an empty folder waits.
+    /// Like `QuickKeys`, and the nodes have a ticket, so a node with an empty folder waits to be
+    /// enrolled.
     Ticket,
 }
 
 pub(crate) struct OwnCluster {
     local: LocalCluster,
     pub(crate) proxies: Proxies,
-    /// After a rollback of all disks, a term can rightly be led twice.
+    /// Whether all disks were rolled back. After that, a node may correctly lead twice in one term.
     pub(crate) was_rolled_back: bool,
     log: Recorder,
     channels: BTreeMap<u64, Channel>,
@@ -81,7 +82,7 @@ async fn observe(node: u64, channel: Channel, log: Recorder) {
     let mut last = None;
     loop {
         let state = match status(channel.clone()).await {
-            // Its successor has taken the address.
+            // Another node answers, because it has replaced this node at the same address.
             Ok(status) if status.node != node => NodeState::Silent,
             status => state_of(&status),
         };
@@ -100,7 +101,8 @@ async fn give_ticket(local: &mut LocalCluster) -> Result<()> {
     local.arguments.push("--allow-plaintext".to_owned());
     for id in local.ids() {
         local.set_environment(id, "EPOCHD_TICKET", ticket.to_text())?;
-        // A waiting node would listen on the default ports of all interfaces.
+        // Without these settings, a waiting node would listen on the default ports of all
+        // interfaces.
         for (listener, address) in ["CLIENT", "PEER", "ADMIN"].iter().zip(local.addresses(id)?) {
             local.set_environment(id, &format!("EPOCHD_{listener}_LISTEN"), address)?;
         }
@@ -144,7 +146,7 @@ impl OwnCluster {
         Ok(own)
     }
 
-    /// Records the states of today's nodes from now on.
+    /// Starts recording the states of the cluster's current nodes.
     pub(crate) fn observe(&mut self) -> Result<()> {
         (self.channels, self.observers) = Default::default();
         for id in self.ids() {
@@ -191,7 +193,8 @@ impl OwnCluster {
         self.caught_up().await
     }
 
-    /// Waits until every running node is ready, and has applied what any of them had.
+    /// Waits until every running node is ready, and has applied every entry that any of them had
+    /// applied at the start of the wait.
     pub(crate) async fn caught_up(&mut self) -> Result<()> {
         let mut target = None;
         let probe = async || {
@@ -244,7 +247,7 @@ impl OwnCluster {
         wait::until("a node leads", probe).await
     }
 
-    /// The leader and the two followers, those in random order.
+    /// The leader, followed by the two followers in random order.
     pub(crate) async fn roles(&self, random: &mut fastrand::Rng) -> Result<[u64; 3]> {
         let (_, leader) = self.leadership().await?;
         let mut followers = self.all_but(leader);
@@ -296,7 +299,7 @@ impl OwnCluster {
             .map(drop)
     }
 
-    /// The checks that end a drill. They stop the nodes.
+    /// Runs the final checks of a drill, which stop the nodes.
     pub(crate) async fn finish(&mut self, run: &Run) -> Result<()> {
         let alive = self.caught_up().await;
         self.log.expect("no node has stopped or panicked", alive)?;

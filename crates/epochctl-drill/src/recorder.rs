@@ -10,10 +10,10 @@ use epoch_lab::{Event, Observation, Recording};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Is told each step of a drill, as text.
+/// A callback that gets each step of a drill as text.
 pub(crate) type OnStep = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// Shared by all tasks of a drill.
+/// Collects a drill's observations. All tasks of the drill share one recorder.
 #[derive(Clone)]
 pub(crate) struct Recorder {
     begun: Duration,
@@ -68,7 +68,8 @@ impl Recorder {
         self.record(Event::Healed { what: what.into() });
     }
 
-    /// Records that `what` was seen. Otherwise returns the error, for [`Self::failed`].
+    /// If `seen` is `Ok`, records that the expectation `what` held. Otherwise returns an error for
+    /// [`Self::failed`] to record.
     pub(crate) fn expect<T>(&self, what: impl Into<String>, seen: Result<T>) -> Result<T> {
         let what = what.into();
         match seen {
@@ -91,14 +92,15 @@ impl Recorder {
         self.record(Event::Expected { what, instead });
     }
 
-    /// Passes a background task's result on. Its error also resolves [`Self::background_failure`].
+    /// Returns a background task's value. If the task failed, returns `None` and resolves
+    /// [`Self::background_failure`] with the error.
     pub(crate) fn watch_over<T>(&self, result: Result<T>) -> Option<T> {
         result
             .map_err(|error| self.failed_in_background(&error))
             .ok()
     }
 
-    /// Resolves [`Self::background_failure`], unless an earlier error has.
+    /// Resolves [`Self::background_failure`], unless an earlier error has resolved it.
     pub(crate) fn failed_in_background(&self, error: &anyhow::Error) {
         self.failure.send_modify(|first| {
             first.get_or_insert(format!("{error:#}"));
@@ -122,7 +124,7 @@ impl Recorder {
         recording.grants().next().map(|(_, epoch)| epoch)
     }
 
-    /// The observations so far. Later ones are lost.
+    /// Takes the observations so far. Later observations are lost.
     pub(crate) fn take(&self) -> Recording {
         std::mem::take(&mut self.recording.lock())
     }

@@ -14,7 +14,7 @@ use self::timeline::Timeline;
 pub struct Section {
     /// The judgement.
     pub verdict: Verdict,
-    /// How much of the nodes' history of grants it covers.
+    /// How much of the nodes' history of grants the recording covers.
     pub compared: Compared,
     timeline: Timeline,
     steps: Vec<Step>,
@@ -99,7 +99,8 @@ struct Report<'a> {
 /// How every report begins.
 pub const BEGINNING: &str = "<!doctype html>";
 
-/// The report on some drills. `not_run` has the names of others, each with the reason.
+/// Renders the report on the drills in `sections`. `not_run` has the name of each drill that did
+/// not run, and the reason.
 pub fn html(sections: &[Section], not_run: &[(String, String)]) -> String {
     let failed = sections
         .iter()

@@ -27,7 +27,8 @@ const RACE_OVERLAP: Duration = Duration::from_millis(300);
 /// A row of the table `written`: scope, incarnation and epoch.
 type WrittenRow = (String, String, i64);
 
-/// If given, a write sends on it from inside its transaction, and then lingers for [`RACE_OVERLAP`].
+/// If this sender is given, a write signals on it from inside its transaction, and then keeps the
+/// transaction open for [`RACE_OVERLAP`].
 type Inside = Option<oneshot::Sender<()>>;
 
 enum Backend {
@@ -40,7 +41,7 @@ pub(crate) struct Resource {
     backend: Backend,
     name: String,
     log: Recorder,
-    /// The rows that are in the recording already.
+    /// The number of rows that are already in the recording.
     recorded: usize,
 }
 
@@ -126,7 +127,8 @@ impl Resource {
         compare(refused, expected)
     }
 
-    /// Begins the `late` write while the transaction of `first` is open. It must be refused.
+    /// Begins the `late` write while the transaction of `first` is open. The late write must be
+    /// refused.
     pub(crate) async fn race(
         &mut self,
         first: (&RecordedSession, &HeldGrant),
@@ -158,7 +160,7 @@ impl Resource {
         self.record(AdmissionKind::Barrier, row_of(grant)?)
     }
 
-    /// Records the table's new rows, of which there should be `admitted`.
+    /// Records the table's new rows. Fails unless there are exactly `admitted` of them.
     async fn record_rows(&mut self, admitted: usize) -> Result<()> {
         let rows = match &self.backend {
             Backend::Sqlite(database) => database.rows()?,

@@ -16,7 +16,7 @@ use crate::load::Load;
 use crate::recorder::Recorder;
 use crate::settings::{CredentialFile, Settings};
 
-/// Grants that show that a cluster serves.
+/// The number of grants that counts as proof that a cluster serves.
 const GRANTS_ENOUGH: u64 = 50;
 /// How long the clients work undisturbed, so that the report has a latency to compare with.
 const CALM: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub(crate) struct Run {
     pub(crate) log: Recorder,
     pub(crate) random: Rng,
     pub(crate) access: Access,
-    /// For the drill's own calls.
+    /// The caller for the drill's own calls.
     pub(crate) caller: Caller,
     /// On a running cluster, the grant that keeps other drills out.
     pub(crate) lock: Option<Grant>,
@@ -44,7 +44,7 @@ pub(crate) struct Run {
 
 async fn caller(access: &Access, log: &Recorder) -> Result<Caller> {
     let client = access.client(0)?;
-    // A drill changes keys far faster than a resource has to expect.
+    // Refetch quickly, because a drill changes keys far faster than a real resource has to expect.
     let settings = TrustSettings {
         refetch_after: Duration::from_millis(200),
         ..TrustSettings::default()
@@ -93,8 +93,8 @@ impl Run {
         &self.caller.client
     }
 
-    /// Asks the cluster whether the lock is still this drill's. Call it right before each fault:
-    /// a revoke reaches the loss signal only with the next keepalive.
+    /// Asks the cluster whether this drill still holds the lock. Call this right before each fault,
+    /// because the grant's loss signal reports a revoke only after the next keepalive.
     pub(crate) async fn confirm_lock(&self) -> Result<()> {
         match &self.lock {
             Some(lock) => match lock.certify().await {

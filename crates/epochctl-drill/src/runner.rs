@@ -30,8 +30,9 @@ impl Drill {
         self.run_with_credentials(settings, &[]).await
     }
 
-    /// As [`run`](Self::run), with the files behind [`RunningCluster::options`]. A gateway that the
-    /// drill starts needs them to reach that cluster.
+    /// Like [`run`](Self::run), but also takes the credential files from which
+    /// [`RunningCluster::options`] was built. A gateway that the drill starts needs those files to
+    /// reach the cluster.
     pub async fn run_with_credentials(
         &self,
         settings: &Settings,
@@ -95,9 +96,10 @@ impl Drill {
             own.finish(&run).await
         };
         let ended = until_stopped(drill, settings, &log).await;
-        // After an interruption a node may be paused, and nothing here needs cleaning up.
+        // Skip the clean-up after an interruption. A node may still be paused, and the drill's own
+        // cluster is thrown away anyway.
         let finishing = ended.is_some().then_some(async {
-            // If the clients still run, the drill has failed. Their end may add evidence.
+            // If the clients still run, the drill has failed. Stopping them may add evidence.
             drop(run.finish_load().await);
             Ok(())
         });
@@ -110,7 +112,7 @@ impl Drill {
 
     /// Checks, by reads alone, that the drill can begin.
     async fn check(&self, cluster: &RunningCluster, client: &Client) -> Result<(), NotRun> {
-        // First, because another drill explains a node that is down.
+        // Check the lock first, because another drill would explain why a node is down.
         lock::check_free(client, None).await?;
         cluster.check(client).await?;
         let members = client.members().await?.members;
@@ -160,7 +162,8 @@ impl Drill {
         ran.map(|(recording, _)| recording)
     }
 
-    /// Also returns whether a restart is still pending.
+    /// Runs the drill while `lock` is held. Returns the recording, and whether a restart is still
+    /// pending.
     async fn run_locked(
         &self,
         cluster: &RunningCluster,
@@ -173,7 +176,8 @@ impl Drill {
         let scenario = self
             .running
             .ok_or_else(|| anyhow!("it needs a cluster of its own"))?;
-        // Not from the seed: two runs with one seed must not share scopes.
+        // The suffix does not come from the seed, because two runs with one seed must not share
+        // scopes.
         let prefix = format!("{}{}/{:08x}/", cluster.prefix, self.name, fastrand::u32(..));
         let name = format!(
             "cluster {}, under {prefix}",
@@ -205,7 +209,8 @@ impl Drill {
         };
         let ended = Box::pin(until_stopped(drill, settings, &log)).await;
         let left = async {
-            // If the clients still run, the drill has ended early, and has said why.
+            // If the clients still run, the drill has ended early and has already recorded why, so
+            // the error is ignored.
             drop(run.finish_load().await);
             run.caller.close_all().await?;
             running::check_all_up(&run.client().members().await?.members)
@@ -215,7 +220,7 @@ impl Drill {
     }
 }
 
-/// Runs a drill until it ends or a client fails. `None` if it is interrupted.
+/// Runs a drill until it ends or a client fails. Returns `None` if the drill is interrupted.
 async fn until_stopped(
     drill: impl Future<Output = Result<()>>,
     settings: &Settings,
@@ -253,7 +258,7 @@ async fn conclude(
         log.record(Event::End);
     }
     let mut recording = log.take();
-    // Other tasks may have recorded more since.
+    // Drop what other tasks have recorded after the `End` event.
     if let Some(end) = recording
         .observations
         .iter()

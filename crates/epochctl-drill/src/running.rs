@@ -12,21 +12,22 @@ use crate::access::Access;
 use crate::not_run::NotRun;
 use crate::recorder::Recorder;
 
-/// The resolution of the nodes' states in the timeline. Coarse, because others use the cluster too.
+/// The resolution of the nodes' states in the timeline. It is coarse, because others use the
+/// cluster too.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How to drill a cluster that is in use.
 #[derive(Debug, Clone)]
 pub struct RunningCluster {
-    /// Its client addresses.
+    /// The cluster's client addresses.
     pub endpoints: Vec<Endpoint>,
     /// TLS and the token. The deadline is always the default.
     pub options: Options,
-    /// Certificates must verify under it.
+    /// The pin under which the cluster's certificates must verify.
     pub pin: Pin,
     /// The holder of the drill's sessions.
     pub holder: Holder,
-    /// Each run uses a new prefix under this one.
+    /// Each run puts its scopes under a new prefix inside this prefix.
     pub prefix: String,
     /// A shell command that restarts the node in `$DRILL_NODE` on `$DRILL_HOST`.
     pub restart_command: Option<String>,
@@ -42,14 +43,15 @@ impl RunningCluster {
         }
     }
 
-    /// Checks, by reads alone, that the cluster is whole and is the one of the pin.
+    /// Checks, by reads alone, that all nodes are up and that the pin belongs to this cluster.
     pub(crate) async fn check(&self, client: &Client) -> Result<(), NotRun> {
         let mut members = client.members().await?.members;
         if members
             .iter()
             .any(|member| matches!(member.state.as_str(), "empty" | "behind"))
         {
-            // Just after a cluster has formed, the leader's last ping may predate a node's log.
+            // Just after a cluster has formed, the leader's last ping of a node may be from before
+            // that node had its log. So wait, and ask again.
             tokio::time::sleep(Duration::from_secs(1)).await;
             members = client.members().await?.members;
         }

@@ -13,15 +13,15 @@ const GATEWAY: &str = "epoch-gateway";
 /// Where drills run.
 #[derive(Debug, Clone)]
 pub enum Target {
-    /// Each on a new cluster of this `epochd` program.
+    /// Each drill runs on a new cluster of this `epochd` program.
     Own(PathBuf),
-    /// On a cluster that is in use.
+    /// The drills run on a cluster that is in use.
     Running(Box<RunningCluster>),
 }
 
 impl Target {
-    /// The gateway's program: `EPOCH_GATEWAY_BIN`, or else beside the drill's `epochd`, beside this
-    /// program, or on the `PATH`.
+    /// Finds the gateway's program. If `EPOCH_GATEWAY_BIN` is not set, looks beside the drill's
+    /// `epochd`, beside this program, and on the `PATH`.
     pub(crate) fn gateway_program(&self) -> Option<PathBuf> {
         if let Some(file) = env::var_os("EPOCH_GATEWAY_BIN") {
             return std::path::absolute(file).ok().filter(|file| file.is_file());
@@ -45,9 +45,10 @@ pub type CredentialFile = (&'static str, PathBuf);
 /// How drills run.
 #[derive(Clone)]
 pub struct Settings {
-    /// Where.
+    /// Where the drills run.
     pub target: Target,
-    /// Decides which nodes are harmed, for how long, and what the clients ask.
+    /// The seed that decides which nodes are harmed, for how long, and which calls the clients
+    /// make.
     pub seed: u64,
     /// The number of clients.
     pub clients: usize,
@@ -55,9 +56,9 @@ pub struct Settings {
     pub rounds: u32,
     /// A failed drill leaves its nodes' logs here.
     pub folder: PathBuf,
-    /// Is told each step.
+    /// Called with each step of a drill, as text.
     pub on_step: OnStep,
-    /// Ends the drill early. Its recording then has no end.
+    /// Cancelling this token ends the drill early. The recording then has no `end` event.
     pub interrupt: CancellationToken,
 }
 

@@ -26,7 +26,8 @@ pub trait WorkerSession: Send + Sync + 'static {
     /// What an acquire returns.
     type Grant: Send + Sync;
 
-    /// Acquires without waiting. `None` for a refusal that competition explains.
+    /// Acquires without waiting. Returns `None` for a refusal that competition between workers
+    /// explains.
     fn acquire(
         &self,
         scope: &Scope,
@@ -47,33 +48,35 @@ pub enum Purpose<'a, Grant> {
     Compete(&'a CancellationToken),
     /// To repeat the request that got this grant.
     RepeatWhileHeld(&'a Grant),
-    /// To repeat a request whose grant it has released.
+    /// To repeat a request whose grant the worker has released.
     RepeatAfterRelease,
 }
 
 /// What all workers of one load do.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// The prefix of the scopes that they compete for.
+    /// The prefix of the scopes that the workers compete for.
     pub shared_prefix: String,
-    /// The number of those scopes.
+    /// The number of shared scopes.
     pub shared_scopes: usize,
-    /// Half of all picks go to this many of them, so that some are contended among many.
+    /// If set, half of all picks go to this many shared scopes, so that some scopes are contended
+    /// even if there are many.
     pub hot_scopes: Option<usize>,
     /// How many new scopes a worker acquires by concurrent calls, at least 1.
     pub kept_at_once: usize,
-    /// The longest random pause between a worker's turns. Without it, they work at full speed.
+    /// The longest random pause between a worker's turns. With `None`, the workers run at full
+    /// speed.
     pub pause_ms_max: Option<u64>,
 }
 
-/// What one worker has of its own.
+/// The state that belongs to one worker.
 #[derive(Debug)]
 pub struct Worker<S> {
-    /// Its session.
+    /// The worker's session.
     pub session: S,
-    /// The prefix of the scopes that it keeps. They must be free.
+    /// The prefix of the scopes that the worker keeps. Those scopes must be free.
     pub kept_prefix: String,
-    /// Decides its choices.
+    /// The source of the worker's random choices.
     pub random: Rng,
 }
 
@@ -86,7 +89,7 @@ pub struct Workers<Grant> {
 }
 
 impl<Grant: Send + Sync + 'static> Workers<Grant> {
-    /// Starts the workers. Each that fails passes its error to `on_failure` at once.
+    /// Starts the workers. A worker that fails passes its error to `on_failure` at once.
     pub fn start<S: WorkerSession<Grant = Grant>>(
         workload: &Workload,
         workers: Vec<Worker<S>>,
@@ -123,7 +126,8 @@ impl<Grant: Send + Sync + 'static> Workers<Grant> {
         Ok(())
     }
 
-    /// Lets every worker finish its turn. Returns the grants that they kept, unless one has failed.
+    /// Lets every worker finish its turn. Returns the grants that the workers kept, or `None` if
+    /// any worker has failed.
     pub async fn finish(self) -> Option<Vec<Grant>> {
         self.stop.cancel();
         let mut all = Vec::new();
@@ -142,7 +146,7 @@ struct Task<S> {
 }
 
 impl<S: WorkerSession> Task<S> {
-    /// Returns the grants that it has kept.
+    /// Runs one worker until it is stopped. Returns the grants that it has kept.
     async fn run(mut self) -> Result<Vec<S::Grant>> {
         let mut kept = Vec::new();
         let mut request_ids = 1..;

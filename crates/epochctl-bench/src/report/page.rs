@@ -17,7 +17,7 @@ struct Page<'a> {
 }
 
 struct Comparison {
-    /// With its version.
+    /// The rival's name and version.
     rival: String,
     advantages: Vec<Advantage>,
     ratios: Table,
@@ -31,7 +31,7 @@ struct Section {
 }
 
 impl Report {
-    /// The page.
+    /// Renders the report as an HTML page.
     pub fn html(&self) -> String {
         let section = |shape: Shape| {
             let figures = shape.headlines().iter();

@@ -6,7 +6,7 @@ use crate::figure::{Better, Figure};
 use crate::rival::Rival;
 use crate::statistics::{Summary, rounded};
 
-/// The plot of advantages reaches from one over this to this.
+/// The scale of the plot of advantages runs from `1 / ADVANTAGE_MAX` to `ADVANTAGE_MAX`.
 const ADVANTAGE_MAX: f64 = 16.0;
 
 /// One comparison, as a bar from the middle of a logarithmic scale.
@@ -33,7 +33,7 @@ pub(super) struct Bar {
     pub(super) text: String,
 }
 
-/// The figures of one unit over time, from zero up.
+/// A plot over time of all figures that share one unit. Its vertical axis starts at zero.
 pub(super) struct LinePlot {
     pub(super) unit: &'static str,
     pub(super) top: String,
@@ -98,7 +98,7 @@ impl Report {
         }
     }
 
-    /// For a shape whose cases are periods of time.
+    /// One line plot for each unit, for a shape whose cases are periods of time.
     pub(super) fn line_plots(&self, shape: Shape) -> Vec<LinePlot> {
         let cases = distinct(self.rows(shape).map(|row| row.case.clone()));
         let steps = cases.len().saturating_sub(1) as f64;

@@ -6,7 +6,8 @@ use crate::figure::Figure;
 use crate::rival::Rival;
 use crate::statistics::Summary;
 
-/// Some cases of one figure. With a rival, the result is the ratio to it.
+/// One figure of the scorecard, and the cases to show. If `rival` is set, the scorecard also shows
+/// the ratio to that rival.
 struct Score {
     shape: Shape,
     figure: Figure,
@@ -62,7 +63,7 @@ const SCORES: [Score; 7] = [
 ];
 
 impl Score {
-    /// `None` if the rival was not measured.
+    /// The scorecard's cells for `row`, or `None` if the rival was not measured.
     fn cells(&self, row: &Row) -> Option<Vec<String>> {
         let mut cells = vec![
             row.shape.name().to_owned(),
@@ -83,7 +84,7 @@ impl Score {
 }
 
 impl Report {
-    /// `None` if the run has none of its cases.
+    /// The scorecard, or `None` if the run measured none of its cases.
     pub(super) fn scorecard(&self) -> Option<Table> {
         let mut rows = Vec::new();
         for score in &SCORES {

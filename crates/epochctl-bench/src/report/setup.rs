@@ -33,7 +33,7 @@ pub struct Setup {
     pub(super) postgres: Option<String>,
     /// For each language with a worker program, its versions and its package's folder.
     packages: BTreeMap<&'static str, String>,
-    /// Absent until a cluster has started.
+    /// `None` until a cluster has started.
     pub(crate) history: Option<HistorySetup>,
     repetitions: u32,
     pub(crate) generator_threads: usize,
@@ -99,7 +99,7 @@ impl Setup {
         format!("{} {}", rival.name(), version.unwrap_or_default())
     }
 
-    /// Names and values, for people.
+    /// The setup as pairs of name and value, for display.
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         let mut machine = vec![counted(self.cores, "core")];
         machine.extend(self.processor.clone());
@@ -162,7 +162,7 @@ impl Setup {
     }
 }
 
-/// `None` unless a shape runs on the lease table.
+/// PostgreSQL's version, or `None` if no chosen shape runs on the lease table.
 fn postgres_version(settings: &Settings) -> Result<Option<String>> {
     let mut shapes = settings.chosen_shapes().into_iter();
     if !shapes.any(|shape| settings.compares(shape, Rival::Postgres)) {
@@ -175,7 +175,7 @@ fn postgres_version(settings: &Settings) -> Result<Option<String>> {
     let printed = stdout_of(Command::new(postgres::program("postgres")).arg("--version")).context(
         "--against postgres needs PostgreSQL's server: install it, or set EPOCHD_POSTGRES_BIN",
     )?;
-    // Such as "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)".
+    // The output looks like "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)".
     let printed = String::from_utf8_lossy(&printed);
     let version = printed.split_whitespace().nth(2);
     Ok(Some(
@@ -183,7 +183,8 @@ fn postgres_version(settings: &Settings) -> Result<Option<String>> {
     ))
 }
 
-/// epochd and etcd begin with their name and their version.
+/// The version of epochd or etcd. The `--version` output of both begins with the program's name,
+/// followed by the version.
 fn version(name: &str, program: &Path) -> Result<String> {
     let is_not = || format!("{} is not {name}", program.display());
     let printed = stdout_of(Command::new(program).arg("--version").env_clear());
@@ -194,7 +195,7 @@ fn version(name: &str, program: &Path) -> Result<String> {
     Ok(rest.trim_start_matches("Version: ").to_owned())
 }
 
-/// A word as a shell needs it.
+/// Quotes a word for a shell, if it needs quotes.
 fn quoted(word: &str) -> String {
     let is_plain =
         |character: char| character.is_ascii_alphanumeric() || "-_./,=:".contains(character);

@@ -8,11 +8,11 @@ use crate::statistics::{Summary, rounded};
 /// Cells of text, unescaped.
 #[derive(Debug)]
 pub struct Table {
-    /// One line that says what the table has.
+    /// One line that says what the table shows.
     pub title: String,
     /// The columns' names.
     pub header: Vec<String>,
-    /// Each has one cell for each column.
+    /// The rows. Each row has one cell for each column.
     pub rows: Vec<Vec<String>>,
 }
 

@@ -52,7 +52,8 @@ async fn single<L: LeaseStore>(
     Ok(findings)
 }
 
-/// On new servers, so that no system carries the scopes of the single calls.
+/// Measures batched calls. It starts new servers, so that no system still holds the scopes from the
+/// single calls.
 async fn batched<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
     let mut store = L::start(settings).await?;
     let clients = settings.most_clients_or(CLIENTS_MAX);
@@ -74,7 +75,8 @@ async fn batched<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
     Ok(findings)
 }
 
-/// An operation includes its release, but its latency is only the acquire's.
+/// Starts a client for each caller. An operation includes the release, if there is one, but the
+/// recorded latency is only that of the acquire.
 pub(super) fn start(callers: Vec<impl Caller>, then: Then) -> Result<Load> {
     let mut load = Load::new()?;
     for mut caller in callers {

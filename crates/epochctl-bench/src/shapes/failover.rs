@@ -13,7 +13,7 @@ use crate::figure::{Figure, Findings};
 use crate::probe::Probe;
 use crate::system::{Cluster, System};
 
-/// Lets the client connect and find the leader.
+/// How long the probe runs before the fault, so that the client has connected and found the leader.
 const BEFORE: Duration = Duration::from_millis(300);
 /// A call that begins this long after the signal cannot be answered by the old leader.
 const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(100);

@@ -1,4 +1,5 @@
-//! One client makes one acquire at a time: first alone, then while another floods its own stream.
+//! One client makes one acquire at a time: first alone, then while another client floods its own
+//! stream with calls.
 
 use anyhow::Result;
 use tokio::runtime::{Builder, Handle};
@@ -11,9 +12,10 @@ use crate::statistics::counted;
 use crate::system::epochd::{Epochd, LibraryCaller};
 use crate::system::{Cluster, LeaseStore as _};
 
-/// The concurrent callers of the flooding client. The scorecard has the first case.
+/// The flooding client's number of concurrent callers, in each case. The scorecard shows the first
+/// case.
 const CALLERS: [usize; 2] = [256, 5_000];
-/// Of the lone client, in each case. Its p99 then rests on ten calls.
+/// The fewest calls of the lone client in each case, so that its p99 rests on at least ten calls.
 const CALLS_MIN: u64 = 1_000;
 
 const FLOOD_RATE: Figure = Figure::new("flood's rate", "1/s", Better::Higher);
@@ -60,8 +62,8 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     Ok(findings)
 }
 
-/// A runtime that runs until the guard is dropped. On a shared one, the lone client would wait
-/// behind the flood's tasks in the generator.
+/// Starts a runtime on another thread, which runs until the guard is dropped. On a shared runtime,
+/// the lone client would wait behind the flood's tasks.
 fn another_thread() -> Result<(Handle, DropGuard)> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();

@@ -24,9 +24,10 @@ const LEVELS: [u64; 4] = [0, 100_000, 1_000_000, 5_000_000];
 /// The first format that allows the highest level.
 const FORMAT: u32 = 2;
 const CLIENTS: usize = 256;
-/// A generous estimate for one node, to leave out a level that would exhaust the machine.
+/// A generous estimate of one scope's memory on one node. It is used to skip a level that would
+/// exhaust the machine's memory.
 const SCOPE_MEMORY_BYTES: u64 = 700;
-/// As long as the client library waits for a backup.
+/// How long to wait for a snapshot: as long as the client library waits for a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 const RELATIVE_RATE: Figure = Figure::new("relative rate", "", Better::Higher);
@@ -99,7 +100,8 @@ async fn grow(
     clients: usize,
     held: &mut u64,
 ) -> Result<bool> {
-    // Held during the fill, so that the clients have room even at the limit.
+    // Hold one scope for each client during the fill, and release them afterwards, so that the
+    // clients can acquire even at the limit of grants.
     let (mut connection, reserve) = cluster.client().await?;
     for _ in 0..clients {
         connection.acquire(&reserve, scopes::fresh()).await?;
@@ -112,7 +114,8 @@ async fn grow(
     Ok(is_full)
 }
 
-/// Makes every node write a snapshot. Otherwise the fill's state caches would count as the load's.
+/// Makes every node write a snapshot. Otherwise the state caches that the fill causes would be
+/// counted as caused by the load.
 async fn store_fill(cluster: &Cluster<Epochd>) -> Result<()> {
     let written = try_join_all((0..NODES).map(async |node| {
         let node = EpochdConnection::over(cluster.channel(node).await?);

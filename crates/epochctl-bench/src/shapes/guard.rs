@@ -117,7 +117,8 @@ async fn on_postgres(settings: &Settings, issued: &Issued, findings: &mut Findin
         intent: None,
         expected_revision: None,
     };
-    // A row from before `protect` would make the guard challenge the certificates, which are older.
+    // Insert the row through the guard. If the row existed before `protect`, the guard would
+    // challenge the certificates, which were issued before `protect`.
     let mut transaction = connection.begin().await?;
     guard.admit(&mut transaction, &write).await?;
     let insert = sqlx::query(INSERT_GUARDED).bind(scope);

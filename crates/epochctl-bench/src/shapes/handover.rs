@@ -1,4 +1,5 @@
-//! Waiters queue for one scope. Each releases it as soon as it has it, and queues again.
+//! Waiters queue for one scope. Each waiter releases the scope as soon as it is granted, and queues
+//! again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -16,10 +16,10 @@ use crate::statistics::counted;
 use crate::system::Cluster;
 use crate::system::epochd::Epochd;
 
-/// Unless `--held` names fewer.
+/// The number of grants that a worker holds, unless `--held` names fewer.
 const GRANTS_MAX: u64 = 1_000;
-/// The grants are taken over about one period of keepalives. Taken at once, they would be renewed
-/// together, which is cheaper than in a real worker.
+/// The worker acquires its grants over about one keepalive period. If it acquired them at once,
+/// they would be renewed together, which is cheaper than in a real worker.
 const SPREAD_MAX: Duration = Duration::from_millis(3_300);
 const NODES_CPU: Figure = Figure::cost("all nodes' CPU", Figure::HOLDER_CPU.unit);
 

@@ -25,22 +25,25 @@ use crate::system::epochd::Epochd;
 use crate::system::etcd::Etcd;
 use crate::system::{Cluster, System as _};
 
-/// The packages' default, which the rivals' leases get too.
+/// The packages' default TTL. The rivals' leases get the same TTL.
 pub(super) const TTL: Duration = Duration::from_secs(10);
-/// Shorter than other shapes', because a repetition has 24 measurements.
+/// The length of one measurement. It is shorter than in other shapes, because a repetition has 24
+/// measurements.
 const WINDOW: Duration = Duration::from_millis(1_500);
-/// For each worker. psycopg and PL/pgSQL keep a statement's plan only after five uses.
+/// The jobs that each worker runs before the measurement. psycopg and PL/pgSQL keep a statement's
+/// plan only after five uses.
 const WARM_UP_JOBS: u64 = 10;
-/// Enough for a median, even across regions.
+/// The fewest jobs in a measurement: enough for a median, even across regions.
 const JOBS_MIN: u64 = 20;
-/// Each has a connection, and PostgreSQL allows 100 by default.
+/// The most workers. Each worker has a connection, and PostgreSQL allows 100 connections by
+/// default.
 const WORKERS_MAX: usize = 64;
 
 /// What grants the scopes.
 enum Grantor {
     Epochd(Box<Cluster<Epochd>>),
     Etcd(Box<Cluster<Etcd>>),
-    /// In the database itself.
+    /// A lease table in the database that the jobs write to.
     LeaseTable,
 }
 
@@ -50,7 +53,7 @@ struct Servers {
     database: Database,
 }
 
-/// On `rival`, or else on epochd.
+/// Measures the job on `rival`, or on epochd if `rival` is `None`.
 pub(super) async fn measure(rival: Option<Rival>, settings: &Settings) -> Result<Findings> {
     let mut findings = Findings::default();
     if !is_installed() {
@@ -96,7 +99,8 @@ impl Servers {
         Ok(Self { grantor, database })
     }
 
-    /// Without a language, in Rust. The rows that it writes have `case` as their body.
+    /// Measures one case in `language`, or in Rust if `language` is `None`. The rows that the jobs
+    /// write have `case` as their body.
     async fn measure(
         &mut self,
         language: Option<Language>,
@@ -174,7 +178,7 @@ impl Servers {
     }
 }
 
-/// Counts the jobs that have ended, in and outside the measurement.
+/// Counts the jobs that have ended, both inside and outside the measurement.
 #[derive(Clone)]
 struct Tally {
     meter: Arc<Meter>,
@@ -188,7 +192,7 @@ impl Tally {
         self.meter.record(until_end);
     }
 
-    /// Records a worker program's jobs, and stops it with the load.
+    /// Records a worker program's jobs, and stops the program when the load stops.
     async fn follow(self, mut worker: Worker) -> Result<()> {
         while let Some(line) = worker.next_line().await? {
             let time = |text: &str| text.parse().ok().map(Duration::from_micros);

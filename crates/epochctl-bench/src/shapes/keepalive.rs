@@ -18,9 +18,9 @@ use crate::system::{Cluster, Connection, System};
 
 /// The time between an answer and the next keepalive, on the idle cluster.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Sessions that have a stream each.
+/// The number of sessions in the case where each session has its own stream.
 const SINGLE_SESSIONS: usize = 256;
-/// Sessions that share [`SHARED_STREAMS`].
+/// The number of sessions in the case where they share [`SHARED_STREAMS`] streams.
 const BATCHED_SESSIONS: usize = 4_096;
 const SHARED_STREAMS: usize = 4;
 
@@ -61,7 +61,8 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     Ok(findings)
 }
 
-/// Only the latency: the rate is fixed, and the CPU time is that of idling.
+/// Renews one session now and then on an idle cluster. Reports only the latency, because the rate
+/// is fixed and the CPU time is that of idling.
 async fn now_and_then<S: System>(
     cluster: &mut Cluster<S>,
     settings: &Settings,
@@ -75,14 +76,15 @@ async fn now_and_then<S: System>(
     Ok(findings)
 }
 
-/// Keeps one keepalive of each session in flight, on one stream. `pause` follows each answer.
+/// Keeps one keepalive of each session in flight, on one stream. Waits for `pause` after each
+/// answer.
 async fn renew<C: Connection>(
     mut connection: C,
     sessions: Vec<C::Session>,
     pause: Option<Duration>,
     meter: Arc<Meter>,
 ) -> Result<()> {
-    // It never holds more than `sessions`.
+    // The channel is unbounded, but never holds more than one keepalive for each session.
     let (requests, unsent) = mpsc::unbounded_channel();
     let send = |session: C::Session| {
         let sent = requests.send(session.clone()).ok();

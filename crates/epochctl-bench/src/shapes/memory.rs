@@ -9,7 +9,8 @@ use crate::system::{Cluster, NODES, System};
 use crate::{Settings, fill};
 
 const SCOPES: u64 = 100_000;
-/// Opening a session for each scope is slow.
+/// The number of scopes with their own sessions in a quick run. It is lower because opening a
+/// session for each scope is slow.
 const OWN_SESSIONS_QUICK: u64 = 20_000;
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {

@@ -1,5 +1,5 @@
-//! All nodes are killed and started again. The time counts from their start to the first grant, in
-//! a session from before.
+//! All nodes are killed and started again. The shape measures the time from their start to the
+//! first grant in a session that was opened before the kill.
 
 use anyhow::Result;
 

@@ -1,6 +1,6 @@
 //! Whether a cluster keeps its leader and its sessions: first while a few clients acquire, and then
-//! for as long while it is idle. Made for slow disks and links. A failed call is counted, and does not
-//! fail the shape.
+//! for the same time while it is idle. This shape is meant for slow disks and links. A failed call
+//! is counted, and does not fail the shape.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,7 +44,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let opening = connections.into_iter().map(async |connection| {
         let sent = epoch_clock::boot();
         let open = async |_| connection.clone().open_for(TTL).await;
-        // etcd refuses some on a very slow disk.
+        // Failed opens are left out, because etcd refuses some on a very slow disk.
         let sessions = join_all((0..SESSIONS_PER_STREAM).map(open)).await;
         (
             connection,
@@ -102,8 +102,8 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     Ok(findings)
 }
 
-/// Renews sessions that were opened at `opened`. As for a client, one is lost once its last
-/// acknowledged keepalive was sent a TTL ago.
+/// Renews sessions that were opened at `opened`. As in a real client, a session counts as lost once
+/// its last acknowledged keepalive was sent a TTL ago.
 async fn keep<C: Connection>(
     mut connection: C,
     sessions: Vec<C::Session>,
@@ -114,7 +114,8 @@ async fn keep<C: Connection>(
     let mut renewed = vec![opened; sessions.len()];
     while meter.is_running() {
         let sent = epoch_clock::boot();
-        // Some servers end the answers with the requests.
+        // Keep the request stream open, because some servers end the answer stream when the
+        // requests end.
         let requests = stream::iter(sessions.clone()).chain(stream::pending());
         let mut pause = RETRY_AFTER;
         if let Ok(answers) = connection.keep_alive(requests).await {

@@ -17,7 +17,7 @@ use crate::{Settings, scopes};
 
 const CLIENTS: usize = 256;
 const PERIODS: u32 = 10;
-/// Of the highest rate.
+/// The paced rate, as a share of the highest rate.
 const SHARE: f64 = 0.6;
 
 const RELATIVE_P99: Figure = Figure::cost("p99", "times the best period's");
@@ -44,7 +44,8 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let period = settings.duration_or(6, 60);
     let gauges = cluster.gauges()?;
     let mut load = acquire::start(cluster.batching_callers(clients).await?, Then::Release)?;
-    // A new cluster is faster than it will stay: it remembers few request ids, and writes no snapshot.
+    // Discard the first window. A new cluster is faster than it will be later, because it remembers
+    // few request ids and writes no snapshot.
     let window = period / 2;
     load.window(&gauges, window).await?;
     let highest = load.window(&gauges, window).await?.rate;
@@ -100,7 +101,8 @@ fn compare(p99s: &[(String, f64)]) -> Result<Findings> {
     Ok(findings)
 }
 
-/// Latency counts from when an acquire was due, so a stall counts for every call that it delays.
+/// Starts clients that acquire and release at `rate`. Latency counts from when an acquire was due,
+/// so a stall counts for every call that it delays.
 async fn start_paced(cluster: &Cluster<Epochd>, clients: usize, rate: f64) -> Result<Load> {
     let mut load = Load::new()?;
     let spacing = Duration::try_from_secs_f64(1.0 / rate)?;

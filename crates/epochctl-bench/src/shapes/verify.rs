@@ -26,7 +26,7 @@ pub(super) struct Issued {
 }
 
 impl Issued {
-    /// Starts a cluster for it, and stops that again.
+    /// Starts a cluster to issue the grants, and then stops it.
     pub(super) async fn new(settings: &Settings, batch_size: u64) -> Result<Self> {
         let cluster = Cluster::<Epochd>::start(settings).await?;
         let (client, pin): (Client, _) = (cluster.retrying_client()?, cluster.nodes.cluster.pin()?);
@@ -62,7 +62,7 @@ pub(super) async fn time_us(
         while count == 0 || epoch_clock::since(began) < duration {
             operation().await?;
             count += 1;
-            // Notices Ctrl-C even if the operation never waits.
+            // Yield now and then, so that Ctrl-C is noticed even if the operation never waits.
             tokio::task::consume_budget().await;
         }
         anyhow::Ok(epoch_clock::since(began).as_secs_f64() * 1e6 / count as f64)

@@ -1,5 +1,5 @@
-//! One client acquires new scopes at a fixed pace, and many watch them. An operation is one
-//! delivery, and its latency counts from when the acquire was sent.
+//! One client acquires new scopes at a fixed pace, and many watchers watch them. An operation is
+//! one delivery, and its latency counts from when the acquire was sent.
 //!
 //! The pace gives both systems the same events.
 
@@ -25,7 +25,8 @@ const PACE: Duration = Duration::from_millis(10);
 
 /// What the client and the watchers share.
 struct Grants {
-    /// When each acquire was sent. They are made in turn, so every watch has this order.
+    /// When each acquire was sent. The acquires are made one after another, so every watch delivers
+    /// them in this order.
     began: Mutex<Vec<Duration>>,
     deliveries: Semaphore,
 }

@@ -12,19 +12,20 @@ use crate::Settings;
 use crate::load::{Gauges, Load, Window};
 use crate::machine::Device;
 
-/// Clients share this many connections. More would cost the generator more system calls, and it
-/// shares the cores with the servers.
+/// The clients share at most this many connections. More connections would cost the load generator
+/// more system calls, and the generator shares the cores with the servers.
 pub(super) const CONNECTIONS_MAX: usize = 4;
 const CONCURRENT_OPENS: usize = 256;
-/// A starting node may accept a connection long before it answers.
+/// How long to wait for a node's status. A starting node may accept a connection long before it
+/// answers.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Lines of a failed node's log in the error.
+/// How many lines of a failed node's log the error includes.
 const LOG_LINES: usize = 5;
 
 /// Three running nodes.
 pub(crate) struct Cluster<S> {
     pub(crate) nodes: S,
-    /// As of the last [`settle`](Self::settle).
+    /// The leader, as found by the last [`settle`](Self::settle).
     pub(crate) leader: u16,
     device: Option<Device>,
 }

@@ -91,7 +91,8 @@ impl System for Epochd {
 }
 
 impl Cluster<Epochd> {
-    /// The leader first, because the rivals' clients know their leader too.
+    /// The nodes' client addresses. The leader comes first, because the rivals' clients know their
+    /// leader too.
     fn endpoints(&self) -> Result<Vec<String>> {
         let addresses = self.roles().map(|node| self.nodes.address(node));
         addresses.into_iter().collect()
@@ -117,7 +118,7 @@ impl Session {
         self.0.0.clone()
     }
 
-    /// The first of `count` new request ids.
+    /// Reserves `count` new request ids, and returns the first.
     fn request_ids(&self, count: usize) -> u64 {
         self.0.1.fetch_add(count as u64, Ordering::Relaxed)
     }

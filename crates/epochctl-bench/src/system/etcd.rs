@@ -29,7 +29,7 @@ pub(crate) struct Etcd {
     folder: TempDir,
 }
 
-/// Makes a node die with the bench, even after SIGKILL. It is part of util-linux.
+/// A util-linux command that makes a node die with the bench, even if the bench gets SIGKILL.
 const SETPRIV: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
 
 impl Etcd {
@@ -37,7 +37,7 @@ impl Etcd {
         format!("127.0.0.1:{}", self.ports.peer() + node)
     }
 
-    /// Where the other nodes reach it: at its proxy, if it has one.
+    /// The URL at which the other nodes reach `node`: its proxy, if it has one.
     fn peer_url(&self, node: u16) -> String {
         let own = self.peer_address(node);
         let advertised = self.proxies.address(node.into()).unwrap_or(&own);
@@ -48,7 +48,7 @@ impl Etcd {
         self.folder.path().join(format!("node{node}.log"))
     }
 
-    /// etcd without this process's `ETCD_*` settings, which may name a real cluster.
+    /// A command for etcd without this process's `ETCD_*` settings, which may name a real cluster.
     fn command(&self) -> Command {
         let mut command = launched(&self.launcher, &self.program);
         for (name, _) in std::env::vars_os() {
@@ -114,7 +114,7 @@ impl System for Etcd {
         let log = self.log_path(node);
         let log = File::options().create(true).append(true).open(log)?;
         etcd.stdin(Stdio::null()).stdout(log.try_clone()?);
-        // In a group of its own, so that Ctrl-C reaches the bench first.
+        // The node gets its own process group, so that Ctrl-C reaches the bench first.
         etcd.stderr(log).process_group(0);
         *self.process(node) = Some(etcd.spawn().context("cannot start etcd")?);
         Ok(())
@@ -148,7 +148,7 @@ impl System for Etcd {
         Ok(fs::read_to_string(self.log_path(node))?)
     }
 
-    /// etcd's client does not batch.
+    /// Returns ordinary callers, because etcd's client does not batch.
     async fn batching_callers(
         cluster: &Cluster<Self>,
         count: usize,

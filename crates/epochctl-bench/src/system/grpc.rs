@@ -17,11 +17,11 @@ use tonic::codegen::http::uri::{Authority, PathAndQuery, Scheme};
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Uri};
 use tonic::{Code, Status};
 
-/// Large enough that flow control never delays an answer.
+/// The size of HTTP/2's flow-control windows, large enough that they never delay an answer.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// Before each message: whether it is compressed, and its length.
+/// The size of gRPC's prefix before each message: a compression flag and the message's length.
 const PREFIX_BYTES: usize = 5;
-/// Requests of a stream that are sent together, if that many are ready.
+/// The most requests of a stream that are sent together.
 const BATCH_MAX: usize = 1_024;
 
 /// One plaintext connection, shared by its clones. A refusal is an error of the type [`Status`].
@@ -40,7 +40,8 @@ impl Channel {
         builder.initial_window_size(WINDOW_BYTES);
         builder.initial_connection_window_size(WINDOW_BYTES);
         let (requests, connection) = builder.handshake(socket).await?;
-        // It ends with the last clone. If it fails, the calls get its error.
+        // The connection's task ends when the last clone of the channel is dropped. If the task
+        // fails, the calls get its error.
         tokio::spawn(connection);
         Ok(Self {
             requests,
@@ -125,7 +126,7 @@ impl Answers {
         Ok(Self { body, unread })
     }
 
-    /// `None` if the call has ended with success.
+    /// The next answer, or `None` if the call has ended successfully.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>> {
         loop {
             if let Some(answer) = take_message(&mut self.unread)? {
@@ -167,7 +168,8 @@ fn framed(messages: &[impl Message]) -> Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// Removes the first message, if all of it has arrived. No compression was offered.
+/// Removes and decodes the first message, if all of it has arrived. Messages are never compressed,
+/// because the client offers no compression.
 fn take_message<A: Message + Default>(unread: &mut BytesMut) -> Result<Option<A>> {
     let Some(mut length) = unread.get(1..PREFIX_BYTES) else {
         return Ok(None);

@@ -15,7 +15,8 @@ use crate::Settings;
 use crate::load::{Gauges, Load, Window};
 use crate::machine::Device;
 
-/// Enough for commits to share flushes, and well below PostgreSQL's default limit of 100.
+/// The size of the connection pool: enough for commits to share flushes, and well below
+/// PostgreSQL's default limit of 100.
 pub(crate) const CONNECTIONS_MAX: usize = 32;
 pub(crate) const USER: &str = "bench";
 
@@ -36,7 +37,7 @@ const ACQUIRE: &str = "
         SET holder = excluded.holder, epoch = leases.epoch + 1, expires_at = excluded.expires_at
         WHERE leases.expires_at <= now()
     RETURNING epoch";
-/// The row stays, or the scope's next epoch would be 1 again.
+/// Releases a lease but keeps its row. Without the row, the scope's next epoch would be 1 again.
 pub(crate) const RELEASE: &str = "
     UPDATE leases SET expires_at = '-infinity' WHERE scope = $1 AND epoch = $2 RETURNING epoch";
 
@@ -74,7 +75,7 @@ impl LeaseTable {
         Ok(table)
     }
 
-    /// The primary's first.
+    /// The servers' process ids, with the primary first.
     pub(crate) fn pids(&self) -> Result<Vec<u32>> {
         let servers = std::iter::once(&self.primary).chain(&self.standby);
         servers.map(LocalPostgres::pid).collect()
@@ -110,7 +111,7 @@ impl LeaseStore for LeaseTable {
         Ok(vec![pool; count])
     }
 
-    /// Each acquire is a transaction of its own.
+    /// Returns ordinary callers, because each acquire is a separate transaction.
     async fn batching_callers(&self, count: usize) -> Result<Vec<Arc<Pool>>> {
         self.callers(count).await
     }
@@ -129,7 +130,8 @@ impl LeaseStore for LeaseTable {
     }
 }
 
-/// Not sqlx's pool, which pings each connection that comes back: a second round trip for each call.
+/// A minimal connection pool. sqlx's pool pings each connection that is returned, which would add a
+/// second round trip to each call.
 pub(crate) struct Pool {
     connections: Vec<Mutex<PgConnection>>,
     free: Semaphore,
@@ -142,14 +144,15 @@ impl Pool {
         statement: QueryScalar<'_, Postgres, i64, PgArguments>,
     ) -> Result<Option<i64>> {
         let _turn = self.free.acquire().await?;
-        // One is free, but other threads may take and return connections during a pass.
+        // The permit guarantees a free connection. One pass may still miss it, because other
+        // threads take and return connections meanwhile.
         let free = self
             .connections
             .iter()
             .cycle()
             .find_map(|connection| connection.try_lock().ok());
         let mut connection = free.context("the pool is empty")?;
-        // To the end of the answer, which follows the commit.
+        // `fetch_all` reads to the end of the answer, which comes after the commit.
         Ok(statement.fetch_all(&mut *connection).await?.pop())
     }
 }

@@ -8,7 +8,7 @@ use crate::load::TTL;
 use crate::own::OwnCluster;
 use crate::run::Run;
 
-/// A node's exit code after a failure that it must not survive.
+/// A node's exit code after a fatal failure.
 const EXIT_FATAL: i32 = 70;
 
 pub(super) async fn full(run: &mut Run, own: &mut OwnCluster) -> Result<()> {

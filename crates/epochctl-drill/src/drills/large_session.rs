@@ -16,10 +16,12 @@ use crate::run::Run;
 const SCOPES: u64 = 300_000;
 const SCOPES_PER_CALL: u64 = 60;
 const CALLS_AT_ONCE: usize = 8;
-/// Long enough for a leader change while it runs.
+/// The lock delay of the large session's scopes, long enough for a leader change to happen during
+/// it.
 const LOCK_DELAY: Duration = Duration::from_secs(20);
 
-/// These grants are not recorded, and lie outside the prefix that the checks read.
+/// Acquires [`SCOPES`] scopes in one session. These grants are not recorded, and lie outside the
+/// prefix that the checks read.
 async fn hoard(client: &Client, session: String, prefix: &str) -> Result<()> {
     let acquire = async |call: u64| {
         let first = call * SCOPES_PER_CALL + 1;
@@ -38,7 +40,8 @@ async fn hoard(client: &Client, session: String, prefix: &str) -> Result<()> {
     calls.try_for_each_concurrent(CALLS_AT_ONCE, acquire).await
 }
 
-/// Waits until no scope with this prefix is held, or none is `delayed`. It fails only if they stop ending.
+/// Waits until no scope with this prefix is held or, with `delayed`, until none is in its lock
+/// delay. Fails only if there is no progress.
 async fn until_none(client: &Client, prefix: &str, delayed: bool) -> Result<()> {
     let request = v1::ListRequest {
         prefix: prefix.to_owned(),

@@ -38,7 +38,8 @@ async fn every_order(run: &mut Run, mut resource: Resource) -> Result<()> {
         for (request_id, order) in (1..).zip(["new-first", "old-first", "barrier", "race"]) {
             grants.push(a.acquire(&run.new_scope(order)?, request_id, None).await?);
         }
-        // A new gateway asks the cluster at a grant's first write. After these, only its fence decides.
+        // A new gateway checks a grant with the cluster at the grant's first write. After these
+        // first writes, only the gateway's fence decides.
         for grant in &grants {
             resource.write_expecting(&a, grant, None).await?;
         }

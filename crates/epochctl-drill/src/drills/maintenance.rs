@@ -12,7 +12,7 @@ use crate::own::OwnCluster;
 use crate::run::Run;
 use crate::running::check_all_up;
 
-/// Makes `node` the leader. The cluster refuses that until the node has caught up.
+/// Makes `node` the leader. The cluster refuses the transfer until the node has caught up.
 pub(super) async fn transfer_to(client: &Client, node: u64) -> Result<()> {
     let request = v1::TransferLeaderRequest { node };
     eventually!(client.transfer_leader(request).await?.leader == node);

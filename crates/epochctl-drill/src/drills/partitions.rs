@@ -31,7 +31,8 @@ fn isolate(own: &OwnCluster, node: u64) -> Result<()> {
     disturb(own, node, &own.all_but(node), [Pass::Nothing; 2])
 }
 
-/// Either the connections break, or everything that was held back arrives late.
+/// Heals the network. At random, either the connections break, or everything that was held back
+/// arrives late.
 fn reconnect(run: &mut Run, own: &OwnCluster) {
     if run.random.bool() {
         own.proxies.cut();
@@ -54,7 +55,8 @@ pub(super) async fn minority(run: &mut Run, own: &mut OwnCluster) -> Result<()> 
         run.log
             .fault(format!("{name} {node} is cut off from the other nodes"));
         isolate(own, node)?;
-        // This goes to the leader before it can know. Whoever answers, the grant must be in the log.
+        // This acquire goes to the leader before the leader can know that it is cut off. Whichever
+        // node answers, the grant must be in the log.
         session.acquire(&scope, 1, None).await?;
         session.close().await?;
         own.expect_leader_besides(node).await?;
@@ -111,7 +113,8 @@ pub(super) async fn one_way(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 
 pub(super) async fn flapping(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     for flap in 0..10 {
-        // Every other time the leader. The times straddle its lease.
+        // Cut off the leader and a follower in turn. Some cuts are shorter than the leader's lease,
+        // and some are longer.
         let node = own.roles(&mut run.random).await?[flap % 2];
         run.log.fault(format!("node {node} is cut off"));
         isolate(own, node)?;

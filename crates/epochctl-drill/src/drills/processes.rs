@@ -64,7 +64,8 @@ pub(super) async fn leader_pause(run: &mut Run, own: &mut OwnCluster) -> Result<
     pause.await;
     own.resume(leader)?;
     own.recover(format!("node {leader} has woken up")).await?;
-    // Whatever it remembers of the sessions' deadlines is long past.
+    // Make the woken node lead again. The session deadlines that it remembers from before its pause
+    // are long past.
     let led = transfer_to(run.client(), leader).await;
     run.log.expect(format!("node {leader} can lead again"), led)
 }

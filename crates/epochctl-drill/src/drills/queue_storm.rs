@@ -17,12 +17,13 @@ const WAITERS: usize = 200;
 /// One in this many waiters sends no keepalive, and has a short TTL.
 const DEAD_EVERY: usize = 10;
 const DEAD_TTL: Duration = Duration::from_secs(2);
-/// The wait and the TTL of the others, which outlast the drill without keepalives.
+/// The wait and the TTL of the live waiters. Both outlast the drill, so these waiters need no
+/// keepalives.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 struct Storm {
     scope: Scope,
-    /// Holds the scope while the queue forms.
+    /// The session that holds the scope while the queue forms.
     gate: RecordedSession,
     /// Each live waiter's epoch and session hash.
     waiters: JoinSet<Result<(Epoch, String)>>,
@@ -158,8 +159,8 @@ pub(super) async fn across_a_snapshot(run: &mut Run, own: &mut OwnCluster) -> Re
     storm.drain(run).await
 }
 
-/// Makes a node purge what it has applied. It purges up to the older of two snapshots, and a backup
-/// makes one.
+/// Makes a node purge the log entries that it has applied. A node purges up to the older of its two
+/// snapshots, and each backup request makes a new snapshot.
 async fn purge_log(own: &OwnCluster, id: u64) -> Result<()> {
     let applied = own.status(id).await?.applied;
     let mut node = v1::cluster_service_client::ClusterServiceClient::new(own.channel(id)?);

@@ -21,19 +21,20 @@ use crate::running::{RunningCluster, check_all_up};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// All nodes must be in step for this many polls before the next restart.
 const POLLS_STEADY: usize = 8;
-/// How long the command may run, and how long the node may take to return: a pod's start, or the
-/// replay of a large log.
+/// How long the command may run, and how long the node may take to return. The time allows for a
+/// pod's start, or for the replay of a large log.
 const RESTART_WITHIN: Duration = Duration::from_secs(600);
 /// How long after the command's end the old process may still answer.
 const STOP_WITHIN: Duration = Duration::from_secs(60);
-/// The command is never killed, so it can stop a node this long after the drill has ended.
+/// The restart command is never killed, so it can still stop a node this long after the drill has
+/// ended.
 pub(super) const OUTLASTS_DRILL: Duration = RESTART_WITHIN.saturating_add(STOP_WITHIN);
 
-/// Each node's process.
+/// The identifier of each node's current process, by node id.
 type Processes = BTreeMap<u64, String>;
 
-/// Waits until every node is up and has the leader's log of one poll earlier, for a while. The
-/// clients keep that log growing.
+/// Waits until, for [`POLLS_STEADY`] polls in a row, every node is up and has the log that the
+/// leader had one poll earlier. The clients keep that log growing.
 async fn steady(client: &Client) -> Result<Processes> {
     let mut polls = 0;
     let mut last = 0;
@@ -71,7 +72,7 @@ async fn steady(client: &Client) -> Result<Processes> {
         .context("the leader's version does not report processes")
 }
 
-/// Waits until `node` has a new process. Fails if another node has one.
+/// Waits until `node` has a new process. Fails if any other node has a new process.
 async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()> {
     let begun = epoch_clock::boot();
     loop {
@@ -108,13 +109,14 @@ async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()>
     }
 }
 
-/// The node's id and host reach the command as variables, so that they are never parsed as code.
+/// Runs the restart command. The node's id and host are passed as environment variables, so that
+/// the shell never parses them as code.
 async fn run_command(script: &str, member: &v1::Member) -> Result<()> {
     let host = member
         .client
         .rsplit_once(':')
         .map_or("", |(host, _port)| host);
-    // A file, not a pipe: a node that the command starts would keep a pipe open.
+    // Collect the output in a file, because a node that the command starts would keep a pipe open.
     let mut output = tempfile::tempfile()?;
     let mut command = Command::new("sh");
     command
@@ -125,7 +127,8 @@ async fn run_command(script: &str, member: &v1::Member) -> Result<()> {
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
         .stderr(output.try_clone()?);
-    // It is never killed, and Ctrl-C does not reach it: half a restart would leave the node down.
+    // The command is never killed, and Ctrl-C does not reach it, because half a restart would leave
+    // the node down.
     let status = timeout(RESTART_WITHIN, command.process_group(0).status()).await;
     let status = status.context("it still runs after ten minutes")??;
     ensure!(
@@ -167,7 +170,7 @@ pub(super) async fn each_node(run: &mut Run, cluster: &RunningCluster) -> Result
         let back = async {
             first?;
             let now = steady(run.client()).await?;
-            // Another node may have gone down later than this one came back.
+            // Check again, because another node may have gone down after this node came back.
             restarted(run.client(), id, &processes).await?;
             Ok(now)
         };

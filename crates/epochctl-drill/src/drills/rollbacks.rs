@@ -19,7 +19,8 @@ use crate::own::OwnCluster;
 use crate::resource::Resource;
 use crate::run::Run;
 
-/// Longer than any election takes. That none happens cannot be awaited.
+/// How long to check that no election happens, which is longer than any election takes. The absence
+/// of an election is no condition that could be awaited.
 const NO_ELECTION_FOR: Duration = Duration::from_secs(2);
 
 /// Copies a stopped node's folder aside, over any earlier copy.
@@ -53,7 +54,8 @@ pub(super) async fn node(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     own.kill(lost)?;
     blocking(|| roll_back(own, lost))?;
     let (_, leader) = own.leadership_among(&own.running()).await?;
-    // The leader received the lost acknowledgements. Without it, the third node must know of them.
+    // The leader received the acknowledgements that the rollback lost. With the leader dead, the
+    // third node must know about them.
     run.log
         .fault(format!("leader {leader} is killed, and node {lost} starts"));
     own.kill(leader)?;
@@ -108,7 +110,7 @@ pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     let witness = run.caller.open(12 * TTL).await?;
     let copied = witness.acquire(&scope, 1, None).await?;
     run.finish_load().await?;
-    // The copies are of one moment. Otherwise the nodes would detect each other's rollback.
+    // Copy all disks at one moment. Otherwise the nodes would detect each other's rollback.
     run.log
         .fault("all nodes are killed, and their disks are copied");
     own.kill_all()?;
@@ -180,7 +182,7 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
     for skew_ms in [None, Some(0), Some(-2_000)] {
         if let Some(skew_ms) = skew_ms {
             run.finish_load().await?;
-            // A restore begins a new history.
+            // Record the nodes' history of grants first, because a restore begins a new history.
             listings::record(run, true).await?;
             // A restore refuses a clock that is behind the backup.
             wait::until("the backup is old", async || {

@@ -1,6 +1,7 @@
 //! A job's attempts hang but keep their leases, and arrive out of order, while leaders are killed.
 //!
-//! The attempts open in the order 1, 3, 2, 5, 4. No lease runs out, so only a replacement frees a scope.
+//! The attempts open their sessions in the order 1, 3, 2, 5, 4. No lease runs out, so only a
+//! replacement frees a scope.
 
 use anyhow::{Result, bail, ensure};
 use epoch_client::v1;
@@ -37,7 +38,8 @@ pub(super) async fn run(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     let log = &run.log;
 
     log.fault("attempt 1 hangs but renews, and the job is delivered again");
-    // Its second session waits for a scope that becomes free after the replacement.
+    // A second session of attempt 1 waits for a scope that becomes free only after the attempt is
+    // replaced.
     let waiter = job.open(1).await?;
     let waiting = async {
         let waited = waiter
@@ -105,7 +107,8 @@ impl Job {
         })
     }
 
-    /// Attempt `number` takes over from one that renews before and after its open.
+    /// Attempt `number` takes over from `stuck`, which sends a keepalive both before and after the
+    /// new attempt's open.
     async fn replace(
         &self,
         stuck: &Worker,

@@ -10,10 +10,11 @@ use crate::caller::{HeldGrant, RecordedSession};
 use crate::own::OwnCluster;
 use crate::run::Run;
 
-/// Their records fill an entry that is too large for the heartbeats' connection.
+/// The number of writers. Together, their records fill an entry that is too large for the
+/// connection that carries heartbeats.
 const WRITERS: u64 = 48;
 const RECORD_BYTES: usize = 4_096;
-/// Outlasts the drill without keepalives.
+/// A TTL that outlasts the drill, so that no keepalives are needed.
 const TTL: std::time::Duration = wait::BOUND.saturating_mul(10);
 
 struct Writers {
@@ -35,7 +36,7 @@ impl Writers {
         Ok(Self { session, grants })
     }
 
-    /// Each writes one record, all at once.
+    /// Writes one record for each grant, all at once.
     async fn write(&self, run: &Run) -> Result<()> {
         let mut random = run.random.clone();
         let writes = self.grants.iter().map(|grant| {
@@ -59,7 +60,7 @@ pub(super) async fn run(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 }
 
 async fn without_new_connections(run: &Run, own: &mut OwnCluster, writers: &Writers) -> Result<()> {
-    // Afterwards the leader has only the connections that small entries need.
+    // After this cut, the leader reopens only the connections that small entries need.
     own.proxies.cut();
     run.calm().await?;
     let (_, leader) = own.leadership().await?;

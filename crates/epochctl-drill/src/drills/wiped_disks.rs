@@ -1,5 +1,6 @@
-//! Two nodes lose their disks, one right after the other. The code of `epochctl cluster form
-//! --replace` replaces each on its own addresses, although it is interrupted again and again.
+//! Two nodes lose their disks, one right after the other. The code of
+//! `epochctl cluster form --replace` replaces each node at the same addresses, although the command
+//! is interrupted again and again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -106,8 +107,8 @@ async fn adopt_successor(run: &Run, own: &mut OwnCluster, old: u64) -> Result<u6
     Ok(new)
 }
 
-/// `epochctl cluster form --replace` for all nodes. A run keeps nothing in memory for the next one, so
-/// dropping its future is as good as killing the command.
+/// `epochctl cluster form --replace` for all nodes. A run keeps nothing in memory for the next run,
+/// so dropping its future is equivalent to killing the command.
 struct FormCommand {
     store: KeyStore,
     goal: Goal,
@@ -130,7 +131,7 @@ impl FormCommand {
         Ok(Self { store, goal })
     }
 
-    /// Runs until the first change. Returns whether there was one.
+    /// Runs the command until it has made its first change. Returns whether it made a change.
     async fn change_once(&self) -> Result<bool> {
         let changed = Notify::new();
         let report = |event| {

@@ -13,9 +13,10 @@ const BUCKETS: u32 = 210;
 const BUCKET_WIDTH: u32 = 4;
 const WIDTH: u32 = BUCKETS * BUCKET_WIDTH;
 const LANE_GAP: u32 = 6;
-/// Room for the labels of all ticks.
+/// The height of the latency lane, with room for the labels of all ticks.
 const LATENCY_HEIGHT: u32 = 80;
-/// A call ends after 10 s of retries, so the last tick is above all of them.
+/// The ticks of the latency axis. A call ends after 10 s of retries, so the last tick is above
+/// every latency.
 const LATENCY_TICKS: [(u64, &str); 6] = [
     (1_000, "1 ms"),
     (10_000, "10 ms"),
@@ -24,7 +25,7 @@ const LATENCY_TICKS: [(u64, &str); 6] = [
     (10_000_000, "10 s"),
     (100_000_000, "100 s"),
 ];
-/// A little more than a character of a label.
+/// A slight overestimate of the width of one character in a label.
 const CHARACTER_WIDTH: usize = 7;
 
 #[derive(Debug, Default)]
@@ -44,7 +45,7 @@ pub(super) struct Mark {
     pub(super) y: u32,
     pub(super) width: u32,
     pub(super) height: u32,
-    /// Shown when the pointer rests on it.
+    /// The tooltip of this mark.
     pub(super) title: String,
 }
 
@@ -56,7 +57,7 @@ pub(super) struct Label {
     pub(super) text: String,
 }
 
-/// `value / max` of `full`, rounded down.
+/// Computes `full * value / max`, rounded down.
 fn scaled(value: u64, max: u64, full: u32) -> u32 {
     let share = u128::from(value) * u128::from(full) / u128::from(max.max(1));
     u32::try_from(share).unwrap_or(full).min(full)
@@ -285,7 +286,7 @@ impl Timeline {
         self.bars("latency", &heights, max, top, LATENCY_HEIGHT);
     }
 
-    /// `max` is the value of a bar that fills the lane.
+    /// Draws a bar for each bucket. `max` is the value of a bar that fills the lane.
     fn bars(&mut self, class: &'static str, values: &[u64], max: u64, top: u32, full: u32) {
         for (bucket, &value) in (0..).zip(values).filter(|(_, value)| **value > 0) {
             let x = LEFT + bucket * BUCKET_WIDTH;

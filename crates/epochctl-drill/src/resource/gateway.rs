@@ -18,7 +18,7 @@ use crate::run::Run;
 #[derive(Default)]
 struct MailApi {
     outbox: Mutex<Vec<WrittenRow>>,
-    /// For the next mail.
+    /// The signal that the handler sends while it processes the next mail.
     inside: Mutex<Inside>,
 }
 
@@ -47,14 +47,16 @@ impl GatewayResource {
             .iter()
             .map(|endpoint| match endpoint.is_tls() {
                 true => endpoint.to_string(),
-                // Without a scheme, the credentials decide, as they do for the drill's own clients.
+                // If an endpoint has no scheme, the credentials decide whether TLS is used, as for
+                // the drill's own clients.
                 false => endpoint.authority().to_owned(),
             });
         let endpoints = endpoints.collect::<Vec<_>>().join(",");
         let mut command = LocalGateway::command(program, &endpoints, &run.access.pin);
         command.arg(format!("--scope-prefix={}", run.prefix));
         for (flag, file) in &run.credentials {
-            // A name such as /dev/stdin means another file in another process.
+            // Resolve the path, because a name such as /dev/stdin means another file in another
+            // process.
             command.arg(flag).arg(file.canonicalize()?);
         }
         let api = Arc::<MailApi>::default();
@@ -75,7 +77,7 @@ impl GatewayResource {
             .json(&row_of(grant)?)
             .send()
             .await?;
-        // If the mail was refused, a race must not wait for it.
+        // If the mail was refused, drop the unused signal, so that a race does not wait for it.
         self.api.inside.lock().await.take();
         let reason = answer.headers().get("epoch-reason");
         match reason.and_then(|reason| Reason::parse(reason.to_str().ok()?)) {

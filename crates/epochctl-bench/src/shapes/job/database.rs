@@ -20,7 +20,8 @@ const SETUP: &str = "
     CREATE TABLE result (id text PRIMARY KEY, body text NOT NULL, token bigint);
     GRANT SELECT, INSERT, UPDATE ON result, leases TO app;";
 
-/// Each uses its parameters once and in order, as psycopg's `%s` needs.
+/// The jobs' SQL. Each statement uses its parameters once and in order, because psycopg's `%s`
+/// needs that.
 #[derive(Serialize)]
 pub(super) struct Statements {
     pub(super) guarded_write: &'static str,
@@ -39,7 +40,7 @@ pub(super) const SQL: Statements = Statements {
             SET holder = excluded.holder, epoch = leases.epoch + 1, expires_at = excluded.expires_at
             WHERE leases.expires_at <= now()
         RETURNING epoch",
-    // Without the lock, a successor could claim the scope before this write commits.
+    // Without `FOR SHARE`, a successor could claim the scope before this write commits.
     checked_write: "
         INSERT INTO result SELECT $1::text, $2::text FROM leases
             WHERE scope = $3 AND epoch = $4 AND expires_at > now() FOR SHARE
@@ -71,7 +72,8 @@ impl Database {
     ) -> Result<()> {
         let mut install = isolated(&settings.epochctl);
         install.args(["guard", "install", "--database", "postgresql://"]);
-        // For `skew` after a database's start, each grant answers a challenge. This skips those 30 s.
+        // After a database starts, the guard challenges every grant for the time `skew`, 30 s by
+        // default. Setting it to 0 skips that period.
         install.args(["--set", "skew=0"]);
         install.args(["--owner", "fence_owner", "--writer", WRITER, "--pin"]);
         install.arg(cluster.nodes.cluster.pin()?.to_string());
@@ -95,7 +97,7 @@ impl Database {
         Ok(PgConnection::connect_with(&options).await?)
     }
 
-    /// The same socket for another process, as libpq's environment variables.
+    /// The libpq environment variables with which another process connects to the same socket.
     pub(super) fn variables(&self, user: &str) -> Vec<(&'static str, String)> {
         let address = self.servers.primary.address();
         vec![

@@ -14,10 +14,10 @@ use crate::scopes;
 use crate::system::Connection as _;
 use crate::system::etcd::EtcdConnection;
 
-/// As long as the UUIDs of the other languages.
+/// The length of a job's id, equal to that of the UUIDs that the other languages use.
 const ID_BYTES: usize = 32;
 
-/// A worker's way to its scopes.
+/// The client through which a worker acquires its scopes.
 enum Way {
     Epochd(Client),
     Etcd(EtcdConnection),
@@ -75,7 +75,7 @@ async fn work(mut way: Way, mut database: PgConnection, body: String, tally: Tal
     Ok(())
 }
 
-/// Each way returns when it had the scope, on the boot clock.
+/// Each method runs the job on one system, and returns the time of the grant on the boot clock.
 impl Job<'_> {
     async fn on_epochd(&self, client: &Client, database: &mut PgConnection) -> Result<Duration> {
         let scope = self.scope.parse()?;
@@ -119,7 +119,7 @@ impl Job<'_> {
 
     async fn on_lease_table(&self, database: &mut PgConnection) -> Result<Duration> {
         let claim = sqlx::query_scalar(SQL.claim).bind(&self.scope);
-        // To the end of the answer, which follows the commit.
+        // `fetch_all` reads to the end of the answer, which comes after the commit.
         let epoch = claim.fetch_all(&mut *database).await?.pop();
         let epoch: i64 = epoch.context("a new scope is held")?;
         let granted = epoch_clock::boot();

@@ -14,7 +14,8 @@ use crate::machine::{FlushProbe, Ticks};
 use crate::saves::Saves;
 use crate::system::epochd::Epochd;
 
-/// Well below the 600 ms of stall that decide a minute's p99.
+/// How often the disk is probed. A stall of 600 ms decides a minute's p99, and this interval is
+/// well below that.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
 
 const SLOWEST_FLUSH: Figure = Figure::cost("slowest fdatasync", "ms");

@@ -1,4 +1,5 @@
-//! The calls of etcd that correspond to epochd's. A lease is a session, and a key a scope.
+//! The calls of etcd that correspond to epochd's. An etcd lease corresponds to a session, and a key
+//! to a scope.
 
 use std::time::Duration;
 
@@ -140,7 +141,7 @@ impl Connection for EtcdConnection {
 
     async fn watch(&mut self, prefix: &str) -> Result<BoxStream<'static, Result<usize>>> {
         let key = prefix.as_bytes().to_vec();
-        // No UTF-8 text has this byte.
+        // No UTF-8 text contains the byte 0xff, so this range covers every key with the prefix.
         let range_end = [&key[..], &[0xff]].concat();
         let create_request = Some(WatchCreateRequest { key, range_end });
         let requests = stream::iter([WatchRequest { create_request }]).chain(stream::pending());

@@ -1,14 +1,15 @@
 //! The fields of etcd's v3 API that the bench needs, under the numbers that etcd gives them.
 //!
-//! A field of a `oneof` is optional here, and an `int64` that is never negative may be a `uint64`.
-//! Both are the same on the wire.
+//! Here, a field of a `oneof` is declared as optional, and an `int64` that is never negative may be
+//! declared as a `uint64`. Neither changes the wire format.
 
 use prost::Message;
 
-/// The `target` of a [`Compare`] of the revision that created a key. A missing key has 0.
+/// The `target` that makes a [`Compare`] test the revision that created a key. For a missing key,
+/// that revision is 0.
 pub(super) const TARGET_CREATE: i32 = 1;
 
-/// A message of which no field is needed.
+/// Stands for any message whose fields the bench does not need.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Empty {}
 
@@ -43,7 +44,8 @@ pub(super) struct DeleteRangeResponse {
     pub(super) deleted: i64,
 }
 
-/// Without a `result`, it tests for equality.
+/// A condition of a transaction. The field `result` is left out, so the condition tests for
+/// equality.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Compare {
     #[prost(int32, tag = "2")]

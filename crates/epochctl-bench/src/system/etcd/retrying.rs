@@ -1,4 +1,4 @@
-//! A client of all etcd nodes. Like etcd's own, it sends each call to the next node in turn.
+//! A client of all etcd nodes. Like etcd's own client, it sends each call to the next node in turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use super::messages::TxnResponse;
 use crate::system::grpc::Channel;
 use crate::system::{Connection as _, RetryingClient};
 
-/// The pause after every node has failed once; that of etcd's own client.
+/// The pause after every node has failed once. etcd's own client uses the same pause.
 const BACKOFF: Duration = Duration::from_millis(25);
 
 #[derive(Clone)]
@@ -21,13 +21,14 @@ pub(crate) struct RoundRobin {
     calls: Arc<AtomicUsize>,
 }
 
-/// On a new connection, so that a node is used as soon as it is back.
+/// Makes one try on a new connection, so that a node is used as soon as it is back.
 async fn attempt(address: &str, lease: i64, keys: &[String]) -> Result<TxnResponse> {
     let mut node = EtcdConnection::over(Channel::connect(address).await?);
     node.create(lease, keys).await
 }
 
-/// An error without a status is a broken connection. etcd reports a dropped proposal as unknown.
+/// Whether a retry may succeed. An error without a status means a broken connection, and etcd
+/// reports a dropped proposal with the code `Unknown`.
 fn is_transient(error: &anyhow::Error) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
     let code = error.downcast_ref().map(Status::code);
@@ -55,7 +56,8 @@ impl RetryingClient for RoundRobin {
         loop {
             match attempt(&self.addresses[(first + failures) % nodes], *lease, &keys).await {
                 Ok(answer) => {
-                    // Only this call uses the key, so an earlier attempt has created it.
+                    // Only this call uses the key. So if the key exists, an earlier try must have
+                    // created it.
                     ensure!(answer.succeeded || failures > 0, "a new key exists");
                     return Ok(());
                 }
