@@ -16,7 +16,8 @@ use crate::{Certificate, HostName};
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
 const CERTIFICATE_DAYS: u32 = 10 * 365;
-/// Clients show it when they refuse the certificate, so it names the next step.
+/// The subject of a provisional certificate. Clients show it when they refuse the certificate, so
+/// it names the next step.
 pub(crate) const PROVISIONAL_SUBJECT: &str = "epochd node that waits for epochctl cluster form";
 
 /// Why a key or a certificate cannot be read or made.
@@ -68,7 +69,7 @@ impl TlsKey {
     /// A certificate that makes this key a CA's.
     pub fn as_authority(&self, name: &str) -> Result<String, IssueError> {
         let mut params = params(name, AUTHORITY_DAYS)?;
-        // It signs only leaf certificates.
+        // The CA may sign only leaf certificates.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(params.self_signed(&self.0)?.pem())
@@ -86,12 +87,13 @@ impl TlsKey {
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its certificate, and any others of the same file.
+    /// The CA's certificate, and any other certificates from the same file.
     pub certificate: String,
 }
 
 impl Authority {
-    /// The CA that has `key`, among the certificates in a text. During a rotation, it is not the first.
+    /// Finds the CA that has `key` among the certificates in a text. During a rotation, it may not
+    /// be the first one.
     pub fn new(certificate: String, key: TlsKey) -> Result<Self, IssueError> {
         let own = Certificate::parse_all(&certificate).find(|ca| ca.is_for(&key));
         let issuer = Issuer::from_ca_cert_pem(&own.ok_or(IssueError::OtherKey)?.to_pem(), key.0)?;
@@ -119,7 +121,7 @@ impl Authority {
         self.sign(&server_params(names)?, &key.0)
     }
 
-    /// A server's certificate, for the key of its current one.
+    /// Issues a new server certificate for the same key as the server's current certificate.
     pub fn next_server(
         &self,
         names: &BTreeSet<HostName>,
@@ -159,14 +161,15 @@ fn server_params(names: &BTreeSet<HostName>) -> Result<CertificateParams, IssueE
 
 fn params(name: &str, days: u32) -> Result<CertificateParams, IssueError> {
     let mut params = CertificateParams::default();
-    // The default is derived from the key, and would repeat when a key is certified again.
+    // Use a random serial number. The default is derived from the key, and would repeat when a key
+    // is certified again.
     params.serial_number = Some(SerialNumber::from_slice(&random::<16>()?));
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
     let now = SystemTime::now();
-    // Backdated, because the nodes' clocks may differ.
+    // Backdate the certificate, because the nodes' clocks may differ.
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
     Ok(params)

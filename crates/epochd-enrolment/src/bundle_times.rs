@@ -37,7 +37,7 @@ impl Default for BundleTimes {
 }
 
 impl BundleTimes {
-    /// Checks that a resource fetches the next bundle before its own expires.
+    /// Checks that a resource fetches the next bundle before its current bundle expires.
     pub fn check(self) -> Result<(), BundleTimesError> {
         match self.key_max_age < self.bundle_lifetime {
             true => Ok(()),

@@ -12,7 +12,7 @@ use x509_parser::pem::Pem;
 use crate::authority::PROVISIONAL_SUBJECT;
 use crate::{IssueError, TlsKey};
 
-/// As in DNS.
+/// The longest host name, as in DNS.
 const NAME_BYTES_MAX: usize = 253;
 
 /// The host in `host:port`.
@@ -25,7 +25,7 @@ pub fn host_of(address: &str) -> &str {
 /// A name by which clients reach a server.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HostName {
-    /// In lower case, without a final dot. It may begin with `*.`.
+    /// A DNS name, in lower case and without a final dot. It may begin with `*.`.
     Dns(String),
     /// An address.
     Ip(IpAddr),
@@ -41,7 +41,7 @@ impl HostName {
             .collect()
     }
 
-    /// Whether it leads every host to that host itself.
+    /// Whether the name means "this host" on every host, as `localhost` does.
     pub fn is_local(&self) -> bool {
         match self {
             Self::Dns(name) => name == "localhost",
@@ -88,9 +88,9 @@ pub struct Certificate {
     /// A `SubjectPublicKeyInfo`, as DER.
     public_key: Vec<u8>,
     subject: String,
-    /// The host names that it is for.
+    /// The host names that the certificate is valid for.
     pub names: BTreeSet<HostName>,
-    /// When it expires, in seconds since 1970.
+    /// When the certificate expires, in seconds since 1970.
     pub expires_s: u64,
 }
 
@@ -130,13 +130,14 @@ impl Certificate {
         })
     }
 
-    /// As PEM.
+    /// The certificate as PEM.
     pub fn to_pem(&self) -> String {
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         pem::encode_config(&pem::Pem::new("CERTIFICATE", &*self.pem.contents), config)
     }
 
-    /// As PEM, with those of `intermediates` that lead to one of the `trusted` CAs, if any do.
+    /// The certificate as PEM, followed by those `intermediates` that lead to one of the `trusted`
+    /// CAs. `None` if no such chain exists.
     pub fn chain_to(self, trusted: &str, intermediates: &str) -> Option<String> {
         let mut unused: Vec<_> = Self::parse_all(intermediates).collect();
         let mut chain = self.to_pem();
@@ -148,12 +149,12 @@ impl Certificate {
         Some(chain)
     }
 
-    /// Whether a node has made it for itself, to serve with until it gets a real one.
+    /// Whether a node has made this certificate for itself, to serve with until it gets a real one.
     pub fn is_provisional(&self) -> bool {
         self.subject.strip_prefix("CN=") == Some(PROVISIONAL_SUBJECT)
     }
 
-    /// Whether the key of `ca` has signed it.
+    /// Whether the key of `ca` has signed this certificate.
     pub fn is_issued_by(&self, ca: &Self) -> bool {
         let (Ok(own), Ok(ca)) = (self.pem.parse_x509(), ca.pem.parse_x509()) else {
             return false;
@@ -162,7 +163,7 @@ impl Certificate {
             && own.verify_signature(Some(ca.public_key())).is_ok()
     }
 
-    /// Whether it certifies this key.
+    /// Whether this certificate is for `key`.
     pub fn is_for(&self, key: &TlsKey) -> bool {
         self.public_key == key.0.subject_public_key_info()
     }

@@ -1,4 +1,4 @@
-//! What the command asks of a node, and what the node answers.
+//! The requests that `epochctl cluster form` sends to a node, and the node's answers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -17,15 +17,16 @@ pub const BYTES_MAX: usize = 256 << 10;
 /// The client, peer and admin ports of a node whose settings name none.
 pub const DEFAULT_PORTS: [u16; 3] = [7600, 7610, 7620];
 
-/// What the command asks.
+/// A request from `epochctl cluster form` to a node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Request {
-    /// What is this node? Changes nothing.
+    /// Asks the node to describe itself. It changes nothing.
     Describe(ListedNode),
-    /// Store something.
+    /// Asks the node to store a delivery.
     Deliver {
-        /// From the node's latest description, so that a recorded request is void.
+        /// The challenge from the node's latest description, so that a recorded request cannot be
+        /// replayed.
         challenge: String,
         /// What to store.
         delivery: Delivery,
@@ -36,11 +37,11 @@ pub enum Request {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// To [`Request::Describe`].
+    /// The answer to [`Request::Describe`].
     Described(Box<Description>),
     /// The delivery is on disk.
     Done,
-    /// The node has changed since that description. Nothing was stored.
+    /// The challenge is outdated: the node has changed since that description. Nothing was stored.
     Stale,
     /// Why the request cannot be met.
     Refused(String),
@@ -50,13 +51,13 @@ pub enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListedNode {
-    /// Its client address, as `host:port`.
+    /// The node's client address, as `host:port`.
     pub client: String,
-    /// Its peer and admin addresses. The default is the same host, at the node's own ports.
+    /// The node's peer and admin addresses. The default is the same host, at the node's own ports.
     pub others: Option<[String; 2]>,
 }
 
-/// A text names no node.
+/// A text is not a valid way to list a node.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "write a node as HOST or HOST:PORT, with spaces between nodes. Or give one node's three \
@@ -82,7 +83,8 @@ impl FromStr for ListedNode {
         let all = others.iter().flatten().chain([&client]);
         let ports: Option<Vec<_>> = all.map(|address| port_of(address)).collect();
         match ports.ok_or(ListedNodeError)?[..] {
-            // Three nodes with commas between. Read as one, they would form a one-node cluster.
+            // This is three nodes with commas between them. Read as one node's addresses, they
+            // would form a one-node cluster.
             [peer, admin, client] if peer == client && admin == client => Err(ListedNodeError),
             _ => Ok(Self { client, others }),
         }
@@ -103,12 +105,12 @@ pub type NodeAddresses = [String; 3];
 /// What a node says about itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Description {
-    /// Random, and new after each start and each delivery.
+    /// A random value, which is new after each start and each delivery.
     pub challenge: String,
-    /// The server certificate in its data folder, as PEM. `None` if its settings name another, or
-    /// it serves in plaintext.
+    /// The server certificate in the node's data folder, as PEM. `None` if the node's settings name
+    /// another certificate, or if it serves in plaintext.
     pub server_certificate: Option<String>,
-    /// Whether it has a cluster.
+    /// Whether the node belongs to a cluster.
     pub standing: Standing,
 }
 
@@ -116,40 +118,41 @@ pub struct Description {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
-    /// Its disk has never been a member's.
+    /// The node's disk has never belonged to a member.
     Waiting(Candidate),
-    /// It has a bootstrap file.
+    /// The node has a bootstrap file.
     Enrolled(Identity),
 }
 
 /// Which node of which cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its cluster.
+    /// The node's cluster.
     pub cluster_id: ClusterId,
-    /// Each restore begins a new one, in which node ids may be used again.
+    /// The cluster's incarnation. Each restore begins a new one, in which node ids may be used
+    /// again.
     pub incarnation: Incarnation,
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
 }
 
 /// A waiting node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// The addresses that it would have as a member.
+    /// The addresses that the node would have as a member.
     pub addresses: NodeAddresses,
-    /// They identify its disk.
+    /// The node's public keys, which identify its disk.
     pub keys: PublicKeys,
-    /// The newest format that it reads.
+    /// The newest format that the node reads.
     pub format: u8,
 }
 
 /// The public halves of the keys that a waiting node has made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublicKeys {
-    /// For TLS between nodes, as PEM.
+    /// The key for TLS between nodes, as PEM.
     pub peer: String,
-    /// For epoch certificates, in base64url.
+    /// The key that signs epoch certificates, in base64url.
     pub signing: String,
 }
 
@@ -157,20 +160,20 @@ pub struct PublicKeys {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Delivery {
-    /// A certificate for its server key, as PEM.
+    /// A certificate for the node's server key, as PEM.
     ServerCertificate(String),
     /// What turns a waiting node into a member.
     Place {
-        /// For its peer key, as PEM.
+        /// The certificate for the node's peer key, as PEM.
         certificate: String,
-        /// The CAs of its peers, as PEM.
+        /// The CAs of the node's peers, as PEM.
         peer_cas: String,
-        /// What its bootstrap file is made from.
+        /// The data from which the node's bootstrap file is made.
         place: MemberKind,
     },
 }
 
-/// A node's place in its cluster.
+/// How a node becomes a member of its cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MemberKind {
@@ -180,7 +183,7 @@ pub enum MemberKind {
     Joiner(String),
 }
 
-/// What a cluster begins with. All its first voters must get the same.
+/// What a cluster begins with. All of its first voters must get the same values.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Founding {

@@ -4,7 +4,7 @@ use aws_lc_rs::{digest, rand};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// Makes a leaked token recognisable.
+/// The prefix of every token. It makes a leaked token recognisable.
 const TOKEN_PREFIX: &str = "epochd_";
 
 /// The system's random generator has failed.
@@ -12,7 +12,7 @@ const TOKEN_PREFIX: &str = "epochd_";
 #[error("the system gave no random bytes")]
 pub struct NoRandomness;
 
-/// Bytes that are fit for a key.
+/// Random bytes that are secure enough for a key.
 pub fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
     let mut bytes = [0; N];
     rand::fill(&mut bytes).map_err(|_unspecified| NoRandomness)?;

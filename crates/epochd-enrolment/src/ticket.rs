@@ -1,9 +1,10 @@
 //! The forming secret, and the ticket that is derived from it.
 //!
-//! A waiting node has no certificate that the command could verify, so the messages prove
-//! themselves. The command signs each request (Ed25519), and the ticket has the public key: a host
-//! cannot command another. The node's answer has an HMAC over it and the request, under a key that
-//! is in the ticket too: a stranger cannot pose as a node, or replay an answer.
+//! A waiting node has no certificate that `epochctl cluster form` could verify, so each message
+//! carries its own proof. The command signs each request (Ed25519). The ticket has only the public
+//! key, so one host cannot send requests to another. A node's answer has an HMAC over the answer
+//! and the request, under a key that is also in the ticket. So a stranger cannot pose as a node, or
+//! replay an answer.
 //!
 //! On the wire, a message is its proof in base64url, a newline, and JSON.
 
@@ -23,7 +24,8 @@ const SECRET_PREFIX: &str = "epochd-forming-secret-";
 const TICKET_PREFIX: &str = "epochd-ticket-";
 const KEY_BYTES: usize = 32;
 
-/// Why a text is no ticket, or no secret. The text is never repeated: it may be nearly right.
+/// Why a text is not a valid ticket or secret. The error never quotes the text, which may be nearly
+/// right.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum TicketError {
@@ -50,14 +52,14 @@ pub enum MessageError {
     Randomness(#[from] NoRandomness),
 }
 
-/// The nonce makes each request, and so each answer's proof, unique.
+/// A request with a nonce, which makes each request unique, and so also each answer's proof.
 #[derive(Serialize, Deserialize)]
 struct UniqueRequest {
     nonce: String,
     request: Request,
 }
 
-/// What the command needs to enrol nodes. No host has it.
+/// The secret that `epochctl cluster form` needs to enrol nodes. No host has it.
 #[derive(Debug)]
 pub struct FormingSecret {
     signer: Ed25519KeyPair,
@@ -70,12 +72,12 @@ impl FormingSecret {
         Ok(format!("{SECRET_PREFIX}{}\n", random_text()?))
     }
 
-    /// What the hosts get.
+    /// The ticket that is derived from the secret, and given to the hosts.
     pub fn ticket(&self) -> &Ticket {
         &self.ticket
     }
 
-    /// A request as it is sent.
+    /// Signs a request, and returns the text to send.
     pub fn seal_request(&self, request: Request) -> Result<String, MessageError> {
         let nonce = random_text()?;
         let json = serde_json::to_string(&UniqueRequest { nonce, request })?;
@@ -110,12 +112,13 @@ impl FromStr for FormingSecret {
     }
 }
 
-/// What every host is given: the public key of requests, then the key of answers.
+/// What every host is given: the public key that verifies requests, followed by the key that
+/// authenticates answers.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ticket([u8; 2 * KEY_BYTES]);
 
 impl Ticket {
-    /// As one word.
+    /// The ticket as text without spaces.
     pub fn to_text(&self) -> String {
         format!("{TICKET_PREFIX}{}", URL_SAFE_NO_PAD.encode(self.0))
     }
@@ -129,7 +132,7 @@ impl Ticket {
         Ok(serde_json::from_str::<UniqueRequest>(json)?.request)
     }
 
-    /// The answer to the sealed `request`, as it is sent.
+    /// Authenticates the answer to the sealed `request`, and returns the text to send.
     pub fn seal_answer(&self, request: &[u8], answer: &Answer) -> Result<String, MessageError> {
         let json = serde_json::to_string(answer)?;
         let proof = hmac::sign(&self.answer_key(), &exchange(request, &json));

@@ -16,24 +16,25 @@ use crate::{ArchiveError, Edge, Hash, HeadError, Leaf, Note, origin};
 
 /// The format that this version writes and reads.
 pub const ARCHIVE_FORMAT: &str = "epochd-history-1";
-/// A head with the longest chain of bundles fits.
+/// The longest line of an archive. A head with the longest chain of bundles fits.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// The first line of an archive. Nothing in it is verified yet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Head {
-    /// [`ARCHIVE_FORMAT`].
+    /// The archive's format, which is [`ARCHIVE_FORMAT`].
     pub format: String,
-    /// The log.
+    /// The name of the log.
     pub origin: String,
     /// The number of the first leaf.
     pub first: u64,
-    /// The [`Edge`] before it, in base64.
+    /// The [`Edge`] before the first leaf, in base64.
     pub edge: Vec<String>,
-    /// From a bundle that the root key signed to the one whose nodes signed the checkpoint.
+    /// The chain of bundles, from one that the root key signed to the one whose nodes signed the
+    /// checkpoint.
     pub bundles: Vec<String>,
-    /// The signed note of the log's end.
+    /// The checkpoint at the archive's end, as a signed note.
     pub checkpoint: String,
     /// The same checkpoint, as each witness has cosigned it.
     pub witnessed: Vec<String>,
@@ -46,7 +47,7 @@ pub struct SignedHead {
     pub start: Edge,
     /// The checkpoint.
     pub note: Note,
-    /// The bundle of its signers.
+    /// The bundle of the nodes that signed the checkpoint.
     pub bundle: Bundle,
     /// Witnesses' notes of that checkpoint.
     pub witnessed: Vec<Note>,
@@ -57,7 +58,7 @@ impl Head {
     /// Reads the start of an archive.
     ///
     /// # Errors
-    /// It is unreadable, malformed or of another format.
+    /// Fails if the archive is unreadable, malformed or of another format.
     pub fn read(source: impl BufRead) -> Result<Self, ArchiveError> {
         Lines::new(source).head()
     }
@@ -65,7 +66,7 @@ impl Head {
     /// Verifies the chain and the checkpoint. The bundles may have expired since.
     ///
     /// # Errors
-    /// A part is malformed, or lacks signatures.
+    /// Fails if a part is malformed, or lacks signatures.
     pub fn verify(&self, pin: &Pin) -> Result<SignedHead, ArchiveError> {
         let chain: Result<Vec<_>, _> = self
             .bundles
@@ -76,7 +77,8 @@ impl Head {
         let bundle = newest_bundle(pin, &chain).map_err(ArchiveError::Untrusted)?;
 
         let note = Note::parse(&self.checkpoint).ok_or(HeadError::NotANote)?;
-        // Otherwise the keys from before a restore could sign for the log after it.
+        // The bundle must belong to the log's incarnation. Otherwise the keys from before a restore
+        // could sign for the log after it.
         let signers_origin = origin(pin.cluster, bundle.terms().incarnation);
         if signers_origin != self.origin || signers_origin != note.checkpoint.origin {
             return Err(HeadError::OtherOrigin(signers_origin).into());
@@ -117,7 +119,7 @@ impl SignedHead {
     /// Checks the edge after the last leaf.
     ///
     /// # Errors
-    /// It is not the checkpoint's.
+    /// Fails if the edge does not match the checkpoint.
     pub fn check_end(&self, end: &Edge) -> Result<(), ArchiveError> {
         let found = end.size();
         let signed = self.note.checkpoint.size;
@@ -134,10 +136,11 @@ impl SignedHead {
 /// Parses a leaf's line, and appends the leaf to a tree.
 ///
 /// # Errors
-/// The line is not a leaf.
+/// Fails if the line is not a leaf.
 pub fn append_line<'a>(edge: &mut Edge, line: &'a [u8]) -> serde_json::Result<Leaf<'a>> {
     let leaf: Leaf<'_> = serde_json::from_slice(line)?;
-    // serde also reads a struct from an array. That would hide a signed leaf from `jq`.
+    // Require the object form. serde also reads a struct from an array, which would hide a signed
+    // leaf from `jq`.
     let mut bytes = serde_json::to_vec(&leaf)?;
     if bytes != line && serde_json::to_value(&leaf)? != serde_json::from_slice::<Value>(line)? {
         return Err(serde_json::Error::custom("its members are not an entry's"));
@@ -186,7 +189,7 @@ impl<R: BufRead> Lines<R> {
         if line.contains(&0) || str::from_utf8(line).is_err() {
             return Err(HeadError::NotText.into());
         }
-        // The format comes first, so that a newer version's head is not reported as malformed.
+        // Check the format first, so that a newer version's head is not reported as malformed.
         let AnyHead { format } = serde_json::from_slice(line).map_err(HeadError::Json)?;
         if format != ARCHIVE_FORMAT {
             return Err(ArchiveError::Format(format));

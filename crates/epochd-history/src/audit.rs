@@ -22,10 +22,12 @@ use self::pass::{Hindsight, Pass};
 use self::rivals::Rivals;
 use crate::ArchiveError;
 
-/// Checks archives, oldest first. Each may be opened twice. Returns one result for each log.
+/// Checks archives, oldest first. Each archive may be opened twice. Returns one result for each
+/// log.
 ///
 /// # Errors
-/// The first archive that fails, and why. Two holders in different logs count against the last one.
+/// Returns the first archive that fails, and why. Two holders in different logs are blamed on the
+/// last archive.
 pub fn audit<'a, A, R: BufRead>(
     pin: &Pin,
     archives: &'a [A],

@@ -13,7 +13,7 @@ pub const BLOCK_LEAVES: u64 = 256;
 pub struct Block {
     start: Edge,
     count: u64,
-    /// Each leaf after its length: two bytes, big-endian.
+    /// The leaves, each preceded by its length in two bytes, big-endian.
     bytes: Vec<u8>,
 }
 
@@ -27,19 +27,19 @@ impl Block {
         }
     }
 
-    /// The edge before its first leaf.
+    /// The edge before the block's first leaf.
     #[must_use]
     pub fn start(&self) -> &Edge {
         &self.start
     }
 
-    /// The numbers of its leaves.
+    /// The numbers of the block's leaves.
     #[must_use]
     pub fn numbers(&self) -> std::ops::Range<u64> {
         self.start.size()..self.start.size() + self.count
     }
 
-    /// The size of its leaves.
+    /// The size of the block's leaves, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len()
@@ -56,7 +56,7 @@ impl Block {
         })
     }
 
-    /// Its leaves, with their numbers. It stops at a malformed one.
+    /// The block's leaves, with their numbers. The iterator stops at a malformed leaf.
     pub fn leaves(&self) -> impl Iterator<Item = (u64, Leaf<'_>)> {
         self.numbers()
             .zip(self.encoded_leaves().map_while(Leaf::decode))
@@ -72,7 +72,7 @@ impl Block {
         edge
     }
 
-    /// The part of it with these numbers.
+    /// The part of the block that has these leaf numbers.
     #[must_use]
     pub fn part(&self, numbers: &std::ops::Range<u64>) -> Self {
         let mut part = Self::new(self.edge_at(numbers.start));
@@ -85,7 +85,7 @@ impl Block {
     }
 
     fn push(&mut self, encoded: &[u8]) {
-        // Names and metadata are bounded, to under 3 KiB together.
+        // The length fits into two bytes: names and metadata are bounded to under 3 KiB together.
         let length = u16::try_from(encoded.len()).unwrap_or(u16::MAX);
         self.bytes.extend(length.to_be_bytes());
         self.bytes.extend(encoded);

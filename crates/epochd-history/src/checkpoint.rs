@@ -6,8 +6,8 @@ use epoch_core::{ClusterId, Incarnation};
 
 use crate::Hash;
 
-/// The name of an incarnation's log, and of every node's key in its checkpoints. No JWS begins
-/// like it, so a checkpoint's signature cannot pass for a certificate's.
+/// The name of an incarnation's log, and of every node's key in its checkpoints. No JWS begins like
+/// this name, so a checkpoint's signature cannot pass for a certificate's.
 #[must_use]
 pub fn origin(cluster: ClusterId, incarnation: Incarnation) -> String {
     format!("epochd/{cluster}/{incarnation}")
@@ -16,11 +16,11 @@ pub fn origin(cluster: ClusterId, incarnation: Incarnation) -> String {
 /// A log's size and root. It displays as the text that is signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The log.
+    /// The name of the log.
     pub origin: String,
-    /// How many leaves it has.
+    /// How many leaves the log has.
     pub size: u64,
-    /// Their root.
+    /// The root hash of the log's leaves.
     pub root: Hash,
 }
 

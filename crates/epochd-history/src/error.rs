@@ -71,7 +71,8 @@ pub enum ArchiveError {
     },
 }
 
-// Not `#[from]`, which would also make it the source: the message has it already.
+// Implemented by hand, because `#[from]` would also make the error the source, and the message
+// already includes it.
 impl From<HeadError> for ArchiveError {
     fn from(error: HeadError) -> Self {
         Self::Head(error)
@@ -131,11 +132,11 @@ pub enum GrantFault {
 /// One of two overlapping grants of a scope, in different logs.
 #[derive(Debug)]
 pub struct RivalGrant {
-    /// Its holder.
+    /// The grant's holder.
     pub holder: String,
-    /// Its epoch.
+    /// The grant's epoch.
     pub epoch: u64,
-    /// Its log.
+    /// The name of the grant's log.
     pub origin: String,
 }
 

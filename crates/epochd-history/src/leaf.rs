@@ -19,14 +19,14 @@ use serde::{Deserialize, Serialize};
 pub enum Leaf<'a> {
     /// The first leaf of every log. Grants that are held at this point have no `Granted` leaf.
     Begun {
-        /// When.
+        /// When the log began.
         time_ms: u64,
-        /// Set after a restore.
+        /// The backup that the log continues, if it began with a restore.
         backup: Option<BackupEnd>,
     },
     /// A grant began.
     Granted {
-        /// When.
+        /// When the grant began.
         time_ms: u64,
         /// The grant.
         #[serde(borrow)]
@@ -41,11 +41,11 @@ pub enum Leaf<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupEnd {
-    /// That log's origin.
+    /// The name of the backup's log.
     pub origin: String,
-    /// How many leaves it had.
+    /// How many leaves the backup's log had.
     pub size: u64,
-    /// Its root, in base64.
+    /// The root hash of the backup's log, in base64.
     pub root: String,
     /// The backup's time.
     pub time_ms: u64,
@@ -60,7 +60,8 @@ pub struct LoggedGrant<'a> {
     pub scope: Cow<'a, str>,
     /// The epoch.
     pub epoch: u64,
-    /// Empty for the epoch that a revoke issues. That one ends at once, and has no `Granted` leaf.
+    /// The holder. It is empty for the epoch that a revoke issues, which ends at once and has no
+    /// `Granted` leaf.
     #[serde(borrow)]
     pub holder: Cow<'a, str>,
     /// Who opened the session; empty if unknown.
@@ -69,12 +70,12 @@ pub struct LoggedGrant<'a> {
     /// The acquire's metadata.
     #[serde(borrow)]
     pub metadata: Cow<'a, str>,
-    /// Where the Raft log granted it, as its certificates say.
+    /// The grant's position in the Raft log, as its certificates state it.
     #[serde(with = "StoredPosition")]
     pub position: Position,
 }
 
-/// Fixes the stored form of a position.
+/// The stored form of a position. It is a separate type so that it never changes.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Position", deny_unknown_fields)]
 struct StoredPosition {
@@ -89,15 +90,15 @@ struct StoredPosition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EndedGrant<'a> {
-    /// When.
+    /// When the grant ended.
     pub time_ms: u64,
     /// The grant.
     #[serde(borrow)]
     pub grant: LoggedGrant<'a>,
-    /// Why.
+    /// Why the grant ended.
     pub cause: Cause,
-    /// The principal that revoked it, if known, or the number of the attempt that replaced it. Otherwise
-    /// empty.
+    /// The principal that revoked the grant, if known, or the number of the task's attempt that
+    /// replaced it. Otherwise empty.
     #[serde(borrow)]
     pub by: Cow<'a, str>,
 }
@@ -106,30 +107,30 @@ pub struct EndedGrant<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// Its holder released it.
+    /// The holder released the grant.
     Released,
-    /// Its holder closed the session.
+    /// The holder closed the session.
     Closed,
     /// No keepalive arrived within the TTL.
     Ttl,
     /// Keepalives arrived, but reported no progress within the stall limit.
     StallLimit,
-    /// Its holder gave it to another session.
+    /// The holder gave the grant to another session.
     Transferred,
-    /// An operator revoked it.
+    /// An operator revoked the grant.
     Revoked,
-    /// It was held in a backup that was restored.
+    /// The grant was held in a backup that was restored.
     Restore,
-    /// Its holder took the next epoch.
+    /// The holder had the grant reissued under the next epoch.
     Reissued,
-    /// It was granted to a waiter whose caller never came back.
+    /// The grant went to a waiter whose caller never came back.
     Unclaimed,
-    /// A higher attempt of its holder's task began. From format 4 on.
+    /// A higher attempt of the holder's task began. This cause exists from format 4 on.
     Replaced,
 }
 
 impl Cause {
-    /// Its public name.
+    /// The cause's public name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -147,16 +148,17 @@ impl Cause {
     }
 }
 
-/// When an epoch was granted, given a time by which it had been. The epoch rule puts the time into
-/// the epoch, and runs ahead only after 1,024 handovers of one scope in a millisecond.
+/// When an epoch was granted, but no later than `granted_by_ms`. The epoch rule puts the time into
+/// the epoch, and that time runs ahead only after 1,024 handovers of one scope in a millisecond.
 #[must_use]
 pub fn start_ms(epoch: u64, granted_by_ms: u64) -> u64 {
-    // A millisecond's first epoch is its floor plus 1, so its last equals the next floor.
+    // Subtract 1, because a millisecond's first epoch is its floor plus 1, and its last epoch
+    // equals the next floor.
     ms_of(epoch.saturating_sub(1)).min(granted_by_ms)
 }
 
 impl<'a> Leaf<'a> {
-    /// When it happened.
+    /// When the leaf's event happened.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         match self {
@@ -168,7 +170,7 @@ impl<'a> Leaf<'a> {
 
     /// Appends the leaf to `bytes`.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
-        // Neither these types nor a vector can fail.
+        // Encoding cannot fail for these types, nor can writing to a vector.
         drop(postcard::to_io(self, bytes));
     }
 

@@ -18,7 +18,8 @@ use crate::{ArchiveError, Checkpoint, Hash};
 const NODE_TYPE: u8 = 1;
 /// The signature type of Ed25519 with a timestamp.
 const WITNESS_TYPE: u8 = 4;
-/// Bounds the work for one note. The standard asks for at least 16.
+/// The most signatures that are read from one note, which bounds the work. The standard asks for at
+/// least 16.
 const SIGNATURES_MAX: usize = 100;
 
 /// A named Ed25519 key. It displays as a verifier key: `NAME+ID+KEY`.
@@ -53,7 +54,7 @@ impl NoteKey {
         is_valid.then_some(key)
     }
 
-    /// Its name.
+    /// The key's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -98,12 +99,13 @@ impl Checkpoint {
 pub struct Note {
     /// What is signed.
     pub checkpoint: Checkpoint,
-    /// A key's name; and its id, followed by the signature.
+    /// Each signature's key name, and its bytes: the key's id, followed by the signature itself.
     signatures: Vec<(String, Vec<u8>)>,
 }
 
 impl Note {
-    /// Returns `None` if the text is malformed, or has extension lines, which no node writes.
+    /// Parses a note. Returns `None` if the text is malformed, or has extension lines, which no
+    /// node writes.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.split('\n');
@@ -132,7 +134,7 @@ impl Note {
     /// Checks that a majority of the bundle's nodes has signed. Several keys of a node count once.
     ///
     /// # Errors
-    /// Too few have.
+    /// Fails if too few nodes have signed.
     pub fn check_majority(&self, bundle: &Bundle) -> Result<(), ArchiveError> {
         let signers = bundle.keys().iter().filter(|listed| {
             let key = NoteKey::of_node(&self.checkpoint.origin, &listed.key);
@@ -151,7 +153,7 @@ impl Note {
         Ok(())
     }
 
-    /// When this witness has cosigned it, in seconds since 1970, if it has.
+    /// When `witness` cosigned the checkpoint, in seconds since 1970; `None` if it has not.
     #[must_use]
     pub fn cosigned_s(&self, witness: &NoteKey) -> Option<u64> {
         self.signatures_of(witness).find_map(|bytes| {

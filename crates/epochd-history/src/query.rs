@@ -7,14 +7,14 @@ use crate::{EndedGrant, LoggedGrant, start_ms};
 /// The scopes of a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scopes {
-    /// This one.
+    /// Exactly this scope.
     One(String),
-    /// Those that begin with these bytes.
+    /// All scopes that begin with these bytes.
     Prefix(String),
 }
 
 impl Scopes {
-    /// Whether this scope is among them.
+    /// Whether `scope` is one of these scopes.
     #[must_use]
     pub fn contain(&self, scope: &str) -> bool {
         match self {
@@ -27,19 +27,20 @@ impl Scopes {
 /// Selects the grants that meet all its conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
-    /// Their scopes.
+    /// The scopes to search.
     pub scopes: Scopes,
-    /// Their holder.
+    /// Only grants of this holder, if given.
     pub holder: Option<String>,
-    /// Their epoch.
+    /// Only grants with this epoch, if given.
     pub epoch: Option<u64>,
-    /// They were held at some time in this period, in milliseconds since 1970. If it is one instant,
-    /// a grant that ended just then does not count, so a scope has at most one.
+    /// Only grants that were held at some time in this period, in milliseconds since 1970. If the
+    /// period is a single instant, a grant that ended at that instant does not count, so each scope
+    /// has at most one match.
     pub period_ms: RangeInclusive<u64>,
 }
 
 impl Query {
-    /// Whether it selects a grant that has ended.
+    /// Whether the query selects a grant that has ended.
     #[must_use]
     pub fn selects(&self, ended: &EndedGrant<'_>) -> bool {
         let since_ms = *self.period_ms.start();
@@ -48,7 +49,7 @@ impl Query {
             && self.selects_held(&ended.grant, ended.time_ms)
     }
 
-    /// Whether it selects a grant that is still held at `now_ms`.
+    /// Whether the query selects a grant that is still held at `now_ms`.
     #[must_use]
     pub fn selects_held(&self, grant: &LoggedGrant<'_>, now_ms: u64) -> bool {
         self.scopes.contain(&grant.scope)

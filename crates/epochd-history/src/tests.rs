@@ -72,7 +72,7 @@ fn key(secret: u8) -> SigningKey {
     SigningKey::from_seed(&[secret; 32]).unwrap()
 }
 
-/// The last digit of a key's secret is its node.
+/// Bundle keys made from `secrets`. The last digit of a key's secret is its node's id.
 fn keys(secrets: &[u8]) -> Vec<BundleKey> {
     secrets
         .iter()
@@ -91,7 +91,7 @@ fn root(incarnation: u8) -> RootKey {
     RootKey::from_seed(cluster, incarnation, &[100; 32]).unwrap()
 }
 
-/// Signs any leaves. Its bundles expired in 1970.
+/// Signs archives of any leaves, valid or not. Its bundles expired in 1970.
 #[derive(Clone)]
 struct Signers {
     origin: String,

@@ -61,7 +61,8 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// Returns `None` if the hashes do not fit the size, or the size is 2^53 or more.
+    /// Creates an edge. Returns `None` if the hashes do not fit the size, or the size is 2^53 or
+    /// more.
     #[must_use]
     pub fn new(size: u64, hashes: Vec<Hash>) -> Option<Self> {
         let fits = size < 1 << 53 && hashes.len() == size.count_ones() as usize;
@@ -107,11 +108,11 @@ impl Edge {
 
 /// Proves that the tree of `size` leaves begins with `old`.
 ///
-/// `leaf(n)` gives the edge before leaf `n`, and that leaf's hash. It is asked only for leaves after
-/// `old`, so the earlier ones may have been pruned.
+/// `leaf(n)` gives the edge before leaf `n`, and that leaf's hash. It is called only for leaves
+/// after `old`, so the earlier ones may have been pruned.
 ///
 /// # Errors
-/// Those of `leaf`.
+/// Returns any error from `leaf`.
 pub fn consistency_proof<E>(
     old: &Edge,
     size: u64,

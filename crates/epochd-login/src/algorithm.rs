@@ -1,8 +1,8 @@
 //! The signature algorithms of outside JWTs, and the kind of key that each needs.
 //!
-//! **Invariant: a key verifies only algorithms of its own kind,** and only one if its issuer names
-//! one. Whoever sends a token chooses its `alg`. With `none`, or an HMAC whose secret is the public
-//! key, anyone could make a valid signature (RFC 8725, 2.1).
+//! **Invariant: a key verifies only algorithms of its own kind,** and only a single algorithm if
+//! its issuer names one. Whoever sends a token chooses its `alg`. With `none`, or an HMAC whose
+//! secret is the public key, anyone could make a valid signature (RFC 8725, 2.1).
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use epochd_machine::IssuerKey;
@@ -14,13 +14,13 @@ use self::SignatureCheck::{Library, P521};
 /// An accepted value of `alg`.
 pub(crate) struct JwsAlgorithm {
     name: &'static str,
-    /// As in [`IssuerKey::kind`].
+    /// The kind of key that the algorithm needs, named as in [`IssuerKey::kind`].
     key_kind: &'static str,
     check: SignatureCheck,
 }
 
 enum SignatureCheck {
-    /// By jsonwebtoken.
+    /// The signature is checked by the jsonwebtoken crate.
     Library(Algorithm),
     /// jsonwebtoken 12 lacks ES512, so this calls its backend, aws-lc, directly.
     P521,
@@ -82,13 +82,13 @@ fn library_verifies(
 ) -> bool {
     let key = match algorithm.family() {
         AlgorithmFamily::Rsa => DecodingKey::from_rsa_raw_components(&key.public, &key.exponent),
-        // Despite their names, these two take the bare point.
+        // Despite their names, these two constructors take the bare public key.
         AlgorithmFamily::Ec => DecodingKey::from_ec_der(&key.public),
         AlgorithmFamily::Ed => DecodingKey::from_ed_der(&key.public),
         AlgorithmFamily::Hmac => return false,
     };
-    // The backend is named, because `crypto::verify` can panic if a dependency enables a second
-    // one.
+    // Name the backend explicitly, because `crypto::verify` can panic if a dependency enables a
+    // second backend.
     let Ok(verifier) = (DEFAULT_PROVIDER.verifier_factory)(&algorithm, &key) else {
         return false;
     };

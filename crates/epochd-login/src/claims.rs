@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
-/// A claim by its top-level name, or by a JSON pointer (RFC 6901). A missing one is null.
+/// A claim by its top-level name, or by a JSON pointer (RFC 6901). A missing claim is null.
 pub(crate) fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     match name.starts_with('/') {
         true => claims.pointer(name).unwrap_or(&Value::Null),
@@ -12,7 +12,8 @@ pub(crate) fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     }
 }
 
-/// A string, an integer or a boolean as text. Other numbers are rounded, so two could look equal.
+/// A string, an integer or a boolean as text. Other numbers give `None`, because rounding could
+/// make two of them look equal.
 pub(crate) fn claim_text(value: &Value) -> Option<Cow<'_, str>> {
     let is_exact = value.is_boolean() || value.is_i64() || value.is_u64();
     value

@@ -1,7 +1,7 @@
 //! Fetching an issuer's keys by OpenID Connect Discovery.
 //!
-//! Only two addresses are asked: the issuer's document, and the key set that this names. Redirects
-//! are not followed.
+//! Only two URLs are requested: the issuer's discovery document, and the key set that the document
+//! names. Redirects are not followed.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -22,7 +22,8 @@ use crate::keys::{self, KeySetError};
 /// How long a call waits for both requests together. They may go to two hosts, and a silent name
 /// server costs 5 s for each.
 pub const FETCH_WITHIN: Duration = Duration::from_secs(12);
-/// Holds the most keys, each with a chain of certificates.
+/// The size limit of a fetched document. It has room for the maximum number of keys, each with a
+/// chain of certificates.
 const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 
 /// Why an issuer's keys could not be fetched. Show it with its sources.
@@ -88,8 +89,8 @@ impl IssuerDocumentError {
 /// `ISSUER=DIR`: the folder with the `token` that an issuer demands for discovery, and its
 /// `ca.crt`.
 ///
-/// It is a node's setting, so that no rule can choose a file, its receiver, or the CA that
-/// authenticates the receiver.
+/// This is a setting of the node and not part of a rule, so that no rule can choose a file, its
+/// receiver, or the CA that authenticates the receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct IssuerCredentials {
@@ -98,7 +99,7 @@ pub struct IssuerCredentials {
 }
 
 impl FromStr for IssuerCredentials {
-    /// Only clap and serde read it, and they want a message.
+    /// The error is a plain message, because only clap and serde use it.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -146,7 +147,7 @@ async fn discover(
     let ca = issuer.source.ca.to_vec();
     let url = discovery_url(name)?;
     let is_local = is_loopback(&url);
-    // It reads files.
+    // Build the client in a blocking task, because that reads files.
     let building = tokio::task::spawn_blocking(move || client(ca, folder.as_deref(), is_local));
     let client = building.await??;
 
@@ -186,7 +187,8 @@ fn is_loopback(url: &Url) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// Made for each fetch, because Kubernetes replaces the files.
+/// Builds the HTTP client. A new one is built for each fetch, because Kubernetes replaces the
+/// credential files.
 fn client(
     mut ca: Vec<u8>,
     credentials: Option<&Path>,

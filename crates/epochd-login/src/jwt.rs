@@ -11,7 +11,7 @@
 //! - Its `Header` cannot be parsed if `alg` is `ES512` or `Ed25519`, which are accepted here. For
 //!   the same reason, a refusal could not quote an unknown `alg` from it.
 //! - It accepts `"crit": ["b64"]`, and does not check `typ`.
-//! - Its `Validation` reads the host's clock, once. A node goes by the cluster's time, and checks a
+//! - Its `Validation` reads the host's clock, once. A node uses the cluster's time, and checks a
 //!   cached token again at each use.
 //! - It ignores `iat`, rounds times to seconds, and does not say how early or late a token is.
 //! - It needs the key first, but the key depends on the claim `iss`. Its `insecure_decode_claims`
@@ -30,13 +30,16 @@ use crate::claims::shown;
 use crate::refusal::LoginRefusal::Malformed;
 use crate::refusal::{JwtDefect, LoginRefusal};
 
-/// How far an issuer's clock may be ahead. A token is used as soon as it is made.
+/// How far an issuer's clock may be ahead. The allowance is large, because a token is used as soon
+/// as it is issued.
 const EARLY_MS_MAX: u64 = 60_000;
-/// How far it may be behind. Tokens are replaced long before their end, so this can be short.
+/// How long after its expiry a token is still accepted, in case the issuer's clock is behind.
+/// Tokens are replaced long before they expire, so this can be short.
 const LATE_MS_MAX: u64 = 5_000;
-/// Keys tried for a token without a key id. It bounds what a stranger's request costs.
+/// The most keys that are tried for a token without a key id. This bounds what an unauthenticated
+/// request can cost.
 const KEYS_TRIED_MAX: usize = 8;
-/// So much of a signature tells one token from another.
+/// How many bytes of a signature are used to tell one token from another.
 const SIGNATURE_ID_BYTES: usize = 16;
 
 /// A token whose signature has not been checked.
@@ -53,7 +56,7 @@ pub(crate) struct Jwt<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct TokenLifetime {
     begins_ms: u64,
-    /// In milliseconds since 1970.
+    /// When the token expires, in milliseconds since 1970.
     pub expires_ms: u64,
 }
 
@@ -115,7 +118,7 @@ impl<'a> Jwt<'a> {
         }
     }
 
-    /// From the later of `nbf` and `iat`, until `exp`.
+    /// The token's lifetime: from the later of `nbf` and `iat`, until `exp`.
     pub(crate) fn lifetime(&self) -> Result<TokenLifetime, LoginRefusal> {
         let not_before_ms = self.time_ms("nbf")?;
         let issued_ms = self.time_ms("iat")?;
@@ -126,7 +129,7 @@ impl<'a> Jwt<'a> {
         })
     }
 
-    /// `None` if the token lacks this claim.
+    /// A time claim in milliseconds; `None` if the token lacks this claim.
     fn time_ms(&self, claim: &str) -> Result<Option<u64>, LoginRefusal> {
         let Some(seconds) = self.claims.get(claim) else {
             return Ok(None);
@@ -159,7 +162,8 @@ fn object(part: &str) -> Option<Value> {
     serde_json::from_slice(&json).ok().filter(Value::is_object)
 }
 
-/// A text that was signed for another purpose must not log anyone in (RFC 8725, 3.11).
+/// Checks the header's `typ`, so that a text that was signed for another purpose cannot log anyone
+/// in (RFC 8725, 3.11).
 fn check_type(typ: &Value) -> Result<(), LoginRefusal> {
     let name = typ.as_str().unwrap_or_default().to_ascii_lowercase();
     match name.trim_start_matches("application/") {

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::algorithm::ALGORITHMS;
 
-/// 2,048 bits.
+/// The smallest accepted RSA modulus: 2,048 bits.
 const MODULUS_BYTES_MIN: usize = 256;
 
 /// The first byte of a curve point that has both coordinates (SEC 1).
@@ -25,18 +25,18 @@ const UNCOMPRESSED_POINT: u8 = 4;
 /// Why a key set is refused. Show it with its sources.
 #[derive(Debug, thiserror::Error)]
 pub enum KeySetError {
-    /// It is not text.
+    /// The key set is not text.
     #[error(transparent)]
     Encoding(#[from] EncodingError),
-    /// It is not JSON, or has no list of keys.
+    /// The key set is not JSON, or has no list of keys.
     #[error(r#"it is not a JSON Web Key Set, {{"keys":[…]}}"#)]
     Form(#[source] Option<serde_json::Error>),
-    /// None of its keys can verify a token.
+    /// None of the set's keys can verify a token.
     #[error(
         "the key set has no signature key of RSA (2,048 bits or more), P-256, P-384, P-521 or Ed25519"
     )]
     NoUsableKey,
-    /// It has more keys than the cluster stores.
+    /// The set has more keys than the cluster stores.
     #[error("its keys")]
     TooMany(#[source] IdentityBoundError),
 }
@@ -57,7 +57,7 @@ pub fn parse_set(json: &[u8]) -> Result<IssuerKeys, KeySetError> {
     IssuerKeys::new(keys).map_err(KeySetError::TooMany)
 }
 
-/// `None` if the key is malformed, unsupported, or for another purpose.
+/// Parses one key. Returns `None` if the key is malformed, unsupported, or for another purpose.
 fn parse_key(jwk: &Value) -> Option<IssuerKey> {
     if !is_for_verifying(jwk) {
         return None;
@@ -86,13 +86,13 @@ fn parse_key(jwk: &Value) -> Option<IssuerKey> {
 }
 
 fn is_for_verifying(jwk: &Value) -> bool {
-    // SPIFFE's bundles have a `use` of their own.
+    // SPIFFE's bundles use their own value, `jwt-svid`, for `use`.
     let is_signature_key = matches!(jwk["use"].as_str(), None | Some("sig" | "jwt-svid"));
     let operations = jwk["key_ops"].as_array();
     is_signature_key && operations.is_none_or(|all| all.iter().any(|name| name == "verify"))
 }
 
-/// An empty text counts as missing.
+/// Parses an optional text field. An empty text counts as missing.
 fn optional_text(field: &Value) -> Result<Option<IdentityText>, IdentityBoundError> {
     let given = field.as_str().filter(|text| !text.is_empty());
     given.map(IdentityText::parse).transpose()
@@ -110,7 +110,8 @@ fn number(field: &Value) -> Option<Vec<u8>> {
     Some(digits.collect())
 }
 
-/// Both coordinates at full width. Some issuers drop leading zeros, although RFC 7518 forbids that.
+/// A curve point, with both coordinates padded to full width. Some issuers drop leading zeros,
+/// although RFC 7518 forbids that.
 fn curve_point(jwk: &Value) -> Option<Vec<u8>> {
     let width: usize = match jwk["crv"].as_str()? {
         "P-256" => 32,

@@ -34,7 +34,7 @@ pub use self::token::{JWT_BYTES_MAX, WorkloadToken, WorkloadTokens};
 /// For the fuzz target: runs each parser on `text`, and returns whether it is a token or a key set.
 ///
 /// # Panics
-/// A made-up signature verifies, or a pattern does not match its own text.
+/// Panics if a made-up signature verifies, or if a pattern does not match its own text.
 #[doc(hidden)]
 #[must_use]
 pub fn fuzz_identity(text: &str) -> bool {

@@ -1,5 +1,5 @@
-//! Patterns of subjects and claims. `*` stands for any text without a colon; at the end, for any
-//! text.
+//! Patterns of subjects and claims. A `*` matches any text without a colon. At the end of a
+//! pattern, it matches any text at all.
 //!
 //! Issuers separate a subject's fields by colons. If an inner `*` could span them, a name that the
 //! workload chooses, such as a branch's, could imitate the fields after it.
@@ -37,7 +37,7 @@ pub(crate) fn names_owner(pattern: &str) -> bool {
     let Some((fixed, _)) = pattern.split_once('*') else {
         return true;
     };
-    // Kinds of several words: Kubernetes' and AWS's.
+    // Kubernetes and AWS have kinds that consist of several words.
     let kind_words = match fixed.split(':').next() {
         Some("system") => 2,
         Some("arn") => 3,

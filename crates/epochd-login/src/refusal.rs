@@ -8,7 +8,7 @@ use epochd_machine::IdentityText;
 
 use crate::template::UnfitPrincipal;
 
-/// Each message ends with the next step.
+/// Why a JWT is refused. Each message ends with the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum LoginRefusal {
@@ -33,7 +33,8 @@ pub enum LoginRefusal {
     #[error("the token's signature does not verify with the keys of {issuer}; get a new token")]
     Signature {
         issuer: IdentityText,
-        /// The signature's first bytes. An issuer may have replaced a key and kept its id.
+        /// The first bytes of the signature. They identify the missing key, because an issuer may
+        /// have replaced a key and kept its id.
         id: String,
     },
     #[error(

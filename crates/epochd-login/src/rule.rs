@@ -80,13 +80,15 @@ pub fn check(rule: &IdentityRule) -> Result<(), IdentityRuleError> {
 }
 
 /// Whether only an owner or an administrator can give a workload this claim. Most claims are not
-/// so: anyone's repository can have `ref=refs/heads/main`. So an unknown claim does not count.
+/// like that: anyone's repository can have `ref=refs/heads/main`. So an unknown claim does not
+/// count.
 fn excludes_strangers(wanted: &ClaimMatch) -> bool {
     let value = wanted.value.as_str();
     let path: Vec<_> = wanted.claim.as_str().split('/').collect();
     let is_assigned = match path[..] {
         ["repository_owner_id" | "repository_id"] => true,
-        // Keycloak gives the excepted roles to every user, also to one who registers.
+        // Keycloak gives the roles excluded here to every user, including anyone who has just
+        // registered.
         ["", "realm_access", "roles"] => {
             !matches!(value, "offline_access" | "uma_authorization")
                 && !value.starts_with("default-roles-")
@@ -129,7 +131,8 @@ fn principal_for(rule: &IdentityRule, claims: &Value) -> Result<Principal, Unfit
     PrincipalTemplate::parse(rule.principal.as_str())?.fill(claims)
 }
 
-/// The lowest wins. So a wider rule that is added later changes no running workload's principal.
+/// A rule's sort key; the rule with the lowest key wins. More specific rules come first, so adding
+/// a wider rule changes no running workload's principal.
 fn precedence(rule: &IdentityRule) -> impl Ord + use<> {
     let subject = rule.subject.as_str();
     let fixed_bytes = subject.bytes().filter(|byte| *byte != b'*').count();

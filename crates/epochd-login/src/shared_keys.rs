@@ -1,18 +1,18 @@
-//! When the put of one rule may change the keys that other rules rely on.
+//! Decides whether putting one rule may change the issuer's keys, which other rules rely on too.
 //!
 //! Keys are stored by the issuer's name, and two signers can have one name: many Kubernetes
 //! clusters call themselves `https://kubernetes.default.svc.cluster.local`. If a rule for the
 //! second signer brought its keys, that signer's tokens would pass the first one's rules.
 //!
 //! The leader checks this before it proposes. The state machine does not, because entries that are
-//! in a log already must apply as they did.
+//! already in a log must keep applying with the same result.
 
 use std::collections::BTreeSet;
 
 use epochd_machine::commands::PutIdentityRule;
 use epochd_machine::{IdentityText, IdentityView, IssuerKey};
 
-/// The new keys may be another signer's.
+/// The error for new keys that may belong to another signer.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the rule {rule} trusts other keys for {issuer}, and the owner of the new keys could log in \
@@ -37,10 +37,11 @@ pub fn check(put: &PutIdentityRule, known: &IdentityView) -> Result<(), ForeignI
     };
     let old_keys: BTreeSet<_> = known.keys(issuer).map(material).collect();
     let new_keys: BTreeSet<_> = put.keys.iter().map(material).collect();
-    // The next background fetch would store these keys too.
+    // Allow keys from the unchanged source, because the next background fetch would store them
+    // anyway.
     let is_refetch = !source.is_fixed && *source == stored.source;
-    // Only a rule that has the issuer already rotates its keys. A key that stays shows the same
-    // signer.
+    // Allow a rotation only through a rule that already names this issuer, and only if one key
+    // stays, which shows that the signer is the same.
     let has_issuer = rules().any(|rule| rule.name == put.rule.name);
     let is_rotation = has_issuer && !new_keys.is_disjoint(&old_keys);
     if new_keys == old_keys || is_refetch || is_rotation {

@@ -1,5 +1,6 @@
-//! A principal with `{claim}` in it. Different values never give the same principal: a separator
-//! follows each claim but the last, and that claim's value must not contain it.
+//! A template for a principal, with `{claim}` placeholders. Different values never give the same
+//! principal: a separator follows each claim but the last, and that claim's value must not contain
+//! it.
 
 use epoch_core::{NameError, Principal};
 use serde_json::Value;

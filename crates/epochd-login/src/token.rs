@@ -1,4 +1,5 @@
-//! A presented JWT with what the rules say of it, and the cache of accepted ones.
+//! A presented JWT with the result of checking it against the identity rules, and the cache of
+//! accepted tokens.
 //!
 //! A result counts only for the rules and keys that gave it, and the time is checked at each use.
 //! So neither the cache nor an open stream outlives a rule, a key or the token.
@@ -19,19 +20,19 @@ use crate::token_hash::hash_of_token;
 
 /// The longest JWT: half of what HTTP/2 allows for all headers here.
 pub const JWT_BYTES_MAX: usize = 8_192;
-/// The tokens in each of the cache's two generations: about 16,000 of Kubernetes'.
+/// The size limit of each of the cache's two generations. That is about 16,000 Kubernetes tokens.
 const GENERATION_BYTES_MAX: usize = 16 << 20;
 
-/// Who a token stands for, and why.
+/// The principal that a token authenticates as, and why.
 #[derive(Debug)]
 pub struct WorkloadLogin {
     /// The principal that the rule gives.
     pub principal: Principal,
     /// The rule that accepted the token.
     pub rule: IdentityRule,
-    /// Its claim `sub`.
+    /// The token's claim `sub`.
     pub subject: String,
-    /// When it is valid.
+    /// When the token is valid.
     pub lifetime: TokenLifetime,
 }
 
@@ -53,12 +54,13 @@ struct VersionedLogin {
 }
 
 impl WorkloadToken {
-    /// A JSON object begins like this in base64url.
+    /// Whether a token looks like a JWT: it has a dot, and begins as a JSON object does in
+    /// base64url.
     pub fn is_jwt(text: &str) -> bool {
         (text.starts_with("ey") || text.starts_with("ew")) && text.contains('.')
     }
 
-    /// Who the token stands for at `now_ms`, by the state's rules and keys.
+    /// The token's login at `now_ms`, according to the state's rules and keys.
     pub fn login(&self, state: &State, now_ms: u64) -> LoginResult {
         let login = self.result(state)?;
         login.lifetime.check(now_ms)?;
@@ -69,7 +71,7 @@ impl WorkloadToken {
         Ok(login)
     }
 
-    /// What the state's rules and keys say, whatever the time is.
+    /// The token's login according to the state's rules and keys, without checking its lifetime.
     pub fn result(&self, state: &State) -> LoginResult {
         let last = self.last.load();
         let version = state.identity_version();
@@ -113,11 +115,12 @@ fn evaluate(text: &str, known: &IdentityView) -> LoginResult {
     }))
 }
 
-/// Tokens that a rule has accepted. Refused ones are not kept, so strangers displace nothing.
+/// A cache of the tokens that a rule has accepted. Refused tokens are not kept, so unauthenticated
+/// callers cannot displace anything.
 #[derive(Default)]
 pub struct WorkloadTokens(Mutex<TokenGenerations>);
 
-/// When the young generation is full, it replaces the old one.
+/// The cache's two generations. When the young generation is full, it replaces the old one.
 #[derive(Default)]
 struct TokenGenerations {
     young: HashMap<Arc<str>, Arc<WorkloadToken>>,
@@ -127,7 +130,7 @@ struct TokenGenerations {
 
 impl WorkloadTokens {
     /// Checks a token while holding no lock, and caches it if a rule accepts it. Also returns
-    /// whether one did.
+    /// whether a rule accepted it.
     pub fn check(&self, text: &str, known: &IdentityView) -> (Arc<WorkloadToken>, bool) {
         let result = evaluate(text, known);
         let is_accepted = result.is_ok();

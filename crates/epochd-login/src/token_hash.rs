@@ -13,12 +13,12 @@ pub fn hash_of_token(token: &str) -> TokenHash {
     TokenHash(hash)
 }
 
-/// In base64url without padding.
+/// Encodes a hash in base64url without padding.
 pub fn encode_hash(hash: &TokenHash) -> String {
     URL_SAFE_NO_PAD.encode(hash.0)
 }
 
-/// `None` unless the text is 32 bytes in base64url without padding.
+/// Decodes a hash. Returns `None` unless the text is 32 bytes in base64url without padding.
 pub fn decode_hash(text: impl AsRef<[u8]>) -> Option<TokenHash> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
     bytes.try_into().ok().map(TokenHash)

@@ -18,13 +18,13 @@ const HOST_BYTES_MAX: usize = 253;
 /// Why a node cannot have an address.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    /// It lacks a host or a valid port.
+    /// The address lacks a host or a valid port.
     #[error("{0:?} is not of the form host:port")]
     Malformed(String),
     /// Two of one node's addresses are equal.
     #[error("the client, peer and admin addresses must differ")]
     Repeated,
-    /// It stands for every interface, and a peer is on another host.
+    /// The address is a wildcard for every interface, but a peer is on another host.
     #[error(
         "other hosts cannot dial {0}: give the node's own name or address. To listen on every \
          interface, start it with --peer-listen {0}"
@@ -33,16 +33,16 @@ pub enum AddressError {
     /// One address was given for several listeners.
     #[error("{0} cannot serve both clients and peers: give the host alone, or CLIENT,PEER,ADMIN")]
     OnePort(String),
-    /// Another member has it.
+    /// Another member has the address.
     #[error(
         "{0} is an address of node {1}: give another one. To swap addresses, name both nodes in one \
          `epochd move`"
     )]
     Taken(String, NodeId),
-    /// It names no single host and port.
+    /// The address does not name a single host and port.
     #[error("{address:?} cannot be dialled: {advice}")]
     Undialable {
-        /// As given.
+        /// The address, as it was given.
         address: String,
         /// What to write instead.
         advice: &'static str,
@@ -66,8 +66,8 @@ pub fn parse(client: &str, peer: &str, admin: &str) -> Result<Addresses, Address
     Ok(addresses)
 }
 
-/// Checks the addresses of a bootstrap file. This is laxer than [`parse`]: the first release stored
-/// addresses that can only be listened on, and its folders must still open.
+/// Checks the addresses of a bootstrap file. This is laxer than [`parse`]: a stored file may have
+/// addresses that can be listened on but not dialled, and its folder must still open.
 pub fn check_stored(addresses: &Addresses) -> Result<(), AddressError> {
     let all = all(addresses);
     if let Some(address) = all.iter().find(|address| host_of(address).is_none()) {

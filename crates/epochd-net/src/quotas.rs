@@ -20,7 +20,7 @@ struct QuotaUsage {
     by_principal: BTreeMap<Principal, usize>,
 }
 
-/// Returns to its quota when dropped.
+/// A permit, which returns to its quota when dropped.
 #[derive(Debug)]
 pub struct QuotaPermit {
     usage: Arc<Mutex<QuotaUsage>>,
@@ -34,7 +34,8 @@ impl Quota {
         Self { limit, usage }
     }
 
-    /// `None` if all permits are taken, or the principal has its half.
+    /// Takes a permit. Returns `None` if all permits are taken, or if the principal already has
+    /// half of them.
     pub fn try_acquire(&self, owner: Option<&Principal>) -> Option<QuotaPermit> {
         let mut usage = self.usage.lock();
         if usage.total >= self.limit {

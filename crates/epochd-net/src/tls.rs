@@ -1,7 +1,7 @@
 //! TLS: who is at the other end of a connection.
 //!
-//! - `peer.rs`: between nodes it is always mutual. Each presents a certificate of the peer CA whose
-//!   URI names its cluster and node (`name.rs`), and checks the other's (`verify.rs`).
+//! - `peer.rs`: between nodes, TLS is always mutual. Each presents a certificate of the peer CA
+//!   whose URI names its cluster and node (`name.rs`), and checks the other's (`verify.rs`).
 //!   `trust.rs` checks a new node's CA against the cluster's.
 //! - `client.rs`: on the client and admin listeners, a client certificate is optional.
 //! - `listener.rs` accepts connections, and `connector.rs` dials peers.
@@ -47,12 +47,13 @@ pub const FOLDER: &str = "tls";
 /// A certificate with its chain, and its key.
 type KeyedChain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// For gRPC.
+/// The ALPN id of HTTP/2, which gRPC uses.
 const ALPN_H2: &[u8] = b"h2";
-/// For JSON clients without HTTP/2.
+/// The ALPN id of HTTP/1.1, for JSON clients without HTTP/2.
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// Named wherever TLS is set up, so that nothing depends on a process-wide default.
+/// The cryptography provider. It is passed explicitly wherever TLS is set up, so that nothing
+/// depends on a process-wide default.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }

@@ -23,7 +23,7 @@ pub struct BackupArgs {
 /// Runs `epochd backup`, and returns the line to print.
 ///
 /// # Errors
-/// The folder yields no state, or the file cannot be written.
+/// Fails if the folder yields no state, or if the file cannot be written.
 pub fn run(args: &BackupArgs) -> anyhow::Result<String> {
     let file = args.file.display();
     ensure!(

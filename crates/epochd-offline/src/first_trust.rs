@@ -17,7 +17,7 @@ use epochd_node::make_first_key;
 
 /// The root key's file, in the folder that holds the nodes' folders.
 pub const ROOT_KEY_FILE: &str = "root-key.json";
-/// The first operator's token, beside it.
+/// The file with the first operator's token, in the same folder as the root key.
 pub(crate) const OPERATOR_TOKEN_FILE: &str = "operator.token";
 
 /// The times in the trust bundle, and the first operator.

@@ -34,7 +34,8 @@ pub(crate) fn parse_node(text: &str) -> Result<(NodeId, Addresses), String> {
     Ok((id, addresses.map_err(|error| error.to_string())?))
 }
 
-/// Collects the `--node` flags. Fails if two have one id, or the others could not dial one.
+/// Collects the `--node` flags. Fails if two nodes have the same id, or if a node has an address
+/// that the others could not dial.
 pub(crate) fn by_id(given: &[(NodeId, Addresses)]) -> Result<BTreeMap<NodeId, Addresses>> {
     let nodes: BTreeMap<_, _> = given.iter().cloned().collect();
     ensure!(nodes.len() == given.len(), "two nodes have one id");
@@ -120,8 +121,8 @@ impl<'a> NewFolders<'a> {
         Ok(())
     }
 
-    /// Calls `fill` for each folder and then writes its bootstrap file, so that a folder with one is
-    /// complete. Returns the folders.
+    /// Calls `fill` for each folder and then writes its bootstrap file, so that a folder with a
+    /// bootstrap file is always complete. Returns the folders.
     pub(crate) fn write_bootstrap_files(
         self,
         trust: &FirstTrust,

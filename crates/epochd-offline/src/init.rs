@@ -38,7 +38,8 @@ pub struct FirstPorts {
 }
 
 impl FirstPorts {
-    /// The client, peer and admin ports of the node `n` after the first. 0 is any free port.
+    /// The client, peer and admin ports of the node that comes `n` places after the first. Port 0
+    /// means any free port.
     pub fn of_node(self, n: u16) -> anyhow::Result<[u16; 3]> {
         let any = self.client_port.filter(|port| *port == 0);
         let port = |given: Option<u16>, default| match given.or(any).unwrap_or(default) {
@@ -52,7 +53,7 @@ impl FirstPorts {
         ])
     }
 
-    /// Whether node 1's `addresses` have those ports that are given.
+    /// Whether node 1's `addresses` use the ports that were given.
     pub fn match_node(self, addresses: &Addresses) -> bool {
         let fits = |port: Option<u16>, address: &str| {
             port.is_none_or(|port| port == 0 || address.ends_with(&format!(":{port}")))
@@ -105,7 +106,7 @@ pub struct InitOptions {
 /// Addresses of `count` nodes on one host.
 ///
 /// # Errors
-/// No node, too many, or a port beyond 65535.
+/// Fails if there are no nodes or too many, or if a port would be beyond 65535.
 pub fn on_one_host(
     host: &str,
     count: u16,
@@ -128,8 +129,8 @@ pub fn on_one_host(
 /// Creates a new cluster, and returns its nodes' folders.
 ///
 /// # Errors
-/// A folder already has a bootstrap file or certificates, or cannot be written; or the CA cannot be
-/// used.
+/// Fails if a folder already has a bootstrap file or certificates, or cannot be written, or if the
+/// CA cannot be used.
 pub fn create_cluster(
     out: &Path,
     nodes: &BTreeMap<NodeId, Addresses>,
@@ -153,7 +154,7 @@ pub fn create_cluster(
 /// Runs `epochd init`.
 ///
 /// # Errors
-/// The nodes do not form a cluster, or a folder cannot be written.
+/// Fails if the nodes do not form a cluster, or if a folder cannot be written.
 pub fn run(args: &InitArgs) -> anyhow::Result<CreatedFolders> {
     let nodes = match args.node.is_empty() {
         true => on_one_host(&args.host, args.nodes, args.ports)?,

@@ -39,8 +39,8 @@ pub struct InspectArgs {
 /// Reads a data folder, with the state as of `index` or of the log's end.
 ///
 /// # Errors
-/// The folder does not exist, a process has locked it, or only a newer version can read it. Damage
-/// is not an error: it is part of the report.
+/// Fails if the folder does not exist, if a process has locked it, or if only a newer version can
+/// read it. Damage is not an error: it is part of the report.
 pub fn inspect(folder: &Path, index: Option<u64>) -> anyhow::Result<InspectReport> {
     let read = read(folder, index);
     let unreadable = match &read {
@@ -91,7 +91,8 @@ pub(crate) fn read_locked(folder: &Path, index: Option<u64>) -> anyhow::Result<I
     Ok(report)
 }
 
-/// Keeps a node from starting meanwhile. A folder that has never been served has no lock to take.
+/// Locks the folder, so that no node starts in it meanwhile. A folder in which no node has ever run
+/// has no lock to take.
 pub(crate) fn lock(folder: &Path) -> anyhow::Result<Option<FolderLock>> {
     if !folder.join("LOCK").exists() {
         return Ok(None);
@@ -99,7 +100,7 @@ pub(crate) fn lock(folder: &Path) -> anyhow::Result<Option<FolderLock>> {
     match FolderLock::acquire(&RealFs, folder) {
         Ok(lock) => Ok(Some(lock)),
         Err(error @ epochd_store::LockError::Held(_)) => Err(error.into()),
-        // On a disk that is mounted read-only nothing can start either.
+        // The disk is probably mounted read-only, in which case no node can start there either.
         Err(_) => Ok(None),
     }
 }
@@ -145,7 +146,7 @@ impl ReplayBase {
     }
 }
 
-/// Returns the snapshots that load.
+/// Checks each snapshot, and returns those that load.
 fn inspect_snapshots(
     folder: &Path,
     report: &mut InspectReport,
@@ -155,7 +156,7 @@ fn inspect_snapshots(
     let files = snapshot::files(&RealFs, &folder.join("snapshots"));
     let files = report.check(files.context("the snapshots cannot be listed"));
     for path in files.unwrap_or_default() {
-        // Verify the hash first: it tells damage from a row of a newer version.
+        // Verify the hash first, because that distinguishes damage from a row of a newer version.
         let verified = snapshot::verify(&RealFs, &path);
         let loaded = verified.and_then(|meta| {
             let path = path.clone();
@@ -173,8 +174,8 @@ fn inspect_snapshots(
     intact
 }
 
-/// sled writes when it opens a table, so it gets a copy. The folder, the report and the messages
-/// call the state cache "checkpoint".
+/// Checks a copy of the state cache, because sled writes to a table when it opens it. The folder,
+/// the report and the messages call the state cache "checkpoint".
 fn inspect_state_cache(
     folder: &Path,
     intact: &[SnapshotFile],
@@ -246,7 +247,7 @@ fn copy_state_cache(from: &Path, to: &Path) -> io::Result<u64> {
     copy_folder(from, to)
 }
 
-/// Returns the number of bytes copied.
+/// Copies a folder, and returns the number of bytes copied.
 pub(crate) fn copy_folder(from: &Path, to: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(from)? {

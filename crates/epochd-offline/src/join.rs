@@ -30,8 +30,8 @@ pub struct JoinArgs {
 /// Runs `epochd join`.
 ///
 /// # Errors
-/// The token is invalid, the folder is in use, or the CA is unusable or not the cluster's. Nothing is
-/// written then.
+/// Fails if the token is invalid, the folder is in use, or the CA is unusable or not the cluster's.
+/// Nothing is written then.
 pub fn run(args: &JoinArgs) -> anyhow::Result<CreatedFolders> {
     let token = JoinToken::parse(&args.token)?;
     let folder = &args.data_dir;

@@ -1,6 +1,7 @@
 //! `epochd move`: tells a stopped node its own new addresses, and those of its peers.
 //!
-//! It changes neither the log nor the state, so it needs no quorum, and the nodes need not agree.
+//! The command changes neither the log nor the state, so it needs no quorum, and the nodes need not
+//! agree.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt as _, lchown};
@@ -42,8 +43,8 @@ fn parse_move(text: &str) -> Result<(NodeId, AddressChange), String> {
 /// Runs `epochd move`, and returns the lines to print.
 ///
 /// # Errors
-/// The node runs, an id is no member's, two members would share an address, or the folder cannot be
-/// used. Nothing has changed then.
+/// Fails if the node is running, an id belongs to no member, two members would share an address, or
+/// the folder cannot be used. Nothing is changed then.
 pub fn run(args: &MoveArgs) -> anyhow::Result<String> {
     let folder = &args.data_dir;
     let bootstrap = BootstrapFile::read(folder)?.for_consensus();
@@ -88,7 +89,8 @@ pub fn run(args: &MoveArgs) -> anyhow::Result<String> {
     Ok(lines.into_iter().collect::<Vec<_>>().join("\n"))
 }
 
-/// Under sudo the file would be root's, and the service could not read it.
+/// Gives a new file to the owner of the data folder's bootstrap file. Under sudo, the file would
+/// otherwise belong to root, and the service could not read it.
 fn give_to_owner(file: &Path, folder: &Path) -> anyhow::Result<()> {
     let owner = BootstrapFile::path(folder).metadata()?;
     if file.metadata()?.uid() == 0 && owner.uid() != 0 {

@@ -1,7 +1,8 @@
 //! `epochd restore`: begins a new incarnation of a cluster from a backup.
 //!
-//! Architecture invariant: the root key's file records an incarnation before anything else of it is
-//! written. So none is begun twice, and each is higher than all earlier ones.
+//! Architecture invariant: the root key's file records an incarnation before anything else of that
+//! incarnation is written. So no incarnation is begun twice, and each is higher than all earlier
+//! ones.
 
 mod access;
 mod operator;
@@ -69,8 +70,8 @@ pub struct RestoreArgs {
 /// Runs `epochd restore`.
 ///
 /// # Errors
-/// The backup is damaged or of another cluster than the root key; the clock is behind; or a folder
-/// is in use or cannot be written.
+/// Fails if the backup is damaged or belongs to a different cluster than the root key, if the clock
+/// is behind, or if a folder is in use or cannot be written.
 pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     let Backup { state, meta, .. } = Backup::named(&args.file).with_context(|| {
         let file = args.file.display();
@@ -121,9 +122,11 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     let begun_ms = incarnation_ms(incarnation);
     let start = NewIncarnation {
         bundle: Arc::new(trust.bundle.clone()),
-        // Also later than every earlier incarnation that is known here.
+        // The new time must also be later than the start of every earlier incarnation that is known
+        // here.
         now_ms: now_ms.max(begun_ms),
-        // No earlier position repeats, because no incarnation wrote an entry every millisecond.
+        // Start at an index of at least the time in milliseconds. No earlier log position repeats
+        // then, because no incarnation wrote an entry every millisecond.
         index: meta.index.saturating_add(1).max(begun_ms),
     };
     let (mut restored, logged) = state.restored(&start)?;
@@ -236,7 +239,7 @@ fn next_incarnation(
 
 /// The time in an incarnation's id.
 fn incarnation_ms(incarnation: Incarnation) -> u64 {
-    // The first 48 bits of a UUIDv7.
+    // The time is the first 48 bits of a UUIDv7.
     let (ms, _) = incarnation.0.as_u64_pair();
     ms >> 16
 }

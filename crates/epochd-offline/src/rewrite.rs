@@ -9,8 +9,9 @@ use tempfile::NamedTempFile;
 
 /// Durably gives an existing file new contents. Links to it, its mode and its owner stay.
 ///
-/// A rename replaces the file atomically. Where that would lose a hard link or the owner, or the
-/// file is a mount point, it is overwritten, while a complete copy is on the disk beside it.
+/// Normally a rename replaces the file atomically. If that would lose a hard link or the owner, or
+/// if the file is a mount point, the file is overwritten instead, while a complete copy is on the
+/// disk beside it.
 pub(crate) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     let old = fs::metadata(&path)?;
@@ -30,7 +31,7 @@ pub(crate) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
     File::open(folder)?.sync_all()?;
     let mut file = File::options().write(true).open(&path)?;
-    // If the write fails half-way, the copy is all that is left.
+    // Keep the copy from here on: if the write fails half-way, the copy is all that is left.
     new.disable_cleanup(true);
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
@@ -54,7 +55,8 @@ mod tests {
             fs::write(at("safe/key"), "old and longer").unwrap();
             fs::write(at("safe/key.tmp"), "the operator's").unwrap();
             fs::set_permissions(at("safe/key"), Permissions::from_mode(0o640)).unwrap();
-            // Only root may do this. For others the owner is their own.
+            // Only root may change the owner. For other users this fails, and the file stays
+            // theirs.
             drop(chown(at("safe/key"), Some(12), Some(34)));
             symlink("safe/key", at("link")).unwrap();
             symlink("link", at("outer")).unwrap();

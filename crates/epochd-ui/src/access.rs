@@ -1,9 +1,10 @@
-//! What a viewer needs for each page.
+//! The permission that a viewer needs for each page.
 
 use epochd_api::{Needs, Rpc};
 use epochd_machine::Verb;
 
-/// The page needs what Status needs. Each part of it then shows only what the viewer may read.
+/// The overview page needs the same permission as the Status call. Each part of the page then shows
+/// only what the viewer may read.
 pub(crate) const PAGE: Rpc = Rpc {
     name: "/ui",
     needs: Needs::AnyPermission,

@@ -17,7 +17,8 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    /// Also returns the viewer's principal.
+    /// Checks that the viewer may see the selected page. Returns the page's content, and the
+    /// viewer's principal.
     pub(crate) async fn admit(
         api: &Api,
         selection: Selection,

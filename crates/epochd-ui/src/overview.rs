@@ -1,5 +1,5 @@
 //! What the page shows: one viewer's part of this node's own state. No peer is asked, so it works
-//! without a leader. The rows hold only texts, and so no session id can reach a template.
+//! without a leader. The rows hold only display texts, so no session id can reach a template.
 
 use std::cmp::Reverse;
 
@@ -18,9 +18,10 @@ use crate::text;
 
 const SCOPE_ROWS: usize = 25;
 const QUEUE_ROWS: usize = 8;
-/// Waiters that are named for one queue.
+/// How many waiters of one queue are shown by name.
 const WAITERS_NAMED: usize = 3;
-/// The longest queues are chosen among this many: applies wait while the state is read.
+/// The most queues that are searched for the longest ones. The search holds the state's lock, which
+/// blocks applying entries.
 const QUEUES_SEARCHED_MAX: usize = 10_000;
 const HANDOVER_ROWS: usize = 12;
 const DENIAL_ROWS: usize = 5;
@@ -31,18 +32,19 @@ pub(crate) struct Overview {
     status: v1::StatusResponse,
     health: v1::Health,
     clock: Option<ClockSummary>,
-    /// Names and numbers. Empty for a viewer who may read only some scopes.
+    /// The cluster's totals, as names and numbers. Empty for a viewer who may read only some
+    /// scopes.
     totals: Vec<(&'static str, String)>,
     prefix: String,
     /// Whether the viewer may read any of the selected scopes.
     may_read: bool,
     scopes: Vec<ScopeRow>,
-    /// The queries of other pages of the scopes.
+    /// The URL queries of the first and the next page of scopes.
     first_page: Option<String>,
     next_page: Option<String>,
     queues: Vec<QueueRow>,
     handovers: Vec<Handover>,
-    /// For operators only, as in the metrics and the audit.
+    /// The recent refusals. Only operators see them, as in the metrics and the audit.
     refusals: Option<RefusalRows>,
 }
 
@@ -58,7 +60,7 @@ struct ScopeRow {
 #[derive(Debug)]
 struct QueueRow {
     scope: Scope,
-    /// `None` during a lock delay.
+    /// The scope's holder; `None` during a lock delay.
     holder: Option<String>,
     waiting: usize,
     next: Vec<String>,
@@ -66,7 +68,7 @@ struct QueueRow {
 
 #[derive(Debug)]
 struct RefusalRows {
-    /// Reason, count and the age of the latest, most recent first.
+    /// Each reason with its count and the age of its latest refusal, most recent first.
     reasons: Vec<(&'static str, String, String)>,
     denials: Vec<DenialRow>,
 }
@@ -81,7 +83,8 @@ struct DenialRow {
 }
 
 impl Overview {
-    /// Checks the viewer's access again, because a stream outlives tokens and permissions.
+    /// Reads the overview. It checks the viewer's access again, because a stream outlives tokens
+    /// and permissions.
     pub(crate) async fn read(api: &Api, selection: &Selection) -> Result<Self> {
         let node = &api.node;
         let _turn = node.scans.acquire().await;
@@ -90,7 +93,8 @@ impl Overview {
         let mut status = node.status(viewer);
         let now_ms = node.now_ms();
 
-        // Permissions and rows come from one state, so no row is newer than the right to see it.
+        // Read permissions and rows under one lock, so that no row is newer than the permission to
+        // see it.
         let state = node.state.read();
         let visible = VisibleScopes::of(&state, viewer, &selection.prefix);
         let (scopes, last) = held_scopes(&state, &visible, selection.after.as_ref());
@@ -148,7 +152,7 @@ fn held_scopes(
 ) -> (Vec<ScopeState>, Option<Scope>) {
     let mut scopes = Vec::new();
     for prefix in visible.prefixes() {
-        // One more than fits shows whether there is a next page.
+        // Ask for one more row than fits, to learn whether there is a next page.
         let page = state.list(prefix, None, after, SCOPE_ROWS + 1 - scopes.len());
         scopes.extend(page.items);
         if scopes.len() > SCOPE_ROWS {
@@ -157,7 +161,8 @@ fn held_scopes(
             return (scopes, last);
         }
         if page.next.is_some() {
-            // The list has given up among free scopes.
+            // The list stopped early, after scanning many free scopes. Continue from there on the
+            // next page.
             return (scopes, page.next);
         }
     }
@@ -221,7 +226,8 @@ impl QueueRow {
 impl RefusalRows {
     fn of(node: &Node) -> Self {
         let mut reasons: Vec<_> = node.metrics.refusals().collect();
-        // By the second that is shown, so that busy reasons do not trade places all the time.
+        // Sort by whole seconds, as they are shown, so that frequent reasons do not trade places
+        // all the time.
         reasons.sort_by_key(|refusals| refusals.age_ms / 1_000);
         let reasons = reasons.into_iter().map(|refusals| {
             let count = text::count(refusals.count);

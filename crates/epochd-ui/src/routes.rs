@@ -20,8 +20,8 @@ use crate::sign_in::{self, SignInCookie, Viewer};
 use crate::stream::{self, PageStreams};
 use crate::text;
 
-/// On every reply. Nothing inline and nothing from elsewhere may run, so a name that escaped its
-/// escaping would still do nothing.
+/// The security headers of every reply. No inline or foreign script may run, so even a name that
+/// was not escaped properly could do no harm.
 const HEADERS: [(HeaderName, &str); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -76,14 +76,14 @@ pub fn router(node: NodeId, is_tls: bool, stop: CancellationToken) -> Router<Api
 struct Page {
     node: NodeId,
     home: &'static str,
-    /// `None` in a cluster without permissions.
+    /// The viewer's principal; `None` in a cluster without permissions.
     principal: Option<String>,
     can_sign_out: bool,
-    /// For the stream's URL.
+    /// The query of the stream's URL.
     query: String,
     /// Rendered HTML.
     content: String,
-    /// For the title.
+    /// The scope to name in the title.
     scope: Option<Scope>,
 }
 

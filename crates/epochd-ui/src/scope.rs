@@ -35,12 +35,13 @@ struct Lease {
     ttl: String,
     stall_limit: Option<String>,
     attempt: Option<AttemptTerms>,
-    /// Only the leader knows.
+    /// Whether the session has stalled. Only the leader knows that.
     has_stalled: bool,
 }
 
 impl<'a> ScopePage<'a> {
-    /// Checks the viewer's access again, because a stream outlives tokens and permissions.
+    /// Reads the scope's page. It checks the viewer's access again, because a stream outlives
+    /// tokens and permissions.
     pub(crate) async fn read(api: &Api, scope: &Scope, timeline: &'a mut Timeline) -> Result<Self> {
         api.readmit(SCOPE_PAGE, AccessTarget::Scope(scope))?;
         let node = &api.node;
@@ -70,7 +71,8 @@ impl<'a> ScopePage<'a> {
         }
     }
 
-    /// What a pasted name probably means. Spaces are valid in a scope, so it is only offered.
+    /// The scope's name without the stray characters that pasting may have added. Spaces are valid
+    /// in a scope, so the page only suggests this name.
     fn trimmed(&self) -> Option<&str> {
         let name = self.state.scope.as_str();
         let trimmed =

@@ -16,12 +16,13 @@ pub(crate) struct Selection {
     /// The last scope of the previous page.
     pub(crate) after: Option<Scope>,
     pub(crate) scope: Option<Scope>,
-    /// Where that scope's timeline continues.
+    /// The page token at which the scope's timeline continues.
     pub(crate) page: Option<String>,
 }
 
 impl Selection {
-    /// Ignores other parameters, which chat programs and mail add to links.
+    /// Parses a URL's query. Unknown parameters are ignored, because chat programs and mail add
+    /// them to links.
     pub(crate) fn of(uri: &Uri) -> Result<Self> {
         #[derive(Deserialize, Default)]
         #[serde(default)]
@@ -46,7 +47,7 @@ impl Selection {
         })
     }
 
-    /// With its question mark, or empty.
+    /// The selection as a URL query, with its question mark; empty if nothing is selected.
     pub(crate) fn query(&self) -> String {
         match &self.scope {
             Some(scope) => scope_query(scope.as_str(), self.page.as_deref().unwrap_or_default()),

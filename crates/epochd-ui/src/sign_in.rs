@@ -1,8 +1,8 @@
 //! How a browser presents a token: once in a form, and from then on in a cookie.
 //!
-//! Browsers send a cookie to every port of its host. So it holds no token, only the token's hash,
-//! encrypted with a key that this process alone has. It opens this node's page and nothing else, and
-//! the hash is checked at each use like any token's.
+//! Browsers send a cookie to every port of its host. So the cookie holds no token, only the token's
+//! hash, encrypted with a key that this process alone has. The cookie opens this node's page and
+//! nothing else, and the hash is checked at each use like any token's.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ use crate::selection::Selection;
 
 /// Makes and reads this node's cookie.
 pub(crate) struct SignInCookie {
-    /// Has the node's id, because nodes on one host share the browser's cookies.
+    /// The cookie's name. It includes the node's id, because nodes on one host share the browser's
+    /// cookies.
     name: String,
     is_tls: bool,
     key: [u8; 32],
@@ -53,7 +54,8 @@ impl SignInCookie {
     }
 
     /// A `Set-Cookie` value. `Lax` lets a link from an alert open the page, which changes nothing.
-    /// Without `Path`, the browser takes the form's folder: `/ui`, behind any proxy's prefix.
+    /// Without `Path`, the browser uses the form's folder, which is `/ui` behind any proxy's
+    /// prefix.
     fn header(&self, value: &str) -> String {
         let secure = if self.is_tls { "; Secure" } else { "" };
         let name = &self.name;
@@ -68,10 +70,11 @@ impl SignInCookie {
         Some(self.header(&URL_SAFE_NO_PAD.encode(bytes)))
     }
 
-    /// `None` also for a cookie of an earlier process.
+    /// Decrypts the token's hash from the request's cookie. Returns `None` if there is no valid
+    /// cookie, which includes a cookie from an earlier process.
     fn open(&self, headers: &HeaderMap) -> Option<TokenHash> {
         let lines = headers.get_all(header::COOKIE).iter();
-        // Bytes, because another program's cookie in the same line may not be ASCII.
+        // Work on bytes, because another program's cookie in the same line may not be ASCII.
         let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         cookies.find_map(|cookie| {
             let value = cookie.trim_ascii().strip_prefix(self.name.as_bytes())?;
@@ -151,7 +154,8 @@ fn to_page(cookie: String, selection: &Selection) -> Response {
     ([(header::SET_COOKIE, cookie)], page).into_response()
 }
 
-/// Another site must not sign a viewer in as someone else, or out.
+/// Refuses a form that another site has submitted, so that it cannot sign a viewer out, or in as
+/// someone else.
 fn check_own_form(headers: &HeaderMap) -> Result<()> {
     match headers.get("sec-fetch-site") {
         Some(site) if site != "same-origin" => Err(ApiError::verbatim(
@@ -162,7 +166,7 @@ fn check_own_form(headers: &HeaderMap) -> Result<()> {
     }
 }
 
-/// A form's body is encoded like a query.
+/// The token in a form's body, which is encoded like a URL query.
 fn token_in(body: &JsonBody) -> Result<String> {
     #[derive(Deserialize)]
     struct Form {

@@ -23,7 +23,8 @@ use crate::sign_in::Viewer;
 
 /// The most streams of one node. With [`INTERVAL`] this bounds what viewers cost.
 pub(crate) const STREAMS_MAX: usize = 32;
-/// `ui.js` takes a few of these without an event as a lost connection.
+/// The time between two updates. `ui.js` treats a few intervals without an event as a lost
+/// connection.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The page's open streams, and what ends them.
@@ -33,7 +34,8 @@ pub(crate) struct PageStreams {
     pub(crate) stop: CancellationToken,
 }
 
-/// Renders only when the connection takes more, so nothing piles up for a slow viewer.
+/// One viewer's stream. It renders only when the connection can accept more data, so nothing piles
+/// up for a slow viewer.
 struct PageStream {
     api: Api,
     content: Content,

@@ -5,10 +5,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use epoch_proto::{duration, v1};
 use epochd_machine::Ttl;
 
-/// With the numbers of rows, this keeps a page under 200 KB whatever the names are.
+/// The most characters shown of a name. Together with the limits on rows, this keeps a page under
+/// 200 KB whatever the names are.
 const NAME_LETTERS_MAX: usize = 128;
 
-/// A user's text. Control characters, and those that would reorder the text around them, become escapes.
+/// A user's text in full, for display. Control characters, and those that would reorder the text
+/// around them, become escapes.
 pub(crate) fn whole(given: &str) -> String {
     let mut text = String::new();
     for letter in given.chars() {
@@ -21,7 +23,7 @@ pub(crate) fn whole(given: &str) -> String {
     text
 }
 
-/// As [`whole`], but a long text loses its middle.
+/// Like [`whole`], but the middle of a long text is left out.
 pub(crate) fn name(given: &str) -> String {
     let mut letters: Vec<_> = whole(given).chars().collect();
     if letters.len() > NAME_LETTERS_MAX {
@@ -31,20 +33,21 @@ pub(crate) fn name(given: &str) -> String {
     letters.into_iter().collect()
 }
 
-/// How long ago `then_ms` was. The cluster's time may be ahead, which counts as now.
+/// How long ago `then_ms` was. The cluster's time may be ahead of this node's, so a time in the
+/// future counts as now.
 pub(crate) fn age(then_ms: u64, now_ms: u64) -> String {
     duration::rough(now_ms.saturating_sub(then_ms) / 1_000)
 }
 
-/// `2026-12-30 03:12:45`, in UTC.
+/// Formats a time like `2026-12-30 03:12:45`, in UTC.
 pub(crate) fn time(ms: u64) -> String {
-    // The formatter fails after the year 9999.
+    // Cap the time, because the formatter fails after the year 9999.
     let time = UNIX_EPOCH + Duration::from_millis(ms.min(253_402_300_799_000));
     let text = humantime::format_rfc3339_seconds(time).to_string();
     text.trim_end_matches('Z').replace('T', " ")
 }
 
-/// When a grant was held. Its end has a date only if that differs.
+/// When a grant was held. The end is shown with a date only if that differs from the start's date.
 pub(crate) fn period(grant: &v1::HistoryGrant) -> String {
     let start = time(grant.start_ms);
     let Some(end) = grant.end_ms.map(time) else {
@@ -68,7 +71,7 @@ pub(crate) fn lasted(grant: &v1::HistoryGrant, now_ms: u64) -> String {
     }
 }
 
-/// A TTL or stall limit, exactly.
+/// Formats a TTL or stall limit without rounding.
 pub(crate) fn term(ttl: Ttl) -> String {
     humantime::format_duration(Duration::from_millis(ttl.ms())).to_string()
 }
@@ -91,7 +94,7 @@ pub(crate) fn cause(cause: &str) -> (&str, &'static str) {
     }
 }
 
-/// Rounded up to a whole unit.
+/// Formats a size, rounded up to a whole unit.
 pub(crate) fn size(bytes: u64) -> String {
     match bytes >> 20 {
         0 => format!("{} KiB", count(bytes.div_ceil(1 << 10))),
@@ -99,7 +102,7 @@ pub(crate) fn size(bytes: u64) -> String {
     }
 }
 
-/// With commas between the thousands.
+/// Formats a number with commas between the thousands.
 pub(crate) fn count(number: impl ToString) -> String {
     let mut text = number.to_string();
     for at in (1..text.len()).rev().skip(2).step_by(3) {

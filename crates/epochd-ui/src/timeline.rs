@@ -14,7 +14,8 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 const GRANT_ROWS: u32 = 20;
-/// After this, the rest of the page is sent without the timeline. `ui.js` waits twice as long.
+/// How long an update waits for a search. After that, the rest of the page is sent without the
+/// timeline. `ui.js` waits twice as long.
 const SEARCH_WITHIN: Duration = Duration::from_secs(2);
 
 /// What the timeline shows.
@@ -31,7 +32,8 @@ pub(crate) enum Found {
 pub(crate) struct Timeline {
     request: v1::ListHistoryRequest,
     changes: Changes,
-    /// It outlives an update, so that a disk that hangs gets one search from each stream.
+    /// The running search. It is kept across updates, so that a hanging disk gets only one search
+    /// from each stream.
     search: Option<AbortOnDropHandle<Result<v1::ListHistoryResponse>>>,
     found: Found,
 }
@@ -56,10 +58,12 @@ impl Timeline {
         self.request.page.is_some()
     }
 
-    /// The caller has checked that the viewer may still read the scope.
+    /// Returns the timeline, searching again if it may have changed. The caller has checked that
+    /// the viewer may still read the scope.
     pub(crate) async fn read(&mut self, api: &Api) -> &Found {
         let format = api.node.state.read().format();
-        // Without a leader, a node may not have applied the raise yet.
+        // Report an old format only if there is a leader. Without one, the node may not have
+        // applied the raise yet.
         if format < Format::THIRD && api.node.consensus.view_now().leader.is_some() {
             self.found = Found::OldFormat(format);
         } else if self.search.is_none() {
@@ -86,7 +90,8 @@ impl Timeline {
         if has_changed || !matches!(self.found, Found::Grants(_)) {
             let mut api = api.clone();
             let request = self.request.clone();
-            // The call would reserve a large reply on the connection, for as long as the stream lasts.
+            // Detach the connection. Otherwise the call would reserve a large reply on it for as
+            // long as the stream lasts.
             api.connection = None;
             let search = tokio::spawn(async move { api.list_history(request).await });
             self.search = Some(AbortOnDropHandle::new(search));
@@ -97,7 +102,7 @@ impl Timeline {
 /// How far back a history reaches, which leaves it lacks, and what rollbacks have erased.
 type Extent = (Option<u64>, Vec<Range<u64>>, Vec<LostPeriod>);
 
-/// Tells from memory whether a search could find something else than before.
+/// Detects, without reading the disk, whether a new search could give a different result.
 #[derive(Debug)]
 struct Changes {
     events: WatchReader,

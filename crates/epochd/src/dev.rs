@@ -75,7 +75,7 @@ impl DevArgs {
     /// With `--ephemeral`, makes a temporary folder and points `data_dir` at it.
     ///
     /// # Errors
-    /// The folder cannot be made.
+    /// Fails if the folder cannot be made.
     pub fn use_temporary_folder(&mut self) -> io::Result<Option<TempDir>> {
         let temporary = self.ephemeral.then(tempfile::tempdir).transpose()?;
         if let Some(folder) = &temporary {
@@ -88,7 +88,7 @@ impl DevArgs {
 /// Creates the nodes' folders if needed, and runs the nodes until `stop` resolves.
 ///
 /// # Errors
-/// A node does not start.
+/// Fails if a node does not start.
 pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     let mut servers = Vec::new();
     let result = tokio::select! {
@@ -96,7 +96,8 @@ pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Resu
         () = stop => Ok(()),
         () = stdin_closed(), if args.stop_with_stdin => Ok(()),
     };
-    // Also after a failed or interrupted start: a node that still runs at exit reports a failure.
+    // Stop the nodes even after a failed or interrupted start: a node that is still running at exit
+    // reports a failure.
     for server in servers {
         server.stop().await;
     }
@@ -105,7 +106,7 @@ pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Resu
 
 async fn stdin_closed() {
     let (open, closed) = tokio::sync::oneshot::channel::<()>();
-    // Not a blocking task: the runtime would wait for that at the exit.
+    // Use a plain thread, because the runtime would wait for a blocking task at exit.
     std::thread::spawn(move || {
         drop(io::copy(&mut io::stdin(), &mut io::sink()));
         drop(open);
@@ -114,7 +115,8 @@ async fn stdin_closed() {
     tracing::info!("stopping, because standard input has closed");
 }
 
-/// Returns only if a node does not start, or a test fixture has left.
+/// Starts and runs the nodes. Returns only if a node does not start, or if a test fixture has
+/// closed standard input.
 async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> {
     let mut bound = BoundSockets::new();
     let folders = folders::open(&args.data_dir, args.nodes, args.ports, &mut bound).await?;

@@ -44,7 +44,7 @@ impl DrillArgs {
     /// Turns on what the flags ask for, for the whole process.
     ///
     /// # Errors
-    /// No thread can be started.
+    /// Fails if no thread can be started.
     pub fn apply(self) -> std::io::Result<()> {
         #[cfg(feature = "planted-bugs")]
         announce_planted_bugs();
@@ -77,7 +77,8 @@ impl DrillArgs {
     }
 }
 
-/// Copies the file's number to `value` from now on. Keeps the last one while the file has none.
+/// Starts a thread that keeps copying the number in `file` to `value`. While the file has no
+/// number, `value` stays unchanged.
 fn follow(file: PathBuf, value: &'static AtomicI64, message: &'static str) -> std::io::Result<()> {
     let poll = move || {
         loop {

@@ -1,8 +1,8 @@
-//! A node with a ticket: it waits for a cluster if its folder is empty, and answers
-//! `epochctl cluster form` then and later.
+//! A node that was started with a ticket. If its folder is empty, it waits to be enrolled in a
+//! cluster. It answers `epochctl cluster form` both while it waits and afterwards.
 //!
-//! Architecture invariant: only a folder that has never been a member's may wait, and it takes only
-//! a delivery that was made for the keys in it. So no node comes back empty under a used id.
+//! Architecture invariant: only a folder that has never been a member's may wait, and it accepts
+//! only a delivery that was made for its own keys. So no node comes back empty under a used id.
 //!
 //! | File | Holds |
 //! | --- | --- |
@@ -26,8 +26,8 @@ use crate::settings::Settings;
 /// Returns once the folder is ready for the node's start. Without a ticket, does nothing.
 ///
 /// # Errors
-/// The ticket cannot be read, the folder is in use or cannot be written, or an address cannot be
-/// listened on.
+/// Fails if the ticket cannot be read, if the folder is in use or cannot be written, or if an
+/// address cannot be listened on.
 pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
     let Some(ticket) = &settings.ticket else {
         return Ok(());
@@ -45,7 +45,8 @@ pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
         drop(changing);
     }
 
-    // Without a bootstrap file, the start says what is wrong with the folder.
+    // If the folder has no bootstrap file, do nothing: the node's start then reports what is wrong
+    // with it.
     let _changing = folder::lock_for_change(data_dir).await?;
     if BootstrapFile::exists(data_dir) {
         folder::erase_waiting_keys(data_dir)?;
@@ -54,7 +55,8 @@ pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// With a ticket, all hosts have the same settings, and those cannot name an interface.
+/// Which interfaces the node listens on by default. With a ticket that is all of them, because all
+/// hosts then share one settings file, which cannot name an interface.
 pub(crate) fn interfaces(settings: &Settings) -> Interfaces {
     match settings.ticket {
         Some(_) => Interfaces::All,

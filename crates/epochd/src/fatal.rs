@@ -1,4 +1,4 @@
-//! The only exit for when continuing would break a promise: log why, and stop. The supervisor
+//! The only way to exit when continuing would break a guarantee: log why, and stop. The supervisor
 //! restarts the process, and everything that was acknowledged is on disk.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -47,7 +47,8 @@ pub fn stop_on_panic() {
             tracing::warn!(%info, "a panic in the checkpoint's table");
             return;
         }
-        // The standard hook would block on a standard error that nobody reads.
+        // Print the backtrace through the log's queue, because the standard hook would block if
+        // nobody reads standard error.
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {
             crate::log::write_plain(&backtrace.to_string());

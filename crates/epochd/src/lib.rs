@@ -26,7 +26,7 @@
 //! | [`epochd_login`] | Bearer tokens, and the JWTs of outside issuers. |
 //! | [`epochd_net`] | TLS, connections and their limits. |
 //!
-//! The crate `epochd-simulation` tests whole clusters of them from a seed.
+//! The crate `epochd-simulation` tests whole clusters from a seed.
 
 pub mod dev;
 pub mod drills;

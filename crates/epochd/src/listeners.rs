@@ -6,7 +6,8 @@
 //! | `listeners/hosts.rs` | Whether an address is on this host, and whether the cluster is. |
 //! | `listeners/socket.rs` | One socket for all interfaces. |
 //!
-//! Invariant: a `*_listen` setting is bound as given, and so is an address that says "loopback".
+//! Invariant: a `*_listen` setting is bound as given, and so is an address that is explicitly a
+//! loopback address.
 
 mod hosts;
 mod socket;
@@ -32,24 +33,25 @@ pub type BoundSockets = BTreeMap<String, TcpListener>;
 /// Which interfaces a listener without a setting uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interfaces {
-    /// That of the address by which the cluster knows the node.
+    /// The interface of the address by which the cluster knows the node.
     OfOwnAddress,
-    /// All, at that address's port. An address such as `127.0.0.1` or `localhost` stays as it is.
+    /// All interfaces, at the port of the node's address. A loopback address such as `127.0.0.1` or
+    /// `localhost` is still bound as it is.
     All,
 }
 
 /// A node's sockets.
 #[derive(Debug)]
 pub struct Listeners {
-    /// For clients.
+    /// The socket for clients.
     pub client: TcpListener,
-    /// For the other nodes.
+    /// The socket for the other nodes.
     pub peer: TcpListener,
-    /// For metrics and the page.
+    /// The socket for metrics and the web page.
     pub admin: TcpListener,
 }
 
-/// Why a node cannot listen. Each cause may pass, so a supervisor should try again.
+/// Why a node cannot listen. Each cause may be temporary, so a supervisor should try again.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum ListenError {
@@ -78,12 +80,13 @@ pub struct ListenPlan {
     admin: Choice,
 }
 
-/// One listener's place, and the name of the setting that overrides it.
+/// One listener's address, and the name of the setting that overrides it.
 #[derive(Debug)]
 struct Choice {
     setting: &'static str,
     place: ListenAddress,
-    /// Looked up once, so that the addresses that were checked are those that are bound.
+    /// The resolved addresses. They are looked up only once, so that the addresses that were
+    /// checked are those that are bound.
     resolved: OnceCell<Vec<SocketAddr>>,
 }
 
@@ -99,7 +102,7 @@ enum ListenAddress {
 }
 
 impl ListenPlan {
-    /// For a node that the cluster knows by the addresses `own`.
+    /// The plan for a node that the cluster knows by the addresses `own`.
     #[must_use]
     pub fn new(settings: &Settings, own: &Addresses, interfaces: Interfaces) -> Self {
         let defaults =
@@ -107,7 +110,7 @@ impl ListenPlan {
         Self::with_defaults(settings, defaults)
     }
 
-    /// For a node that has no addresses yet. `ports` are the client, peer and admin port.
+    /// The plan for a node that has no addresses yet. `ports` are the client, peer and admin port.
     #[must_use]
     pub fn all_interfaces(settings: &Settings, ports: [u16; 3]) -> Self {
         Self::with_defaults(
@@ -132,17 +135,17 @@ impl ListenPlan {
     /// Lets members on other hosts reach a node whose name resolves to loopback on its own host,
     /// as with Debian's line `127.0.1.1 hostname`. Call it before the plaintext check.
     ///
-    /// The peer listener admits only members, so it opens for any member elsewhere. The other two
-    /// open only if the node could not serve on loopback: where it can, its operator may rely on
-    /// no other host reaching it.
+    /// The peer listener admits only members, so it is opened to other hosts if any member is
+    /// elsewhere. The client and admin listeners are opened only if the node could not serve on
+    /// loopback. If it can, its operator may be relying on no other host reaching it.
     ///
     /// # Errors
-    /// Too few of the members' names resolve to decide.
+    /// Fails if too few of the members' names resolve to decide.
     pub async fn open_to_members(
         &mut self,
         members: &BTreeMap<NodeId, Member>,
     ) -> Result<(), ListenError> {
-        // A slow name server delays all three only once.
+        // Resolve all three at once, so that a slow name server delays the start only once.
         let (client, peer, admin) = tokio::join!(
             self.client.name_on_loopback(),
             self.peer.name_on_loopback(),
@@ -191,7 +194,7 @@ impl ListenPlan {
     /// Opens the sockets, or takes them from `bound`.
     ///
     /// # Errors
-    /// An address is in use, is not this host's, or does not resolve.
+    /// Fails if an address is in use, does not belong to this host, or does not resolve.
     pub async fn bind(&self, bound: &mut BoundSockets) -> Result<Listeners, ListenError> {
         Ok(Listeners {
             client: self.client.bind(bound).await?,
@@ -202,12 +205,14 @@ impl ListenPlan {
 }
 
 impl Choice {
-    /// The node's own address, if it resolves to loopback without saying so.
+    /// Returns the node's own address if it resolves to loopback, although it is not an explicit
+    /// loopback address.
     async fn name_on_loopback(&self) -> Option<String> {
         let ListenAddress::Own(address) = &self.place else {
             return None;
         };
-        // Binding reports a name that does not resolve, and tries the first address first.
+        // Look only at the first address, which binding tries first. Ignore a name that does not
+        // resolve, because binding reports it.
         let first = self.resolve(address).await.ok()?.first()?;
         (first.ip().is_loopback() && !hosts::says_loopback(address)).then(|| address.clone())
     }

@@ -14,8 +14,8 @@ use self::queue::LineQueue;
 /// How long an exit waits for the last lines to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
-/// Modules of earlier releases, which operators' filters may name, and today's targets of their
-/// lines. The first match counts.
+/// Module names that operators' log filters may still use, each with the current target of that
+/// module's lines. The first match counts.
 const ALIASES: &[(&str, &str)] = &[
     ("epoch_consensus", "epochd_consensus"),
     ("epoch_store", "epochd_store"),
@@ -50,8 +50,8 @@ const ALIASES: &[(&str, &str)] = &[
     ("epochd::traces", "epochd_node::monitoring::traces"),
 ];
 
-/// The modules of `epochd_node` that log, and were in `epochd::node`. The whole crate would be too
-/// much: `epochd::node=off` would then hide failed backups too.
+/// The modules of `epochd_node` that the filter name `epochd::node` covers. It must not cover the
+/// whole crate, or `epochd::node=off` would hide failed backups too.
 const FORMER_NODE_MODULES: &[&str] = &[
     "access::denials",
     "history",
@@ -79,7 +79,7 @@ pub enum LogStartError {
 /// Starts the log. `given` is a level, or a `tracing` filter.
 ///
 /// # Errors
-/// It is neither, or no thread can be spawned.
+/// Fails if `given` is neither a level nor a filter, or if no thread can be spawned.
 pub fn start(given: &str) -> Result<(), LogStartError> {
     let filter = EnvFilter::try_new(directives(given)).map_err(|source| LogStartError::Filter {
         given: given.to_owned(),
@@ -92,7 +92,8 @@ pub fn start(given: &str) -> Result<(), LogStartError> {
         .map_err(LogStartError::Thread)?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        // These would go straight to standard error.
+        // Turn off the subscriber's own error messages, which would bypass the queue and go
+        // straight to standard error.
         .log_internal_errors(false)
         .with_writer(move || queue);
     if std::io::stderr().is_terminal() {
@@ -122,21 +123,22 @@ fn write_lines(queue: &LineQueue) {
 /// Writes plain text to standard error, after the lines that were logged before it.
 pub fn write_plain(text: &str) {
     let line = format!("{text}\n");
-    // Nobody may be listening.
+    // Ignore a failed write: nobody may be reading standard error.
     let _written = match QUEUE.get() {
         Some(mut queue) => queue.write_all(line.as_bytes()),
         None => std::io::stderr().write_all(line.as_bytes()),
     };
 }
 
-/// Call it before the process exits. Gives up if standard error is not being read.
+/// Waits until the queued lines are written. Call it before the process exits. Gives up if standard
+/// error is not being read.
 pub fn flush() {
     if let Some(queue) = QUEUE.get() {
         queue.wait_until_written(FLUSH_WITHIN);
     }
 }
 
-/// The lines that this process could not write.
+/// How many log lines this process could not write.
 pub(crate) fn dropped_lines() -> u64 {
     QUEUE.get().map_or(0, LineQueue::dropped)
 }
@@ -165,21 +167,24 @@ fn directives(given: &str) -> String {
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
         parts.push(if parts.is_empty() { "info" } else { "warn" }.to_owned());
     }
-    // openraft logs each unanswered message as an error, many times a second.
+    // Turn openraft off unless the filter names it: it logs each unanswered message as an error,
+    // many times a second.
     if !given.contains("openraft") {
         parts.push("openraft=off".to_owned());
     }
     parts.join(",")
 }
 
-/// The same directive for all of `epochd_consensus`, if it names `epochd::raft` or a module in it.
+/// If a directive names `epochd::raft` or a module in it, returns the equivalent directive for all
+/// of `epochd_consensus`.
 fn consensus_directive(part: &str) -> Option<String> {
     let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
     let covers = module.starts_with("epochd::raft");
     covers.then(|| format!("epochd_consensus={level}"))
 }
 
-/// The same directive for today's target, if it names one of the [`ALIASES`].
+/// If a directive names one of the [`ALIASES`], returns the equivalent directive for the current
+/// target.
 fn aliased_directive(part: &str) -> Option<String> {
     ALIASES.iter().find_map(|(alias, target)| {
         let rest = part.strip_prefix(alias)?;
@@ -187,7 +192,8 @@ fn aliased_directive(part: &str) -> Option<String> {
     })
 }
 
-/// The same directive for each of the [`FORMER_NODE_MODULES`], if it names `epochd::node`.
+/// If a directive names `epochd::node`, returns an equivalent directive for each of the
+/// [`FORMER_NODE_MODULES`].
 fn node_directives(part: &str) -> Vec<String> {
     let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
     if module != "epochd::node" {

@@ -18,8 +18,8 @@ use mimalloc::MiMalloc;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// glibc's allocator has an arena for each thread, and free memory stays scattered over them: under
-/// steady load a node grew by 14 MB a minute.
+/// The node uses mimalloc because glibc's allocator has an arena for each thread, and free memory
+/// stays scattered over them: under steady load a node grew by 14 MB a minute.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -75,11 +75,12 @@ struct ServeArgs {
     node: NodeArgs,
 }
 
-/// Exit code for wrong arguments or settings, as clap's. It is the only one after which systemd does
-/// not restart the node, so nothing that may pass by itself gets it.
+/// The exit code for wrong arguments or settings, the same as clap's. It is the only code after
+/// which systemd does not restart the node, so it is never used for a failure that may be
+/// temporary.
 const EXIT_USAGE: u8 = 2;
 
-/// Marks an error as one for [`EXIT_USAGE`].
+/// Marks an error that makes the program exit with [`EXIT_USAGE`].
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct UsageError(anyhow::Error);
@@ -102,7 +103,8 @@ fn main() -> ExitCode {
     code
 }
 
-/// An empty environment variable counts as unset: templates and unit files leave them so.
+/// Treats an empty environment variable as unset, because templates and unit files leave unused
+/// variables empty.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |name: &OsStr| std::env::var(name).is_ok_and(|value| value.trim().is_empty());
     command
@@ -114,7 +116,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 }
 
 fn run(mut cli: EpochdCli) -> anyhow::Result<ExitCode> {
-    // Removed after the runtime has ended: a write that is still under way would keep it in place.
+    // The temporary folder is removed only after the runtime has ended, because a write that is
+    // still running would keep it from being removed.
     let _temporary = match &mut cli.command {
         EpochdCommand::Dev(args) => args.use_temporary_folder()?,
         _ => None,
@@ -162,7 +165,8 @@ async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
 
 fn prepare_to_serve() {
     epochd::fatal::stop_on_panic();
-    // Log rotation scripts send these, and by default they end a process. The handlers stay.
+    // Handle these signals, which log rotation scripts send and which by default end a process. The
+    // handlers stay installed after the drop.
     for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
         drop(signal(kind));
     }
@@ -185,7 +189,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
         epochd::enrolment::wait_if_empty(&settings).await?;
         Server::start(&settings, Some(hangup)).await
     };
-    // A signal may end the start at any point, just as a crash may.
+    // A signal may interrupt the start at any point. That is safe, because a crash may do the same.
     let server = tokio::select! {
         started = starting => started?,
         () = &mut stopping => return Ok(()),
@@ -208,7 +212,7 @@ fn print_created(created: &CreatedFolders) -> anyhow::Result<()> {
 
 fn print(line: &str) -> anyhow::Result<()> {
     match writeln!(std::io::stdout(), "{line}") {
-        // The reader has seen enough.
+        // A closed pipe is no error: the reader has stopped reading on purpose.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written.context("the output cannot be written"),
     }

@@ -10,7 +10,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 #[cfg(target_os = "linux")]
 pub(crate) use self::vm_generation::run as watch_vm_generation;
 
-/// macOS reports no rollback of a virtual machine. Never returns.
+/// Does nothing and never returns, because macOS does not report the rollback of a virtual machine.
 #[cfg(target_os = "macos")]
 pub(crate) async fn watch_vm_generation(_consensus: epochd_consensus::Consensus) {
     std::future::pending().await
@@ -19,9 +19,10 @@ pub(crate) async fn watch_vm_generation(_consensus: epochd_consensus::Consensus)
 /// Raises the limit on open files as far as the system allows.
 ///
 /// # Errors
-/// The system refuses.
+/// Fails if the system refuses.
 pub fn raise_open_files_limit() -> io::Result<()> {
-    /// macOS reports no hard limit, but has one. Its setrlimit(2) says to ask for this.
+    /// The limit to request on macOS, as its setrlimit(2) advises. macOS has a hard limit, but does
+    /// not report it.
     const OPEN_MAX: u64 = 10_240;
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = match cfg!(target_os = "macos") {
@@ -31,7 +32,7 @@ pub fn raise_open_files_limit() -> io::Result<()> {
     Ok(setrlimit(Resource::Nofile, limit)?)
 }
 
-/// Has the kernel kill this process when the thread that started it ends.
+/// Asks the kernel to kill this process when the thread that started it ends.
 #[cfg(target_os = "linux")]
 pub(crate) fn die_with_parent() -> io::Result<()> {
     use rustix::process::{Signal, set_parent_process_death_signal};

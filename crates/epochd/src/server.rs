@@ -29,7 +29,7 @@ use crate::settings::Settings;
 
 /// How long a stopping leader spends on transferring the leadership.
 const DRAIN_WITHIN: Duration = Duration::from_secs(4);
-/// How much of that it waits for its elected successor to serve.
+/// How long, within [`DRAIN_WITHIN`], a stopping leader waits for its elected successor to serve.
 const SUCCESSOR_SERVES_WITHIN: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// How long a stop waits for connections to end by themselves.
@@ -47,18 +47,19 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the node of a data folder. It serves once it has found a leader or become one. It
-    /// reloads its certificates on `hangup`, and when they change.
+    /// Starts the node of a data folder. The node serves once it has found a leader or become one.
+    /// It reloads its certificates on `hangup`, and when they change.
     ///
     /// # Errors
-    /// The folder has no bootstrap file, is in use, or does not open; an address cannot be listened on;
-    /// certificates are missing or cannot be used.
+    /// Fails if the folder has no bootstrap file, is in use or cannot be opened; if an address
+    /// cannot be listened on; or if certificates are missing or unusable.
     pub async fn start(settings: &Settings, hangup: Option<Signal>) -> anyhow::Result<Self> {
         let files = FileBudget::of_process(1);
         Self::start_within(files, &mut BoundSockets::new(), settings, hangup).await
     }
 
-    /// As [`start`](Self::start), for a node that shares its process's open files.
+    /// Like [`start`](Self::start), for a node that shares its process's budget of open files with
+    /// other nodes.
     pub(crate) async fn start_within(
         files: FileBudget,
         bound: &mut BoundSockets,
@@ -72,7 +73,8 @@ impl Server {
         let desk = Desk::of_member(settings, &tls)?;
         let plan_for =
             |own: &Addresses| ListenPlan::new(settings, own, enrolment::interfaces(settings));
-        // A new folder stays untouched. One that has served may have other addresses by now.
+        // Check a new folder's settings now, so that a refusal leaves the folder untouched. A
+        // folder that has served is checked later, because its addresses may have changed.
         if tls.is_plaintext() && !settings.allow_plaintext && !has_been_served(&settings.data_dir) {
             plan_for(&own).check_plaintext(false).await?;
         }
@@ -82,7 +84,8 @@ impl Server {
         let unless_started = stop.clone().drop_guard();
         let listeners = async {
             node.consensus.view_loaded().await;
-            // Sockets that were bound beforehand are of a new cluster, and would not answer yet.
+            // Do not ask the peers if the sockets were bound beforehand. That means a new cluster,
+            // whose nodes would not answer yet.
             if bound.is_empty() {
                 tls::look_up_peers(node.consensus.other_members().into_values()).await;
                 node.consensus.ask_for_addresses().await;
@@ -102,7 +105,8 @@ impl Server {
         } = match listeners.await {
             Ok(listeners) => listeners,
             Err(error) => {
-                // The caller may remove the folder next, and a running node would die of that.
+                // Stop the node before returning: the caller may remove the folder next, and a
+                // running node would then end the process.
                 drop(unless_started);
                 node.consensus.stop().await;
                 return Err(error);
@@ -198,13 +202,13 @@ impl Server {
             Ok(node) => node,
             Err(why) => return tracing::info!("the leadership is not transferred: {why}"),
         };
-        // It logs its own failure, after which the node may stop too.
+        // `hand_over` logs its own failure. The node may stop after a failure too.
         let handing = tokio::time::timeout_at(ends, consensus.hand_over(successor));
         if !matches!(handing.await, Ok(Ok(_))) {
             return;
         }
-        // The successor asks a majority for the sessions' renewal times, and may need this node for
-        // that.
+        // Keep running for a moment: the successor asks a majority for the sessions' renewal times,
+        // and may need this node for that.
         let ends = ends.min(Instant::now() + SUCCESSOR_SERVES_WITHIN);
         while !self.node.is_succeeded(leadership) && Instant::now() < ends {
             tokio::time::sleep(DRAIN_POLL).await;
@@ -233,7 +237,7 @@ impl Server {
     /// What the client listener serves. Fuzz targets call it without a connection.
     ///
     /// # Errors
-    /// The descriptors for reflection are damaged.
+    /// Fails if the descriptors for gRPC reflection are damaged.
     #[doc(hidden)]
     pub fn client_service(&self) -> anyhow::Result<ClientService> {
         self.client_service_with(None)
@@ -284,7 +288,7 @@ async fn report_health(node: Arc<Node>, reporter: tonic_health::server::HealthRe
             Ok(()) => ServingStatus::Serving,
             Err(_unready) => ServingStatus::NotServing,
         };
-        // The empty name is the server as a whole.
+        // In the health service, the empty name stands for the server as a whole.
         reporter.set_service_status("", status).await;
         epochd_consensus::clock::next_tick(INTERVAL).await;
     }

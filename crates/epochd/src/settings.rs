@@ -174,7 +174,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The part that the node needs. The rest is for its listeners and backups.
+    /// The settings that the node itself needs. The rest are for its listeners and backups.
     pub(crate) fn node_config(&self) -> NodeConfig {
         NodeConfig {
             timing: self.timing,
@@ -193,7 +193,7 @@ impl NodeArgs {
     /// Fills in what these arguments leave unset from a settings file.
     ///
     /// # Errors
-    /// The file cannot be read, is not TOML, or names an unknown setting.
+    /// Fails if the file cannot be read, is not TOML, or names an unknown setting.
     pub fn or_from_file(self, path: &Path) -> anyhow::Result<Self> {
         let read = || {
             let bytes = std::fs::read(path)?;
@@ -257,8 +257,8 @@ impl NodeArgs {
     /// Fills in the defaults and checks how the settings fit together.
     ///
     /// # Errors
-    /// No data folder, a certificate without its key, a size out of bounds, or times that do not
-    /// fit.
+    /// Fails if there is no data folder, a certificate lacks its key, a size is out of bounds, or
+    /// the times do not fit together.
     pub fn settings(self) -> Result<Settings, SettingsError> {
         let Some(data_dir) = self.data_dir else {
             return Err(SettingsError::NoDataDir);

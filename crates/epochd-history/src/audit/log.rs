@@ -6,15 +6,16 @@ use crate::{ArchiveError, BackupEnd, Checkpoint, SignedHead};
 /// What the archives of one log prove.
 #[derive(Debug)]
 pub struct AuditedLog {
-    /// The head of its last archive. That checkpoint covers the earlier archives too.
+    /// The head of the log's last archive. Its checkpoint covers the earlier archives too.
     pub head: SignedHead,
     /// The number of the first leaf that was checked.
     pub first: u64,
     /// The times of the first and the last leaf, if there are any.
     pub period_ms: Option<(u64, u64)>,
-    /// The backup that it was restored from.
+    /// The backup that the log was restored from.
     pub backup: Option<BackupEnd>,
-    /// How many archived leaves that backup lacked. `None` without an archive of its log.
+    /// How many archived leaves of the previous log that backup lacked. `None` if there is no
+    /// archive of the previous log.
     pub lost: Option<u64>,
     /// When a restore began a later log, if the archives have one.
     pub replaced_ms: Option<u64>,
@@ -34,20 +35,20 @@ impl AuditedLog {
         }
     }
 
-    /// Its last checkpoint.
+    /// The log's last checkpoint.
     #[must_use]
     pub fn end(&self) -> &Checkpoint {
         &self.head.note.checkpoint
     }
 
-    /// Whether it has leaves from after a later log began.
+    /// Whether the log has leaves from after a later log began.
     #[must_use]
     pub fn outlived_restore(&self) -> bool {
         let times = self.period_ms.zip(self.replaced_ms);
         times.is_some_and(|((_, last_ms), replaced_ms)| last_ms > replaced_ms)
     }
 
-    /// How many grants begin in its archives, and do not end in them.
+    /// How many grants begin in the log's archives, and do not end in them.
     #[must_use]
     pub fn unended(&self) -> usize {
         self.rules.held_count()
@@ -59,8 +60,8 @@ impl AuditedLog {
         self.period_ms = Some((first_ms, time_ms));
     }
 
-    /// Fails if leaves lie between a part of this log that ends at the size `end`, and one that begins
-    /// with the leaf `next`.
+    /// Fails if leaves are missing between a part of this log that ends at size `end`, and a part
+    /// that begins with leaf `next`.
     pub(super) fn require_no_hole(&self, end: u64, next: u64) -> Result<(), ArchiveError> {
         if end < next {
             return Err(ArchiveError::Hole {

@@ -24,7 +24,7 @@ use crate::{ArchiveError, BackupEnd, Checkpoint, Edge, Leaf, append_line};
 pub(super) struct Hindsight {
     /// The backups that later logs were restored from.
     backups: Vec<BackupEnd>,
-    /// By a log's origin, and the number of its first archived leaf.
+    /// The inherited grants, keyed by a log's origin and the number of its first archived leaf.
     inherited: BTreeMap<(String, u64), Inherited>,
     pub(super) rivals: Rivals,
 }
@@ -40,9 +40,9 @@ struct Violation(ArchiveError);
 
 /// What the archives so far have shown.
 pub(super) struct Pass {
-    /// Follows their bundles.
+    /// Tracks the trust bundles of the archives so far.
     trust: Trust,
-    /// Oldest first. Only the last one can be continued.
+    /// The logs so far, oldest first. Only the last one can be continued.
     pub(super) logs: Vec<AuditedLog>,
     pub(super) hindsight: Hindsight,
 }
@@ -154,7 +154,8 @@ impl Pass {
             .iter()
             .find(|old| old.end().origin == backup.origin)
             .ok_or(ArchiveError::Unrelated)?;
-        // The backup must end within the archived leaves, or the second pass never meets its root.
+        // The backup must end within the archived leaves, or the second pass could not check its
+        // root.
         old.require_no_hole(backup.size, old.first)?;
         old.require_no_hole(old.end().size, backup.size)?;
         self.hindsight.backups.push(backup.clone());
@@ -182,7 +183,7 @@ struct KnownRoots<'a> {
 }
 
 impl KnownRoots<'_> {
-    /// A fork, if another root is known for the size of `edge`.
+    /// Returns a fork if another archive states a different root for the size of `edge`.
     fn fork_at(&self, edge: &Edge) -> Option<Violation> {
         let size = edge.size();
         if let Some(previous) = self.previous

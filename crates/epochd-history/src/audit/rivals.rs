@@ -3,8 +3,8 @@
 //!
 //! Invariant: when a log is read, every grant of an earlier log that could overlap it is in memory.
 //! Those are the grants that had not ended when their log was replaced. Dropping one of them would
-//! hide an overlap, and keeping all others would take memory for the whole history. The times of
-//! replacement are known only after the first pass, so this runs in the second.
+//! hide an overlap, and keeping all other grants too would take memory for the whole history. The
+//! times of replacement are known only after the first pass, so this runs in the second.
 //!
 //! Two logs share no order, so grants are compared by their clusters' times. A grant lasts from the
 //! time in its epoch to the time of its end.
@@ -22,24 +22,26 @@ type GrantKey = (String, u64);
 /// Who held a grant, and until when.
 struct Tenure {
     holder: String,
-    /// The first millisecond in which it is not held.
+    /// The first millisecond in which the grant is not held.
     end_ms: u64,
 }
 
 /// The grants of one log that a later log's grants may overlap.
 struct LogTenures {
     origin: String,
-    /// When a later log began; `u64::MAX` for the last one.
+    /// When a later log began; `u64::MAX` for the last log.
     replaced_ms: u64,
-    /// The time of its last leaf. Its nodes may have stopped at any time after that.
+    /// The time of the log's last leaf. Its nodes may have stopped at any time after that.
     last_ms: u64,
-    /// The end of the grants that have none in the archives.
+    /// The end that is assumed for grants whose end is not in the archives.
     assumed_end_ms: u64,
-    /// Only the grants that are held, or that ended after `replaced_ms`. That bounds the memory.
+    /// The grants that are still held, or that ended after `replaced_ms`. Keeping only these bounds
+    /// the memory.
     grants: BTreeMap<GrantKey, Tenure>,
 }
 
-/// The default compares nothing, as in the first pass.
+/// Looks for overlapping holders across logs. The default value compares nothing, which is what the
+/// first pass needs.
 #[derive(Default)]
 pub(super) struct Rivals {
     logs: Vec<LogTenures>,
@@ -70,7 +72,7 @@ impl Rivals {
         }
     }
 
-    /// Takes the next leaf of a log. All earlier logs must have been added.
+    /// Processes the next leaf of a log. All earlier logs must have been added.
     pub(super) fn add(&mut self, origin: &str, leaf: &Leaf<'_>) {
         let Some(at) = self.logs.iter().position(|log| log.origin == origin) else {
             return;
@@ -78,9 +80,9 @@ impl Rivals {
         let (grant, end_ms) = match leaf {
             Leaf::Begun { .. } => return,
             Leaf::Granted { grant, .. } => (grant, None),
-            // A copy of an earlier log's grant.
+            // Skip a grant that the restore ended: it is a copy of an earlier log's grant.
             Leaf::Ended(end) if end.cause == Cause::Restore => return,
-            // A revoke's epoch, which nobody held.
+            // Skip a revoke's epoch, which nobody held.
             Leaf::Ended(end) if end.grant.holder.is_empty() => return,
             Leaf::Ended(end) => (&end.grant, Some(end.time_ms)),
         };
@@ -104,7 +106,8 @@ impl Rivals {
         }
     }
 
-    /// Two holders at once, if there were any. Grants without an end are compared only now.
+    /// Returns an error if two holders overlapped. Grants without an end are compared only at this
+    /// point.
     pub(super) fn finish(mut self) -> Option<ArchiveError> {
         while self.found.is_none()
             && let Some(log) = self.logs.pop()
@@ -120,8 +123,8 @@ impl Rivals {
 }
 
 impl LogTenures {
-    /// Compares a later log's grant with this log's. Those follow each other, so only the last one to
-    /// begin before its end need be checked.
+    /// Compares a later log's grant with this log's grants of the scope. Those never overlap each
+    /// other, so it suffices to check the last one that began before the later grant ended.
     fn rival_of(
         &self,
         origin: &str,

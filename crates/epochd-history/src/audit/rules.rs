@@ -29,7 +29,8 @@ pub(crate) struct Rules {
     held: BTreeMap<String, Hash>,
     /// Each scope's last epoch, until the [floor](Self::floor) reaches it.
     recent: BTreeMap<String, u64>,
-    /// Those epochs in the order in which they are forgotten, with some superseded ones.
+    /// The epochs of `recent` in the order in which they are forgotten. Some superseded epochs may
+    /// remain here.
     recent_by_epoch: BTreeSet<(u64, String)>,
 }
 
@@ -42,8 +43,8 @@ fn hash(grant: &LoggedGrant<'_>) -> Hash {
 }
 
 impl Rules {
-    /// Checks the next leaf. If `inherited` has grown by the last leaf, the caller must check all
-    /// leaves again with it.
+    /// Checks the next leaf. If `inherited` has new entries after the log's last leaf, the caller
+    /// must check all leaves again with it.
     pub(crate) fn check(
         &mut self,
         number: u64,
@@ -87,7 +88,7 @@ impl Rules {
         self.held.len()
     }
 
-    /// Every new epoch is above this, by the state machine's epoch rule.
+    /// The value that every new epoch must exceed, by the state machine's epoch rule.
     fn floor(&self) -> u64 {
         floor_at(self.time_ms)
     }
@@ -108,7 +109,8 @@ impl Rules {
         }
     }
 
-    /// Checks a new epoch: its scope is free, and it rises.
+    /// Checks a new epoch: its scope must be free, and the epoch must be above the scope's last
+    /// one.
     fn issue(
         &mut self,
         number: u64,
@@ -128,7 +130,8 @@ impl Rules {
         Ok(())
     }
 
-    /// Checks an end: it is that of the held grant, or of the scope's only inherited grant.
+    /// Checks the end of a grant: it must match the scope's held grant, or be the scope's only
+    /// inherited grant.
     fn end(
         &mut self,
         number: u64,

@@ -3,7 +3,7 @@
 use super::*;
 use crate::audit::rules::{Inherited, Rules};
 
-/// It fails in one archive, and wherever it is cut into two.
+/// Checks that the audit of `leaves` fails, both as one archive and wherever that is cut into two.
 #[track_caller]
 fn breaks(leaves: &[Leaf<'static>], why: &str) {
     let log = [&[begun(None)], leaves].concat();

@@ -99,7 +99,7 @@ fn a_restore_must_name_an_archived_root_and_its_loss_is_counted() {
         fails(&[new, a], "older");
         fails(&[a, b, &restored(2, &fork[..size], 0)], "restored backup");
     }
-    // No inherited grant causes the second pass here.
+    // This case needs the second pass although no inherited grant triggers it.
     fails(
         &[&archive(&log, 0), &restored(2, &fork, 0)],
         "restored backup",

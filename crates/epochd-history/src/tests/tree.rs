@@ -6,7 +6,7 @@ fn halves(leaves: &[u8]) -> (&[u8], &[u8]) {
     leaves.split_at(leaves.len().next_power_of_two() / 2)
 }
 
-/// Each leaf is one byte.
+/// The reference implementation of the tree's hash, for leaves of one byte each.
 fn tree_hash(leaves: &[u8]) -> Hash {
     match (leaves, halves(leaves)) {
         ([], _) => Hash::of(&[]),

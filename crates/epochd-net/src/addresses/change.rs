@@ -15,18 +15,18 @@ pub struct AddressChange([NewAddress; 3]);
 #[derive(Debug, Clone)]
 enum NewAddress {
     Whole(String),
-    /// The port stays.
+    /// A new host, with the old port.
     Host(String),
 }
 
 impl AddressChange {
-    /// Each is `host:port`, or a host alone, which keeps the port.
+    /// Parses the three addresses. Each is `host:port`, or a host alone, which keeps the old port.
     pub fn new(client: &str, peer: &str, admin: &str) -> Result<Self, AddressError> {
         let [client, peer, admin] = [client, peer, admin].map(NewAddress::parse);
         Ok(Self([client?, peer?, admin?]))
     }
 
-    /// The addresses of a member that had `old`.
+    /// The new addresses of a member whose addresses were `old`.
     pub fn applied_to(&self, old: &Addresses) -> Result<Addresses, AddressError> {
         let [client, peer, admin] = &self.0;
         let client = client.replacing(&old.client);
@@ -41,7 +41,7 @@ impl AddressChange {
 impl NewAddress {
     fn parse(text: &str) -> Result<Self, AddressError> {
         let host = text.trim();
-        // Without brackets, the end of an IPv6 address could be meant as a port.
+        // Refuse an IPv6 address without brackets, because its last group could be meant as a port.
         if host.parse::<Ipv6Addr>().is_err() && dialable(&format!("{host}:1")).is_ok() {
             return Ok(Self::Host(host.to_owned()));
         }

@@ -7,10 +7,11 @@ use rustix::process::{Resource, getrlimit};
 
 /// The most connections of a listener, however many files the process may open.
 const OPEN_MAX: usize = 16_384;
-/// The fewest. Eight peers open four connections each.
+/// The lowest limit on a listener's connections. It has room for eight peers with four connections
+/// each.
 const OPEN_MIN: usize = 40;
-/// The least that is kept for the log, snapshots, the state cache and connections to peers. An idle
-/// node of three has about 30 files open.
+/// The fewest files that are reserved for the log, snapshots, the state cache and connections to
+/// peers. An idle node of three has about 30 files open.
 const RESERVE_MIN: usize = 96;
 
 /// How many sockets each listener may have open.
@@ -65,7 +66,7 @@ mod tests {
                 admin,
             } = FileBudget::of(files);
             assert!(client + peer + admin + (files / 4).max(RESERVE_MIN) <= files);
-            // No limit gives clients less than half of the files, until they have the most.
+            // Clients get at least half of the files, until they reach `OPEN_MAX`.
             assert!(
                 files < 512 || client >= (files / 2).min(OPEN_MAX),
                 "{files}"

@@ -19,7 +19,7 @@ const BUFFER_BYTES_MAX: usize = 32 << 10;
 pub(crate) struct Coalescing<S> {
     stream: S,
     buffer: BytesMut,
-    /// Whether the buffer has grown since a flush last gave way.
+    /// Whether the buffer has grown since a flush last yielded to other tasks.
     has_grown: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Where the calls of one HTTP/2 connection run.
 //!
-//! When a connection breaks, all its calls wake at once. With a task each, 100,000 waiting acquires would
-//! stand before the heartbeats in the runtime's queue. So beyond [`TASKS_MAX`], the calls share
-//! one task, which polls a few of them in each turn.
+//! When a connection breaks, all its calls wake at once. With a task each, 100,000 waiting acquires
+//! would be ahead of the heartbeats in the runtime's queue. So beyond [`TASKS_MAX`], the calls
+//! share one task, which polls a few of them in each turn.
 
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,7 @@ use tokio::task::coop;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// So many calls of a connection have a task of their own.
+/// How many calls of one connection may each have their own task.
 const TASKS_MAX: usize = 1_024;
 
 type Call = BoxFuture<'static, ()>;
@@ -23,15 +23,17 @@ type Call = BoxFuture<'static, ()>;
 #[derive(Debug, Clone)]
 pub(super) struct CallExecutor {
     tasks: Arc<Semaphore>,
-    /// To the shared task. It ends after the connection and its last call.
+    /// Sends calls to the shared task. That task ends once the connection is closed and its last
+    /// call is done.
     others: Arc<OnceLock<mpsc::UnboundedSender<Call>>>,
-    /// How many more calls the shared task takes before the connection is crowded.
+    /// How many more calls the shared task accepts before the connection counts as crowded.
     room: Arc<Semaphore>,
     crowded: CancellationToken,
 }
 
 impl CallExecutor {
-    /// Cancels `crowded` if more than `calls_max` calls run at once. Those still run.
+    /// Creates an executor that cancels `crowded` if more than `calls_max` calls run at once. The
+    /// excess calls still run.
     pub(super) fn new(calls_max: usize, crowded: CancellationToken) -> Self {
         Self {
             tasks: Arc::new(Semaphore::new(TASKS_MAX)),
@@ -53,7 +55,7 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for CallEx
             self.crowded.cancel();
         }
         let others = self.others.get_or_init(spawn_shared_task);
-        // That fails only while the runtime shuts down.
+        // Sending fails only while the runtime shuts down.
         drop(others.send(call.map(move |_| drop(place)).boxed()));
     }
 }
@@ -67,7 +69,8 @@ fn spawn_shared_task() -> mpsc::UnboundedSender<Call> {
 /// Charges each poll of `call` to the task's budget for this turn.
 fn within_budget(mut call: Call) -> impl Future<Output = ()> {
     poll_fn(move |cx| {
-        // tokio would wake it only later. `FuturesUnordered` yields only for a future that wakes at once.
+        // If the budget is used up, wake at once. tokio would defer the wake-up, but
+        // `FuturesUnordered` yields only for a future that wakes immediately.
         if !coop::has_budget_remaining() {
             cx.waker().wake_by_ref();
             return Poll::Pending;

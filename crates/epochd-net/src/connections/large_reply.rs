@@ -14,7 +14,7 @@ use crate::quotas::QuotaPermit;
 /// A connection that has not read a large reply after this time is closed.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// Each request has one. A handler makes a reservation here before it builds a large
+/// A request's slot for a reservation. A handler makes the reservation before it builds a large
 /// reply, and the reservation lasts until the reply is sent.
 #[derive(Debug, Clone, Default)]
 pub struct LargeReply(Arc<OnceLock<Reservation>>);
@@ -23,15 +23,16 @@ pub struct LargeReply(Arc<OnceLock<Reservation>>);
 struct Reservation {
     _permits: (OwnedSemaphorePermit, Option<QuotaPermit>),
     closing: CancellationToken,
-    /// Cancels its token when the reply has been sent.
+    /// A guard that cancels its token once the reply has been sent.
     sent: DropGuard,
 }
 
 impl LargeReply {
-    /// Waits for the connection's other large replies. Returns false if the listener or the caller
-    /// is at its limit.
+    /// Reserves room for a large reply, waiting if the connection has too many already. Returns
+    /// false if the listener or the caller is at its limit.
     pub async fn reserve(&self, on: &ConnectionHandle, caller: Option<&Principal>) -> bool {
-        // In this order, a request that waits takes nothing from other connections.
+        // Take the connection's permit first, so that a waiting request holds nothing that other
+        // connections need.
         if let Ok(of_connection) = Arc::clone(&on.large_replies).acquire_owned().await
             && let Some(of_listener) = on.connections.large_replies.try_acquire(caller)
         {
@@ -40,8 +41,8 @@ impl LargeReply {
         self.is_reserved()
     }
 
-    /// For a reply that needs no credential. Returns false if the connection is at its limit,
-    /// because a request that waited would itself take memory.
+    /// Reserves room for a large reply that needs no credential. Returns false at once if the
+    /// connection is at its limit, because a waiting request would itself take memory.
     pub fn reserve_public(&self, on: &ConnectionHandle) -> bool {
         if let Ok(of_connection) = Arc::clone(&on.large_replies).try_acquire_owned() {
             self.set(on, (of_connection, None));

@@ -16,7 +16,7 @@ pub struct ConnectionMetrics {
 }
 
 impl ConnectionMetrics {
-    /// Registers them with the thread's current recorder.
+    /// Registers the metrics with the thread's current recorder.
     pub fn register(listener: &'static str) -> Self {
         const UNPROVEN: &str = "epochd_connections_unproven";
         const CLOSED: &str = "epochd_connections_closed_total";

@@ -14,9 +14,10 @@ use super::metrics::ConnectionMetrics;
 use super::table::{ConnectionTable, Evicted};
 use crate::quotas::{Quota, QuotaPermit};
 
-/// The same for a listener, not counting public replies. The largest take about 2 MiB each.
+/// The most large replies of one listener that are being built or are unread, not counting public
+/// replies. The largest take about 2 MiB each.
 const LARGE_REPLIES_PER_LISTENER_MAX: usize = 128;
-/// Large replies of one connection that are being built or are unread.
+/// The most large replies of one connection that are being built or are unread.
 const LARGE_REPLIES_PER_CONNECTION_MAX: usize = 4;
 /// How often idle unproven connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,15 +29,17 @@ pub struct Connections {
     /// A permit for each socket. The table forgets an evicted connection before its socket closes.
     sockets: Arc<Semaphore>,
     pub(super) large_replies: Quota,
-    /// Over HTTP/1.1 each takes a socket, and keepalives need the others.
+    /// Limits loss streams, so that keepalives still get sockets. Over HTTP/1.1, each loss stream
+    /// occupies one.
     loss_streams: Quota,
     pub(crate) metrics: ConnectionMetrics,
 }
 
 impl Connections {
-    /// For a listener that may have `sockets` open.
+    /// Creates the connections of a listener that may have `sockets` sockets open.
     pub fn new(metrics: ConnectionMetrics, sockets: usize) -> Arc<Self> {
-        // The rest is for the next connection, and for evicted ones that are still closing.
+        // Keep a few sockets spare for the next connection, and for evicted ones that are still
+        // closing.
         let open_max = sockets - sockets.div_ceil(32);
         Arc::new(Self {
             table: Mutex::new(ConnectionTable::new(open_max)),
@@ -52,7 +55,8 @@ impl Connections {
         Arc::clone(&self.sockets).acquire_owned().await.ok()
     }
 
-    /// Registers a new connection, and names the one that was evicted for it.
+    /// Registers a new connection. Also returns the kind of connection that was evicted for it, if
+    /// any.
     pub(crate) fn open(
         self: &Arc<Self>,
         socket: OwnedSemaphorePermit,
@@ -97,7 +101,7 @@ impl Connections {
     }
 }
 
-/// Owned by the socket. Removes the connection from the table when dropped.
+/// A guard that the socket owns. It removes the connection from the table when dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard {
     pub(crate) handle: Arc<ConnectionHandle>,
@@ -116,7 +120,8 @@ impl Drop for ConnectionGuard {
 pub struct ConnectionHandle {
     id: u64,
     pub(super) connections: Arc<Connections>,
-    /// A copy of the table's state, so that requests on proven connections take no lock.
+    /// Whether the connection is proven. This copies the table's state, so that requests on proven
+    /// connections take no lock.
     proven: AtomicBool,
     pub(super) large_replies: Arc<Semaphore>,
     /// Cancelled when the connection must close.
@@ -124,7 +129,7 @@ pub struct ConnectionHandle {
 }
 
 impl ConnectionHandle {
-    /// Its number among its listener's connections.
+    /// The connection's number among its listener's connections.
     #[inline]
     pub fn id(&self) -> u64 {
         self.id
@@ -136,7 +141,8 @@ impl ConnectionHandle {
         self.proven.load(Ordering::Relaxed)
     }
 
-    /// Lets the connection stay open for as long as its caller wants, within the caller's quota.
+    /// Marks the connection as proven, so that it may stay open for as long as its caller wants.
+    /// This has no effect if the caller has used up its quota of connections.
     #[inline]
     pub fn prove(&self, who: Option<&Principal>) {
         if !self.is_proven() && self.connections.update(|table| table.prove(self.id, who)) {
@@ -144,7 +150,7 @@ impl ConnectionHandle {
         }
     }
 
-    /// `None` if the listener, or `who`, has too many loss streams.
+    /// Reserves a loss stream. Returns `None` if the listener, or `who`, has too many.
     pub fn reserve_loss_stream(&self, who: Option<&Principal>) -> Option<QuotaPermit> {
         self.connections.loss_streams.try_acquire(who)
     }

@@ -38,8 +38,8 @@ pub struct ReplyBody {
 }
 
 impl ReplyBody {
-    /// The request stays in flight until the whole reply is sent. A denied request does not count
-    /// as completed.
+    /// Wraps a reply, so that its request stays in flight until the whole reply is sent. A denied
+    /// request does not count as completed.
     pub fn wrap(
         mut request: Option<UnprovenRequest>,
         large: LargeReply,

@@ -21,8 +21,9 @@ use tonic::body::Body;
 use super::coalesce::Coalescing;
 use super::executor::CallExecutor;
 
-/// The HTTP/2 library keeps a connection's calls in one array, and copies it under a lock when it doubles.
-/// With half a million calls, that can pause the node for longer than a leader's lease.
+/// A connection with more open calls than this is crowded, and its caller is asked to open another.
+/// The HTTP/2 library keeps a connection's calls in one array, and copies it under a lock when it
+/// doubles. With half a million calls, that can pause the node for longer than a leader's lease.
 const CROWDED_ABOVE: usize = 100_000;
 /// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, but only a
 /// caller that ignores the GOAWAY of a crowded connection gets that far.
@@ -38,25 +39,28 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 /// A listener's limits for each connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Http2Limits {
-    /// Unread bytes of one call; `None` for the HTTP/2 library's 1 MiB.
+    /// The most unread bytes of one call; `None` keeps the HTTP/2 library's default of 1 MiB.
     stream_window_bytes: Option<u32>,
-    /// The limit both on calls that were cancelled before this node accepted them (at one time),
-    /// and on calls that broke the rules of HTTP/2 (in total). One more closes the connection, with
-    /// all its calls.
+    /// Limits two counts: the calls that were cancelled before this node accepted them (at any one
+    /// time), and the calls that broke the rules of HTTP/2 (in total). Exceeding either closes the
+    /// connection, with all its calls.
     reset_streams_max: usize,
-    /// With more open calls, the caller is asked to use a new connection for further ones (GOAWAY).
+    /// If more calls than this are open, the caller is asked to use a new connection for further
+    /// calls (GOAWAY).
     crowded_above: usize,
 }
 
 impl Http2Limits {
-    /// A client may cancel many calls at once, and with the HTTP/2 library's limit of 20 it would
-    /// lose its waits. Without any limit, strangers could fill the memory.
+    /// The limits for clients. A client may cancel many calls at once, and with the HTTP/2
+    /// library's default limit of 20 it would lose its connection and its waits. Without any limit,
+    /// unauthenticated callers could fill the memory.
     pub const CLIENT: Self = Self {
         stream_window_bytes: None,
         reset_streams_max: 1_024,
         crowded_above: CROWDED_ABOVE,
     };
-    /// A peer forwards the calls of many clients, and their cancellations.
+    /// The limits for peers. Resets are unlimited, because a peer forwards the calls of many
+    /// clients, and their cancellations.
     pub const PEER: Self = Self {
         stream_window_bytes: Some(PEER_WINDOW_BYTES),
         reset_streams_max: usize::MAX,
@@ -65,7 +69,7 @@ impl Http2Limits {
 
     fn server(self, crowded: CancellationToken) -> Builder<CallExecutor> {
         let mut server = Builder::new(CallExecutor::new(self.crowded_above, crowded));
-        // With a timer, a request's headers must arrive within 30 s.
+        // Setting a timer turns on the limit of 30 s for a request's headers to arrive.
         server.http1().timer(TokioTimer::new());
         server
             .http2()

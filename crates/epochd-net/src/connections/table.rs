@@ -34,7 +34,7 @@ pub(super) struct ConnectionTable {
 
 #[derive(Debug)]
 struct UnprovenConnection {
-    /// When it was opened, or last completed a request.
+    /// When the connection was opened, or last completed a request.
     since: Instant,
     in_flight: usize,
     /// Whether a call was admitted, but its caller's quota was used up.
@@ -48,7 +48,7 @@ impl UnprovenConnection {
     }
 }
 
-/// A new connection's place in the table.
+/// A new connection's entry in the table.
 #[derive(Debug)]
 pub(super) struct TableSlot {
     pub(super) id: u64,
@@ -60,9 +60,9 @@ pub(super) struct TableSlot {
 /// The kind of connection that was closed to make room for a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evicted {
-    /// No call on it was admitted.
+    /// No call on the connection had been admitted.
     Stranger,
-    /// Its caller is known, but there was no lasting place for it.
+    /// The connection's caller is known, but had used up its quota of proven connections.
     OverQuota,
 }
 
@@ -105,8 +105,8 @@ impl ConnectionTable {
         }
     }
 
-    /// The connection that has been idle longest. If none is idle, the one whose last completed
-    /// request is oldest.
+    /// The connection to evict: the one that has been idle longest, or, if none is idle, the one
+    /// whose last completed request is oldest.
     fn victim(&self, now: Instant) -> Option<u64> {
         let spared = |unproven: &UnprovenConnection| !unproven.is_idle(now, FIRST_REQUEST_WITHIN);
         self.unproven
@@ -133,7 +133,7 @@ impl ConnectionTable {
         true
     }
 
-    /// Ends a request. It is `completed` unless it was denied or cut off before its reply.
+    /// Ends a request. The request is `completed` unless it was denied or cut off before its reply.
     pub(super) fn end(&mut self, id: u64, completed: bool, now: Instant) {
         if let Some(unproven) = self.unproven.get_mut(&id) {
             unproven.in_flight = unproven.in_flight.saturating_sub(1);
@@ -144,8 +144,8 @@ impl ConnectionTable {
         }
     }
 
-    /// Returns false if the connection is not among the unproven ones, or the caller has used up
-    /// its quota.
+    /// Marks a connection as proven. Returns false if the connection is not among the unproven
+    /// ones, or the caller has used up its quota.
     pub(super) fn prove(&mut self, id: u64, who: Option<&Principal>) -> bool {
         let Some(unproven) = self.unproven.get_mut(&id) else {
             return false;
@@ -279,7 +279,7 @@ mod tests {
     fn with_too_many_requests_in_flight_the_unproven_connection_with_most_is_closed() {
         let (mut table, [client, greedy, new]) = table(10);
         assert!((0..IN_FLIGHT_MAX).all(|_| !table.begin(client.id)));
-        // Its requests no longer count.
+        // Once a connection is proven, its requests do not count.
         assert!(table.prove(client.id, None));
         assert!((1..IN_FLIGHT_MAX).all(|_| !table.begin(greedy.id)));
         assert!(!table.begin(new.id) && table.begin(new.id));

@@ -1,4 +1,5 @@
-//! TLS on the client and admin listeners. The server presents a certificate, and a client may.
+//! TLS on the client and admin listeners. The server presents a certificate, and a client may
+//! present one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ pub(super) const FILES: [&str; 3] = ["server.pem", "server-key.pem", "client-ca.
 pub struct ClientIdentity {
     /// The URIs of the client's verified certificate, if it presented one.
     pub uris: Arc<[String]>,
-    /// A certificate alone does not prove the connection: only an admitted call does.
+    /// The client's connection. A certificate alone does not make it proven; only an admitted call
+    /// does.
     pub connection: Arc<ConnectionHandle>,
 }
 

@@ -27,7 +27,8 @@ use crate::connections::Coalescing;
 
 type PeerStream = TokioIo<Coalescing<TlsStream<TcpStream>>>;
 
-/// All channels share it, so that an election's new connections wait for no slow name server.
+/// The name resolver. All channels share it and its cache, so that the new connections of an
+/// election do not wait for a slow name server.
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
 
 impl Dialer for PeerTls {
@@ -62,8 +63,9 @@ impl PeerConnector {
     }
 }
 
-/// Waits until one peer's name is resolved, or all lookups have failed. A call's time-out is too
-/// short for the first lookup, if a name server is silent.
+/// Waits until one peer's name is resolved, or all lookups have failed. Call it at the start,
+/// because a call's own time-out is too short for the first lookup if a name server does not
+/// answer.
 pub async fn look_up_peers(peers: impl Iterator<Item = Member>) {
     let lookups = peers.map(|peer| RESOLVER.resolve(&peer.addresses.peer));
     let mut lookups: FuturesUnordered<_> = lookups.collect();

@@ -9,7 +9,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Larger than any chain or set of CAs.
+/// The size limit of a PEM file. It is larger than any chain or set of CAs.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Why certificates cannot be used.
@@ -58,11 +58,12 @@ pub enum TlsError {
 /// The files of one end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Its certificate, with the chain.
+    /// This end's certificate, with its chain.
     pub cert: PathBuf,
     /// The certificate's key, unencrypted.
     pub key: PathBuf,
-    /// The CAs of the other end's certificates. Without them, none is requested.
+    /// The CAs of the other end's certificates. Without them, no certificate is requested from the
+    /// other end.
     pub ca: Option<PathBuf>,
 }
 
@@ -75,7 +76,7 @@ impl TlsFiles {
         &self,
     ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
         let chain = certificates(&self.cert)?;
-        // The parser's error could reveal parts of the key.
+        // Drop the parser's error, which could reveal parts of the key.
         let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
             .map_err(|_not_a_key| TlsError::NoKey(self.key.clone()))?;
         Ok((chain, key))
@@ -92,8 +93,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     decode(path, &bytes)
 }
 
-/// As [`read_text`], but also from a pipe. Not for a running node: it reads its files again, and a
-/// pipe would block it.
+/// Like [`read_text`], but can also read from a pipe. A running node must not use it: the node
+/// rereads its files, and a pipe would block it.
 pub(super) fn read_text_once(path: &Path) -> Result<String, TlsError> {
     let unreadable = |source| TlsError::Unreadable(path.into(), source);
     let mut file = File::open(path)
@@ -130,7 +131,7 @@ pub(super) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
     roots_of(path, certificates(path)?)
 }
 
-/// As [`roots`], for certificates that were read from `path`.
+/// Like [`roots`], for certificates that were already read from `path`.
 pub(super) fn roots_of(
     path: &Path,
     cas: Vec<CertificateDer<'_>>,

@@ -28,9 +28,9 @@ use tonic::transport::server::TcpIncoming;
 use super::verify::refusal;
 use crate::connections::{ConnectionGuard, ConnectionHandle, Connections, Evicted};
 
-/// Connections that have completed the handshake and wait to be served.
+/// The most connections that have completed the handshake and wait to be served.
 const READY_MAX: usize = 64;
-/// The pause after an accept error that is not one connection's, such as running out of files.
+/// The pause after an accept error that affects the whole listener, such as running out of files.
 const ACCEPT_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Every failure is counted, but each cause is logged only once in this interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,8 +47,9 @@ pub trait ListenerTls: Clone + Send + Sync + 'static {
     /// The configuration for new connections; `None` for plaintext.
     fn server_config(&self) -> Option<Arc<ServerConfig>>;
 
-    /// Identifies the caller by its verified certificate, if it presented one. `None` refuses the
-    /// connection. If the certificate alone admits the caller, this also proves the connection.
+    /// Identifies the caller by its verified certificate, if it presented one. Returning `None`
+    /// refuses the connection. If the certificate alone admits the caller, this also proves the
+    /// connection.
     fn identify(
         certificate: Option<&CertificateDer<'_>>,
         connection: &Arc<ConnectionHandle>,
@@ -138,7 +139,8 @@ impl<T: ListenerTls> Acceptor<T> {
         }
     }
 
-    /// A load balancer checks a port by closing it without a byte. That is no failed handshake.
+    /// Whether the caller closed the connection without sending a byte, as a load balancer's port
+    /// check does. That does not count as a failed handshake.
     async fn is_port_check(&self, stream: &TcpStream, guard: &ConnectionGuard) -> bool {
         if self.tls.server_config().is_none() {
             return false;
@@ -226,7 +228,8 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// A connection. Once it must close, reads return end-of-file, and writes no longer wait.
+/// A connection. Once the connection must close, reads return end-of-file, and writes no longer
+/// wait.
 #[derive(Debug)]
 pub struct AcceptedConnection {
     stream: Transport,

@@ -18,7 +18,7 @@ pub fn read_or_make(path: &Path) -> Result<TlsKey> {
 }
 
 fn read(path: &Path) -> Result<TlsKey> {
-    // The parser's error could reveal parts of the key.
+    // Drop the parser's error, which could reveal parts of the key.
     let key = TlsKey::parse(&files::read_text(path)?);
     Ok(key.map_err(|_not_a_key| files::TlsError::NoKey(path.into()))?)
 }
@@ -29,7 +29,8 @@ pub fn has_peer_certificate(data_dir: &Path) -> bool {
     data_dir.join(FOLDER).join(certificate).exists()
 }
 
-/// Stores a node's key with its certificate, if nodes that trust `cas` would accept that for `name`.
+/// Stores a node's key with its certificate, if nodes that trust `cas` would accept that
+/// certificate for `name`.
 pub fn install_peer(
     data_dir: &Path,
     name: PeerName,
@@ -54,7 +55,7 @@ pub struct ServerFiles {
 }
 
 impl ServerFiles {
-    /// They need not exist.
+    /// The paths of the two files in `data_dir`. The files need not exist.
     pub fn of(data_dir: &Path) -> Self {
         let [certificate, key, _ca] = client::FILES.map(|file| data_dir.join(FOLDER).join(file));
         Self { certificate, key }
@@ -69,7 +70,8 @@ impl ServerFiles {
         write_private(&self.certificate, &key.provisional_certificate()?)
     }
 
-    /// The first certificate in the file. Nothing else of the file: it may hold the key too.
+    /// Reads the first certificate in the file. Nothing else is taken from the file, because it may
+    /// hold the key too.
     pub fn certificate(&self) -> Result<Certificate> {
         let parsed = Certificate::parse(&files::read_text(&self.certificate)?);
         parsed.with_context(|| self.certificate.display().to_string())

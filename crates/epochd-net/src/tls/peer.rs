@@ -61,7 +61,7 @@ impl PeerTls {
         self.0.current().cas.iter().map(to_pem).collect()
     }
 
-    /// The same CAs, as a join token names them.
+    /// The CAs that this node trusts now, as the fingerprints that a join token carries.
     pub fn trust(&self) -> PeerTrust {
         self.0.current().trust.clone()
     }

@@ -86,8 +86,8 @@ impl PeerCertificates {
         )
     }
 
-    /// As [`write`](Self::write), but writes nothing unless the node and a cluster with `trust` would
-    /// accept each other. Returns how many of the cluster's CAs the node does not trust.
+    /// Like [`write`](Self::write), but writes nothing unless the node and a cluster with `trust`
+    /// would accept each other. Returns how many of the cluster's CAs the node does not trust.
     pub fn write_if_trusted(
         &self,
         node: NodeId,

@@ -30,12 +30,13 @@ pub(super) struct Reloading<T> {
     files: TlsFiles,
     load: ConfigLoader<T>,
     current: ArcSwap<T>,
-    /// Of the chain in `current`.
+    /// The validity dates of the chain in `current`.
     validity: Mutex<Option<TlsValidity>>,
-    /// Taken just before the last load, so that a write during that load counts as a change.
+    /// The files' stamps. They are taken just before each load, so that a write during that load
+    /// counts as a change.
     stamps: Mutex<Vec<FileStamp>>,
-    /// Set while the files are unusable. They are then tried at every poll: a new owner or the time
-    /// may mend them without changing their stamps.
+    /// Set while the files are unusable. They are then read at every poll, because a change of
+    /// owner or the passing of time may make them usable without changing their stamps.
     has_failed: AtomicBool,
 }
 
@@ -133,7 +134,8 @@ fn stamps(files: &TlsFiles) -> Vec<FileStamp> {
     files.paths().map(stamp).collect()
 }
 
-/// Keeps `report` informed of the certificates in use. Never returns.
+/// Reloads the certificates when their files change or on `hangup`, and passes those in use to
+/// `report`. Never returns.
 pub async fn reload_on_change(
     all: Vec<Arc<dyn Reload>>,
     mut hangup: Option<Signal>,

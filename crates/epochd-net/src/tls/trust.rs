@@ -17,15 +17,16 @@ use super::PeerName;
 use super::peer::would_be_accepted;
 use super::verify::PeerVerifier;
 
-/// Fingerprints find mistakes, and admit nobody: the handshake does that.
+/// The length of a CA's fingerprint. It can be short, because fingerprints only detect mistakes;
+/// the handshake decides who is admitted.
 const FINGERPRINT_BYTES: usize = 12;
 
 /// The peer CAs of a running node, by fingerprint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTrust {
-    /// All that it trusts. There are several during a rotation.
+    /// All CAs that the node trusts. There are several during a rotation.
     pub trusted: BTreeSet<String>,
-    /// Those that its own certificate chains to.
+    /// The CAs that the node's own certificate chains to.
     pub own: BTreeSet<String>,
 }
 
@@ -57,7 +58,7 @@ pub(super) struct AcceptedChain {
 }
 
 impl PeerTrust {
-    /// Of the node `name`, which presents `chain` and trusts `cas`.
+    /// The fingerprints of the node `name`, which presents `chain` and trusts `cas`.
     pub(super) fn of(
         name: PeerName,
         chain: &[CertificateDer<'_>],
@@ -99,7 +100,8 @@ impl PeerTrust {
     }
 }
 
-/// Covers the CA's name and key, as a verifier does: a CA stays the same when its certificate is renewed.
+/// A CA's fingerprint. It covers only the CA's name and key, as a verifier does, so it stays the
+/// same when the CA's certificate is renewed.
 fn fingerprint(ca: &CertificateDer<'_>) -> Option<String> {
     let anchor = webpki::anchor_from_trusted_cert(ca).ok()?;
     let mut hash = Context::new(&SHA256);

@@ -40,7 +40,8 @@ pub(crate) fn refusal(failure: &(dyn std::error::Error + 'static)) -> Option<Str
     None
 }
 
-/// rustls would print this module's own errors in their `Debug` form.
+/// Describes a TLS error in words. rustls would print this module's own errors in their `Debug`
+/// form.
 pub(super) fn describe(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => {
@@ -90,9 +91,9 @@ pub(super) struct CallerVerifier {
 }
 
 impl CallerVerifier {
-    /// With `peers_of`, for the peer listener: requires a certificate of a node of that cluster.
-    /// Without, for the client listener: a certificate is optional, and must not be a node's, even
-    /// if one CA signs both kinds.
+    /// Creates a verifier. With `peers_of`, it is for the peer listener, and requires a certificate
+    /// of a node of that cluster. Without `peers_of`, it is for the client listener: a certificate
+    /// is optional, and must not be a node's, even if one CA signs both kinds.
     pub(super) fn new(
         ca: &Path,
         roots: RootCertStore,

@@ -19,7 +19,7 @@ pub struct InspectReport {
     pub(super) snapshots: Vec<StoredState>,
     pub(super) checkpoint: Option<StoredState>,
     pub(super) state: Option<StateSummary>,
-    /// That state itself, with the metadata of a snapshot of it.
+    /// The reported state itself, with the metadata that a snapshot of it would have.
     #[serde(skip)]
     pub(crate) newest: Option<(State, SnapshotMeta)>,
     /// Findings that are not damage.
@@ -40,7 +40,7 @@ pub(super) struct LogSummary {
     vote: Option<String>,
     committed: Option<String>,
     synced_frame: Option<u64>,
-    /// Bytes of a write that a crash cut off. The next start discards them.
+    /// How many bytes remain of a write that a crash cut off. The next start discards them.
     torn_bytes: u64,
     incomplete_files: Vec<String>,
 }
@@ -123,7 +123,7 @@ impl InspectReport {
         }
     }
 
-    /// As tables.
+    /// The report as tables.
     #[must_use]
     pub fn tables(&self) -> String {
         let mut parts = vec![self.node_table().to_string()];

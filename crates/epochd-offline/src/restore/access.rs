@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use epoch_core::Principal;
 use epochd_machine::{IdentityRule, Permission, State, Token};
 
-/// Most items of one list. What concerns operators comes first.
+/// The most items that one list shows. Items that concern operators come first.
 const LISTED_MAX: usize = 20;
 /// The end of the year 9999, after which RFC 3339 has no dates.
 const DATE_MS_MAX: u64 = 253_402_300_799_000;
@@ -70,7 +70,7 @@ pub(super) fn report(state: &State, now_ms: u64, has_new_operator: bool) -> Vec<
     lines
 }
 
-/// A title with the number of items, and the first of them.
+/// A title with the number of items, followed by the first few items.
 pub(super) fn list(title: &str, mut items: impl Iterator<Item = String>) -> Vec<String> {
     let first = items.by_ref().take(LISTED_MAX);
     let mut lines: Vec<_> = first.map(|item| format!("    {item}")).collect();

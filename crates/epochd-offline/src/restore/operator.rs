@@ -37,7 +37,7 @@ enum Whose {
     None,
 }
 
-/// An operator that fits into the backup's state. Nothing is written yet.
+/// A new operator that has been checked against the backup's state. Nothing is written yet.
 pub(super) struct PlannedOperator {
     operator: NewOperator,
     token: String,

@@ -14,8 +14,8 @@ const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";
 
 /// Returns the nodes' folders, and creates them at the first start. New bootstrap files fix their
-/// ports for good, so those are bound first, and stay in `bound`: no other process can take one
-/// meanwhile.
+/// ports for good, so the ports are bound first and kept in `bound`, where no other process can
+/// take them.
 pub(super) async fn open(
     data_dir: &Path,
     count: Option<u16>,
@@ -34,7 +34,8 @@ pub(super) async fn open(
             };
             nodes.insert(u64::from(n) + 1, addresses);
         }
-        // If another folder has a bootstrap file, this fails: new bootstrap files would be of another cluster.
+        // This fails if another node's folder has a bootstrap file, because the new files would
+        // belong to another cluster.
         return create_cluster(data_dir, &nodes, &InitOptions::default());
     }
     let bootstrap = BootstrapFile::read(&folder(1))?;

@@ -1,4 +1,4 @@
-//! What test fixtures need of a temporary cluster, and no API offers.
+//! Requests that test fixtures make of a temporary cluster, and that no API offers.
 //!
 //! `epochd dev` reads these requests from its standard input, so only its parent can make them.
 
@@ -29,10 +29,11 @@ enum Request {
     Reset {},
 }
 
-/// Answers each line of standard input with one line, until it closes. A failure has `error`.
+/// Answers each line of standard input with one line, until the input closes. The answer to a
+/// failed request has the field `error`.
 pub(super) async fn serve(servers: &[Server]) -> Result<()> {
     let (sender, mut lines) = tokio::sync::mpsc::channel(1);
-    // Not a blocking task: the runtime would wait for that at the exit.
+    // Use a plain thread, because the runtime would wait for a blocking task at exit.
     std::thread::spawn(move || {
         let mut input = io::stdin().lines().map_while(Result::ok);
         input.try_for_each(|line| sender.blocking_send(line))
@@ -80,10 +81,12 @@ impl TestControl {
         }
     }
 
-    /// Returns whether the log has grown since the last reset.
+    /// Ends all sessions and lock delays, and erases all tasks and records. Returns whether the log
+    /// has grown since the last reset.
     async fn reset(&mut self, leader: &Node) -> Result<bool> {
         let sessions: Vec<_> = leader.state.read().sessions().map(|(key, _)| key).collect();
-        // The newest first, so that a waiter is rarely granted what its holder loses here.
+        // Expire the newest sessions first, so that a waiter is rarely granted a scope that its
+        // holder loses here.
         for session in sessions.into_iter().rev() {
             apply(
                 leader,
@@ -130,7 +133,8 @@ impl TestControl {
     }
 }
 
-/// Deletes a record under so many new intent ids that it forgets the test's own.
+/// Deletes a record repeatedly, under enough new intent ids that the record forgets those of the
+/// test.
 async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
     let open = Command::Open(Open {
         open_id: OpenId(Uuid::new_v4()),

@@ -1,4 +1,5 @@
-//! Where `epochctl cluster form` asks what a node is, and delivers its certificates.
+//! The endpoint at which `epochctl cluster form` asks a node to describe itself, and delivers its
+//! certificates.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,13 +30,14 @@ use crate::settings::Settings;
 #[derive(Debug)]
 pub(super) struct OwnPort {
     pub(super) number: u16,
-    /// Without a setting, a member listens at the port of its address, and so would move.
+    /// Whether a setting names this port. Without one, a member listens at the port of its cluster
+    /// address, so its port could change at enrolment.
     pub(super) is_set: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// With the client, peer and admin port.
+    /// The node waits for a cluster, on these client, peer and admin ports.
     Waiting(Box<WaitingFolder>, [OwnPort; 3]),
     Enrolled(Identity),
 }
@@ -47,14 +49,16 @@ pub(crate) struct Desk {
     data_dir: PathBuf,
     stage: Stage,
     tls: ClientTls,
-    /// `None` unless the node serves with the certificate in its folder.
+    /// The server certificate's files; `None` unless the node serves with the certificate in its
+    /// data folder.
     server_files: Option<ServerFiles>,
-    /// Held during a request, so that one runs at a time.
+    /// The current challenge. Its lock is held during a request, so that only one request runs at a
+    /// time.
     challenge: Mutex<String>,
 }
 
 impl Desk {
-    /// `None` without a ticket.
+    /// The desk of a node that is already a member; `None` if the node has no ticket.
     pub(crate) fn of_member(settings: &Settings, tls: &ClientTls) -> Result<Option<Arc<Self>>> {
         let Some(ticket) = &settings.ticket else {
             return Ok(None);
@@ -103,7 +107,7 @@ impl Desk {
         Router::new().route(messages::PATH, route).with_state(self)
     }
 
-    /// A delivery is completed even if its caller disconnects.
+    /// Answers one request. A delivery is completed even if its caller disconnects.
     async fn answer(self: Arc<Self>, request: Request) -> Result<Answer> {
         let changing = folder::lock_for_change(&self.data_dir).await?;
         let answering = tokio::task::spawn_blocking(move || {

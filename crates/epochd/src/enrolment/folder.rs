@@ -1,7 +1,8 @@
 //! The data folder of a waiting node.
 //!
-//! Its keys are in `waiting/`. A delivery copies them to where a member has them, and writes the
-//! bootstrap file last. After a crash before that, the node waits again with the same keys.
+//! The node's keys are in `waiting/`. A delivery copies them to where a member keeps them, and
+//! writes the bootstrap file last. After a crash before that, the node waits again with the same
+//! keys.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,12 +22,13 @@ use epochd_store::{FileSystem as _, RealFs};
 
 const PEER_KEY: &str = "peer-key.pem";
 
-/// Keeps `epochd-seed` out of the folder, until the file is closed.
+/// Locks the folder against `epochd-seed`, until the returned file is closed.
 pub(super) async fn lock_for_change(data_dir: &Path) -> Result<File> {
     let folder =
         File::open(data_dir).with_context(|| format!("{} cannot be read", data_dir.display()))?;
     let locking = tokio::task::spawn_blocking(move || {
-        // NFS cannot lock a folder. `epochd-seed` fails there for the same reason.
+        // Ignore a failure: NFS cannot lock a folder, and `epochd-seed` cannot run there for the
+        // same reason.
         if let Err(error) = folder.lock() {
             tracing::debug!(%error, "the data folder cannot be locked");
         }
@@ -35,14 +37,15 @@ pub(super) async fn lock_for_change(data_dir: &Path) -> Result<File> {
     Ok(locking.await?)
 }
 
-/// Whether the folder has never been a member's.
+/// Whether the folder has never belonged to a member.
 pub(super) fn may_wait(data_dir: &Path) -> bool {
     let has_lost_its_file =
         own_keys::has_peer_certificate(data_dir) && !data_dir.join(WAITING).exists();
     !BootstrapFile::exists(data_dir) && !has_been_served(data_dir) && !has_lost_its_file
 }
 
-/// Comes before the node's first vote. A copy of its signing key must not outlive a rotation either.
+/// Erases the keys in `waiting/`. Call it before the node's first vote. It also keeps a copy of the
+/// signing key from outliving a rotation.
 pub(super) fn erase_waiting_keys(data_dir: &Path) -> Result<()> {
     let waiting = data_dir.join(WAITING);
     match std::fs::remove_dir_all(&waiting) {
@@ -74,7 +77,8 @@ impl WaitingFolder {
         Ok(folder)
     }
 
-    /// False once the folder was emptied under the running node.
+    /// Whether the waiting keys still exist. They do not if the folder was emptied while the node
+    /// was running.
     pub(super) fn has_its_keys(data_dir: &Path) -> bool {
         data_dir.join(WAITING).join(PEER_KEY).exists()
     }
@@ -86,7 +90,8 @@ impl WaitingFolder {
         }
     }
 
-    /// Makes the folder a member's. Nothing is written unless all of the delivery is valid.
+    /// Turns the folder into a member's folder. Nothing is written unless the whole delivery is
+    /// valid.
     pub(super) fn enrol(&self, place: MemberKind, certificate: &str, peer_cas: &str) -> Result<()> {
         let data_dir = &self.data_dir;
         ensure!(may_wait(data_dir), "its folder has been a member's");

@@ -63,7 +63,8 @@ pub(super) async fn serve(
         own_port(&peer, settings.peer_listen.as_deref())?,
         own_port(&admin, settings.admin_listen.as_deref())?,
     ];
-    // It was bound only to find a taken port now. The peers of a former node here are refused.
+    // The peer port was bound only to find out early whether it is taken. Close it, so that the
+    // peers of a former node at this address are refused.
     drop(peer);
     let desk = Desk::new(
         settings,
@@ -103,7 +104,8 @@ fn own_port(listener: &TcpListener, setting: Option<&str>) -> Result<OwnPort> {
     })
 }
 
-/// The file comes from a delivery, or from `epochd-seed`.
+/// Waits until the folder has a bootstrap file, from a delivery or from `epochd-seed`, or has lost
+/// its waiting keys.
 async fn until_seeded(data_dir: &Path) -> Result<()> {
     while !BootstrapFile::exists(data_dir) && WaitingFolder::has_its_keys(data_dir) {
         sleep(POLL_INTERVAL).await;
@@ -162,7 +164,7 @@ async fn listen(
     }
 }
 
-/// The reason after which clients try another node.
+/// Refuses a call with `NoLeader`, which makes clients try another node.
 async fn refuse(headers: HeaderMap) -> Response {
     ApiError::verbatim(Reason::NoLeader, NEXT_STEP.to_owned()).answer_to(&headers)
 }

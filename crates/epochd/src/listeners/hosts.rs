@@ -82,8 +82,9 @@ async fn locate(address: &str) -> Location {
     }
 }
 
-/// The route to one of this host's addresses starts at that address. Connecting a UDP socket looks
-/// the route up, and sends nothing. (Binding proves nothing where `ip_nonlocal_bind` is set.)
+/// Whether `address` belongs to this host, which is the case if the route to it starts at that same
+/// address. Connecting a UDP socket looks the route up, and sends nothing. Binding would prove
+/// nothing on a host that has `ip_nonlocal_bind` set.
 fn is_here(address: SocketAddr) -> bool {
     let ip = address.ip();
     let any: IpAddr = match ip {

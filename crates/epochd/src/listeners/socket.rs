@@ -5,14 +5,15 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that the kernel holds until they are accepted. After a failover, all clients
-/// connect at once.
+/// How many connections the kernel queues until they are accepted. It is large because after a
+/// failover, all clients connect at once.
 const BACKLOG: u32 = 1_024;
 
 /// Listens on IPv4 and IPv6, or on IPv4 alone if the host has no IPv6.
 pub(super) fn on_all_interfaces(port: u16) -> io::Result<TcpListener> {
     match on_both_families(port) {
-        // A port that is in use stays an error: callers over IPv6 would reach another program.
+        // Do not fall back to IPv4 if the port is in use: callers over IPv6 would reach another
+        // program.
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
             listen(TcpSocket::new_v4()?, (Ipv4Addr::UNSPECIFIED, port).into())
         }
@@ -22,7 +23,8 @@ pub(super) fn on_all_interfaces(port: u16) -> io::Result<TcpListener> {
 
 fn on_both_families(port: u16) -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v6()?;
-    // The default depends on the host's `net.ipv6.bindv6only`.
+    // Accept IPv4 on this socket explicitly, because the default depends on the host's
+    // `net.ipv6.bindv6only`.
     rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
     listen(socket, (Ipv6Addr::UNSPECIFIED, port).into())
 }

@@ -1,5 +1,5 @@
-//! Tells a mistyped listen address from one that the host does not have yet. A supervisor restarts
-//! the node only for the second.
+//! Distinguishes a mistyped listen address from an address that the host does not have yet. A
+//! supervisor restarts the node only in the second case.
 
 use epochd_node::bootstrap::BootstrapFile;
 
@@ -8,9 +8,9 @@ use crate::settings::{Settings, SettingsError};
 /// Trims the listen addresses of the settings, and checks them without touching the network.
 ///
 /// # Errors
-/// An address is not `host:port`, or two listeners have the same one.
+/// Fails if an address is not `host:port`, or if two listeners have the same address.
 pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
-    // The start reports a bootstrap file that cannot be read.
+    // Ignore a bootstrap file that cannot be read, because the node's start reports that.
     let own = BootstrapFile::stored_addresses(&settings.data_dir);
     let own = own.unwrap_or_default();
     let mut taken = Vec::new();
@@ -43,7 +43,8 @@ pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
     Ok(())
 }
 
-/// Laxer than for an address that others dial: the resolver also takes `0:7600` and `::1:7600`.
+/// The port of a listen address. The check is laxer than for an address that others dial, because
+/// the resolver also accepts `0:7600` and `::1:7600`.
 pub(super) fn port_of(address: &str) -> Option<u16> {
     let (host, port) = address.rsplit_once(':')?;
     let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.:[]%".contains(letter);

@@ -6,7 +6,7 @@
 //!
 //! # Why not tracing-appender
 //!
-//! Its `non_blocking` writer has the same shape, but in version 0.2:
+//! That crate's `non_blocking` writer has the same design, but version 0.2 has these drawbacks:
 //!
 //! - It can only be flushed by dropping its guard. If its queue stays full, that calls `println!`,
 //!   which blocks when standard output is the same stalled pipe. A node that must stop would live
@@ -22,7 +22,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// About 5,000 lines: four minutes of denials at the rate at which they are logged.
+/// The queue's size limit. It holds about 5,000 lines, or four minutes of denials at the rate at
+/// which they are logged.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
 /// Lines that wait to be written.
@@ -36,18 +37,19 @@ pub(super) struct LineQueue {
 #[derive(Debug, Default)]
 struct QueuedLines {
     waiting: VecDeque<Vec<u8>>,
-    /// Includes the line that is being written.
+    /// The size of the queued lines, including the line that is being written.
     bytes: usize,
     dropped: u64,
 }
 
 impl LineQueue {
-    /// Lines that found no room, or whose write failed.
+    /// How many lines found no room in the queue, or failed to be written.
     pub(super) fn dropped(&self) -> u64 {
         self.lines.lock().dropped
     }
 
-    /// Waits for the next line, and writes it. Returns true if it was written, and was the last.
+    /// Waits for the next line, and writes it. Returns true if the write succeeded and the queue is
+    /// now empty.
     pub(super) fn write_next(&self, to: &mut impl Write) -> bool {
         let line = self.take_next();
         // This may block, so the lock is not held.
@@ -81,7 +83,7 @@ impl LineQueue {
     }
 }
 
-/// Each write is one line. It never blocks or fails.
+/// Queues each write as one line. A write never blocks or fails.
 impl Write for &LineQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut lines = self.lines.lock();

@@ -14,7 +14,7 @@ use tokio::net::UnixDatagram;
 
 /// The netlink group of the kernel's own messages, as opposed to udev's.
 const FROM_KERNEL: u32 = 1;
-/// Linux writes no larger uevent.
+/// The largest uevent that Linux writes.
 const UEVENT_BYTES_MAX: usize = 8 << 10;
 
 /// Restarts the quiet second after each change. Never returns, even if uevents are unavailable.
@@ -25,7 +25,8 @@ pub(crate) async fn run(consensus: Consensus) {
 }
 
 async fn listen(consensus: &Consensus) -> Result<Infallible> {
-    // Really a netlink socket. `UnixDatagram` is only used to wait until it is readable.
+    // The socket is really a netlink socket. `UnixDatagram` is only used to wait until it is
+    // readable.
     let socket = UnixDatagram::from_std(open()?.into())?;
     let mut buffer = vec![0; UEVENT_BYTES_MAX];
     loop {
@@ -67,7 +68,8 @@ fn read_uevent(socket: &UnixDatagram, buffer: &mut [u8]) -> Result<bool> {
     Ok(from.pid() == 0 && is_change(fields))
 }
 
-/// `ACTION@path`, then `KEY=VALUE`, each ended by a zero byte.
+/// Whether a uevent reports a new generation id. A uevent is `ACTION@path`, then `KEY=VALUE` pairs,
+/// each ended by a zero byte.
 fn is_change(uevent: &[u8]) -> bool {
     let mut fields = uevent.split(|byte| *byte == 0);
     fields.any(|one| one == b"NEW_VMGENID=1")

@@ -92,7 +92,8 @@ impl Cluster {
         }
     }
 
-    /// A node that still runs when its folder is removed ends the process.
+    /// Stops all nodes. That must precede the removal of their folders, or a running node would end
+    /// the process.
     async fn stop(self) {
         self.stop.cancel();
         for node in &self.nodes {

@@ -10,7 +10,8 @@ use serde::Deserialize;
 use super::error::SettingsError;
 
 const INTERVAL_DEFAULT: Duration = Duration::from_hours(1);
-/// A backup's name has its time in seconds.
+/// The allowed backup intervals, in seconds. The shortest is one second, because a backup's name
+/// has its time in whole seconds.
 const INTERVAL_S: std::ops::RangeInclusive<u64> = 1..=366 * 86_400;
 const KEEP_DEFAULT: usize = 24;
 

@@ -7,7 +7,8 @@ use serde::{Deserialize, Deserializer};
 
 use super::error::SettingsError;
 
-/// A lagging node must still find the leaves of a checkpoint that it is asked to sign.
+/// The lowest age limit. A lagging node must still find the leaves of a checkpoint that it is asked
+/// to sign.
 const AGE_MS_MIN: u64 = 10_000;
 const BYTES_MIN: u64 = 1 << 20;
 

@@ -8,15 +8,15 @@ use epochd_store::{RealFs, read_bounded};
 
 use super::SettingsError;
 
-/// Far more than a ticket takes, in any encoding.
+/// The size limit of a ticket's file. It is far more than a ticket takes, in any encoding.
 const FILE_BYTES_MAX: usize = 4 << 10;
 
 /// Where a node's ticket comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TicketSource {
-    /// The settings have it.
+    /// The ticket is given in the settings.
     Given(Ticket),
-    /// The settings name its file.
+    /// The settings name a file that holds the ticket.
     File(PathBuf),
 }
 
@@ -32,7 +32,8 @@ impl TicketSource {
         }
     }
 
-    /// A file may appear late, as a certificate's may. So its errors are no [`SettingsError`].
+    /// Returns the ticket. Errors in reading its file are not a [`SettingsError`], because the file
+    /// may appear late, as a certificate may.
     pub(crate) fn read(&self) -> anyhow::Result<Ticket> {
         match self {
             Self::Given(ticket) => Ok(ticket.clone()),
