@@ -1,11 +1,15 @@
-"""Runs the examples of the page "Use it from Python"."""
+"""Runs the examples of the page "Use it from Python", and checks the reference's signatures."""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
+import re
 import runpy
 import sqlite3
+import sys
 from contextlib import closing
+from pkgutil import resolve_name
 from typing import Any
 
 import asyncpg
@@ -53,3 +57,34 @@ def test_the_sqlite_example_writes(client: epochd.Client, scope: str) -> None:
         for body in "ab":
             report_worker.write_to_sqlite(g, db, body)
         assert db.execute("SELECT body FROM report").fetchall() == [("a",), ("b",)]
+
+
+#: The class behind each variable that the reference calls methods on.
+OWNERS = {
+    "client": "epochd.Client",
+    "cluster": "epochd.testing.Cluster",
+    "g": "epochd.Grant",
+    "g.lost": "epochd.Lost",
+    "gateway": "epochd.Gateway",
+    "objects": "epochd.Objects",
+    "saver": "epochd.langgraph.FencedSaver",
+    "store": "epochd.ObjectStore",
+}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="LangGraph needs Python 3.11")
+def test_the_reference_has_the_real_signatures() -> None:
+    page = (EXAMPLES.parent / "reference/python.md").read_text(encoding="utf-8")
+    first_cells = " ".join(re.findall(r"^\| (.*?) \|", page, re.MULTILINE))
+    calls = re.findall(r"`([\w.]+)\.(\w+)\((.*?)\)`", first_cells)
+    assert calls
+    for owner, name, listed in calls:
+        signature = inspect.signature(resolve_name(f"{OWNERS.get(owner, owner)}.{name}"))
+        parameters = [
+            parameter.replace(annotation=parameter.empty)
+            for parameter in signature.parameters.values()
+            if parameter.name != "self"
+        ]
+        real = str(inspect.Signature(parameters))[1:-1].replace("'", '"')
+        start, is_cut, _ = listed.partition("...")
+        assert (real[: len(start)] if is_cut else real) == start, f"{owner}.{name}"

@@ -49,7 +49,11 @@ def _marks_statement(method: Method) -> Method:
 
 
 class Hold:
-    """The result of `Client.grant`. `with` or `async with` acquires and releases the scope."""
+    """The result of `Client.grant`. `with` or `async with` acquires and releases the scope.
+
+    Ctrl-C releases the scope too. Under an `ExitStack`, that release can be delayed until the
+    `Grant` object is freed.
+    """
 
     def __init__(self, new_lease: Callable[[], Lease], barriers: Sequence[object] = ()) -> None:
         self._new_lease = new_lease

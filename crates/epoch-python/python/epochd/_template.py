@@ -25,7 +25,9 @@ def scope(template: str, /, **values: object) -> str:
     """Fills a template: `scope("tenants/{tenant}/{id}", tenant="acme", id=7)`.
 
     The result is the scope that the PostgreSQL guard gives a row with these values. It raises
-    `UsageError` if two different values could give one scope, or one value two scopes.
+    `UsageError` if two different values could give one scope, or one value two scopes. So a value
+    may not contain a memory address, or the separator that follows it. A placeholder with a format,
+    such as `{at:%Y-%m}`, needs no separator after it.
     """
     return _settings.scope(Template(template).fill(values))
 
