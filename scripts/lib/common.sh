@@ -1,12 +1,14 @@
 # shellcheck shell=bash
-# What every script starts with. It also runs on macOS: bash 3.2, and no GNU options.
-# With it, `cd` prints, and may choose another folder.
+# Every script sources this file first. It also runs on macOS, so it keeps to bash 3.2 and uses no GNU options.
+
+# If CDPATH is set, `cd` prints its destination, and may choose another folder.
 unset CDPATH
 
 checkout=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd -P)
 target=${CARGO_TARGET_DIR:-target}
 [[ $target == /* ]] || target=$checkout/$target
-# Absolute, because tests change their folder. It also overrides a folder in cargo's settings.
+# The path is absolute, because tests change their working directory. The variable also overrides a
+# target folder in cargo's settings.
 export CARGO_TARGET_DIR=$target
 
 PROGRAMS=(epochd epochctl epoch-gateway)

@@ -1,13 +1,13 @@
 # shellcheck shell=bash
-# Using the tools that scripts/tools installs. Each has a folder in $tools, with its programs in bin/.
+# Functions for using the tools that scripts/tools installs. Each tool has a folder in $tools, with its programs in bin/.
 
 tools=$target/tools
 
-# Sets the environment for installed tools. A choice that the caller has made stays.
+# Sets the environment for installed tools. Keeps EPOCHD_POSTGRES_BIN and EPOCHD_STORES_BIN if they are set.
 use_tools() {
     local tool folder
     for tool; do
-        # PostgreSQL's user may not be able to read the path through the build folder.
+        # Resolve links, because PostgreSQL's user may have no access to the build folder.
         folder=$(realpath "$tools/$tool")
         # The Node.js of mcp-conformance must not replace the one that the other tests use.
         [[ $tool == mcp-conformance ]] || PATH=$folder/bin:$PATH

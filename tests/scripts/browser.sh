@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The page /ui in Chromium. It saves screenshots in target/ui. CHROMIUM chooses another browser.
+# Tests the page /ui in Chromium, and saves screenshots in target/ui. CHROMIUM chooses another browser.
 set -euo pipefail
 source "$(dirname "$0")/../../scripts/lib/common.sh"
 source "$checkout/scripts/lib/tools.sh"

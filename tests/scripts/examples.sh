@@ -6,7 +6,7 @@ source "$(dirname "$0")/../../scripts/lib/common.sh"
 export EPOCHD_BIN=${EPOCHD_BIN:-$target/debug/epochd}
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
-# Root's PostgreSQL runs as nobody.
+# Under root, PostgreSQL runs as nobody, and must reach its files in this folder.
 chmod 711 "$folder"
 
 for language in python typescript rust; do

@@ -25,7 +25,7 @@ need iproute2 jq openssl
 
 if upgrades; then
     export_commit $OLD_COMMIT
-    # Only its behaviour matters, so the build need not be optimised.
+    # Only the old version's behaviour matters, so the build need not be optimised.
     (cd "$target/$OLD_COMMIT" && CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --target-dir target -p epochd -p epochctl)
     old_binaries=$target/$OLD_COMMIT/target/debug
 fi
@@ -40,7 +40,7 @@ fi
 cgroups=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET) ||
     fail "no cgroup2 file system is mounted, and systemd and runc need one"
 cgroup=$cgroups$(sed -n 's/^0:://p' /proc/self/cgroup)/epochd-test-package-$$
-# /tmp may be in memory, or forbid devices.
+# Work in /var/tmp, because /tmp may be in memory, or forbid device files.
 work=$(mktemp -d --tmpdir=/var/tmp epochd-test-package.XXXXXX)
 clean_up() {
     cd /
@@ -73,13 +73,13 @@ isolated() {
     )
 }
 
-# A minimal Debian with the packages $1, in root/.
+# Installs a minimal Debian with the packages $1, in root/.
 clean_system() {
     unshare --mount debootstrap --variant=minbase --include="$1" bookworm root >debootstrap.log ||
         fail "debootstrap failed: $(tail -n 5 debootstrap.log)"
 }
 
-# The old and the new package of these formats, in old/ and new/.
+# Packages the old and the new programs in the given formats, into old/ and new/.
 package_both() {
     "$checkout/scripts/package" --binaries "$old_binaries" --version "0.0.0-$OLD_COMMIT" --out old "$@"
     "$checkout/scripts/package" --binaries "$binaries" --out new "$@"

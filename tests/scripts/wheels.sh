@@ -1,6 +1,7 @@
 # shellcheck shell=bash
-# Installs the two wheels into a fresh environment, and uses them with no Rust on the PATH. It prints
-# how long that takes. Give a folder with the wheels, or it builds them. Also runs on macOS.
+# Installs the two wheels into a fresh environment, and uses them with no Rust on the PATH. Prints how
+# long that takes. The optional argument is a folder with the wheels. Without it, the script builds them.
+# The script also runs on macOS.
 set -euo pipefail
 source "$(dirname "$0")/../../scripts/lib/common.sh"
 

@@ -4,7 +4,7 @@ set -euo pipefail
 cargo build --locked --release --package epoch-tests --bin catch-up
 export RATE="$1"
 shift
-# Smaller packets than loopback's 64 KiB, so that the rate is kept evenly.
+# Use smaller packets than loopback's default of 64 KiB, so that tc limits the rate evenly.
 exec unshare --net bash -c '
     set -e
     ip link set lo mtu 1500 up

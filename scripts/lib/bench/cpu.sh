@@ -11,8 +11,8 @@ perf record --quiet -e cpu-clock -F 997 -g -o "$work/perf.data" -- epochctl benc
     --duration 6s --out "$work/report" >"$work/tables"
 total=$(awk '/^servers. CPU/ { gsub(",", ""); print $6; exit }' "$work/tables")
 
-# A sample belongs to the innermost frame that names a part. So allocating and copying count for
-# the part that asked for it.
+# A sample belongs to the innermost frame that names a part. Allocating and copying therefore count
+# for the part that called them.
 perf script -i "$work/perf.data" -F ip,sym,dso | awk -v RS= -F '\n' -v total="$total" '
     function part_of(frame) {
         if (frame ~ /kernel\.kallsyms/) return "kernel"
@@ -25,7 +25,7 @@ perf script -i "$work/perf.data" -F ip,sym,dso | awk -v RS= -F '\n' -v total="$t
         if (frame ~ /h2::|hyper|tonic|axum|tower|rustls|aes_gcm|epochd_net::connections/) return "HTTP/2 and gRPC"
         return ""
     }
-    # The load generator, and the entropy that a node gathers at its start.
+    # Skip the samples of the load generator, and of a node that gathers entropy at its start.
     /epochctl[^\/]*\)| jent_/ { next }
     {
         part = ""

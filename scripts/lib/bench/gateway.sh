@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# What the gateway costs: reads beside nginx as a bare proxy, writes on SQLite, and one client's latency.
+# Measures what the gateway costs: reads beside nginx as a bare proxy, writes on SQLite, and one client's latency.
 # Starts its own cluster, and nginx as the upstream. The ledger is under TMPDIR: keep that on a real disk.
 # Usage: scripts/bench --of gateway [--memory[=WRITES]] [ROUNDS [SECONDS]]
-# It prints medians of ROUNDS (3), with SECONDS (5) for each measurement. --memory then writes on, up to
-# WRITES (a million), and prints the resident memory.
+# It prints medians of ROUNDS (3), with SECONDS (5) for each measurement. With --memory, it then keeps
+# writing up to WRITES (a million), and prints the gateway's resident memory.
 set -euo pipefail
 memory_writes=0
 case ${1:-} in
@@ -19,7 +19,7 @@ work=$(mktemp -d)
 cd "$work"
 trap 'jobs -pr | xargs -r kill; wait; rm -r "$work"' EXIT
 
-# Runs a command in the background, and waits until its log has a text.
+# Runs a command in the background, and waits until its log contains the given text.
 start() {
     "${@:3}" 2>"$1.log" &
     until grep -qs "$2" "$1.log"; do
@@ -93,7 +93,7 @@ measure() {
     echo "$figures" >>"$1"
 }
 
-# The median time in ms to overwrite and flush one page beside the ledger.
+# Prints the median time in ms to overwrite and flush one page beside the ledger.
 probe_flush() {
     python3 - <<'PYTHON'
 import os, statistics, timeit
@@ -103,7 +103,8 @@ print(statistics.median(timeit.repeat(flush, number=1, repeat=300)) * 1000)
 PYTHON
 }
 
-# The median of an awk expression over the files' lines, side by side.
+# median FORMAT EXPRESSION FILE...: joins the files' lines side by side, and prints the median of an awk
+# expression over the joined lines.
 median() {
     paste "${@:3}" | awk "{ print $2 }" | sort -g |
         awk -v format="$1" '{ all[NR] = $1 } END { printf format, all[int((NR + 1) / 2)] }'

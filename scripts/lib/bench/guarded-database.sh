@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Starts PostgreSQL and then a cluster, which is $!, and installs the guard. Both end with the caller.
+# Starts PostgreSQL and a cluster, and installs the guard. Afterwards $! is the cluster's process id.
+# Both servers stop when the calling script ends.
 set -euo pipefail
 
 PATH=$EPOCHD_POSTGRES_BIN:$PATH
@@ -15,7 +16,7 @@ coproc launcher { exec "$LAUNCH_POSTGRES_BIN" --superuser bench --fsync; }
 read -r server <&"${launcher[0]}"
 PGHOST=$(jq -r .folder <<<"$server")
 PGPORT=$(jq -r .port <<<"$server")
-# The new server's files must not be written back during a measurement.
+# Flush the new server's files, so that the kernel does not write them back during a measurement.
 sync --file-system "$PGHOST"
 export PGHOST PGPORT PGUSER=bench PGDATABASE=postgres EPOCHCTL_ENDPOINTS=127.0.0.1:7700
 epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &

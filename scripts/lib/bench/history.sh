@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the history of grants costs. Starts its own clusters.
+# Measures what the history of grants costs. Starts its own clusters.
 #   scripts/bench --of history cost [PAIRS]      acquires beside a cluster at format 2, which has no history
 #   scripts/bench --of history scale [FLAG...]   memory, disk and searches with 10 million events
 set -euo pipefail

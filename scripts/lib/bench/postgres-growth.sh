@@ -1,7 +1,8 @@
 # shellcheck shell=bash
-# The size of the PostgreSQL guard's tables over ten retention periods. Each job has its own scope, and
+# Measures the size of the PostgreSQL guard's tables over ten retention periods. Each job has its own scope, and
 # makes one write and one call of the ledger. Arguments: jobs in a period (400), and its seconds (20).
-# It vacuums ten times in a period: autovacuum would in a real one, but wakes only once a minute.
+# The script vacuums ten times in a period. Autovacuum would do so in a period of real length, but it
+# wakes only once a minute.
 set -euo pipefail
 jobs=${1:-400} seconds=${2:-20}
 

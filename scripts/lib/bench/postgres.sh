@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the PostgreSQL guard costs: a certificate's first use, and admitted writes beside bare ones.
+# Measures what the PostgreSQL guard costs: a certificate's first use, and admitted writes beside bare ones.
 # Starts its own cluster and PostgreSQL, with fsync and synchronous_commit on. Arguments: how many
 # other fences there are (0), rounds (7), and seconds for each kind of write in a round (3).
 set -euo pipefail
@@ -8,7 +8,8 @@ fences=${1:-0} rounds=${2:-7} seconds=${3:-3}
 source "$(dirname "$0")/guarded-database.sh"
 EPOCHCTL_SESSION=$(epochctl session open --holder bench --ttl 5m -o json | jq -r .session_id)
 export EPOCHCTL_SESSION
-# Before the grants: the guard challenges those that are older than its protection of these rows.
+# Protect the rows before acquiring the grants, because the guard challenges a grant that is older than
+# the protection.
 psql -XAtq -v ON_ERROR_STOP=1 <<'SQL'
 CREATE TABLE bare (id integer PRIMARY KEY, body bigint) WITH (fillfactor = 70);
 CREATE TABLE guarded (LIKE bare INCLUDING ALL) WITH (fillfactor = 70);

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
-# The size of a SQLite ledger, which has the guard's tables too, over ten retention periods. Each job has
-# its own scope, and makes one call through a gateway. Arguments: jobs in a period (400), and its seconds (20).
+# Measures the size of a SQLite ledger, which has the guard's tables too, over ten retention periods.
+# Each job has its own scope, and makes one call through a gateway.
+# Arguments: jobs in a period (400), and its seconds (20).
 set -euo pipefail
 jobs=${1:-400} seconds=${2:-20}
 gateway=127.0.0.1:7732
@@ -12,7 +13,7 @@ trap 'jobs -p | xargs -r kill; wait; rm -r "$work"' EXIT
 export EPOCHCTL_ENDPOINTS=127.0.0.1:7700 EPOCHCTL_SESSION
 epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &
 until grep -qs 'the cluster is ready' dev.log; do kill -0 $!; sleep 0.1; done
-# A read of the cluster stands in for the API.
+# The gateway needs an upstream, and any answer will do, so the calls read from the cluster.
 "$EPOCH_GATEWAY_BIN" --listen $gateway --upstream http://127.0.0.1:7700 --methods GET --scope-prefix jobs/ \
     --intent '{digest}' --ledger ledger.db --pin "$(epochctl key pin --root epochd-data/root-key.json)" 2>gateway.log &
 until grep -qs 'the gateway is listening' gateway.log; do kill -0 $!; sleep 0.1; done
@@ -35,7 +36,7 @@ for period in {1..10}; do
         certificate=$(epochctl acquire "jobs/$RANDOM$RANDOM-$job" -o json | jq -r .certificate)
         curl -fsS --noproxy '*' -o /dev/null -H "Epoch-Certificate: $certificate" "http://$gateway/v1/scope?scope=a"
     done
-    # The sizes follow the rate, which a busy machine may not reach.
+    # Print the period's real length too: the sizes depend on the job rate, which a busy machine may miss.
     echo "period $period, in $(((${EPOCHREALTIME/[.,]/} - began_us) / 1000000)) s: $(sizes)"
     epochctl session close >/dev/null
 done

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
-# What fencing costs a git push and a 1 GiB upload, beside plain ones in alternating order. Starts its own
-# cluster, git servers and SeaweedFS. Needs GNU time. Arguments: rounds of pushes (41) and of uploads (5).
+# Measures what fencing costs a git push and a 1 GiB upload, alternating with unfenced ones. Starts its own
+# cluster, git servers and SeaweedFS. Needs GNU time.
+# Arguments: rounds of pushes (41) and of uploads (5).
 # With `files`, it measures only folders of small files. Arguments: rounds (3), and the most files (15000).
 set -euo pipefail
 
@@ -22,13 +23,13 @@ epochctl key bundle >bundles
 new_grant() {
     epochctl run bench --holder bench --ttl 10s -- sh -c 'cat "$EPOCH_CERT_FILE"' >"$work/jwt"
 }
-# timed ROW COMMAND…: notes the microseconds.
+# timed ROW COMMAND…: runs the command, and records its microseconds under ROW.
 timed() {
     local start=${EPOCHREALTIME/[.,]/}
     "${@:2}" >/dev/null
     echo $((${EPOCHREALTIME/[.,]/} - start)) >>"$work/$1.times"
 }
-# report TITLE ROW…: the median and range of each, and its ratio to the first.
+# report TITLE ROW…: prints each row's median and range, and its ratio to the first row.
 report() {
     local base row
     base=$(jq -s 'sort | .[length / 2 | floor]' "$work/$2.times")
@@ -65,7 +66,8 @@ small_files() {
             timed "get $count" epochctl object get "$url" in "out-$1-$round-$count" --recursive
             ((round == 1)) || continue
             diff -r "in-$count" "out-$1-1-$count"
-            # One revision is one write of the pointer, so its size is what was written, but for a placeholder.
+            # Each revision writes the pointer once. So at revision 1, the pointer's size is all that was
+            # written to it, apart from a placeholder.
             pointers+=("$(printf '%-38s %8s bytes, revision %s' "$1, pointer of $count" \
                 "$(rclone -q cat --include pointer.json "$(sed 's|^file://||; s|^s3://|:s3:|' <<<"$url")" | wc -c)" \
                 "$(epochctl -o json object list "$url" none | jq .revision)")")
@@ -82,7 +84,7 @@ if [[ ${1:-} == files ]]; then
     start_seaweedfs
     # A new SeaweedFS stalls while it creates its volumes.
     rclone -q copy in-150 :s3:bench/warm
-    # A tenth of the files, because each takes a request.
+    # SeaweedFS gets only a tenth of the files, because each file takes a request.
     small_files SeaweedFS s3://bench "$rounds" $((most < 1500 ? most : most < 15000 ? 1500 : most / 10))
     exit
 fi
@@ -147,7 +149,7 @@ start_seaweedfs
 rclone -q copyto large :s3:bench/plain
 for _ in $(seq "$uploads"); do
     put s3://bench/fenced
-    # The same parts, and no pass of its own for a checksum.
+    # For a fair comparison, rclone uses epochctl's part size, and makes no extra pass for a checksum.
     timed plain rclone -q copyto --no-check-dest --ignore-checksum --s3-disable-checksum --s3-chunk-size 8M large :s3:bench/plain
 done
 report SeaweedFS plain fenced
