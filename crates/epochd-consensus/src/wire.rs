@@ -43,7 +43,7 @@ pub(crate) fn decode<T: Wire>(bytes: &[u8]) -> Result<T, WireError> {
     }
 }
 
-/// For fuzzing: whether the bytes are one of the peers' messages.
+/// A fuzz target. Returns whether the bytes are one of the peers' messages.
 ///
 /// # Panics
 /// Panics if an accepted message does not survive being encoded and decoded again.

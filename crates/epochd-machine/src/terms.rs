@@ -79,7 +79,7 @@ macro_rules! milliseconds {
                 short.map(Self).ok_or($error(ms))
             }
 
-            /// In milliseconds.
+            /// The duration in milliseconds.
             #[must_use]
             pub fn ms(self) -> u64 {
                 self.0.into()

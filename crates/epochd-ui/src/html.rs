@@ -24,13 +24,13 @@ pub(crate) fn home(uri: &Uri) -> &'static str {
 struct RefusalPage {
     node: NodeId,
     home: &'static str,
-    /// `None` for a first visit, which is no mistake.
+    /// The error to show. `None` on a first visit, when the viewer has done nothing wrong.
     why: Option<String>,
     /// Whether another token would help.
     asks_for_token: bool,
     /// Whether the viewer has yet to sign in.
     is_unknown: bool,
-    /// What to show after signing in.
+    /// The URL query of the page to show after signing in.
     query: String,
 }
 

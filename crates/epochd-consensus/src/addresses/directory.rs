@@ -72,8 +72,8 @@ impl Directory {
         for (node, record) in news.iter().flat_map(|news| &news.records) {
             if self.book.records.get(node) != Some(record) {
                 self.book.on_record(*node, record.clone());
-                // Apply the last membership again: a snapshot may have skipped both a change of
-                // addresses and its reversal.
+                // Apply this node's last membership again, in case the peer's record is outdated: a
+                // snapshot may have skipped both that change and its reversal.
                 self.book.on_committed(&self.applied, self.me);
             }
         }

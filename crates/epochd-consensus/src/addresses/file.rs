@@ -49,7 +49,7 @@ struct Contents {
     book: AddressBook,
 }
 
-/// For fuzzing: whether the bytes are the JSON in `addresses.json`.
+/// A fuzz target. Returns whether the bytes are the JSON in `addresses.json`.
 ///
 /// # Panics
 /// Panics if the book does not survive being stored again.

@@ -27,9 +27,9 @@ pub(super) const BATCH_WEIGHT_MAX: usize = 4_096;
 /// The most scopes that one connection normally adds to an entry. A larger share would hardly raise
 /// its throughput.
 const USUAL_PART: usize = 128;
-/// The most scopes that a busy connection may add to an entry while a quiet one writes. This many
-/// take about as long as an entry's fixed cost. A connection counts as busy if it has more commands
-/// waiting than this.
+/// A busy connection's base share of an entry, in scopes, while a quiet connection writes. This
+/// many take about as long as an entry's fixed cost. A connection counts as busy if it has more
+/// commands waiting than this.
 const SMALL_PART: usize = 8;
 /// How long a connection still counts as busy after its backlog is gone, and how long shares stay
 /// small after a quiet connection has written.

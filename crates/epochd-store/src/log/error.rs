@@ -44,7 +44,7 @@ pub enum OpenError {
     Option {
         /// The setting.
         name: &'static str,
-        /// Its value.
+        /// The setting's value.
         value: u64,
         /// The allowed values.
         range: RangeInclusive<u64>,
@@ -150,7 +150,7 @@ pub enum LogWriteError {
     TooLarge {
         /// The kind of payload.
         what: &'static str,
-        /// Its size in bytes.
+        /// The payload's size in bytes.
         bytes: usize,
         /// The limit in bytes.
         max: usize,

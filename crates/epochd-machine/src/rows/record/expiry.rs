@@ -1,8 +1,8 @@
 //! When records and their intents end, and the removal of their rows.
 //!
 //! **Invariant: each lookup decides whether a record has expired.** The record's row is removed
-//! later, in bounded batches. When that happens affects no outcome, except whether a size limit is
-//! reached.
+//! later, in bounded batches. The time of that removal affects no outcome, except whether a size
+//! limit is reached.
 //!
 //! **Invariant: a row is removed only once time has passed its revision,** so revisions never
 //! repeat.
@@ -43,7 +43,7 @@ impl RecordTtl {
             .ok_or(RecordTtlError)
     }
 
-    /// In milliseconds.
+    /// The duration in milliseconds.
     #[must_use]
     pub fn ms(self) -> u64 {
         self.0

@@ -127,9 +127,9 @@ impl State {
         Ok(())
     }
 
-    /// Chooses the owner against whose limit a record counts, normally its writer. A delete, or a
-    /// write that does not grow the record, is never refused: if the writer has no room, the record
-    /// stays with its previous owner.
+    /// Chooses the owner against whose limit a record counts, normally its writer. A delete leaves
+    /// the record with its previous owner. So does a write that does not grow the record, if the
+    /// writer has no room. Neither is ever refused.
     fn owner_with_room(
         &self,
         scope: &Scope,

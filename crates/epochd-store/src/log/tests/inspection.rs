@@ -3,7 +3,7 @@
 use super::sample::{filled_sample, last_segment};
 use super::*;
 
-/// Inspects, and checks that no changing operation was attempted.
+/// Inspects, and checks that no changing operation was tried.
 fn inspect_only(fs: &SimFs) -> Result<LogReport, OpenError> {
     let operations = fs.operations();
     let report = inspect(fs, folder()).map(|(report, _)| report);
