@@ -11,11 +11,12 @@ use crate::constants::DRIFT;
 
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
-    /// Every open, and when it was sent.
+    /// Every open, with the time when it was sent.
     pub(crate) opens: Vec<(TaskAttempt, Millis)>,
-    /// When an open got `ATTEMPT_REPLACED`.
+    /// The opens that got `ATTEMPT_REPLACED`, with the time of the refusal.
     pub(crate) refusals: Vec<(TaskAttempt, Millis)>,
-    /// When a call got `SESSION_EXPIRED`. None follows its session's close.
+    /// The calls that got `SESSION_EXPIRED`, with the time of the refusal. No such call is made
+    /// after its session was closed.
     pub(crate) ends: Vec<(TaskAttempt, SessionHash, Millis)>,
     answered: Vec<AttemptSuccess>,
     /// The opens and grants again, with their log indexes as the times.
@@ -32,7 +33,8 @@ impl Attempts {
         self.answered.push(success);
     }
 
-    /// Checks that a higher attempt ends and bars the lower ones, and that nothing else does.
+    /// Checks that a higher attempt ends the lower attempts and gets them refused, and that nothing
+    /// else ends or refuses an attempt.
     pub(crate) fn check(&self, ttl: Millis) -> Result<(), String> {
         let replacements = Replacements::of(self.opens.iter().cloned());
         let is_newest = |attempt: &TaskAttempt, at: Millis| {

@@ -1,4 +1,4 @@
-//! Single gRPC calls to chosen nodes. Unlike the client library, it repeats nothing.
+//! Makes single gRPC calls to chosen nodes. Unlike the client library, a `Caller` never retries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use crate::{MachineId, Millis, recording};
 pub(crate) const ANSWER_WITHIN: Millis = 1_500;
 /// How long an acquire may queue.
 const WAIT: Millis = 900;
-/// Refusals that leave the outcome open.
+/// Refusals after which the call's outcome is unknown.
 const UNKNOWN: [Reason; 4] = [
     Reason::NoLeader,
     Reason::NoQuorum,
@@ -64,9 +64,9 @@ pub(crate) struct Caller {
     pub(crate) network: Network,
     pub(crate) machine: MachineId,
     pub(crate) nodes: NodeId,
-    /// Of the sessions that it opens. It is also how long a write may take.
+    /// The TTL of the sessions that this caller opens. It is also the time-out of a write.
     pub(crate) ttl: Millis,
-    /// Whether the cluster has permissions. Otherwise no call has a token.
+    /// Whether the cluster has permissions. If it has none, calls carry no token.
     pub(crate) is_guarded: bool,
     channels: Arc<Mutex<BTreeMap<NodeId, Channel>>>,
 }
@@ -106,7 +106,8 @@ impl Caller {
         InterceptedService::new(channel.clone(), bearer)
     }
 
-    /// Gives up after `within`, and then takes a new connection to that node.
+    /// Awaits a call for at most `within`. After a time-out, the next call to that node uses a new
+    /// connection.
     pub(crate) async fn bounded<T>(
         &self,
         node: NodeId,
@@ -120,7 +121,7 @@ impl Caller {
         })
     }
 
-    /// Makes a call, and enters it in the ledger. `None` if its outcome is unknown.
+    /// Makes a call, and records it in the ledger. Returns `None` if its outcome is unknown.
     pub(crate) async fn call(
         &self,
         node: NodeId,
@@ -151,7 +152,7 @@ impl Caller {
         };
         let outcome = match answer.map_err(|status| reason_of(&status)) {
             Ok(answer) => Ok(answer),
-            // It was opened, and has ended before the reply.
+            // The session was opened, but ended before the reply, so the outcome counts as unknown.
             Err(Some(Reason::SessionExpired | Reason::SessionStalled)) if is_open => return None,
             Err(reason) => Err(reason.filter(|reason| !UNKNOWN.contains(reason))?),
         };
@@ -285,7 +286,8 @@ async fn end_grant(to: Connection, write: Write) -> tonic::Result<Answer> {
                     session_id,
                 })
                 .await?;
-            // For a grant that has ended, either answer is right.
+            // For a grant that has already ended, `released: false` and `EPOCH_SUPERSEDED` are both
+            // correct, so treat them alike.
             let ended = || epoch_proto::refusal(Reason::EpochSuperseded, "", &[]);
             reply
                 .get_ref()
@@ -537,7 +539,7 @@ pub(crate) async fn keep_alive(to: Connection, session_id: String) -> tonic::Res
     }
 }
 
-/// Keeps the backup for a restore.
+/// Takes a backup, and keeps it for a later restore.
 async fn back_up(to: Connection) -> tonic::Result<Answer> {
     let mut client = ClusterServiceClient::new(to);
     let mut bytes = Vec::new();

@@ -38,13 +38,15 @@ pub(crate) const OPERATOR: &str = "root";
 const FOLDER: &str = "/data";
 /// The boot clock when a run begins.
 const FIRST_BOOT: Duration = Duration::from_secs(1_000);
-/// Small, so that nodes write snapshots, purge their logs and send snapshots within one run.
+/// Small storage limits, so that nodes write snapshots, purge their logs and send snapshots within
+/// one run.
 const STORAGE: Storage = Storage {
     snapshot_log_bytes: Some(8 << 10),
     log_segment_bytes: 16 << 10,
 };
 
-/// Only names in the simulated network. Clients send a token in plaintext only to loopback.
+/// A node's addresses, which are only names in the simulated network. They are loopback addresses
+/// because clients send a token in plaintext only to loopback.
 pub(crate) fn addresses(node: NodeId) -> Addresses {
     Addresses {
         client: format!("127.0.0.{node}:7600"),
@@ -53,7 +55,8 @@ pub(crate) fn addresses(node: NodeId) -> Addresses {
     }
 }
 
-/// Each node at the first peer address of the next, so that every old address reaches a wrong node.
+/// Moves each node to the original peer address of the next node, so that every old address reaches
+/// a wrong node.
 pub(crate) fn rotated_addresses(count: NodeId) -> BTreeMap<NodeId, Addresses> {
     let rotated = |node| Addresses {
         peer: addresses(node % count + 1).peer,
@@ -101,7 +104,7 @@ pub(crate) fn bootstrap_files(
     })
 }
 
-/// A resource's verifier, with the keys of `nodes` and the `restored` ones.
+/// A resource's verifier, which trusts the keys of `nodes` and the `restored` keys.
 pub(crate) fn verifier(nodes: impl Iterator<Item = NodeId>, restored: &[VerifyingKey]) -> Verifier {
     let keys = nodes.map(|node| signing_key(node).verifying_key().clone());
     Verifier::new(CLUSTER, keys.chain(restored.iter().cloned()).collect())
@@ -109,7 +112,7 @@ pub(crate) fn verifier(nodes: impl Iterator<Item = NodeId>, restored: &[Verifyin
 
 pub(crate) struct NodeMachine {
     bootstrap: BootstrapFile,
-    /// On the real disk.
+    /// The folder with the node's signing keys. It is on the real disk, not the simulated one.
     keys: TempDir,
     pub(crate) disk: SimFs,
     pub(crate) flush: Millis,
@@ -118,7 +121,7 @@ pub(crate) struct NodeMachine {
     pub(crate) disk_hangs: bool,
     /// Whether this process may have seen its disk fail.
     pub(crate) may_have_failed: bool,
-    /// The node as of its last step.
+    /// The node's state after its last step.
     pub(crate) seen: Inspection,
     pub(crate) stall: Millis,
     pub(crate) clock_ahead_ms: i64,
@@ -156,7 +159,7 @@ impl NodeMachine {
         }
     }
 
-    /// With the keys and the data of a real folder.
+    /// A machine with the keys and the data from a folder on the real disk.
     pub(crate) fn from_folder(bootstrap: BootstrapFile, folder: &Path) -> Self {
         let machine = Self::new(bootstrap, 0);
         let keys = machine.keys.path().join("keys");
@@ -206,7 +209,7 @@ impl NodeMachine {
         self.process = Some(Process::start(process_id, network.now(), main));
     }
 
-    /// Ends the process. `disk` is what the next one finds.
+    /// Ends the process. The next process starts on `disk`.
     pub(crate) fn crash(&mut self, disk: SimFs) {
         self.process = None;
         self.node = Arc::default();
@@ -215,7 +218,8 @@ impl NodeMachine {
         self.seen = Inspection::default();
     }
 
-    /// Ends the process, and does what `epochd move` does while the members are still the first.
+    /// Ends the process, and changes the stored addresses as `epochd move` does for a cluster that
+    /// still has its original members.
     pub(crate) fn stop_and_move(&mut self, moves: BTreeMap<NodeId, Addresses>) {
         self.crash(self.disk.restart_process());
         self.heal(self.flush);
@@ -225,7 +229,7 @@ impl NodeMachine {
         stored.unwrap().store_moves(moves).unwrap();
     }
 
-    /// Ends its faults.
+    /// Ends all faults of this machine.
     pub(crate) fn heal(&mut self, flush: Millis) {
         self.flush = flush;
         self.disk_hangs = false;
@@ -235,7 +239,7 @@ impl NodeMachine {
             .fail_at(u64::MAX / 2, DiskFault::Broken, Repeat::Once);
     }
 
-    /// All disk operations fail, from the one of this number on.
+    /// Makes every disk operation fail, starting with operation number `first`.
     pub(crate) fn fail_disk(&mut self, fault: DiskFault, first: u64) {
         self.disk.fail_at(first, fault, Repeat::Forever);
         self.may_have_failed = true;
@@ -282,7 +286,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
     let stop = CancellationToken::new();
     let node = Node::start(foundation, config, &tasks, &stop).await;
     let node = node.unwrap_or_else(|error| SimulatedProgram.stop(&format!("{error:#}")));
-    // It does not ask its peers first, so it often starts at an outdated address.
+    // The simulated node does not ask its peers for its address first, so it often starts at an
+    // outdated address.
     let own = node.consensus.take_own_addresses();
     let listen = |address| UnboundedReceiverStream::new(network.listen(node.id, address));
 

@@ -18,5 +18,5 @@ pub(crate) const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
 /// The wall clock when a run begins.
 pub(crate) const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
 
-/// The most that a node's clock gains within a TTL or a lock delay, and its rounding.
+/// The most time that a node's clock gains within a TTL or a lock delay, including rounding.
 pub(crate) const DRIFT: Millis = 8;

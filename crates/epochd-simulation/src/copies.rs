@@ -14,12 +14,14 @@ use crate::network::Network;
 use crate::{MachineId, Millis, recording};
 
 const POLL: Duration = Duration::from_millis(100);
-/// Most copies come while their grant is still held.
+/// The choices for a copy's longest delay. Most are short, so that most copies arrive while their
+/// grant is still held.
 const DELAYS_MAX: [Millis; 4] = [100, 500, 1_000, 6_000];
-/// Before each gRPC message: a flag, and its length.
+/// The size of gRPC's prefix before each message: a flag and the message's length.
 const PREFIX_BYTES: usize = 5;
 
-/// One message of a request. That of a stream of batches has several calls.
+/// A copy of one gRPC message of a request. A message on a stream of batches contains several
+/// calls.
 pub(crate) type CallCopy = http::Request<Bytes>;
 
 /// Passes a request on to its node, and copies its messages if they come from a copied machine.
@@ -64,7 +66,7 @@ pub(crate) async fn repeat(caller: Caller, until: Millis) {
         }
     }
     caller.network.links().copied = 0..0;
-    // Its process must outlive the last copies.
+    // Never return, because this process must outlive the last copies.
     std::future::pending().await
 }
 
@@ -75,7 +77,7 @@ async fn send_late(caller: Caller, copy: CallCopy) {
     let request = copy.map(|message| Body::new(Full::new(message)));
     let sending = async {
         let answer = caller.connection(node, OPERATOR).oneshot(request).await;
-        // A node cancels a call whose answer is not read.
+        // Read the whole answer, because a node cancels a call whose answer is not read.
         if let Ok(answer) = answer
             && answer.into_body().collect().await.is_ok()
         {

@@ -1,7 +1,7 @@
 //! The scenario of a seed.
 //!
-//! Each seed draws its own few kinds of faults, and uses only those. An even mix of all kinds would
-//! almost never give the same two or three in a row.
+//! Each seed draws a few kinds of faults, and uses only those kinds. An even mix of all kinds would
+//! almost never produce the same two or three faults in a row.
 
 use std::ops::Range;
 
@@ -12,13 +12,13 @@ use fastrand::Rng;
 use crate::Millis;
 use crate::scenario::{Fault, FaultKind, Moment, NEVER, Pace, Scenario, Target};
 
-/// Passing faults begin and end between these times.
+/// Temporary faults begin and end between these times.
 const FAULTS: Range<Millis> = 2_000..10_000;
-/// A run of this length sees the end of grants that nobody has claimed.
+/// A run must last this long to see the cluster end the grants that nobody has claimed.
 const UNCLAIMED_END_BY: Millis = 22_000;
 const ROUND_TRIPS: &[Millis] = &[0, 0, 0, 0, 2, 2, 20, 80, 150, 250];
 const FLUSHES: &[Millis] = &[0, 0, 2, 2, 2, 10, 10, 100, 400, 1_200];
-/// Several round trips fit into it.
+/// A flush jitter that is as long as several round trips.
 const LONG_JITTER: Millis = 300;
 
 impl Scenario {
@@ -44,7 +44,7 @@ impl Scenario {
         if random.u8(0..3) < of_3 && !scenario.has_rollback() {
             add_lasting_faults(random, &mut scenario);
         }
-        // A shorter session could not even be opened and used.
+        // With a shorter TTL, a session could not even be opened and used.
         let ttl = pick(random, &[2_000, 4_000, 10_000]).max(scenario.commit_time() * 8);
         let work = &mut scenario.work;
         work.ttl = ttl;
@@ -82,8 +82,9 @@ fn node(random: &mut Rng, nodes: NodeId) -> Target {
     }
 }
 
-/// A node to remove, or one that is broken meanwhile. Mostly a follower, as in real clusters: [`node`]
-/// would mostly pick the leader for both, and so remove the broken node.
+/// Picks a node to remove, or a node that is broken during a removal. It is mostly a follower, as
+/// in real clusters. [`node`] would mostly pick the leader for both roles, so the broken node would
+/// be the removed one.
 fn member(random: &mut Rng) -> Target {
     match random.u8(0..5) {
         0 => Target::Leader,
@@ -98,7 +99,7 @@ fn during(random: &mut Rng) -> Range<Millis> {
     at..at + lasts
 }
 
-/// A fault of one machine, which may pass or stay.
+/// A fault of one machine, which can be either temporary or lasting.
 fn machine_fault(random: &mut Rng, nodes: NodeId) -> FaultKind {
     let kinds = [
         FaultKind::Kill,
@@ -147,7 +148,8 @@ fn passing_faults(random: &mut Rng, scenario: &Scenario) -> Vec<Fault> {
         let kind = pick(random, &kinds);
         let during = during(random);
         if random.u8(0..4) < aimed_of_4 {
-            // It waits from early on, so that one fault's election sets off the next.
+            // The fault is armed early, so that the election after one fault can trigger the next
+            // fault.
             let at = pick(random, &[0, FAULTS.start, during.start]);
             return kind.of(
                 Target::At(pick(random, &moments)),
@@ -186,7 +188,8 @@ fn begin_with_elections(random: &mut Rng, scenario: &mut Scenario) {
     scenario.faults.splice(..0, faults);
 }
 
-/// Each of these is withstood only without the others: see the promises.
+/// Sometimes adds one rare fault. The promises cover each of these faults only if none of the
+/// others occurs.
 fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
     let nodes = scenario.nodes;
     let faults = &mut scenario.faults;
@@ -233,7 +236,8 @@ fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
     }
 }
 
-/// A node is away until the others have purged what it lacks, and fails again while it installs a snapshot.
+/// Keeps a node away until the other nodes have purged the entries that it lacks. The node then
+/// fails again while it installs a snapshot.
 fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
     scenario.workers = 3;
     scenario.work.hold = 40;
@@ -250,7 +254,8 @@ fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
     ]);
 }
 
-/// Mostly on a minority. If all nodes have one, only the status must be true.
+/// Adds faults that never end, mostly on a minority of the nodes. If all nodes have such a fault,
+/// the only requirement is that their status is true.
 fn add_lasting_faults(random: &mut Rng, scenario: &mut Scenario) {
     for _ in 0..random.u64(1..=scenario.nodes / 2) {
         let mut kind = machine_fault(random, scenario.nodes);

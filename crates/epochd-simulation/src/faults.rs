@@ -33,7 +33,7 @@ impl World<'_> {
         self.apply_faults();
     }
 
-    /// Sets off the first fault that waits for this moment.
+    /// Triggers the first planned fault that waits for this moment.
     pub(crate) fn aim(&mut self, moment: Moment, node: NodeId, now: Millis) {
         let waits = |fault: &Fault| fault.target == Target::At(moment) && fault.at <= now;
         if let Some(position) = self.planned.iter().position(waits)
@@ -50,7 +50,7 @@ impl World<'_> {
     }
 
     fn restore(&mut self, backup: Vec<u8>, now: Millis) {
-        // The operator's clock is right.
+        // The restore runs with a correct clock.
         let machine = self.nodes.values_mut().next().unwrap();
         machine.clock_ahead_ms = 0;
         machine.enter(now);
@@ -203,7 +203,7 @@ impl World<'_> {
                 }
             }
         }
-        // A process that is started must not begin inside a pause.
+        // Do not start a process while its node is paused.
         let is_pause = |active: &&ActiveFault| matches!(active.fault.kind, FaultKind::Pause);
         down.extend(
             self.active

@@ -16,7 +16,7 @@ pub(crate) fn size(node: &Node) -> u64 {
     node.state.read().history().map_or(0, |edge| edge.size())
 }
 
-/// Whether the node has every leaf, and at least `size_min` of them.
+/// Whether the node has every leaf of the history, and at least `size_min` leaves.
 pub(crate) fn is_whole(node: &Node, size_min: u64) -> bool {
     let numbers = node.history.store.read(|view| Ok(view.unbroken())).unwrap();
     numbers.start == 0 && numbers.end >= size_min
@@ -35,7 +35,8 @@ fn blocks(node: &Node) -> Vec<Block> {
     read.unwrap()
 }
 
-/// Returns how many grants it compared. A node that `may_forget` can lack what workers saw.
+/// Checks a node's history, and returns how many grants were compared. With `may_forget`, the
+/// history may lack grants that workers saw.
 pub(crate) fn check(node: &Node, seen: &Recording, may_forget: bool) -> Result<usize, String> {
     let blocks = blocks(node);
     let state = node.state.read();
@@ -114,8 +115,8 @@ pub(crate) fn check(node: &Node, seen: &Recording, may_forget: bool) -> Result<u
     Ok(causes.len())
 }
 
-/// Whether a cause fits what the worker did. `release` is `None` if it never got the grant. Workers
-/// neither close, stall, transfer, reissue nor revoke.
+/// Whether the cause of a grant's end fits what the worker did. `release` is `None` if the worker
+/// never got the grant. Workers never close, stall, transfer, reissue or revoke.
 fn fits(
     cause: Cause,
     release: Option<Release>,

@@ -12,9 +12,9 @@ use crate::caller::{Caller, Connection};
 use crate::cluster::OPERATOR;
 use crate::recording;
 
-/// Its scopes begin with this.
+/// The prefix of the hoarder's scopes.
 pub(crate) const PREFIX: &str = "hoard/";
-/// It makes this many calls, for 64 scopes each.
+/// The number of the hoarder's calls, each of which acquires 64 scopes.
 const CALLS: u64 = 24;
 
 pub(crate) async fn hoard(caller: Caller) {

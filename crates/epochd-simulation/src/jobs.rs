@@ -1,5 +1,5 @@
-//! A job queue that delivers a few tasks again and again, also out of order. Most attempts hang, and
-//! keep renewing. Each call goes to a random node.
+//! A job queue that delivers a few tasks again and again, sometimes out of order. Most attempts
+//! hang but keep renewing their sessions. Each call goes to a random node.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::cluster::OPERATOR;
 use crate::{Millis, one_call, recording};
 
 const TASKS: usize = 3;
-/// Fewer than the tasks, so that attempts also wait for other tasks.
+/// There are fewer scopes than tasks, so that attempts also wait for other tasks.
 const SCOPES: u64 = 2;
 const PAUSE_MAX: Millis = 400;
 const RENEWALS_MAX: u8 = 8;
@@ -40,11 +40,11 @@ pub(crate) async fn deliver(caller: Caller, until: Millis) {
         tokio::spawn(Delivery { caller, attempt }.work());
         pause().await;
     }
-    // Its process must outlive the last deliveries.
+    // Never return, because this process must outlive the last deliveries.
     std::future::pending().await
 }
 
-/// Sometimes none, so that calls race.
+/// Sleeps for a random time. The time is sometimes zero, so that calls race.
 async fn pause() {
     let ms = fastrand::u64(0..PAUSE_MAX).saturating_sub(PAUSE_MAX / 8);
     sleep(Duration::from_millis(ms)).await;
@@ -71,7 +71,8 @@ impl Delivery {
         }
     }
 
-    /// The error is `None` if no node has answered.
+    /// Makes one call to a random node. The error is the reason of the refusal, or `None` if the
+    /// node did not answer.
     async fn call<T, F>(&self, call: impl FnOnce(Connection) -> F) -> Result<T, Option<Reason>>
     where
         F: Future<Output = tonic::Result<T>>,
@@ -83,7 +84,8 @@ impl Delivery {
         answer.map_err(|status| reason_of(&status))
     }
 
-    /// Every other one tries the scope in the same call.
+    /// Opens a session for this attempt. Half of the opens also try to acquire the scope in the
+    /// same call.
     async fn open(&self, scope: &Scope) -> Option<SessionId> {
         let first = || one_call::first_acquire(&self.caller, scope.as_str());
         let request = v1::OpenRequest {
@@ -138,7 +140,8 @@ impl Delivery {
         }
     }
 
-    /// It goes on after a refusal, because another node might still acknowledge it.
+    /// Sends a random number of keepalives. It continues after a refusal, to find a node that still
+    /// acknowledges the ended session.
     async fn renew(&self, id: SessionId) {
         for _ in 0..fastrand::u8(0..=RENEWALS_MAX) {
             pause().await;

@@ -1,7 +1,8 @@
 //! Checks the tenants' calls for linearizability, along the log's order.
 //!
-//! The model runs each write when the first node applies it. A call's answer must be the model's, at
-//! some step between the last one before the call and the last one before its answer.
+//! The model runs each write when the first node applies it. A call's answer must equal the model's
+//! answer at some step while the call was in flight: from the last step before the call to the last
+//! step before its answer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ struct Step {
     at: Millis,
     /// `None` for the first step, and for a restore.
     write: Option<(Write, Outcome)>,
-    /// Whether the leader made it up: it is a timer's.
+    /// Whether one of the leader's timers made this write, rather than a call.
     is_timer: bool,
     events: Vec<Event>,
     model: Arc<Model>,
@@ -37,9 +38,10 @@ pub(crate) struct Call {
     /// A tenant's token. `None` for the operator.
     pub(crate) token: Option<String>,
     pub(crate) sent: Millis,
-    /// The last step when it was sent.
+    /// The model's last step at the time when the call was sent.
     pub(crate) from: usize,
-    /// The last step when it was answered, and that answer. `None` while its outcome is unknown.
+    /// The model's last step at the time of the answer, and the answer itself. `None` while the
+    /// outcome is unknown.
     pub(crate) answered: Option<(usize, Outcome)>,
 }
 
@@ -47,10 +49,11 @@ pub(crate) struct Call {
 #[derive(Debug, Clone)]
 pub(crate) struct Watch {
     pub(crate) token: String,
-    /// The last step before its first call, and before the first reply.
+    /// The model's last step before the watch's first call, and its last step before the first
+    /// reply.
     pub(crate) begun: (usize, usize),
     pub(crate) events: Vec<Event>,
-    /// It claims to have the events of all entries before this index.
+    /// The watch claims to have delivered the events of all entries before this index.
     pub(crate) reached: u64,
 }
 
@@ -125,7 +128,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The cluster goes on from its backup of the state at `index`.
+    /// Resets the model to the backup of the state at `index`, as a restore does.
     pub(crate) fn restore(&mut self, index: u64, at: Millis) {
         let backed_up = self.steps.iter().rfind(|step| step.index <= index).unwrap();
         self.model = Model::clone(&backed_up.model);
@@ -133,7 +136,8 @@ impl Ledger {
         self.push(u64::MAX, at, None, false);
     }
 
-    /// `ttl` is that of the tenants' sessions.
+    /// Checks every answer, write and watch against the model. `ttl` is the TTL of the tenants'
+    /// sessions.
     pub(crate) fn check(&self, ttl: Millis) -> Result<(), String> {
         for call in &self.calls {
             if let Some((until, outcome)) = &call.answered
@@ -164,7 +168,8 @@ impl Ledger {
         {
             return true;
         }
-        // After a restore, an epoch of the lost cluster may be one that this one has not reached.
+        // After a restore, a revoke may name an epoch from the lost cluster that the restored
+        // cluster has not reached yet.
         if let (
             Operation::Write(Write::Revoke(_, scope, Some(epoch))),
             Err(Reason::InvalidArgument),
@@ -174,13 +179,15 @@ impl Ledger {
         }
         let read = || model.read(&call.operation);
         match refusal(model, call) {
-            // A wait that has ended says why.
+            // A wait that has already ended may report why it ended, instead of
+            // `PERMISSION_DENIED`.
             Some(Err(Reason::PermissionDenied)) if matches!(read(), Some(Err(why)) if *outcome == Err(why)) =>
             {
                 matches!(call.operation, Operation::Write(_))
             }
             Some(refusal) => refusal == *outcome,
-            // Only the leader knows of a stall.
+            // Only the leader knows about a stall. The model does not, so it still accepts the
+            // call.
             None if *outcome == Err(Reason::SessionStalled) => {
                 read().is_some_and(|answer| answer.is_ok())
             }
@@ -188,7 +195,7 @@ impl Ledger {
         }
     }
 
-    /// When the calls were sent that renewed a session.
+    /// The send times of the calls that renewed a session.
     fn renewals(&self, id: SessionId) -> impl Iterator<Item = Millis> {
         let renews = move |call: &&Call| match (&call.operation, &call.answered) {
             (Operation::Read(Read::KeepAlive(renewed)), Some((_, Ok(_)))) => *renewed == id,
@@ -198,7 +205,8 @@ impl Ledger {
         self.calls.iter().filter(renews).map(|call| call.sent)
     }
 
-    /// A write has a call that was allowed to make it, or is a timer's. No session expires early.
+    /// Checks that the write of a step comes from a timer, or from a call that was allowed to make
+    /// it. Also checks that no session expires early.
     fn check_cause(&self, at: usize, ttl: Millis) -> Result<(), String> {
         let step = &self.steps[at];
         let before = &self.steps[at - 1].model;
@@ -227,7 +235,8 @@ impl Ledger {
         }
     }
 
-    /// A watch has exactly the events from its start on, and none from after its token's removal.
+    /// Whether a watch has exactly the events from its start on, and no event from after its
+    /// token's removal.
     fn is_whole(&self, watch: &Watch) -> bool {
         (watch.begun.0..=watch.begun.1).any(|start| {
             let steps = self.steps[start + 1..].iter();
@@ -269,7 +278,8 @@ impl Ledger {
     }
 }
 
-/// After a later write, a copy may be refused in place of its replay. Either way it changes nothing.
+/// Whether a copy of a write was refused as too old instead of being replayed. That is allowed
+/// after a later write, and the copy changes nothing in either case.
 fn is_too_old_to_replay(model: &Model, write: &Write, expected: &Outcome, got: &Outcome) -> bool {
     match (write, expected, got) {
         (Write::Record { scope, .. }, Ok(Answer::Replayed(at)), Err(Reason::RequestIdTooOld)) => {
@@ -286,7 +296,7 @@ fn is_foreign(model: &Model, call: &Call) -> bool {
     owner.is_some() && owner != caller
 }
 
-/// The answer of the access check, unless it admits the call.
+/// The answer with which the access check refuses a call, or `None` if the check admits it.
 fn refusal(model: &Model, call: &Call) -> Option<Outcome> {
     let token = call.token.as_ref()?;
     if !model.has_token(token) {

@@ -3,8 +3,9 @@
 //! Nodes, openraft, the log, gRPC and the clients are real. Time, the network and the disks are
 //! simulated. TLS and the state cache are left out.
 //!
-//! One real clock remains: h2 forgets a cancelled stream after a real second. That changes the order in
-//! which the calls of a broken connection fail, so from then on a slow machine can take another path.
+//! One real clock remains: h2 forgets a cancelled stream after a real second. That changes the
+//! order in which the calls of a broken connection fail, so from then on the same seed can run
+//! differently on a slow machine.
 //!
 //! | File | Holds |
 //! | --- | --- |
@@ -55,7 +56,7 @@ mod world;
 mod writers;
 mod writes;
 
-/// As in the program.
+/// The allocator that `epochd` uses too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,6 +1,6 @@
 //! A small model of the API, written from the manual. It shares no code with the state machine.
 //!
-//! It covers the tenants' sessions and scopes. It knows no limits, and forgets nothing.
+//! The model covers the tenants' sessions and scopes. It enforces no limits, and forgets nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ type Outcome = Result<Answer, Reason>;
 pub(crate) struct CommitPoint {
     pub(crate) index: u64,
     pub(crate) offset: u32,
-    /// The time in its batch.
+    /// The wall time in the write's batch.
     pub(crate) wall_ms: Option<u64>,
     pub(crate) at: Millis,
 }
@@ -28,10 +28,10 @@ pub(crate) struct Model {
     sessions: Vec<Session>,
     scopes: BTreeMap<Scope, ScopeState>,
     records: BTreeMap<Scope, Record>,
-    /// By label.
+    /// The valid tokens, by label.
     tokens: BTreeSet<String>,
     permitted: BTreeSet<String>,
-    /// Since the caller last took them.
+    /// The events since the caller last took them.
     pub(crate) events: Vec<Event>,
 }
 
@@ -40,7 +40,7 @@ struct Session {
     id: SessionId,
     tenant: String,
     has_key: bool,
-    /// Why each request that has ended yields no grant any more.
+    /// For each request id that has ended, the reason why it can no longer yield a grant.
     spent: BTreeMap<u64, Reason>,
 }
 
@@ -48,7 +48,7 @@ struct Session {
 struct ScopeState {
     epoch: u64,
     grant: Option<Claim>,
-    /// The grant that was transferred to make this one.
+    /// The session and epoch of the earlier grant, if the current grant came from a transfer.
     from: Option<(SessionId, u64)>,
     delayed_until: Option<Millis>,
     queue: Vec<Claim>,
@@ -58,7 +58,7 @@ struct ScopeState {
 #[derive(Debug, Clone, Copy)]
 struct Claim {
     session: SessionId,
-    /// 0 for a transferred grant.
+    /// The request id, or 0 for a transferred grant.
     request: u64,
     lock_delay: Millis,
 }
@@ -89,7 +89,7 @@ impl Model {
         self.session(id).ok().map(|session| session.tenant.as_str())
     }
 
-    /// The live session that was opened there.
+    /// The live session that was opened at this log position.
     pub(crate) fn session_at(&self, index: u64, offset: u32) -> Option<SessionId> {
         let mut ids = self.sessions.iter().map(|session| session.id);
         ids.find(|id| (id.index, id.offset) == (index, offset))
@@ -105,7 +105,7 @@ impl Model {
         scope.is_some_and(|scope| scope.delayed_until > Some(at))
     }
 
-    /// All sessions end. Their lock delays apply.
+    /// Ends all sessions, as a restore does. The lock delays of their grants apply.
     pub(crate) fn restore(&mut self) {
         self.sessions.clear();
         for scope in self.scopes.values_mut() {
@@ -115,11 +115,11 @@ impl Model {
         }
     }
 
-    /// The answer to a call that changes nothing, if it could be one.
+    /// The answer that a call gets if it changes nothing. `None` if the call must change something.
     pub(crate) fn read(&self, operation: &Operation) -> Option<Outcome> {
         match operation {
             Operation::Read(read) => Some(self.answer(read)),
-            // A call that has waited.
+            // An acquire that waited is answered later, like a repeat of its request.
             Operation::Write(Write::Acquire {
                 session,
                 request,
@@ -413,7 +413,7 @@ impl Model {
         self.session(id)?;
         let known = self.repeat(id, request, scope);
         if known == Ok(None) {
-            // The acquire may still be on its way.
+            // The acquire may still be on its way, so use up its request id.
             self.spend(id, request, Reason::WaitCancelled);
         }
         let is_this_request = |claim: &Claim| (claim.session, claim.request) == (id, request);
@@ -481,7 +481,7 @@ impl Model {
         Ok(Answer::Epoch(epoch))
     }
 
-    /// `id` is the grant's epoch and the request id.
+    /// Puts or deletes a record. `id` is the grant's epoch and the request id.
     fn write_record(
         &mut self,
         scope: Scope,
@@ -523,7 +523,7 @@ impl Model {
         session.map(|session| session.spent.insert(request, why));
     }
 
-    /// Returns whether there was any.
+    /// Ends the waits that match `ends`. Returns whether there were any.
     fn end_waits(&mut self, ends: impl Fn(&Claim) -> bool, why: Reason) -> bool {
         let mut ended = Vec::new();
         for scope in self.scopes.values_mut() {
@@ -567,7 +567,8 @@ impl Model {
         self.events.push(event);
     }
 
-    /// Gives a free scope to its first waiter. Without the time, it is kept for that waiter.
+    /// Gives a free scope to its first waiter. If the batch has no wall time, the scope is only
+    /// reserved for that waiter.
     fn hand_over(&mut self, scope: &Scope, place: CommitPoint) {
         let next = self.next_epoch(scope, place);
         let state = self.scope(scope);

@@ -26,7 +26,8 @@ use crate::constants::FIRST_WORKER;
 use crate::copies::CallCopy;
 use crate::{MachineId, Millis};
 
-/// More than HTTP/2 has in flight, so a delivery never waits for its reader.
+/// The size of a connection's buffer. It is more than HTTP/2 has in flight, so a delivery never
+/// waits for its reader.
 const BUFFER_BYTES: usize = 64 << 20;
 
 pub(crate) type Accepted = (DuplexStream, MachineId);
@@ -39,21 +40,23 @@ pub(crate) struct Network {
 
 #[derive(Default)]
 pub(crate) struct Links {
-    /// Between nodes. Workers are next to every node.
+    /// The round-trip time between nodes. Workers reach every node without this delay.
     pub(crate) round_trip: Millis,
     /// Each delivery takes up to this much longer.
     pub(crate) jitter: Millis,
-    /// From one machine to another, nothing arrives.
+    /// The pairs (sender, receiver) between which nothing arrives.
     pub(crate) cut: BTreeSet<(MachineId, MachineId)>,
     /// Machines without power.
     pub(crate) off: BTreeSet<MachineId>,
-    /// Machines that can open no connection, and whether an attempt waits for its time-out.
+    /// The machines that can open no connection. The value says whether a try hangs until its
+    /// time-out, or fails at once.
     pub(crate) cannot_connect: BTreeMap<MachineId, bool>,
-    /// More than this from a node to another in one step stalls the connection.
+    /// If a node writes more than this many bytes to another node in one step, the connection
+    /// stalls.
     pub(crate) write_bytes_max: BTreeMap<MachineId, usize>,
     /// The machines whose calls are copied.
     pub(crate) copied: Range<MachineId>,
-    /// What the nodes have received from them.
+    /// The messages that the nodes have received from the `copied` machines.
     pub(crate) copies: Vec<CallCopy>,
     /// The machines at which something has arrived.
     woken: Vec<MachineId>,
@@ -125,7 +128,7 @@ impl Network {
         }
     }
 
-    /// The port is closed once the receiver is dropped.
+    /// Listens on `address`. The port is closed once the returned receiver is dropped.
     pub(crate) fn listen(
         &self,
         machine: MachineId,
@@ -165,7 +168,7 @@ impl Network {
         Ok(near)
     }
 
-    /// Waits for one exchange of packets. A lost one is sent again after a second.
+    /// Waits for one exchange of packets. A lost packet is sent again after a second.
     async fn round_trip(&self, from: MachineId, to: MachineId) {
         while self.links().is_cut(from, to) || self.links().is_cut(to, from) {
             sleep(Duration::from_secs(1)).await;
@@ -195,12 +198,14 @@ impl Links {
         now: Millis,
         random: &mut fastrand::Rng,
     ) -> bool {
-        // Drawn once, so that the size of a message changes nothing.
+        // The jitter is drawn once for all reads, so that the size of a message does not change the
+        // run.
         let mut jitter = None;
         let mut written = 0;
         while from.is_readable.0.load(Relaxed) {
             let Some(bytes) = from.read() else { break };
-            // It was written in the last step, so a millisecond has passed already.
+            // The bytes were written in the last step, so one millisecond of the delay has already
+            // passed.
             let delay = self.delay(from.machine, to.machine).saturating_sub(1);
             let arrives = now + delay + *jitter.get_or_insert_with(|| random.u64(0..=self.jitter));
             written += bytes.len();
@@ -217,7 +222,8 @@ impl Links {
             if bytes.is_empty() {
                 return false;
             }
-            // This fails if the receiver has closed its socket, and the sender will learn of that.
+            // The write fails if the receiver has closed its socket. The error is ignored, because
+            // the sender learns of the close anyway.
             let context = &mut Context::from_waker(Waker::noop());
             drop(Pin::new(&mut to.stream).poll_write(context, bytes));
             from.in_flight.pop_front();

@@ -1,5 +1,5 @@
-//! Workers that open a session and acquire a new scope in one call. They send it several times, to random
-//! nodes, and also after they have closed the session.
+//! Workers that open a session and acquire a new scope in one call. They send that call several
+//! times, to random nodes, and also after they have closed the session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +33,8 @@ impl OneCallGrants {
         epochs.or_default().insert(epoch);
     }
 
-    /// P3: all copies of a call yield one epoch at most. P2: each answer has that epoch.
+    /// Checks P3, that all copies of a call yield at most one epoch, and P2, that each answer has
+    /// that epoch.
     pub(crate) fn check(&self) -> Result<(), String> {
         if let Some(((_, scope), _)) = self.logged.iter().find(|(_, epochs)| epochs.len() > 1) {
             return Err(format!(
@@ -68,7 +69,7 @@ pub(crate) async fn work(caller: Caller, until: Millis) {
         tokio::spawn(job(caller.clone()));
         pause().await;
     }
-    // Its process must outlive the last jobs.
+    // Never return, because this process must outlive the last jobs.
     std::future::pending().await
 }
 
@@ -111,7 +112,7 @@ fn record(grant: Option<v1::Grant>, is_closed: bool) {
         }
         if let Some(mut grant) = grant {
             recording.reach("a grant from an Open");
-            // It has a random id.
+            // Drop the certificate, because its random id would make equal runs differ.
             grant.certificate.clear();
             recording.one_call.answered.push(grant);
         }

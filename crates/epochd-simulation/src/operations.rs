@@ -7,7 +7,7 @@ use crate::Millis;
 
 /// The tenants' scopes begin with this.
 pub(crate) const PREFIX: &str = "api/";
-/// The first half of the tenants' open ids.
+/// The upper 64 bits of the tenants' open ids, by which the ledger recognises their sessions.
 pub(crate) const TENANT_MARK: u64 = 7;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,25 +52,26 @@ pub(crate) enum Write {
     CancelWait(SessionId, u64, Scope),
     Release(SessionId, Scope, u64),
     Transfer(SessionId, Scope, u64, SessionHash),
-    /// By this tenant, and only at this epoch.
+    /// A revoke by this tenant. If an epoch is given, the revoke applies only to that epoch.
     Revoke(String, Scope, Option<u64>),
-    /// Without a value, a delete. The intent is named after the value.
+    /// A put, or a delete if there is no value. The intent is named after the value.
     Record {
         session: SessionId,
         scope: Scope,
         epoch: u64,
         value: Option<Value>,
         expected: Option<u64>,
-        /// Only a write with a request id has one.
+        /// Only a write with a request id can have an intent.
         has_intent: bool,
         request: Option<u64>,
     },
-    /// A token's label is its tenant, a dash and a number. It is also its secret.
+    /// A token's label is its tenant, a dash and a number. The label also serves as the token's
+    /// secret.
     AddToken(String),
     RemoveToken(String),
     Permit(String),
     Forbid(String),
-    // The leader's timers.
+    // The leader's timers make the following writes.
     Expire(SessionId),
     EndWait(SessionId, u64),
     EndDelay(Scope, u64),
@@ -81,12 +82,12 @@ pub(crate) enum Answer {
     /// Whether anything changed.
     Done(bool),
     Opened(SessionId),
-    /// With whether the certificates name the holder's key.
+    /// The granted epochs, and whether the certificates name the holder's key.
     Granted {
         epochs: Vec<u64>,
         has_key: bool,
     },
-    /// Only the model answers this.
+    /// The acquire is queued. Only the model gives this answer.
     Waiting,
     Epoch(u64),
     Written(u64),
@@ -96,7 +97,7 @@ pub(crate) enum Answer {
         is_delayed: bool,
         queue: Vec<SessionHash>,
     },
-    /// Held scopes with their epochs, and those that are waited for.
+    /// The held scopes with their epochs, and the scopes that are waited for.
     Grants(Vec<(Scope, u64)>, Vec<Scope>),
     Record(Option<(Value, u64)>),
     Backup(Vec<(Scope, u64)>, Vec<(Scope, Value)>),
@@ -141,7 +142,7 @@ pub(crate) fn tenant_of_token(label: &str) -> &str {
 }
 
 impl Operation {
-    /// The session that it acts in.
+    /// The session in which this operation acts.
     pub(crate) fn session(&self) -> Option<SessionId> {
         match self {
             Self::Read(Read::Session(id) | Read::KeepAlive(id) | Read::Certify(id, ..))

@@ -1,4 +1,4 @@
-//! What must hold once a world's passing faults are over.
+//! What must hold once a world's temporary faults are over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,16 +11,19 @@ use crate::scenario::FaultKind;
 use crate::world::World;
 use crate::{Millis, history, hoarder, probe, recording};
 
-/// After the last fault, a new acquire must be granted within this time, so many commits, and two
-/// TTLs. Those are for a lost session, which may still hold the scope.
+/// After the last fault, a new acquire must be granted within this time, plus this many commits,
+/// plus two TTLs. The TTLs allow for a lost session, which may still hold the scope.
 const RESUMES_WITHIN: (Millis, u64) = (10_000, 20);
-/// A fault that stays adds this. Each faulty node may lead in turn, and take some seconds to give up.
+/// The extra time that a lasting fault adds to [`RESUMES_WITHIN`]. Each faulty node may lead in
+/// turn, and take some seconds to step down.
 const LASTING_FAULT_ADDS: Millis = 30_000;
-/// Once grants have resumed, every node must have the whole history within this time and so many commits.
+/// Once grants have resumed, every node must have the whole history within this time plus this many
+/// commits.
 const FETCHES_WITHIN: (Millis, u64) = (10_000, 20);
 
 impl World<'_> {
-    /// Goes on until the cluster serves, if it must, and every node's status has been true.
+    /// Runs the world until the cluster serves, if it is required to, and until every node has
+    /// reported a true status.
     pub(crate) fn resume(&mut self) -> Result<(), String> {
         let scenario = self.scenario;
         let mut within =
@@ -122,7 +125,8 @@ impl World<'_> {
         running.max_by_key(|machine| machine.seen.stored)?.node()
     }
 
-    /// Whether a majority of the voters is well, or would be without a change that had to be refused.
+    /// Whether the cluster is required to serve: a majority of the voters is healthy, or would be
+    /// healthy without a membership change that the cluster should have refused.
     fn must_serve(&self) -> bool {
         let mut unwell: BTreeSet<NodeId> =
             self.lost().chain(self.stopped.iter().copied()).collect();
@@ -130,7 +134,8 @@ impl World<'_> {
             return unwell.len() * 2 <= self.nodes.len();
         }
         unwell.extend(self.active.iter().flat_map(|active| &active.machines));
-        // A first leader that has sent nothing looks like the only disk that was not wiped.
+        // If no healthy node has stored an entry of the first leader, the nodes cannot tell that
+        // from wiped disks, so they need not elect another leader.
         let mut well = self.nodes.iter().filter(|(id, _)| !unwell.contains(id));
         if self.has_had_leader && well.all(|(_, machine)| machine.seen.stored.is_none()) {
             return false;
@@ -160,8 +165,9 @@ impl World<'_> {
         lost.map(|node| node.id)
     }
 
-    /// Goes on until every member has the history so far, without a gap. A lasting fault may prevent
-    /// that, and a rollback or a failing disk may take the last copy of a leaf.
+    /// Runs the world until every member has the history so far, without a gap. The check is
+    /// skipped with a lasting fault, which may prevent that, and after a rollback or a failing
+    /// disk, which may destroy the last copy of a leaf.
     pub(crate) fn fetch_histories(&mut self) -> Result<(), String> {
         let mut faults = self.scenario.faults.iter();
         let has_failed = faults.any(|fault| matches!(fault.kind, FaultKind::FailingDisk(_)));

@@ -1,7 +1,8 @@
 //! For each planted bug, a scenario that passes without it, and fails with it.
 //!
-//! Node 1 leads first, and node 2 next. The scenarios for the rules of the model follow its paths. In
-//! them node 3 is down or cut off before a rollback, or it would detect that.
+//! Node 1 leads first, and node 2 next. The scenarios for the rules of the model follow the model's
+//! paths. In those scenarios, node 3 is down or cut off before a rollback, because it would
+//! otherwise detect the rollback.
 
 use epoch_lab::planted::Bug;
 
@@ -128,8 +129,9 @@ bugs! {
         ])
     };
     late_vote_counts: LateVoteCounts, "the disks of a majority", far(3_800, 7_000, [
-        // Node 2 must be paused between its request for a vote and the answer. So node 3 answers the
-        // transfer's ping before it dies: a call on a broken connection fails at no fixed time.
+        // Node 2 must be paused between its request for a vote and the answer. To fix that timing,
+        // node 3 answers the transfer's ping before it dies, because a call on a broken connection
+        // fails at no fixed time.
         TransferLeader.of(Leader, 3_000..3_001),
         Kill.of(Node(3), 3_220..3_700),
         Cut(2).of(Node(3), 3_220..6_000),
@@ -174,8 +176,8 @@ bugs! {
     };
 }
 
-/// Node 1 is cut off, and node 2 leads and grants. At `rolled_back`, node 2 forgets that, and only node 1
-/// reaches it.
+/// Node 1 is cut off, and node 2 leads and grants. At `rolled_back`, node 2's disk is rolled back
+/// to before its election, and from then on only node 1 can reach node 2.
 fn deposed_until(rolled_back: Millis) -> Scenario {
     let faults = [
         Cut(2).of(Node(1), 2_000..rolled_back),
@@ -186,8 +188,8 @@ fn deposed_until(rolled_back: Millis) -> Scenario {
     scenario(rolled_back + 1_500, faults)
 }
 
-/// With a round trip of 100 ms, so that a fault can fall between a message and its answer.
-/// The workers begin at `from`.
+/// A scenario with a round trip of 100 ms, so that a fault can fall between a message and its
+/// answer. The workers begin at `from`.
 fn far<const N: usize>(from: Millis, ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = scenario(ends, faults);
     scenario.pace.round_trip = 100;

@@ -17,7 +17,8 @@ use crate::tenants::BURST;
 use crate::{Millis, recording};
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// From this flush time on, the manual lets calls fail although the verdict is `degraded`.
+/// If flushes take at least this long, the manual allows calls to fail although the verdict is
+/// `degraded`.
 const FAILING_FLUSH: Millis = 3_000;
 
 /// How long a job may take. Each of its calls is forwarded, and may wait for another entry and a purge.
@@ -25,10 +26,10 @@ pub(crate) fn job_within(commit_time: Millis) -> Millis {
     ANSWER_WITHIN + 24 * commit_time
 }
 
-/// What the verdicts may be, by the faults that stay.
+/// The damage from lasting faults, which decides the verdicts that a node may report.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Damage {
-    /// Otherwise `healthy` is wrong.
+    /// Whether no lasting fault disables a node. If one does, the verdict `healthy` is wrong.
     pub(crate) is_whole: bool,
     /// The flush time of a slow disk that writes may need, or 0.
     pub(crate) needed_flush: Millis,
@@ -72,8 +73,8 @@ pub(crate) async fn probe(caller: Caller, within: Millis, damage: Damage) {
     join_all((1..=caller.nodes).map(through)).await;
 }
 
-/// The result of a small job, and the node's verdict after it if it gives one. A large job goes first,
-/// until one has succeeded.
+/// Runs a small job through `node`. Returns the node's verdict after the job, if it gives one, and
+/// the job's result. Until a large job has succeeded on some node, a large job runs first.
 async fn attempt(
     caller: &Caller,
     node: NodeId,

@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::{Millis, recording};
 
-/// Precedes the reason of a node that stops itself.
+/// The prefix of the panic message of a node that stops itself.
 pub(crate) const STOPS: &str = "it stops: ";
 
 thread_local! {
@@ -40,15 +40,15 @@ impl Program for SimulatedProgram {
     }
 }
 
-/// Dropping it is a crash: no task runs again.
+/// A simulated process. Dropping it simulates a crash: none of its tasks runs again.
 pub(crate) struct Process {
     runtime: Runtime,
-    /// The time that its runtime has reached.
+    /// The time that the process's runtime has reached.
     reached: Millis,
     pub(crate) paused_until: Millis,
-    /// Whether something has arrived for it.
+    /// Whether data has arrived for the process.
     pub(crate) is_woken: bool,
-    /// How long it is left alone after its last step, unless it is woken.
+    /// How long after its last step the process gets its next step, unless it is woken.
     rest: Millis,
 }
 
@@ -60,7 +60,7 @@ impl Process {
     ) -> Self {
         record_panics();
         let mut builder = Builder::new_current_thread();
-        // Without this, `select!` and `watch` draw at random, and a run does not repeat.
+        // Without a seed, `select!` and `watch` draw at random, and a run cannot be repeated.
         #[cfg(tokio_unstable)]
         builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
         #[cfg(tokio_unstable)]
@@ -78,16 +78,16 @@ impl Process {
         }
     }
 
-    /// Whether it needs a step at `now`.
+    /// Whether the process needs a step at `now`.
     pub(crate) fn is_due(&self, now: Millis) -> bool {
         now >= self.paused_until && now >= self.reached + if self.is_woken { 0 } else { self.rest }
     }
 
-    /// Runs all that is due at `now`, and returns whether there was anything. Fails with the message of
-    /// a task's panic.
+    /// Runs all tasks that are due at `now`, and returns whether any ran. If a task panics, fails
+    /// with the panic's message.
     ///
-    /// tokio does not tell when its next timer fires. So an idle process rests for longer and longer, up
-    /// to `slack`, and its timers may be that late.
+    /// tokio does not reveal when its next timer fires. So an idle process is stepped at growing
+    /// intervals, up to `slack`, and its timers may fire that much too late.
     pub(crate) fn step(&mut self, now: Millis, slack: Millis) -> Result<bool, String> {
         let pause = Duration::from_millis(now - self.reached);
         self.reached = now + 1;
@@ -111,7 +111,8 @@ impl Process {
     }
 }
 
-/// tokio catches a task's panic, and the process would go on without that task.
+/// Installs a panic hook that records the panics of simulated tasks. Otherwise tokio would catch a
+/// task's panic, and the process would continue without that task.
 fn record_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

@@ -10,7 +10,8 @@ use epochd_machine::{EntryId, Leadership};
 pub(crate) struct RaftRules {
     /// The entries that any node has applied, by index.
     applied: BTreeMap<u64, EntryId>,
-    /// The entry before each leadership's first. With these, a log's last id gives all its others.
+    /// For each leadership, the entry before its first entry. With this map, the id of a log's last
+    /// entry determines all its other ids.
     bases: BTreeMap<Leadership, EntryId>,
     /// The last entry on each node's disk, whether the node runs or not.
     stored: BTreeMap<NodeId, Option<EntryId>>,
@@ -18,7 +19,8 @@ pub(crate) struct RaftRules {
 }
 
 impl RaftRules {
-    /// No two nodes apply different entries at one index. Returns whether this node is the first.
+    /// Checks that no two nodes apply different entries at one index. Returns whether this node is
+    /// the first to apply the entry.
     pub(crate) fn on_applied(&mut self, node: NodeId, entry: EntryId) -> Result<bool, String> {
         match self.applied.insert(entry.index, entry) {
             Some(other) if other != entry => Err(format!(
@@ -28,7 +30,8 @@ impl RaftRules {
         }
     }
 
-    /// Returns whether the node has lost entries by a truncation.
+    /// Records the last entry on a node's disk. Returns whether the node has lost entries by a
+    /// truncation.
     pub(crate) fn on_stored(
         &mut self,
         node: NodeId,
@@ -50,7 +53,7 @@ impl RaftRules {
         before.is_some_and(|before| self.lacks(last, before))
     }
 
-    /// Every later leader has all that any node has applied.
+    /// Checks that a newly elected leader has every entry that any node has applied.
     pub(crate) fn on_elected(&mut self, leadership: Leadership) -> Result<(), String> {
         if self.latest_leadership >= Some(leadership) {
             return Ok(());
@@ -65,7 +68,8 @@ impl RaftRules {
         }
     }
 
-    /// The same for every leader that crashes could still bring about. It takes fixed voters.
+    /// Checks that every node that could still win an election has every entry that any node has
+    /// applied. This check assumes that the voters never change.
     pub(crate) fn check_electable(&self, voters: usize) -> Result<(), String> {
         let Some(applied) = self.applied.values().next_back() else {
             return Ok(());

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use crate::scenario::Scenario;
 use crate::world::run;
 
-/// A test run takes the seeds from 0 on, unless `EPOCH_SEED` is set. `scripts/test soak` takes many more.
+/// The default number of seeds. They start at 0, unless `EPOCH_SEED` is set. `scripts/test soak`
+/// runs many more.
 const SEEDS: u64 = 4;
 /// A run of this many seeds must reach every state in [`RARE`].
 const LONG_RUN: u64 = 1_000;
@@ -70,13 +71,13 @@ const RARE: &[&str] = &[
 #[derive(Default)]
 struct Findings {
     runs: u64,
-    /// By seed.
+    /// The error of each failed run, by seed.
     failures: BTreeMap<u64, String>,
     /// In how many runs each state was reached.
     reached: BTreeMap<String, u64>,
 }
 
-/// Stops once `is_enough`.
+/// Runs the scenario of each seed, on all cores. Stops once `is_enough` returns true.
 fn explore(
     seeds: impl Iterator<Item = u64> + Send,
     bug: Option<Bug>,
@@ -162,7 +163,7 @@ fn a_seed_repeats_exactly() {
     assert!(recording() == recording(), "two runs of one seed differ");
 }
 
-/// No scenario is written for these bugs. Drawn ones must find them.
+/// Checks that some drawn scenario finds `bug`. This is for the bugs that have no written scenario.
 mod slow {
     use super::*;
 

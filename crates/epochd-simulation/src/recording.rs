@@ -25,7 +25,7 @@ use crate::one_call::{self, OneCallGrants};
 use crate::raft_rules::RaftRules;
 use crate::writes::Writes;
 
-/// More grants than this must not end in one log entry.
+/// The most grants that may end in one log entry.
 const ENDS_MAX: usize = 1_200;
 
 #[derive(Debug, Default)]
@@ -99,7 +99,7 @@ pub(crate) struct Recording {
     hashes: BTreeMap<u64, StateHash>,
     /// The grants that any node has applied, with their log indexes.
     pub(crate) logged: BTreeMap<LoggedGrant, u64>,
-    /// A grant that the same session got at two indexes.
+    /// A grant that the same session got at two log indexes, if there is one.
     repeated: Option<LoggedGrant>,
     /// Expiries that a node has applied in this step.
     expired: Vec<SessionKey>,
@@ -117,7 +117,7 @@ pub(crate) fn observe(events: &[StateEvent]) {
     });
 }
 
-/// The history of this thread's run.
+/// Calls `visit` with the recording of this thread's run.
 pub(crate) fn with<T>(visit: impl FnOnce(&mut Recording) -> T) -> T {
     RECORDING.with_borrow_mut(|recording| visit(recording.get_or_insert_default()))
 }
@@ -127,7 +127,8 @@ impl Recording {
         self.reached.insert(state.to_owned());
     }
 
-    /// Checks an entry that `node` has applied. If it is the first, the model runs the entry too.
+    /// Checks an entry that `node` has applied. If `node` is the first to apply it, the model runs
+    /// the entry too.
     pub(crate) fn on_entry(
         &mut self,
         node: NodeId,
@@ -196,8 +197,9 @@ impl Recording {
         }
     }
 
-    /// After a step of `node`: no leadership begins twice, and none grants after a later one has. P1
-    /// rests on both. It would break only if two clocks then stamped the same millisecond.
+    /// Checks after a step of `node` that no leadership begins twice, and that no leader grants
+    /// after a later leader has granted. P1 depends on both rules. They are checked directly
+    /// because P1 itself would break only if two clocks then stamped the same millisecond.
     pub(crate) fn check_leader(
         &mut self,
         node: NodeId,
@@ -225,7 +227,7 @@ impl Recording {
         Ok(())
     }
 
-    /// All nodes have the same state at one index.
+    /// Checks that all nodes have the same state at one index.
     pub(crate) fn check_state(
         &mut self,
         node: NodeId,
@@ -242,8 +244,9 @@ impl Recording {
         }
     }
 
-    /// P4: each certificate verifies, and names its grant's place in the log. P5: a resource that sees
-    /// them in order takes each new holder's, and so no longer the earlier ones.
+    /// Checks P4: each certificate verifies, and names its grant's position in the log. Checks P5:
+    /// a resource that sees the certificates in order accepts each new holder's certificate, and
+    /// from then on refuses the earlier ones.
     pub(crate) fn check_certificates(
         &self,
         verifier: &Verifier,
@@ -275,7 +278,7 @@ impl Recording {
         Ok(())
     }
 
-    /// P6: a session that has just expired has no time left by its worker's count.
+    /// Checks P6: if a session has just expired, its worker counts no time left in its lease.
     pub(crate) fn check_expiries(&mut self, now: Millis) -> Result<(), String> {
         for key in self.expired.drain(..) {
             if let Some(held) = self.sessions.remove(&key) {
@@ -295,7 +298,7 @@ impl Recording {
         Ok(())
     }
 
-    /// P1 and P2, which also hold across rolled-back disks.
+    /// Checks P1 and P2, which also hold across rolled-back disks.
     pub(crate) fn check_grants(&self) -> Result<(), String> {
         if let Some(grant) = &self.repeated {
             return Err(format!("P1 unique is broken: {grant} was granted twice"));
@@ -319,14 +322,15 @@ impl Recording {
         Ok(())
     }
 
-    /// Certificates have random ids, and request ids follow the real clock.
+    /// Drops the data that differs between two runs of one seed: certificates have random ids, and
+    /// request ids follow the real clock.
     pub(crate) fn forget_what_varies(&mut self) {
         self.certificates.clear();
         self.backup = None;
         self.hashes.clear();
     }
 
-    /// The grants that were asked for at `since` or later.
+    /// The grants that were requested at `since` or later.
     pub(crate) fn grants_since(&self, since: Millis) -> impl Iterator<Item = &AnsweredGrant> {
         self.answered
             .iter()

@@ -7,23 +7,24 @@ use epochd_store::DiskFault;
 
 use crate::Millis;
 
-/// The end of a fault that stays.
+/// The end time of a lasting fault.
 pub(crate) const NEVER: Millis = Millis::MAX;
 
 /// What each worker does.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Work {
     pub(crate) ttl: Millis,
-    /// How long it holds a grant.
+    /// How long the worker holds a grant.
     pub(crate) hold: Millis,
-    /// The number of scopes that all workers share. With 0, each acquire is for a new one.
+    /// The number of scopes that all workers share. With 0, each acquire is for a new scope.
     pub(crate) scopes: u64,
-    /// Reads that are sent with each acquire. From four on, the acquire shares a batch with some.
+    /// The number of reads that are sent with each acquire. With four or more, the acquire shares a
+    /// batch with some of them.
     pub(crate) reads: u64,
-    /// The most record writes under one grant. None begins after `writes_until`.
+    /// The most record writes under one grant. No write begins after `writes_until`.
     pub(crate) writes: u64,
     pub(crate) writes_until: Millis,
-    /// Before and after these times it only keeps its session.
+    /// Before `from` and after `until`, the worker only keeps its session alive.
     pub(crate) from: Millis,
     pub(crate) until: Millis,
 }
@@ -36,7 +37,7 @@ pub(crate) struct Pace {
     pub(crate) flush: Millis,
 }
 
-/// Chosen when its fault begins.
+/// The machines that a fault hits. They are chosen when the fault begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
     Leader,
@@ -46,22 +47,22 @@ pub(crate) enum Target {
     /// All nodes.
     All,
     Worker(u64),
-    /// The fault waits for the next node that reaches this moment. Each moment sets off one fault.
+    /// The fault waits for the next node that reaches this moment. Each moment triggers one fault.
     At(Moment),
 }
 
-/// When a fault does the most harm.
+/// A moment at which a fault on a node does the most harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// It has just won an election.
+    /// The node has just won an election.
     Elected,
-    /// It leads, and has sent an entry that it has not flushed.
+    /// The node leads, and has sent an entry that it has not flushed.
     Sent,
-    /// It leads, and a follower has an entry on disk that it has not flushed.
+    /// The node leads, and a follower has flushed an entry that the leader has not flushed.
     Overtaken,
-    /// It is receiving or installing a snapshot.
+    /// The node is receiving or installing a snapshot.
     Installing,
-    /// It has just learned that the voters are being changed.
+    /// The node has just learned that the voters are being changed.
     Joint,
 }
 
@@ -73,23 +74,24 @@ pub(crate) enum FaultKind {
     PowerCut,
     /// The disk is copied now. At the fault's end the node restarts on that copy.
     Rollback,
-    /// At the fault's end, all nodes are restored from the operator's last backup before it, or else
-    /// from the newest snapshot on this disk.
+    /// At the fault's end, all nodes are restored from the operator's last backup before the fault.
+    /// Without such a backup, they are restored from the newest snapshot on the target's disk.
     Restore,
     Pause,
     /// A thread that is about to propose loses its core for this long.
     Stall(Millis),
-    /// From the other nodes, and from every second worker.
+    /// The machine is cut off from the other nodes, and from every second worker.
     Isolate,
-    /// From this other node only.
+    /// The node is cut off from this other node only.
     Cut(NodeId),
-    /// Nothing that it sends to the other nodes arrives.
+    /// Nothing that the node sends to the other nodes arrives.
     Mute,
-    /// One of its connections is reset.
+    /// One of the node's connections is reset.
     ResetConnection,
-    /// One of its connections carries nothing ever again.
+    /// One of the node's connections never carries anything again.
     StallConnection,
-    /// Its old connections work, but it can open no new one. An attempt fails at once, or times out.
+    /// The node's old connections work, but it can open no new ones. A try times out if `is_silent`
+    /// is set, and otherwise fails at once.
     NoNewConnections {
         is_silent: bool,
     },
@@ -98,20 +100,22 @@ pub(crate) enum FaultKind {
     SlowDisk(Millis),
     /// No flush ends.
     HungDisk,
-    /// Disk operations fail. If the node stops for that, it is started again at the fault's end.
+    /// Disk operations fail. If the node stops because of that, it is started again at the fault's
+    /// end.
     FailingDisk(DiskFault),
     ClockJump(i64),
-    /// For all nodes, until the next one.
+    /// Changes the pace of all nodes, until the next `Pace` fault.
     Pace(Pace),
     TransferLeader,
-    /// An operator replaces it by a new node.
+    /// An operator replaces the node by a new node.
     Replace,
-    /// An operator removes it.
+    /// An operator removes the node.
     Remove,
-    /// An operator gives it this peer port, which it takes at its next start. That may be refused.
+    /// An operator gives the node this peer port, which the node uses from its next start. The
+    /// cluster may refuse the change.
     Update(u16),
-    /// It restarts after `epochd move`, which gives each node the peer address of the next. Only for
-    /// all nodes, and once.
+    /// The node restarts after `epochd move`, which gives each node the peer address of the next.
+    /// This fault must target all nodes, and may occur only once.
     Move,
 }
 
@@ -150,10 +154,11 @@ pub(crate) struct Scenario {
     pub(crate) pace: Pace,
     /// Every second flush takes up to this much longer, so that any disk can overtake another.
     pub(crate) flush_jitter: Millis,
-    /// Users of the client library.
+    /// The number of workers, which use the client library.
     pub(crate) workers: u64,
     pub(crate) work: Work,
-    /// Users of the whole API. With any, the cluster has permissions, and an operator who changes them.
+    /// The number of tenants' clients, which use the whole API. If there are any, the cluster has
+    /// permissions, and an operator who changes them.
     pub(crate) tenants: u64,
     /// Whether a client holds more scopes than one log entry may end.
     pub(crate) has_hoarder: bool,
@@ -162,16 +167,17 @@ pub(crate) struct Scenario {
     /// Whether a proxy repeats some of the workers' calls late.
     pub(crate) has_copies: bool,
     pub(crate) faults: Vec<Fault>,
-    /// The run lasts until then, and further until a new acquire has been granted. Aimed faults end by
-    /// then.
+    /// The run lasts until this time, and then until a new acquire has been granted. Faults that
+    /// wait for a `Moment` end by this time.
     pub(crate) ends: Millis,
-    /// Whether every kind of call must work again after that, and each node's status be true.
+    /// Whether, after `ends`, every kind of call must work again and each node's status must be
+    /// true.
     pub(crate) is_probed: bool,
     /// How late the timers of an idle process may fire.
     pub(crate) slack: Millis,
-    /// A session must have expired by then.
+    /// If set, some session must have expired by this time.
     pub(crate) expiry_by: Option<Millis>,
-    /// Whether a node may stop because its leader lacks what it has applied.
+    /// Whether a node may stop because its leader lacks entries that the node has applied.
     pub(crate) may_contradict: bool,
 }
 
@@ -207,7 +213,7 @@ impl Scenario {
         }
     }
 
-    /// A round trip and a flush, once the passing faults are over.
+    /// The time of a round trip and a flush, once the temporary faults are over.
     pub(crate) fn commit_time(&self) -> Millis {
         let paces = self.faults.iter().filter_map(|fault| match fault.kind {
             FaultKind::Pace(pace) => Some((fault.at, pace)),

@@ -19,9 +19,9 @@ use crate::operations::{Answer, Event, Operation, PREFIX, Read, Value, Write, op
 use crate::{MachineId, Millis, recording};
 
 const TENANTS: [&str; 2] = ["ann", "bob"];
-/// So many records of 4 KiB make an append that takes the bulk connection.
+/// With this many records of 4 KiB, an append is large enough to use the bulk connection.
 pub(crate) const BURST: usize = 24;
-/// Longer than a session has to claim a grant.
+/// How long a client dozes: longer than the time in which a session must claim a grant.
 const DOZE: Millis = 12_000;
 
 /// What the tenants' clients know of each other.
@@ -40,7 +40,8 @@ impl Board {
         self.0.lock()
     }
 
-    /// Now and then the previous one, which may have been removed.
+    /// The tenant's newest token. Now and then it returns the previous token instead, which may
+    /// have been removed.
     fn token(&self, tenant: &str) -> String {
         let newest = self.posted().tokens.get(tenant).copied().unwrap_or(0);
         let number = newest.saturating_sub(one_in(16).into());
@@ -74,13 +75,13 @@ pub(crate) struct Tenant {
     caller: Caller,
     board: Board,
     name: &'static str,
-    /// For request ids, open ids and values.
+    /// The counter from which request ids, open ids and values are drawn.
     counter: u64,
-    /// Grants of its session. They may have ended.
+    /// The grants of the client's session. They may have ended.
     grants: Vec<(Scope, u64)>,
     revision: u64,
     last: Option<Write>,
-    /// The session's record writes, of which it sends late copies.
+    /// The session's record writes, of which the client sends late copies.
     written: Vec<Write>,
     until: Millis,
 }
@@ -155,7 +156,7 @@ impl Tenant {
     async fn act(&mut self, session: SessionId) -> bool {
         pause(250).await;
         let operations = match fastrand::u8(0..80) {
-            // It dies.
+            // The client dies, without closing its session.
             0 | 1 => return false,
             2 => vec![
                 Operation::Write(self.acquire(session)),
@@ -194,8 +195,9 @@ impl Tenant {
         is_live
     }
 
-    /// Hangs up on an acquire that waits, lets it be granted, and does not ask what became of it. The
-    /// scope is its own, because the others would revoke a shared one long before the grant is given up.
+    /// Hangs up on a waiting acquire, lets it be granted, and never asks for the outcome. The scope
+    /// belongs to this client alone, because other clients would revoke a shared scope long before
+    /// the cluster ends the unclaimed grant.
     async fn doze(&mut self, session: SessionId) {
         let machine = self.caller.machine;
         let node = self.caller.any_node();
@@ -301,7 +303,7 @@ impl Tenant {
                 Some((request, scope)) => Write::CancelWait(session, request, scope),
                 None => self.acquire(session),
             },
-            // It may be another tenant's.
+            // The session may belong to another tenant.
             (17, _, Some(other)) if one_in(3) => Write::Close(other),
             (18..20, ..) if !self.written.is_empty() => {
                 fastrand::choice(&self.written).unwrap().clone()
@@ -338,7 +340,7 @@ impl Tenant {
     }
 }
 
-/// Returns once the session is lost.
+/// Renews a session, and returns once the session is lost.
 async fn renew(caller: &Caller, board: &Board, tenant: &str, session: SessionId) {
     loop {
         let token = board.token(tenant);
@@ -403,7 +405,8 @@ async fn watch(caller: &Caller, token: String) {
     }
 }
 
-/// Adds a reply to the watch of that number in the ledger, or to a new one. Returns the number.
+/// Adds a reply to watch `number` in the ledger, or to a new watch if `number` is `None`. Returns
+/// the watch's number.
 fn enter(number: Option<usize>, token: &str, called: usize, reply: &v1::WatchResponse) -> usize {
     recording::with(|recording| {
         let ledger = &mut recording.ledger;
@@ -436,7 +439,8 @@ fn enter(number: Option<usize>, token: &str, called: usize, reply: &v1::WatchRes
     })
 }
 
-/// Lets everyone in. Until `until` it then replaces tokens, withdraws permissions and takes backups.
+/// The operator: gives every tenant a token and a permission. Until `until`, it then replaces
+/// tokens, withdraws permissions and takes backups.
 pub(crate) async fn operate(caller: Caller, board: Board, until: Millis) {
     let insist = async |write: Write| {
         while caller
@@ -477,7 +481,8 @@ pub(crate) async fn operate(caller: Caller, board: Board, until: Millis) {
     }
 }
 
-/// The library's workers and the probes use the operator's token.
+/// Grants the operator all verbs, because the library's workers and the probes use the operator's
+/// token.
 async fn permit_operator(caller: &Caller) {
     let request = v1::GrantPermissionRequest {
         principal: OPERATOR.to_owned(),
@@ -486,7 +491,8 @@ async fn permit_operator(caller: &Caller) {
             .map(str::to_owned)
             .into(),
     };
-    // In turn: random choices can miss the only node that answers until the run has ended.
+    // Try the nodes in turn. Random choices could miss the only node that answers until the run has
+    // ended.
     for node in (1..=caller.nodes).cycle() {
         let mut client = PermissionServiceClient::new(caller.connection(node, OPERATOR));
         if caller

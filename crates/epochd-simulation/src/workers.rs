@@ -176,7 +176,7 @@ fn record_receipt(grant: &Grant, release: Release) -> LoggedGrant {
     logged
 }
 
-/// Asks the leader to hand over. It may refuse.
+/// Asks the leader to transfer its leadership. The leader may refuse.
 pub(crate) async fn transfer_leader(caller: Caller) {
     let client = connect(&caller);
     drop(
@@ -209,7 +209,8 @@ pub(crate) async fn replace(
                 continue;
             }
         };
-        // An interrupted call has used an id up, and a simulated node's address follows from its id.
+        // An interrupted call has used up a node id. A simulated node's address follows from its
+        // id, so this member has the wrong address: remove it, and try again.
         if client
             .remove_member(v1::RemoveMemberRequest { node })
             .await

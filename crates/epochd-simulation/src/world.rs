@@ -22,16 +22,17 @@ use crate::scenario::{Fault, Moment, Pace, Scenario};
 use crate::tenants::{self, Board, Tenant};
 use crate::{MachineId, Millis, copies, history, hoarder, jobs, one_call, workers};
 
-/// What a node says when it stops because a majority has lost what it has applied.
+/// Part of the message of a node that stops because a majority has lost entries that the node has
+/// applied.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
 
 /// A fault that has begun.
 pub(crate) struct ActiveFault {
     pub(crate) fault: Fault,
     pub(crate) machines: Vec<MachineId>,
-    /// For a rollback: the disks as they were at its beginning.
+    /// For a rollback, the disks as they were when the fault began.
     pub(crate) copies: Vec<SimFs>,
-    /// For a restore.
+    /// For a restore, the backup to restore.
     pub(crate) backup: Option<Vec<u8>>,
 }
 
@@ -229,7 +230,8 @@ impl<'a> World<'a> {
         let is_any_lost = now.is_multiple_of(100) && self.lost().next().is_some();
         match self.scenario.has_rollback() {
             true if is_any_lost => recording::with(|recording| recording.reach("a lost node")),
-            // A rolled-back log gives a session's position to another one.
+            // After a rollback, another session can get the same log position, so expiries are not
+            // checked.
             true => {}
             false if is_any_lost => {
                 return Err("a node that has lost nothing counts as lost".to_owned());
@@ -247,7 +249,7 @@ impl<'a> World<'a> {
             machine.flush_jitter = jitter.saturating_sub(scenario.flush_jitter);
         }
         machine.enter(now);
-        // An aimed fault may have ended it since.
+        // A fault that waited for a `Moment` may have ended the process in the meantime.
         let Some(process) = machine
             .process
             .as_mut()
@@ -287,7 +289,7 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    /// Returns the node before and after its step.
+    /// Checks a node after its step. Returns the node's state before and after the step.
     fn check_node(&mut self, id: NodeId, now: Millis) -> Result<(Inspection, Inspection), String> {
         let scenario = self.scenario;
         let machine = self.nodes.get_mut(&id).unwrap();
@@ -327,7 +329,7 @@ impl<'a> World<'a> {
         Ok((before, seen))
     }
 
-    /// The moments that a step of `id` has brought, with the nodes that they concern.
+    /// The moments that a step of node `id` has reached, each with the node that it concerns.
     fn moments(&self, id: NodeId, before: Inspection, seen: Inspection) -> Vec<(Moment, NodeId)> {
         let writer = seen
             .stored

@@ -12,10 +12,12 @@ use crate::scenario::Work;
 use crate::writes::{Effect, Writer};
 use crate::{Millis, recording};
 
-/// A worker begins no write this long after its first, so that a slow cluster still sees handovers.
+/// A worker begins no write later than this after its first write, so that a slow cluster still
+/// sees handovers.
 const BEGUN_WITHIN: Millis = 1_000;
 
-/// `helper` is a second process that writes under the same grant.
+/// Writes the grant's record a random number of times. `helper` is a second process that writes
+/// under the same grant.
 pub(crate) async fn write_records(network: &Network, grant: &Grant, helper: &Client, work: Work) {
     let until = work.writes_until.min(network.now() + BEGUN_WITHIN);
     for _ in 0..fastrand::u64(0..=work.writes) {

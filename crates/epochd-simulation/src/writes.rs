@@ -1,7 +1,7 @@
 //! The workers' record writes, what the nodes have stored, and the comparison.
 //!
-//! The rules are the manual's, and count no remembered calls: a write takes effect once at most, and
-//! never after a later one.
+//! The rules come from the manual, and do not depend on how many calls a node remembers: a write
+//! takes effect at most once, and never after a later write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,15 @@ use epochd_machine::State;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Of a value that no other call writes.
+    /// A put of a value that no other call writes.
     Put(u64),
     Delete,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Writer {
-    /// Its writes take turns, even those that it abandons.
+    /// The grant's holder. Its writes are sent one after another, including the writes that it
+    /// abandons.
     Holder,
     Helper,
 }
@@ -25,7 +26,7 @@ pub(crate) enum Writer {
 #[derive(Debug, Clone, Copy)]
 struct WriteAnswer {
     revision: u64,
-    /// The number of the first call that began after it.
+    /// The number of the first call that began after this answer.
     next_call: usize,
 }
 
@@ -33,15 +34,15 @@ struct WriteAnswer {
 struct WriteCall {
     writer: Writer,
     effect: Effect,
-    /// `None` if it has failed. It may still take effect, through a copy.
+    /// `None` if the call has failed. A failed call may still take effect through a late copy.
     answer: Option<WriteAnswer>,
 }
 
 #[derive(Debug, Default)]
 struct GrantWrites {
-    /// In the order in which they began.
+    /// The calls, in the order in which they began.
     calls: Vec<WriteCall>,
-    /// What any node has had, by revision.
+    /// The writes that any node has stored, by revision.
     stored: BTreeMap<u64, Effect>,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    /// Returns the call's number.
+    /// Records the start of a call, and returns the call's number.
     pub(crate) fn begin(
         &mut self,
         grant: &(Scope, Epoch),
@@ -117,7 +118,7 @@ impl WriteCall {
 }
 
 impl GrantWrites {
-    /// Each revision has a call of its own.
+    /// Checks that each stored revision is explained by a separate call.
     fn check_once(&self) -> Result<(), String> {
         let mut unexplained = self.stored.clone();
         let mut open = Vec::new();

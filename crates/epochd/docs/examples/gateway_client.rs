@@ -17,7 +17,7 @@ pub(crate) async fn send_mail(gateway: &str, grant: &Grant, text: &str) -> anyho
             async { sent?.await.map(Response::from) }
         });
     http.barrier(Duration::from_secs(30)).await?;
-    // The API sees this key, so no other job may have the same.
+    // The API sees this key, so no other job may use the same key.
     let key = format!("report-{}", grant.scope());
     let mail = Request::post(format!("{gateway}/mail")).header("Idempotency-Key", key);
     let status = http.oneshot(mail.body(text.to_owned())?).await?.status();

@@ -49,7 +49,7 @@ async fn take(session: &Session, guard: &SqliteGuard, db: &mut Connection) -> Re
     let scope = SCOPE.parse()?;
     let request = session.request(&scope).wait(Duration::from_secs(30));
     let grant = request.send().await?;
-    // The barrier: no earlier holder writes from here on.
+    // Raise the barrier: from here on, no earlier holder can write.
     guard.advance(db, &scope, &*grant.certificate(), now_ms()?)?;
     Ok(grant)
 }
