@@ -9,14 +9,15 @@ use anyhow::{Context as _, Error, Result, ensure};
 
 /// The path of the program `name` of this workspace.
 ///
-/// `<NAME>_BIN`, such as `EPOCHD_BIN`, overrides the search. Otherwise a test gets a program that was
-/// built from the current sources, and the demo or a measurement gets the one beside itself.
+/// `<NAME>_BIN`, such as `EPOCHD_BIN`, overrides the search. Otherwise a test gets a program that
+/// was built from the current sources, and the demo or a measurement gets the program in its own
+/// folder.
 pub fn binary(name: &str) -> Result<PathBuf> {
     static BUILD: OnceLock<Result<(), String>> = OnceLock::new();
     find(name, &BUILD, "--bins")
 }
 
-/// The Python package's native module. The search is that of [`binary`].
+/// The Python package's native module. It is searched for as in [`binary`].
 pub fn python_module() -> Result<PathBuf> {
     static BUILD: OnceLock<Result<(), String>> = OnceLock::new();
     find("libepoch_python.so", &BUILD, "--lib")

@@ -18,13 +18,13 @@ use crate::clock::boot_ns;
 use crate::cluster::{Cluster, text};
 use crate::json_client::JsonClient;
 
-/// The longest that one gRPC attempt may take.
+/// The longest that one gRPC try may take.
 const ATTEMPT_BOUND: Duration = Duration::from_secs(5);
-/// The longest that all attempts of one call may take.
+/// The longest that all tries of one call may take together.
 const CALL_BOUND: Duration = Duration::from_secs(30);
-/// Long enough not to flood a cluster that has no leader.
+/// The pause between tries, long enough not to flood a cluster that has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
-/// Reasons that leave the outcome unknown, or that pass.
+/// The refusals that are retried, because they are temporary or leave the outcome unknown.
 const RETRIED: [&str; 4] = ["NO_LEADER", "NO_QUORUM", "CLOCK_UNTRUSTED", "OVERLOADED"];
 
 /// A gRPC channel to `url`, which connects at its first use.
@@ -45,7 +45,7 @@ pub(crate) type Definite<T> = Result<T, String>;
 /// A client of all nodes.
 #[derive(Debug)]
 pub(crate) struct FailoverCaller {
-    /// The first one is called next.
+    /// The nodes' clients. The first in the list gets the next call.
     nodes: Mutex<Vec<(JsonClient, Channel)>>,
     /// Whether acquires and releases use gRPC.
     grpc: bool,
@@ -78,7 +78,8 @@ impl FailoverCaller {
         }
     }
 
-    /// Acquires without waiting. Returns the certificate, and the span of the answered attempt.
+    /// Acquires without waiting. Returns the certificate, and the span of the try that was
+    /// answered.
     pub(crate) async fn acquire(
         &self,
         scope: &str,
@@ -119,7 +120,7 @@ impl FailoverCaller {
         Ok(call.await?.0.err())
     }
 
-    /// Repeats an attempt until it has a definite answer.
+    /// Repeats a try, at one node after another, until it has a definite answer.
     async fn retry<T, F: Future<Output = Option<Definite<T>>>>(
         &self,
         attempt: impl Fn(JsonClient, EpochServiceClient<Channel>) -> F,
@@ -164,7 +165,7 @@ fn definite<T>(answer: Result<Response<T>, Status>) -> Option<Definite<T>> {
     };
     match (reason_of(&status), status.code()) {
         (Some(reason), _) => refused(reason.as_str()),
-        // Not from epochd: the connection failed or timed out.
+        // A status without a reason does not come from epochd: the connection failed or timed out.
         (None, Unavailable | Unknown | Cancelled | DeadlineExceeded | Internal) => None,
         (None, _) => Some(Err(format!("{status}, without a reason"))),
     }

@@ -1,7 +1,7 @@
 //! The launcher's cluster of real processes, with JSON clients of its nodes.
 //!
-//! `setup` creates it, `process` starts it and changes its leader, and `status` reads what the nodes
-//! report.
+//! `setup` creates the cluster, `process` starts it and changes its leader, and `status` reads what
+//! the nodes report.
 
 mod process;
 mod setup;

@@ -42,9 +42,9 @@ impl<const N: usize> Arguments for [&str; N] {
 pub struct ProcessOutput {
     /// The exit code; `None` if a signal ended the process.
     pub code: Option<i32>,
-    /// Its data.
+    /// What the process wrote to stdout.
     pub stdout: String,
-    /// Its messages.
+    /// What the process wrote to stderr.
     pub stderr: String,
 }
 
@@ -75,7 +75,7 @@ impl ProcessOutput {
     /// stdout as JSON.
     ///
     /// # Errors
-    /// It is not JSON.
+    /// stdout is not JSON.
     pub fn json(&self) -> Result<Value> {
         serde_json::from_str(&self.stdout).with_context(|| format!("stdout is not JSON: {self:?}"))
     }
@@ -89,7 +89,7 @@ impl Subprocess {
     /// Starts a command with the stdio that it was given.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The command cannot be started.
     pub fn spawn(command: &mut Command) -> Result<Self> {
         let child = command.kill_on_drop(true).spawn();
         Ok(Self(
@@ -123,10 +123,10 @@ impl Subprocess {
         Ok(BufReader::new(stdout).lines())
     }
 
-    /// Waits until the process has ended, and so has every child that shares its stdout or stderr.
+    /// Waits until the process has ended, along with every child that shares its stdout or stderr.
     ///
     /// # Errors
-    /// That takes longer than [`wait::BOUND`].
+    /// The wait takes longer than [`wait::BOUND`].
     pub async fn output(self) -> Result<ProcessOutput> {
         let output = tokio::time::timeout(wait::BOUND, self.0.wait_with_output()).await;
         Ok(output.context("the process did not end")??.into())
@@ -170,17 +170,17 @@ pub fn captured(command: &mut Command) -> &mut Command {
 /// Runs a command to its end, with stdin closed.
 ///
 /// # Errors
-/// It cannot be started, or does not end within [`wait::BOUND`].
+/// The command cannot be started, or does not end within [`wait::BOUND`].
 pub async fn run(command: &mut Command) -> Result<ProcessOutput> {
     let output = Subprocess::spawn(captured(command))?.output().await;
     output.with_context(|| format!("running {command:?}"))
 }
 
-/// As [`run`], for a command such as a drill or a bench, whose work can outlast [`wait::BOUND`] on a
-/// busy machine. If it hangs, `scripts/test` stops the test.
+/// Like [`run`], but without a time limit, for a command such as a drill or a bench, whose work can
+/// outlast [`wait::BOUND`] on a busy machine. If the command hangs, `scripts/test` stops the test.
 ///
 /// # Errors
-/// It cannot be started.
+/// The command cannot be started.
 pub async fn run_long(command: &mut Command) -> Result<ProcessOutput> {
     let output = captured(command).kill_on_drop(true).output().await;
     Ok(output
@@ -191,7 +191,7 @@ pub async fn run_long(command: &mut Command) -> Result<ProcessOutput> {
 /// Runs `epochctl` to its end.
 ///
 /// # Errors
-/// As [`run`].
+/// The errors of [`run`].
 pub async fn run_epochctl(endpoints: &str, args: &[&str]) -> Result<ProcessOutput> {
     run(&mut epochctl(endpoints, args)?).await
 }
@@ -199,7 +199,7 @@ pub async fn run_epochctl(endpoints: &str, args: &[&str]) -> Result<ProcessOutpu
 /// Runs `epochctl` without a cluster: its endpoint is a reserved port on which nothing listens.
 ///
 /// # Errors
-/// As [`run`].
+/// The errors of [`run`].
 pub async fn run_offline(args: impl Arguments) -> Result<ProcessOutput> {
     let unused = Ports::claim()?;
     run_epochctl(&format!("127.0.0.1:{}", unused.client()), &args.words()).await

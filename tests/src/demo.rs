@@ -46,7 +46,8 @@ pub async fn run(all_scenes: bool) -> Result<()> {
     cluster.unharmed()
 }
 
-/// A stalls and loses its scope to B. It resumes after B's write and a failover, and is refused.
+/// Holder A stalls and loses its scope to holder B. A resumes after B's write and a failover, and
+/// its write is refused.
 pub async fn late_write(cluster: &mut Cluster) -> Result<()> {
     let mut scene = Scene::new(cluster, "reports/research-note").await?;
     let a = scene.stalled_holder(cluster).await?;
@@ -70,7 +71,8 @@ pub async fn late_write(cluster: &mut Cluster) -> Result<()> {
     scene.check(&c)
 }
 
-/// A's late write reaches the resource before B's first write, and is admitted. After B's, A is refused.
+/// Holder A's late write reaches the resource before holder B's first write, and is admitted. After
+/// B's write, A is refused.
 pub async fn early_write_without_barrier(cluster: &Cluster) -> Result<()> {
     narrate("-- The other order, without a barrier");
     let mut scene = Scene::new(cluster, "reports/no-barrier").await?;
@@ -99,7 +101,8 @@ pub async fn early_write_without_barrier(cluster: &Cluster) -> Result<()> {
     scene.check(&b)
 }
 
-/// The same order, but B raises the fence right after its acquire. A's late write is refused.
+/// Holder A's late write again comes before holder B's first write, but B raises the fence right
+/// after its acquire. A's write is refused.
 pub async fn early_write_with_barrier(cluster: &Cluster) -> Result<()> {
     narrate("-- The other order, with a barrier");
     let mut scene = Scene::new(cluster, "reports/barrier").await?;

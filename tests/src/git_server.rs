@@ -87,7 +87,7 @@ impl Repository {
 pub struct GitServer {
     bare: Repository,
     url: String,
-    /// Each HTTP request holds this for reading.
+    /// Each HTTP request holds a read lock on this, so that `idle` can wait for all requests.
     busy: Arc<RwLock<()>>,
     _http: JoinSet<std::io::Result<()>>,
     folder: TempDir,
@@ -101,7 +101,7 @@ impl GitServer {
         let init = format!("init --bare --initial-branch=main {NAME}");
         root.git(init).await?;
         let bare = Repository(folder.path().join(NAME));
-        // A collection in the background would outlive the test.
+        // A garbage collection in the background would outlive the test.
         bare.git("config receive.autogc false").await?;
         let mut url = bare.0.display().to_string();
         let mut _http = JoinSet::new();
@@ -117,7 +117,8 @@ impl GitServer {
                     let _busy = busy.read().await;
                     cgi(backend, request).await
                 };
-                // In a task of its own, so that a client's disconnect does not cancel it.
+                // Answer in a separate task, so that a client's disconnect does not cancel the
+                // backend.
                 let response = async { tokio::spawn(answer).await? }.await;
                 response.map_err(|error| (StatusCode::BAD_GATEWAY, format!("{error:#}")))
             });
@@ -150,7 +151,7 @@ impl GitServer {
         self.folder.path()
     }
 
-    /// Waits until no HTTP request is in progress, even of a client that has died.
+    /// Waits until no HTTP request is in progress, including requests of clients that have died.
     pub async fn idle(&self) {
         drop(self.busy.write().await);
     }

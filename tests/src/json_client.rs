@@ -65,7 +65,7 @@ impl HttpResponse {
     /// Checks that this is a complete problem document with this status and reason.
     ///
     /// # Errors
-    /// It is anything else.
+    /// The response is anything else.
     pub fn is_problem(&self, status: u16, reason: &str) -> Result<()> {
         let is_complete = self.content_type == "application/problem+json"
             && self.body["status"] == status
@@ -90,10 +90,11 @@ impl JsonClient {
         Self::build(format!("http://{address}"), http)
     }
 
-    /// As [`new`](Self::new), over TLS. `ca` and the client's `certificate` with its key are PEM.
+    /// Like [`new`](Self::new), over TLS. `ca` is PEM, and so is `certificate`, which holds the
+    /// client's certificate and its key.
     ///
     /// # Errors
-    /// One of them is malformed.
+    /// `ca` or `certificate` is malformed.
     pub fn over_tls(address: &str, ca: &[u8], certificate: Option<&[u8]>) -> Result<Self> {
         let ca = reqwest::Certificate::from_pem(ca)?;
         let mut http = reqwest::Client::builder().tls_certs_only([ca]);
@@ -210,8 +211,8 @@ impl JsonClient {
         self.send(self.request("GET", path)?.query(query)).await
     }
 
-    /// Transfers the leadership. Asks again while the leader finds no successor, as when one takes over
-    /// 300 ms to answer.
+    /// Transfers the leadership. Retries while the leader finds no successor, which happens when
+    /// the successor needs more than 300 ms to answer.
     ///
     /// # Errors
     /// The transfer failed in another way, or no successor was found.

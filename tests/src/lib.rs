@@ -1,8 +1,8 @@
 //! The harness of the system tests, the benchmarks and the demo.
 //!
-//! It starts the real binaries as processes, with real disks and sockets, and calls them as any
-//! client would. It records what the clients saw, and checks that with the promise checkers of
-//! `epoch-lab`.
+//! The harness starts the real binaries as processes, with real disks and sockets, and calls them
+//! as any client would. It records what the clients saw, and checks that with the promise checkers
+//! of `epoch-lab`.
 //!
 //! | subject | files |
 //! | --- | --- |

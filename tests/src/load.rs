@@ -1,5 +1,5 @@
 //! Runs the drills' workers at full speed, over plain JSON and gRPC calls at any node. Unlike the
-//! client library, those also reach the JSON routes and forwarding.
+//! client library, these calls also exercise the JSON routes and the forwarding by followers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use crate::cluster::{Cluster, text};
 use crate::{clock, grants, seed, wait};
 
 const TTL: &str = "60s";
-/// Far below [`TTL`], so that only a fault of the cluster can expire a session.
+/// The time between keepalives. It is far below [`TTL`], so that only a fault of the cluster can
+/// expire a session.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// One in this many scopes is hot.
 const HOT_SHARE: usize = 50;
@@ -32,14 +33,14 @@ const KEPT: &str = "keep/";
 #[derive(Debug)]
 pub struct Load {
     workers: Workers<Certificate>,
-    /// Has room for the first one.
+    /// The clients' errors. The channel has room only for the first error.
     failures: mpsc::Receiver<anyhow::Error>,
     shared: Arc<Shared>,
 }
 
 #[derive(Debug)]
 struct Shared {
-    /// Built once, so certificates must verify with the same keys across restarts.
+    /// The verifier is built once, so certificates must verify with the same keys across restarts.
     verifier: Verifier,
     recording: Mutex<Recording>,
 }
@@ -220,7 +221,7 @@ impl WorkerSession for PlainSession {
             epoch: grant.epoch().get(),
         };
         if let Some(reason) = self.caller.release(&release).await? {
-            // An earlier attempt released the scope, and another client has acquired it since.
+            // An earlier try released the scope, and another client has acquired it since.
             ensure!(reason == "EPOCH_SUPERSEDED", "release of {scope}: {reason}");
         }
         Ok(())

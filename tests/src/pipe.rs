@@ -7,7 +7,8 @@ use anyhow::{Result, ensure};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::ioctl_fionread;
 
-/// A write of up to a page is atomic, and a pipe frees its space by whole pages.
+/// The size of a page. A write of up to a page is atomic, and a pipe frees its space by whole
+/// pages.
 const PAGE: usize = 4096;
 
 /// A pipe that is full from the start, for the stdout or stderr of a command that nobody reads.

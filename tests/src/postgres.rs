@@ -30,8 +30,9 @@ pub struct PgBouncer {
 }
 
 impl Postgres {
-    /// Starts a new server. Under `scripts/test`, all servers share one `initdb`. Tests cannot share a
-    /// running one: they change roles, and watch its locks and connections.
+    /// Starts a new server. Under `scripts/test`, all servers share the result of one `initdb`.
+    /// Tests cannot share a running server, because they change roles and watch its locks and
+    /// connections.
     ///
     /// # Errors
     /// PostgreSQL is not installed, or does not start.
@@ -68,7 +69,7 @@ impl Postgres {
         self.server.path().join("log")
     }
 
-    /// Its port on 127.0.0.1.
+    /// The server's port on 127.0.0.1.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.server.port()
@@ -96,8 +97,8 @@ impl Postgres {
         output.exits(0, &[]).map(|()| output.stdout)
     }
 
-    /// Creates a database with the guard, which trusts `chain`. It belongs to `guard_owner`, a role
-    /// without login; `app` is a writer.
+    /// Creates a database with the guard, which trusts `chain`. The database belongs to
+    /// `guard_owner`, a role without login. The role `app` is a writer.
     ///
     /// # Errors
     /// A statement fails.

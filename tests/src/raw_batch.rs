@@ -1,4 +1,4 @@
-//! Batched calls without the client library, which would hide how each was sent.
+//! Batched calls without the client library, which would hide how each call was sent.
 
 use anyhow::Result;
 use epoch_proto::batch::Batchable;
@@ -16,7 +16,8 @@ pub fn call<R: Batchable>(request: &R) -> BatchedCall {
     }
 }
 
-/// Sends the calls in one message. Returns, in their order, each one's reason or else its gRPC code.
+/// Sends the calls in one message. Returns, in the same order, each call's reason, or its gRPC code
+/// if it has no reason.
 pub async fn send(url: &str, token: Option<&str>, calls: &[BatchedCall]) -> Result<Vec<String>> {
     let numbered = calls.iter().cloned().zip(1..);
     let calls = numbered

@@ -130,7 +130,7 @@ pub async fn call(
     call_slowly(channel, name, std::future::ready(request), token).await
 }
 
-/// As [`call`]. The headers are sent before `request` is awaited.
+/// Like [`call`], but sends the headers before it awaits `request`.
 ///
 /// # Errors
 /// The request cannot be sent.

@@ -1,4 +1,5 @@
-//! A watch over plain gRPC that checks its nodes: each event once and in order, across reconnects.
+//! A watch over plain gRPC. It checks that the nodes deliver each event once and in order, across
+//! reconnects.
 
 use std::mem;
 use std::time::Duration;
@@ -14,17 +15,18 @@ use tonic::{Status, Streaming};
 use crate::cluster::Cluster;
 use crate::{caller, wait};
 
-/// A node sends a response every second, so one that is silent for this long is left.
+/// How long a node may be silent before the watch moves to another node. A healthy node sends a
+/// response every second.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A watch of the scopes under a prefix.
 #[derive(Debug)]
 pub struct RawWatch {
-    /// The first one is being watched.
+    /// The channels to the nodes. The watch is connected to the first one.
     nodes: Vec<Channel>,
     prefix: String,
-    /// Everything up to here was received, and must not come again.
+    /// Every event up to this cursor was received, and must not come again.
     after: Option<Cursor>,
     unread: Vec<Event>,
     stream: Option<Streaming<WatchResponse>>,

@@ -48,7 +48,7 @@ pub struct S3Server {
 }
 
 impl S3Server {
-    /// Starts SeaweedFS, which honours conditions.
+    /// Starts SeaweedFS, which honours conditional requests.
     pub async fn seaweedfs() -> Result<Self> {
         let ports = Ports::claim()?;
         let mut args = format!(
@@ -68,7 +68,7 @@ impl S3Server {
         Ok(server)
     }
 
-    /// Starts rclone, which ignores conditions.
+    /// Starts rclone, which ignores the conditions of conditional requests.
     pub async fn rclone() -> Result<Self> {
         let ports = Ports::claim()?;
         let folder = TempDir::new()?;
@@ -88,7 +88,7 @@ impl S3Server {
         let mut command = Command::new(Path::new(&programs).join(program));
         command.args(args.split_whitespace()).current_dir(&folder);
         command.env_clear().env("HOME", folder.path());
-        // SeaweedFS takes its administrator's keys from these.
+        // SeaweedFS takes its administrator's keys from these variables.
         command.envs(client_env(ports.client()));
         let server = Self {
             _process: Subprocess::spawn(command.stdout(log.try_clone()?).stderr(log))?,
@@ -189,7 +189,7 @@ impl S3Proxy {
 /// A request whose client waits. Dropping it closes the connection without an answer.
 #[derive(Debug)]
 pub struct Exchange {
-    /// Such as `PUT`.
+    /// The HTTP method, such as `PUT`.
     pub method: String,
     /// The path and the query.
     pub target: String,
@@ -203,7 +203,7 @@ impl Exchange {
     async fn read(client: TcpStream, upstream: u16) -> Result<Self> {
         let mut client = BufReader::new(client);
         let (head, body) = read_message(&mut client, true).await?;
-        // The answer then tells the client not to reuse its connection.
+        // With this header, the server's answer tells the client not to reuse its connection.
         let head = head.replacen("\r\n", "\r\nConnection: close\r\n", 1);
         let mut words = head.split(' ').map(str::to_owned);
         Ok(Self {
@@ -242,7 +242,8 @@ impl Exchange {
     }
 }
 
-/// Reads a head and a body, as sent. SeaweedFS does not always close the connection after them.
+/// Reads an HTTP message's head and body, as sent. It cannot read to the end of the stream, because
+/// SeaweedFS does not always close the connection after a message.
 async fn read_message(
     from: &mut BufReader<TcpStream>,
     has_body: bool,
@@ -258,7 +259,7 @@ async fn read_message(
                 body.resize(length.parse()?, 0);
                 from.read_exact(&mut body).await?;
             }
-            // Only XML comes in chunks, so these bytes are its end.
+            // Only XML bodies come in chunks, so these bytes can only be the end of the body.
             Some(("transfer-encoding", "chunked")) if has_body => {
                 while !(body.ends_with(b"\r\n0\r\n\r\n") || body == b"0\r\n\r\n") {
                     body.push(from.read_u8().await?);

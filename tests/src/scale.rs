@@ -12,9 +12,9 @@ use rand::distr::{Alphanumeric, SampleString as _};
 
 use crate::{clock, seed, wait};
 
-/// Outlives every run, because these sessions get no keepalives.
+/// A TTL that outlasts every run, because these sessions get no keepalives.
 const TTL: Duration = Duration::from_secs(24 * 3_600);
-/// Covers a node's restart, an election and a slow disk.
+/// A deadline that covers a node's restart, an election and a slow disk.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A client of `endpoints`, which are separated by commas.
@@ -139,7 +139,7 @@ pub async fn churn(client: &Client, names: u64, clients: u64, time: Duration) ->
             while clock::boot() < end {
                 grants += 1;
                 let name = random.random_range(0..share);
-                // 64 bytes.
+                // The name has 64 bytes.
                 let scope = format!("churn/{number:08}{name:050}");
                 let epoch = acquire(&client, &scope, &session, grants).await?;
                 let last = std::mem::replace(&mut epochs[name], epoch);

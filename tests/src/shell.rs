@@ -18,7 +18,7 @@ pub struct Shell {
 }
 
 impl Shell {
-    /// Starts a cluster of so many nodes.
+    /// Starts a cluster of `count` nodes.
     ///
     /// # Errors
     /// A node does not become ready.
@@ -50,7 +50,8 @@ impl Shell {
         self.command_under(None, args)
     }
 
-    /// The same, with a signal option of `env`, such as `--ignore-signal=HUP,INT`.
+    /// Like [`command`](Self::command), with a signal option for `env`, such as
+    /// `--ignore-signal=HUP,INT`.
     ///
     /// # Errors
     /// The binary is missing.
@@ -71,7 +72,7 @@ impl Shell {
     /// Starts a command in the background.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The command cannot be started.
     pub fn spawn(&self, args: impl Arguments) -> Result<Subprocess> {
         Subprocess::spawn(&mut self.command(args)?)
     }
@@ -79,7 +80,7 @@ impl Shell {
     /// Runs a command to its end.
     ///
     /// # Errors
-    /// It cannot be started, or does not end.
+    /// The command cannot be started, or does not end.
     pub async fn run(&self, args: impl Arguments) -> Result<ProcessOutput> {
         run(&mut self.command(args)?).await
     }
@@ -91,7 +92,7 @@ impl Shell {
     /// Runs a command that must succeed, and returns its result as JSON.
     ///
     /// # Errors
-    /// It fails, or prints more than one line.
+    /// The command fails, or prints more than one line.
     pub async fn json(&self, args: impl Arguments) -> Result<Value> {
         let args = args.words();
         let output = self.run_as_json(&args).await?;
@@ -105,7 +106,7 @@ impl Shell {
     /// Runs a command that must succeed, and returns its result as people read it.
     ///
     /// # Errors
-    /// It fails.
+    /// The command fails.
     pub async fn table(&self, args: impl Arguments) -> Result<String> {
         let output = self.run(args).await?;
         output.exits(0, &[]).map(|()| output.stdout)
@@ -114,7 +115,7 @@ impl Shell {
     /// Runs a command that must fail with this exit code and reason, and leave stdout empty.
     ///
     /// # Errors
-    /// It ends in any other way.
+    /// The command ends in any other way.
     pub async fn fails(&self, args: impl Arguments, code: i32, reason: &str) -> Result<()> {
         let args = args.words();
         let output = self.run_as_json(&args).await?;
@@ -131,7 +132,7 @@ impl Shell {
     /// Opens a session that outlives the test, and returns its id.
     ///
     /// # Errors
-    /// It is refused.
+    /// The open is refused.
     pub async fn session(&self, holder: &str) -> Result<String> {
         let open = ["session", "open", "--holder", holder, "--ttl", "10m"];
         Ok(text(&self.json(open).await?, "session_id")?.to_owned())
@@ -140,7 +141,7 @@ impl Shell {
     /// Acquires a scope. Returns the flags that name the grant: `--session ID --epoch N`.
     ///
     /// # Errors
-    /// It is refused.
+    /// The acquire is refused.
     pub async fn acquire(&self, scope: &str, session: &str) -> Result<String> {
         let grant = self.json(["acquire", scope, "--session", session]).await?;
         let epoch = number(&grant, "epoch")?;
@@ -150,7 +151,7 @@ impl Shell {
     /// Waits until a field of a scope's state has a value, and returns that state.
     ///
     /// # Errors
-    /// That takes longer than [`wait::BOUND`].
+    /// The wait takes longer than [`wait::BOUND`].
     pub async fn until(&self, scope: &str, field: &str, value: impl Into<Value>) -> Result<Value> {
         let client = self.http()?;
         let value = value.into();

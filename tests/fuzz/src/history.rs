@@ -54,7 +54,8 @@ pub fn signed_archive(entries: &[u8]) -> Vec<u8> {
     [&head, entries].join(&b'\n')
 }
 
-/// An archive, or `!` and its entries. A valid one is consistent with itself.
+/// Audits an archive. An input that starts with `!` has only the entries, and is signed first. A
+/// valid archive must be consistent with itself.
 pub(crate) fn archive(input: &[u8]) -> bool {
     let signed = input.strip_prefix(b"!").map(signed_archive);
     let archive = signed.as_deref().unwrap_or(input);
@@ -64,7 +65,7 @@ pub(crate) fn archive(input: &[u8]) -> bool {
     is_valid
 }
 
-/// A signed checkpoint, or a witness's key.
+/// Parses a signed checkpoint, or a witness's key.
 pub(crate) fn note(input: &[u8]) -> bool {
     let text = String::from_utf8_lossy(input);
     if let Some(key) = NoteKey::of_witness(&text) {
@@ -78,7 +79,8 @@ pub(crate) fn note(input: &[u8]) -> bool {
     })
 }
 
-/// A block from a peer or the disk. Its entries keep their leaves on the way through JSON.
+/// Decodes a block, as from a peer or the disk. Each entry must give the same leaf after a round
+/// trip through JSON.
 pub(crate) fn block(input: &[u8]) -> bool {
     let Some(block) = Block::decode(input) else {
         return false;
@@ -112,7 +114,8 @@ pub fn stored(data: &Path) -> (History, PathBuf) {
     )
 }
 
-/// The first segment's file. Its index is given the right checksum, which a fuzzer cannot guess.
+/// Reads the input as the first segment's file. The checksum of the file's index is corrected
+/// first, because a fuzzer cannot guess it.
 pub(crate) fn segment(input: &[u8]) -> bool {
     let mut file = input.to_vec();
     if let Some((head, rest)) = file.split_first_chunk_mut::<16>()

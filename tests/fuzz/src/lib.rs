@@ -31,7 +31,7 @@ pub mod world;
 
 pub use self::mutate::mutate;
 
-/// Returns whether the input was accepted.
+/// A fuzz target. It returns whether it accepted the input.
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.

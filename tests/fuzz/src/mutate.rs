@@ -38,7 +38,7 @@ fn documents(input: &[u8]) -> Vec<(usize, usize, Value)> {
     found
 }
 
-/// Values in a document, itself included.
+/// The number of values in a document, including the document itself.
 fn count(value: &Value) -> usize {
     let within: usize = match value {
         Value::Array(items) => items.iter().map(count).sum(),
@@ -48,7 +48,8 @@ fn count(value: &Value) -> usize {
     within + 1
 }
 
-/// Replaces the value that is `index` values further on. Returns whether it was within `value`.
+/// Replaces the value that comes `index` values further on in a depth-first walk. Returns whether
+/// that value was within `value`.
 fn change(value: &mut Value, index: &mut usize, random: &mut SplitMix64) -> bool {
     if *index == 0 {
         *value = replacement(value, random);
@@ -128,7 +129,7 @@ fn replacement(value: &Value, random: &mut SplitMix64) -> Value {
     random.one_of(any).unwrap_or_default()
 }
 
-/// Mutations must be a pure function of libFuzzer's seed.
+/// A small random generator, because mutations must be a pure function of libFuzzer's seed.
 struct SplitMix64(u64);
 
 impl SplitMix64 {

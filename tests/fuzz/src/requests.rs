@@ -1,5 +1,5 @@
-//! Client requests to a real node that has no leader. Each is routed and parsed, and then refused
-//! as unavailable.
+//! Client requests to a real node that has no leader. Each request is routed and parsed, and then
+//! refused as unavailable.
 
 use std::sync::LazyLock;
 
@@ -35,7 +35,7 @@ impl LoneNode {
             client_listen: free.clone(),
             peer_listen: free.clone(),
             admin_listen: free,
-            // It never campaigns, so only the requests decide what it does.
+            // The node never campaigns, so only the requests decide what it does.
             timing: Timing {
                 heartbeat_ms: 1_000_000_000,
                 election_min_ms: 3_000_000_000,
@@ -68,7 +68,7 @@ impl LoneNode {
         })
     }
 
-    /// The response, with only the part of its body that is ready: a watch never ends.
+    /// The response, with only the part of its body that is ready, because a watch never ends.
     fn answer(&self, request: Request<Body>) -> (Response<()>, Vec<u8>) {
         self.runtime.block_on(async {
             let answering = self

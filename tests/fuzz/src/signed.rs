@@ -46,7 +46,7 @@ pub(crate) fn quorum_certificate(input: &[u8]) -> bool {
         return false;
     };
     let verdict = VERIFIER.verify(&text, NOW_MS);
-    // Uncached, cached, and expired.
+    // Verify three times: uncached, from the cache, and after the certificate has expired.
     for now_ms in [NOW_MS, NOW_MS, LATER_MS] {
         let cached = CACHED.verify(&text, now_ms).map(|shared| (*shared).clone());
         assert_eq!(cached, VERIFIER.verify(&text, now_ms));
@@ -63,7 +63,7 @@ pub(crate) fn quorum_certificate(input: &[u8]) -> bool {
     true
 }
 
-/// The parsed claims survive being written, signed and parsed again.
+/// Asserts that the parsed claims survive being written, signed and parsed again.
 fn assert_round_trip<E: std::fmt::Debug>(
     certificate: &Certificate,
     verify: impl Fn(&str) -> Result<Certificate, E>,
@@ -216,7 +216,7 @@ pub(crate) fn enrolment(input: &[u8]) -> bool {
         return true;
     }
     if let Ok(node) = text.parse::<ListedNode>() {
-        // It becomes the authority of a URL.
+        // The client address becomes the authority of a URL.
         assert!(!node.client.contains(['/', '@', '?', '#', '\\']));
         return true;
     }

@@ -66,7 +66,7 @@ pub(crate) fn text_file(input: &[u8]) -> bool {
         return false;
     };
     let text = str::from_utf8(&converted).expect("what was converted");
-    // Nothing but a byte-order mark was dropped.
+    // Check that nothing but a byte-order mark was dropped.
     let dropped = input.len() - 2 * text.encode_utf16().count();
     assert!(dropped == 0 || dropped == 2);
     true
@@ -94,7 +94,8 @@ pub(crate) fn cluster_name(input: &[u8]) -> bool {
     true
 }
 
-/// The name of a file in the folder of scheduled backups. Only a backup may be pruned.
+/// The name of a file in the folder of scheduled backups. The file may be pruned only if the name
+/// is that of a backup.
 pub(crate) fn backup_name(input: &[u8]) -> bool {
     let Some(name) = str::from_utf8(input)
         .ok()
@@ -119,14 +120,15 @@ pub(crate) fn batch(input: &[u8]) -> bool {
     let Ok(batch) = Batch::decode(input, readable()) else {
         return false;
     };
-    // Nothing was dropped. Only the lengths are compared, because fields may be in any order.
+    // Check that nothing was dropped. Only the lengths are compared, because fields may be in any
+    // order.
     let again = batch.encoded().encode(Format::FIRST);
     assert_eq!(again.len(), input.len());
     assert!(Batch::decode(&again, readable()).is_ok_and(|again| again == batch));
     true
 }
 
-/// A pointer, and the fence document in it, are stored again as they were read.
+/// A pointer with its fence document. It must be stored again as it was read.
 pub(crate) fn pointer(input: &[u8]) -> bool {
     let Ok(pointer) = document::parse::<Listing>(input) else {
         return false;
@@ -139,7 +141,8 @@ pub(crate) fn pointer(input: &[u8]) -> bool {
     true
 }
 
-/// The lifetime of intents and the floors are stored again as they were read.
+/// A retention document, with the lifetime of intents and the floors. It must be stored again as it
+/// was read.
 pub(crate) fn retention(input: &[u8]) -> bool {
     let Ok(retention) = document::parse::<document::Retention>(input) else {
         return false;
@@ -150,7 +153,8 @@ pub(crate) fn retention(input: &[u8]) -> bool {
     true
 }
 
-/// What the hook passes on to git has no way to end a word or a line.
+/// A push as the hook receives it. No id or ref name that the hook passes on to git may contain a
+/// character that ends a word or a line.
 pub(crate) fn proc_receive(mut input: &[u8]) -> bool {
     let Ok(push) = Push::receive(&mut input, &mut Vec::new()) else {
         return false;

@@ -14,7 +14,7 @@ use epoch_core::{
 
 /// 2026-01-01T00:00:00Z, in seconds.
 pub const NOW_S: u64 = 1_767_225_600;
-/// The same in milliseconds.
+/// [`NOW_S`] in milliseconds.
 pub const NOW_MS: u64 = NOW_S * 1_000;
 /// The root key's number.
 pub const ROOT: u8 = 9;
@@ -22,7 +22,7 @@ pub const ROOT: u8 = 9;
 pub const HOLDER: u8 = 7;
 /// The method of the request that a proof is for.
 pub const METHOD: &str = "PUT";
-/// The URL of that request.
+/// The URL of the request that a proof is for.
 pub const URL: &str = "https://files.example.org/reports/7";
 
 /// The cluster.
@@ -128,9 +128,10 @@ pub fn signature(number: u8, signed: &str) -> String {
     URL_SAFE_NO_PAD.encode(pair.sign(signed.as_bytes()))
 }
 
-/// The text that an input stands for, if any. That is the input itself, unless it starts with `!`.
-/// Then its first line names the signers and the rest is the payload. The line has key numbers for
-/// a text of this kind (`!13`), or one number and a custom header (`!1{"alg":"EdDSA"}`).
+/// The text that an input stands for, if any. The text is the input itself, unless the input starts
+/// with `!`. In that case, the first line names the signers and the rest is the payload. The line
+/// has key numbers for a text of this kind (`!13`), or one number and a custom header
+/// (`!1{"alg":"EdDSA"}`).
 #[must_use]
 pub fn text(kind: TextKind, input: &[u8]) -> Option<String> {
     let Some(order) = input.strip_prefix(b"!") else {
@@ -151,7 +152,8 @@ pub fn text(kind: TextKind, input: &[u8]) -> Option<String> {
 /// The number of the key that signed one part of an accepted text.
 ///
 /// # Panics
-/// The part is not exactly what one of the keys signs, so signatures are malleable or forged.
+/// The part is not exactly what one of the keys signs, which means that signatures are malleable or
+/// can be forged.
 #[must_use]
 pub fn signer(part: &str) -> u8 {
     let (signed, found) = part.rsplit_once('.').expect("a compact JWS");
@@ -163,7 +165,7 @@ pub fn signer(part: &str) -> u8 {
 /// A segment of a compact JWS, as text.
 ///
 /// # Panics
-/// It is not base64url of UTF-8.
+/// The segment is not base64url of UTF-8.
 #[must_use]
 pub fn decoded(segment: &str) -> String {
     let bytes = URL_SAFE_NO_PAD.decode(segment).expect("base64url");

@@ -20,10 +20,10 @@ struct ScaleArguments {
     /// Entries of the history: two for each grant.
     #[arg(long, default_value_t = 10_000_000)]
     events: u64,
-    /// With 2, the same load runs without a history.
+    /// The cluster's format. With 2, the same load runs without a history.
     #[arg(long, default_value_t = 3)]
     format: u8,
-    /// Each node's bound.
+    /// The limit on the size of each node's history.
     #[arg(long, default_value = "1GiB")]
     max_bytes: String,
 }
@@ -32,7 +32,7 @@ const NAMES: u64 = 1_000_000;
 const SCOPES_PER_SESSION: u64 = 64;
 const SEARCHES: u64 = 21;
 
-/// As long and as random as a UUID.
+/// The scope of a grant. Its name is as long and as random as a UUID.
 fn scope(grant: u64) -> String {
     let name = grant % NAMES;
     let hash = Hash::of_leaf(&name.to_be_bytes()).0;
@@ -43,7 +43,8 @@ fn scope(grant: u64) -> String {
     )
 }
 
-/// Acquires the scopes of this session's number, and closes it. Returns the first one's epoch.
+/// Opens session `number`, acquires its scopes, and closes it. Returns the epoch of the first
+/// scope.
 async fn hold_briefly(client: &Client, number: u64) -> Result<u64> {
     let session_id = scale::open(client, &format!("worker-{}", number % 50)).await?;
     let first = number * SCOPES_PER_SESSION;
@@ -120,7 +121,7 @@ async fn search(cluster: &Cluster, samples: &[(String, u64)]) -> Result<()> {
                 .epochctl(&["-o", "json", "history", scope, flag, &value.to_string()])
                 .await?;
             times.push(since(begun));
-            // A time that was pruned has no answer.
+            // A search for a time that was pruned has no answer.
             found += ran
                 .json()
                 .and_then(|page| Ok(array(&page, "grants")?.len()))

@@ -1,8 +1,8 @@
 //! The demo's agent: it acquires one scope and writes or mails one report.
 //!
-//! It reports each step as a line of JSON. Before the write it waits for a line on stdin, where a
-//! real agent would hang in a long call. It deliberately does not check its session again: the
-//! resource must stop a late write, whatever the writer does.
+//! The agent reports each step as a line of JSON. Before the write it waits for a line on stdin,
+//! where a real agent would hang in a long call. It deliberately does not check its session again,
+//! because the resource must stop a late write whatever the writer does.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -37,7 +37,7 @@ struct AgentArguments {
     /// The SQLite file to write to.
     #[arg(long)]
     database: Option<PathBuf>,
-    /// Instead: the URL of an MCP server that mails the report.
+    /// The URL of an MCP server that mails the report, instead of a database.
     #[arg(long, conflicts_with = "barrier")]
     mcp: Option<String>,
     /// The session's TTL in whole seconds, such as 2s.

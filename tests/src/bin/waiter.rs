@@ -1,6 +1,6 @@
 //! An agent that waits for one scope and then holds it.
 //!
-//! It reports each step as a line of JSON. The line `release` on stdin releases the scope.
+//! The agent reports each step as a line of JSON. The line `release` on stdin releases the scope.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use epoch_tests::agent::report_step;
 use epoch_tests::{clock, scale};
 use serde_json::json;
 
-/// Longer than any test.
+/// How long the agent waits for the scope: longer than any test runs.
 const WAIT: Duration = Duration::from_secs(600);
 
 /// Waits for one scope and holds it.
@@ -56,7 +56,8 @@ async fn hold(grant: &Grant) -> Result<()> {
                 None => return Ok(()),
             },
         };
-        // After a SIGSTOP, a command can win the race. `loss` reads the clock itself.
+        // After a SIGSTOP, a command can win the race against `lost()`. So call `loss`, which reads
+        // the clock itself.
         if !loss_reported && let Some(loss) = grant.loss() {
             let ns = clock::boot_ns();
             let ms = clock::unix_ms();

@@ -17,7 +17,7 @@ impl Cluster {
         self.all_ready().await
     }
 
-    /// [`start_all`](Self::start_all), by value.
+    /// Like [`start_all`](Self::start_all), but takes and returns the cluster.
     pub async fn started(mut self) -> Result<Self> {
         self.start_all().await?;
         Ok(self)

@@ -20,7 +20,7 @@ impl Cluster {
         Self::start_with(&[]).await
     }
 
-    /// As [`start`](Self::start), with extra arguments for `epochd serve`.
+    /// Like [`start`](Self::start), with extra arguments for `epochd serve`.
     pub async fn start_with(arguments: &[&str]) -> Result<Self> {
         Self::init_nodes(NODES_DEFAULT, arguments)?.started().await
     }
@@ -30,7 +30,7 @@ impl Cluster {
         Self::init_as(&[])
     }
 
-    /// As [`init`](Self::init), with extra arguments for `epochd init`.
+    /// Like [`init`](Self::init), with extra arguments for `epochd init`.
     pub fn init_as(arguments: &[&str]) -> Result<Self> {
         Self::of(LocalCluster::init(
             &binary("epochd")?,
@@ -39,7 +39,7 @@ impl Cluster {
         )?)
     }
 
-    /// As [`init`](Self::init), with TLS on the client listeners: see
+    /// Like [`init`](Self::init), with TLS on the client listeners: see
     /// [`client_ca`](Self::client_ca).
     pub fn init_with_certificates() -> Result<Self> {
         let mut cluster = Self::init_as(&["--dev-certs"])?;
@@ -52,7 +52,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// As [`init`](Self::init), for up to five nodes, with extra arguments for `epochd serve`.
+    /// Like [`init`](Self::init), for up to five nodes, with extra arguments for `epochd serve`.
     pub fn init_nodes(count: u16, arguments: &[&str]) -> Result<Self> {
         let mut local = LocalCluster::init(&binary("epochd")?, count, &[])?;
         local.arguments = arguments.iter().map(ToString::to_string).collect();
@@ -89,7 +89,8 @@ impl Cluster {
         Self::of(local)
     }
 
-    /// Adds a learner, and creates its folder with `epochd join`. Returns its id, without starting it.
+    /// Adds a learner, and creates its folder with `epochd join`. Returns the learner's id, and
+    /// does not start it.
     pub async fn join(&mut self) -> Result<u64> {
         let add = [
             "-o",

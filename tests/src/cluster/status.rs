@@ -41,7 +41,7 @@ impl Cluster {
         self.leader_among(&self.running()).await
     }
 
-    /// As [`leader`](Self::leader), asking only the nodes `ids`.
+    /// Like [`leader`](Self::leader), but asks only the nodes `ids`.
     pub async fn leader_among(&self, ids: &[u64]) -> Result<u64> {
         wait::until("a node leads", async || {
             for &id in ids {

@@ -1,6 +1,7 @@
-//! An MCP server with one tool, `send_mail`, and a call of it. Neither knows about epochs.
+//! An MCP server with one tool, `send_mail`, and a client that calls it. Neither knows about
+//! epochs.
 //!
-//! They speak revision 2026-07-28, in which a call needs no handshake.
+//! The server and the client speak MCP revision 2026-07-28, in which a call needs no handshake.
 
 use std::sync::Arc;
 

@@ -10,7 +10,8 @@ use crate::cluster::{Cluster, text};
 
 const SCOPE: &str = "jobs/weekly-mail";
 
-/// A stalls before its tool call, and B takes over and sends the mail. A's call never reaches the tool.
+/// Holder A stalls before its tool call, and holder B takes over and sends the mail. A's call never
+/// reaches the tool.
 pub async fn late_tool_call(cluster: &Cluster) -> Result<()> {
     narrate("-- The late tool call");
     let (server, senders) = mail_tool::server();

@@ -12,7 +12,7 @@ static TARGET: LazyLock<FuzzTarget> = LazyLock::new(|| {
     target(&name).expect("EPOCH_FUZZ_TARGET must name a folder of tests/fuzz/corpus")
 });
 
-// A wrong name fails at the start, so that libFuzzer blames no input for it.
+// Look up the target during `init`, so that libFuzzer does not blame an input for a wrong name.
 fuzz_target!(init: LazyLock::force(&TARGET), |input: &[u8]| {
     TARGET(input);
 });

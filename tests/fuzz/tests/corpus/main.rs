@@ -17,7 +17,8 @@ use epoch_fuzz::{TARGETS, mutate};
 
 /// The name prefix of the files that their own target must accept.
 const VALID: &str = "valid-";
-/// The whole corpus is in every clone of the repository.
+/// The limit on the corpus's size. It is small because the whole corpus is in every clone of the
+/// repository.
 const CORPUS_BYTES_MAX: usize = 48 << 10;
 
 fn run(target: &str, input: &[u8]) -> bool {

@@ -1,4 +1,4 @@
-//! Valid inputs of each kind, and a few that are nearly so.
+//! Valid inputs of each kind, and a few that are nearly valid.
 
 mod history;
 mod requests;
