@@ -61,10 +61,10 @@ BEGIN
     RETURN epoch_guard.standing_at(payload, config, cutoff);
 END $$;
 
--- What the guard knows of a certificate's grant, apart from its fence:
---   ended      it had ended at the last reseed
---   unproven   it may have been replaced, and the successor's fence lost
---   restarted  the same, but only if the last clean restart was in truth a copy of the files
+-- Returns a grant's standing, which says whether a successor may exist that the fence does not show:
+--   ended      the grant had already ended at the last reseed
+--   unproven   the grant may have been replaced, and its successor's fence may have been lost
+--   restarted  like unproven, but only if the last clean restart really started a copy of the files
 --   good       no successor's fence can have been lost
 CREATE FUNCTION epoch_guard.standing_at(payload jsonb, config epoch_guard.config, cutoff bigint)
 RETURNS text LANGUAGE plpgsql AS $$

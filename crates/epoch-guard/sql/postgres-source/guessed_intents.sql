@@ -21,7 +21,8 @@ CREATE TABLE epoch_guard.call_order (
     earlier_writer bigint NOT NULL DEFAULT 0
 );
 
--- For each guessed intent: the last grant that has used it, and which occurrences that grant got.
+-- One row for each guessed intent. `epoch` is the last grant that has used the intent, and `first` and
+-- `latest` are the range of occurrences that this grant got.
 CREATE TABLE epoch_guard.guess (
     scope text COLLATE "C",
     stem text COLLATE "C",

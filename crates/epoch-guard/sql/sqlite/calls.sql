@@ -40,7 +40,8 @@ CREATE TABLE IF NOT EXISTS epoch_call_order (
     earlier_writer INTEGER NOT NULL DEFAULT 0
 ) STRICT, WITHOUT ROWID;
 
--- For each guessed intent: the last grant that has used it, and which occurrences that grant got.
+-- One row for each guessed intent. `epoch` is the last grant that has used the intent, and `first` and
+-- `latest` are the range of occurrences that this grant got.
 CREATE TABLE IF NOT EXISTS epoch_guess (
     scope TEXT NOT NULL,
     stem TEXT NOT NULL,

@@ -49,7 +49,7 @@ class Session:
         self.transactions = Transactions()
         #: The barriers that have committed under this grant.
         self.barriers: list[object] = []
-        #: See `Lease.routes`.
+        #: The connections and engines on which an up-to-date guard has accepted this grant.
         self.routes: weakref.WeakSet[object] = weakref.WeakSet()
         #: A loss that the cluster did not report, such as a guard's refusal.
         self.cause: GrantLost | None = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-#: libpq's PQTRANS_INERROR.
+#: The status of an aborted transaction, which libpq calls PQTRANS_INERROR.
 TRANSACTION_FAILED = 3
 #: The SQLSTATEs with which the server ends a session: a termination, a crash or a time-out.
 _SESSION_ENDED = ("57P01", "57P02", "57P05", "25P03", "25P04")

@@ -1,4 +1,4 @@
-"""psycopg 3, blocking and async."""
+"""The `Driver` for psycopg 3, blocking and async."""
 
 from __future__ import annotations
 

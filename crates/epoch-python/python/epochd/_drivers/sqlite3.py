@@ -1,4 +1,4 @@
-"""The standard library's sqlite3."""
+"""The `Driver` for the standard library's sqlite3."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ class _Watch:
         try:
             return self._connection.in_transaction and self.references() > _references_if_dropped()
         except sqlite3.ProgrammingError:
-            # It is closed.
+            # The connection is closed.
             return False
 
     def references(self) -> int:

@@ -19,8 +19,9 @@ from .source import Source, bound_to
 
 Server = TypeVar("Server")
 
-#: For each library's class, the module and the name of its subclass here. Each subclass has
-#: `_epochd_barrier(lease)`, and may have `_epochd_prepare(settings)`, which runs first.
+#: Maps each supported client class to the module and the name of its fenced subclass. Each subclass
+#: has `_epochd_barrier(lease)`. If it has `_epochd_prepare(settings)`, that runs before a client is
+#: fenced.
 _SUBCLASSES = {
     ("agents", "MCPServer"): ("openai_agents", "FencedServer"),
     ("fastmcp", "Client"): ("fastmcp", "FencedClient"),

@@ -33,7 +33,7 @@ class Cluster:
         self._folder: str = self._dev.ready["data_dir"]
         #: The nodes' client addresses, each as `host:port`.
         self.endpoints: list[str] = self._dev.ready["endpoints"]
-        #: What a guard or a gateway needs to trust this cluster.
+        #: The cluster's pin, which a guard or a gateway needs to trust this cluster.
         self.pin: str = self._dev.ready["pin"]
         #: The variables that point a client, `epochctl` or `epoch-gateway` at this cluster.
         self.env: dict[str, str] = {
