@@ -24,7 +24,7 @@ groups:
           description: "Start the nodes. If they run, check the scraper's token and the network."
           runbook: runbook.md#a-node-does-not-start
 
-      # `up` itself is gone when service discovery finds no target, as when all pods are deleted.
+      # The series `up` disappears when service discovery finds no target, as when all pods are deleted.
       - alert: EpochdTargetsVanished
         expr: max by (job) (max_over_time(up{job=~"epochd.*"}[1d])) unless max by (job) (up{job=~"epochd.*"})
         for: 1m
@@ -65,7 +65,8 @@ groups:
           description: "Run epochctl status: it names the others. Stop no further node."
           runbook: runbook.md#one-node-is-lost
 
-      # A rolling restart or a replacement is over sooner. A cluster of one node never tolerates a failure.
+      # The alert waits longer than a rolling restart or a replacement takes. It leaves out clusters of one
+      # node, which never tolerate a failure.
       - alert: EpochdNoFailureTolerated
         expr: epochd_tolerated_failures == 0 and epochd_voters > 1 and epochd_is_leader == 1
         for: 10m

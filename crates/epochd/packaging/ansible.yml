@@ -19,7 +19,7 @@
         fail_msg: Set epochd_package to the .deb file, and epochd_keys to the folder for the cluster's keys.
         quiet: true
 
-    # It is read from its file below, so that no log shows it.
+    # The ticket is not printed. A later task reads it from its file, so that no log shows it.
     - name: Store the ticket with the keys
       delegate_to: localhost
       become: false
@@ -33,13 +33,13 @@
   hosts: epochd
   gather_facts: false
   become: true
-  # A newer package restarts its node, and the cluster needs the others meanwhile.
+  # One host at a time: a newer package restarts its node, and the cluster needs the other nodes meanwhile.
   serial: 1
   tasks:
     - name: Note whether the node is ready
       ansible.builtin.uri: &readiness
         url: https://localhost:7600/readyz
-        # The request stays on the host, and carries nothing.
+        # The certificate needs no check, because the request stays on the host and carries no credentials.
         validate_certs: false
         use_proxy: false
       register: before
@@ -58,7 +58,7 @@
       register: upgrade
       when: before.status | default(0) == 200
 
-    # Otherwise a second run would pass over a node that the package has broken, and stop the next one.
+    # Without this wait, a second run would skip a node that the package has broken, and stop the next node.
     - name: Wait until the cluster tolerates this node's restart
       when: upgrade is changed
       delegate_to: localhost
@@ -78,7 +78,8 @@
           {% endfor %}
       register: cluster
       changed_when: false
-      # Older nodes give only a verdict. Fewer than three hosts never tolerate a restart.
+      # A node that does not report `tolerated_failures` is judged by its verdict. A cluster of fewer than
+      # three hosts never tolerates a restart, so it does not wait.
       until: >-
         cluster.rc == 0 and (groups.epochd | length < 3
         or (cluster.stdout | from_json).health.verdict == 'healthy'
@@ -96,7 +97,8 @@
         stdin: "{{ lookup('ansible.builtin.file', (epochd_keys | expanduser | realpath) ~ '/ticket') }}"
       register: setup
       changed_when: "'Nothing changed' not in setup.stdout"
-      # Ansible would write the ticket to the host's journal. This hides errors too, so the next task shows them.
+      # Without `no_log`, Ansible would write the ticket to the host's journal. `no_log` hides errors too, so
+      # the next task shows them.
       no_log: true
       failed_when: false
 
@@ -118,7 +120,7 @@
   gather_facts: false
   run_once: true
   tasks:
-    # It lists the whole group, also under --limit.
+    # The command lists all hosts of the group, even under --limit.
     - name: Run epochctl cluster form
       delegate_to: localhost
       become: false

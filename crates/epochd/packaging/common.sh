@@ -24,8 +24,9 @@ packaged_build() {
     build_programs dist && echo "$target/${CARGO_BUILD_TARGET:+$CARGO_BUILD_TARGET/}dist"
 }
 
-# Prints the absolute path of a folder, if it has all programs, they run here, and they have no
-# planted bugs. Only a build with those has their names (epoch-lab/src/planted.rs).
+# Prints the absolute path of the folder $1, after checking that it has all programs, that they run here, and
+# that they have no planted bugs. Only a build with planted bugs contains the bugs' names
+# (epoch-lab/src/planted.rs).
 checked_binaries() {
     local program
     for program in "${PROGRAMS[@]}"; do

@@ -21,7 +21,7 @@ x-node: &node
   stop_grace_period: 20s
 
 services:
-  # Gives the nodes their ticket. They never see the volume `keys`.
+  # Gives the nodes their ticket. The nodes never see the volume `keys`.
   ticket:
     <<: *container
     entrypoint: [epochctl, cluster, ticket, --keys=/var/lib/epochd-keys, --out=/var/lib/epochd-ticket/ticket]

@@ -1,4 +1,4 @@
-# For clusters that were installed from this file. New ones use the Helm chart: see kubernetes.md.
+# This file is for clusters that were installed from it. New clusters use the Helm chart: see kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -33,9 +33,9 @@ metadata:
   namespace: epochd
 spec:
   serviceName: epochd
-  # Not the cluster's membership: that changes only with `epochctl member`.
+  # This number does not set the cluster's membership, which changes only with `epochctl member`.
   replicas: 3
-  # One at a time, the first pod would wait for a quorum forever.
+  # If pods started one at a time, the first pod would wait for a quorum forever.
   podManagementPolicy: Parallel
   # A ready node may still be catching up. Give it time before an upgrade stops the next.
   minReadySeconds: 10
@@ -48,7 +48,8 @@ spec:
         app.kubernetes.io/name: epochd
     spec:
       automountServiceAccountToken: false
-      # Services' variables, such as EPOCHD_CLIENT_PORT, would be read as settings.
+      # Kubernetes would set variables for Services, such as EPOCHD_CLIENT_PORT, which epochd would read as
+      # settings.
       enableServiceLinks: false
       # A stop takes up to 4 s to hand over the leadership, and 3 s to end connections.
       terminationGracePeriodSeconds: 20
@@ -67,8 +68,8 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       initContainers:
-        # No Secret holds the seeds: a pod that lost its volume would come back empty under its old
-        # id, and acknowledged writes could be lost. It waits here for an operator instead.
+        # No Secret holds the seeds. If one did, a pod that lost its volume would come back empty under its
+        # old id, and acknowledged writes could be lost. Such a pod waits here for an operator instead.
         - name: seed
           image: epochd
           command:
@@ -98,7 +99,7 @@ spec:
             - --admin-listen=0.0.0.0:7620
             - --tls-cert=/etc/epochd/tls/tls.crt
             - --tls-key=/etc/epochd/tls/tls.key
-          # For `kubectl exec … -- epochctl`.
+          # These variables are for `kubectl exec … -- epochctl`.
           env:
             - name: EPOCHCTL_ENDPOINTS
               value: epochd-0.epochd.epochd.svc:7600,epochd-1.epochd.epochd.svc:7600,epochd-2.epochd.epochd.svc:7600
@@ -112,7 +113,8 @@ spec:
             httpGet: { scheme: HTTPS, port: client, path: /livez }
             periodSeconds: 2
             failureThreshold: 300
-          # Never /readyz: without a quorum, Kubernetes would restart the nodes that are left.
+          # The liveness probe must not use /readyz: without a quorum, Kubernetes would restart the remaining
+          # nodes.
           livenessProbe:
             httpGet: { scheme: HTTPS, port: client, path: /livez }
             periodSeconds: 10

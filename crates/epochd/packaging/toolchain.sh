@@ -1,12 +1,13 @@
 # shellcheck shell=bash
 # Release builds that also run on older systems than this one.
 
-# RHEL 8, Debian 10 and Ubuntu 20.04 have this or a newer one.
+# RHEL 8, Debian 10 and Ubuntu 20.04 have this version of glibc or a newer one.
 OLDEST_GLIBC=2.28
-# The first for Apple silicon.
+# The first macOS version for Apple silicon.
 OLDEST_MACOS=11.0
 
-# Installs requirements.txt into the folder $1, unless it is there, and puts it on the PATH.
+# Installs requirements.txt into the folder $1, unless it is installed already, and puts the tools on the
+# PATH.
 use_build_tools() {
     local wanted=${BASH_SOURCE[0]%/*}/requirements.txt
     # The environment's Python is a link to the system's, which an upgrade may have removed.
@@ -19,9 +20,9 @@ use_build_tools() {
     PATH=$1/bin:$PATH
 }
 
-# Has cargo build for the oldest system, with the tools in the folder $1. On Linux, zig compiles and
-# links, as it knows the symbols of each glibc. `cargo zigbuild` and `maturin --zig` would each name
-# a linker of their own, and so build all dependencies twice.
+# Makes cargo build for the oldest supported system, with the tools in the folder $1. On Linux, zig compiles
+# and links, because it knows the symbols of each glibc version. `cargo zigbuild` and `maturin --zig` are not
+# used: each would name its own linker, so all dependencies would be built twice.
 target_oldest_system() {
     command -v cargo >/dev/null || fail "cargo is not on the PATH: install Rust"
     CARGO_BUILD_TARGET=$(rustc --print host-tuple)
@@ -29,7 +30,7 @@ target_oldest_system() {
     [[ $(uname) == Linux ]] || return 0
     export CC=$1/bin/cc-glibc-$OLDEST_GLIBC
     export "CARGO_TARGET_$(tr a-z- A-Z_ <<<"$CARGO_BUILD_TARGET")_LINKER=$CC"
-    # Through Python, each call of zig would take longer than most C files do.
+    # Call zig directly. Starting it through Python would take longer than compiling most C files does.
     CARGO_ZIGBUILD_ZIG_PATH=$(python3 -c 'import ziglang; print(ziglang.__path__[0])')/zig
     export CARGO_ZIGBUILD_ZIG_PATH CARGO_ZIGBUILD_PYTHON_PATH=false
     printf '#!/bin/sh\nexec cargo-zigbuild zig cc -- -fno-sanitize=all -target %s "$@"\n' \

@@ -8,7 +8,7 @@ wheel_platform() {
     esac
 }
 
-# Fails unless the symbols and libraries that the wheel $1 needs are there with the oldest glibc.
+# Fails unless the oldest glibc has all symbols and libraries that the wheel $1 needs.
 audit_wheel() {
     [[ $(uname) == Linux ]] || return 0
     local report pattern='following platform tag: "manylinux_2_([0-9]+)_'
@@ -17,8 +17,8 @@ audit_wheel() {
         fail "$1 would not run with glibc $OLDEST_GLIBC. If you gave --binaries, leave that out.$report"
 }
 
-# From the checkout $1, with the target folder $2. A build of its own keeps the programs' features
-# out of the module: see `tokio` in Cargo.toml.
+# Builds the client's wheel from the checkout $1, with the target folder $2. The separate build keeps the
+# programs' features out of the module: see `tokio` in Cargo.toml.
 client_wheel() {
     local out=$PWD options=(--profile dist --target-dir "$2")
     [[ $(uname) != Linux ]] || options+=(--compatibility "manylinux_${OLDEST_GLIBC/./_}")
@@ -26,7 +26,8 @@ client_wheel() {
     audit_wheel epochd-*.whl
 }
 
-# From the checkout $1 and the programs in $2. maturin would take the programs of only one crate.
+# Builds the programs' wheel from the checkout $1 and the programs in $2. maturin is not used, because it
+# would pack the programs of only one crate.
 programs_wheel() {
     local version base program
     version=$("$2/epochd" --version | cut -d ' ' -f 2)

@@ -5,5 +5,5 @@ type: application
 # scripts/package sets both versions.
 version: 0.0.0
 appVersion: ""
-# For the Jobs' podFailurePolicy.
+# The Jobs' podFailurePolicy needs Kubernetes 1.26.
 kubeVersion: ">=1.26.0-0"

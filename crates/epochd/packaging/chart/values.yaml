@@ -8,16 +8,17 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The objects' name. Default: the release's name, with -epochd unless it contains that.
-# It is part of the nodes' addresses, so it cannot change later.
+# The name of the Kubernetes objects. Default: the release's name, followed by -epochd unless it already
+# contains that. The name is part of the nodes' addresses, so it cannot change later.
 fullnameOverride: ""
 clusterDomain: cluster.local
 
 # The number of nodes. Three tolerate one failure, and five tolerate two.
 replicas: 3
 
-# Each gets a token in the Secret NAME-worker-WORKER, and may acquire and read the scopes with its prefix.
-# A prefix has no wildcards, but "*" alone covers all scopes. Removing an entry revokes nothing: use `epochctl permission`.
+# Each worker gets a token in the Secret NAME-worker-WORKER, and may acquire and read the scopes with its
+# prefix. A prefix has no wildcards, but "*" alone covers all scopes. Removing an entry revokes nothing: use
+# `epochctl permission`.
 workers:
   - name: worker
     prefix: jobs/
@@ -35,7 +36,7 @@ backups:
   keep: 24
   size: 10Gi
   storageClass: ""
-  # A ReadWriteMany claim that all nodes share, instead of one each.
+  # A ReadWriteMany claim that all nodes share, instead of one claim for each node.
   existingClaim: ""
 
 # By default, the forming Job makes a CA, and certifies a key that each node made itself.
@@ -67,14 +68,16 @@ service:
 
 # Objects for the Prometheus operator.
 prometheus:
-  # The Secret whose key `token` has the verb `metrics`. Setting it adds a ServiceMonitor.
+  # The Secret whose key `token` holds a token with the verb `metrics`. Setting this value adds a
+  # ServiceMonitor.
   tokenSecret: ""
   # Adds the alert rules. They cover all clusters that one Prometheus scrapes.
   rules: false
-  # The labels by which your Prometheus selects both.
+  # The labels by which your Prometheus selects the ServiceMonitor and the rules.
   labels: {}
 
-# required or preferred. With `hosts: preferred`, one host's failure can take the majority.
+# Whether pods must be spread over hosts and zones: `required` or `preferred`. With `hosts: preferred`, the
+# failure of one host can take down a majority.
 spread:
   hosts: required
   # With `required`, pods run only on hosts that have a zone label.
@@ -88,7 +91,7 @@ resources:
   requests: { cpu: 500m, memory: 1Gi }
 podLabels: {}
 podAnnotations: {}
-# If the platform assigns the ids, set those three to null.
+# If the platform assigns the ids, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsUser: 65532
   runAsGroup: 65532

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# What the scripts of ordinary_hosts.rs start with: hosts that differ in their network and /etc/hosts.
+# The common start of the scripts of ordinary_hosts.rs. It sets up hosts that differ in their network and
+# /etc/hosts.
 checkout=$(realpath "$(dirname "$0")/../../../..")
 # shellcheck source=tests/tests/system/packaging/part.sh
 source "$checkout/tests/tests/system/packaging/part.sh"

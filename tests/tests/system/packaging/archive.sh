@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The archive's programs serve, wherever it is unpacked.
+# The archive's programs work wherever the archive is unpacked.
 # shellcheck source=tests/tests/system/packaging/part.sh
 source "$(dirname "$0")/part.sh"
 

@@ -29,7 +29,7 @@ shut_down() {
     kill "$nspawn"
     wait "$nspawn"
 }
-# systemd-nspawn moves into a cgroup below its own, and wants that to be its alone.
+# systemd-nspawn moves into a cgroup below its own, and needs its own cgroup to have no other process.
 mkdir /sys/fs/cgroup/test
 echo $$ >/sys/fs/cgroup/test/cgroup.procs
 trap '(($? == 0)) || { tail boot.log; inside journalctl --unit 'epoch*' --lines 20 --no-pager; }' EXIT
@@ -53,7 +53,7 @@ refused 'Read-only file system' inside nsenter --target "$(unit MainPID)" --moun
 same "$(inside stat -c '%U %a' /var/lib/epochd)" 'epochd 700'
 same "$(cd root && find root var -name root-key.json -o -name seed.json | paste -sd ' ')" \
     'root/epochd-keys/root-key.json var/lib/epochd/seed.json'
-# Confinement must not cost a feature: the node logs whatever it is denied.
+# The unit's confinement must not break a feature. The node logs whatever it is denied, so check its log.
 inside journalctl --unit epochd --output cat >journal.log
 grep -q '"message":"up"' journal.log
 same "$(grep -E '"WARN"|"ERROR"|os error' journal.log || echo none)" none

@@ -18,7 +18,8 @@ on() {
 
 boot() {
     mkdir "$1" "/sys/fs/cgroup/$1"
-    # dpkg replaces files and changes none, so the hosts can share those of /usr.
+    # dpkg replaces files and never changes them in place, so the hosts can share the files of /usr by hard
+    # links.
     cp -al root/usr "$1"
     tar -C root --exclude=./usr --exclude='*.deb' -c . | tar -C "$1" -x
     ln new/*.deb "$1/root/"
@@ -61,7 +62,8 @@ grants() { on workstation sh -ec "$(printed hosts 4)" | grep -Ex '[0-9]+'; }
 play() { on workstation sh -ec "$(printed hosts 5) $*" 2>&1 | tee play.log; }
 unchanged_hosts() { grep -c 'changed=0 *unreachable=0 *failed=0' play.log || true; }
 
-# A text by which each private key under a folder can be found. A signing key is binary: 48 bytes of it in base64.
+# Prints a search text for each private key under the folder $1. A signing key is binary, so its text is its
+# first 48 bytes in base64.
 private_keys() {
     find "$1" -name '*.pem' -exec sed -n '/BEGIN.*PRIVATE KEY/{n;p}' {} +
     find "$1" -name root-key.json -exec jq -r .private_key {} +
@@ -69,11 +71,13 @@ private_keys() {
 }
 binary_keys() { find "$@" -type f -size "$SIGNING_KEY_BYTES"c -exec sh -c 'head -c 48 "$0" | base64' {} \;; }
 
-# keys_stay HOST FOLDER: no other host has one of that folder's private keys, in a file or its journal.
+# keys_stay HOST FOLDER: checks that no other host has one of that folder's private keys, in a file or in its
+# journal.
 keys_stay() {
     local other copies
     private_keys "$1/$2" >private-keys
-    # A node has a peer, a server and a signing key; the workstation two CAs' and the root key.
+    # Each host has at least three keys. A node has a peer key, a server key and a signing key. The
+    # workstation has the keys of two CAs and the root key.
     (($(wc -l <private-keys) >= 3))
     for other in "${!containers[@]}"; do
         [[ $other != "$1" ]] || continue

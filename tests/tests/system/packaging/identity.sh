@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# identity.md with the tokens of a real API server, under RBAC. The nodes are plain processes.
+# Follows identity.md with the tokens of a real API server, under RBAC. The nodes are plain processes.
 # shellcheck source=tests/tests/system/packaging/part.sh
 source "$(dirname "$0")/part.sh"
 : "${binaries:?}"
@@ -26,7 +26,7 @@ block() {
     ' "$checkout/crates/epochd/docs/operate/identity.md"
 }
 
-# Signs with the first key, and publishes all.
+# Starts an API server that signs with the first of the given keys, and publishes all of them.
 start_api_server() {
     kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certs --token-auth-file tokens.csv \
         --advertise-address $ADDRESS --secure-port 443 --service-cluster-ip-range 10.77.0.0/24 \
@@ -58,7 +58,8 @@ renew_tokens() {
 login() { epochctl --token-file <(echo "$1") whoami; }
 base64url() { basenc --base64url --wrap 0 | tr -d =; }
 
-# worker.token with the jq filters $1 on its header and $2 on its claims, signed by `openssl dgst $3...`.
+# Prints worker.token after applying the jq filter $1 to its header and $2 to its claims. `openssl dgst $3...`
+# signs the result.
 altered() {
     local text decode='gsub("-"; "+") | gsub("_"; "/") | @base64d | fromjson'
     text=$(cut -d . -f 1 worker.token | jq -Rjc "$decode | $1" | base64url)
@@ -66,7 +67,7 @@ altered() {
     echo "$text.$(printf %s "$text" | openssl dgst -sha256 -binary "${@:3}" | base64url)"
 }
 
-# A rival waits for longer than the TTL, and does not get the scope.
+# Checks that a rival that waits for longer than the TTL does not get the scope.
 still_held() {
     refused WAIT_EXPIRED epochctl --token-file worker.token run reports/note --holder reports/rival \
         --ttl 20s --wait 22s -- true
@@ -100,7 +101,7 @@ stop "${nodes[@]}"
 step "identity.md lets a service account in"
 eval "$(block 'sh identity' 1)"
 block yaml 1 | kubectl apply -f -
-# What a kubelet would give the nodes.
+# Provide the files that a kubelet would give the nodes.
 install -D certs/apiserver.crt $ACCOUNT/ca.crt
 renew_tokens
 setting=$(kubectl set env -n epochd statefulset/epochd -c epochd --list | grep ^EPOCHD_ISSUER)

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The packaged chart, through every procedure of kubernetes.md.
+# Runs every procedure of kubernetes.md with the packaged chart.
 # shellcheck source=tests/tests/system/packaging/control-plane.sh
 source "$(dirname "$0")/control-plane.sh"
 cp new/*-chart.tgz .
@@ -12,7 +12,8 @@ worker_gets_a_grant() {
     follow 'Connect a worker'
 }
 
-# Like the page's worker, but with many holders, which start in turn. It logs a line if one of them ends.
+# Starts a pod like the page's worker, but with many holders, which start in turn. The pod logs a line if a
+# holder ends.
 start_holders() {
     local script
     script="for n in $(seq -s ' ' $HOLDERS); do
@@ -38,7 +39,8 @@ secret_versions() { field secrets '.items[] | select(.type == "Opaque").metadata
 upgrade() { helm upgrade epochd ./epochd-*-chart.tgz -n epochd --reset-then-reuse-values "$@"; }
 may() { kubectl auth can-i -n epochd --as "system:serviceaccount:epochd:$1" "${@:2}" || true; }
 
-# The replacing Job fails without a second try, names the restore, and leaves these pods empty.
+# Checks that the replacing Job fails without a second try, advises a restore, and leaves the given pods
+# empty.
 nothing_is_formed() {
     local ordinal before
     before=$(secret_versions)

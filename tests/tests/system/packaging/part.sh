@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What each part of scripts/test packages starts with. It runs as process 1 of its own namespaces.
+# The common start of each part of `scripts/test packages`. A part runs as process 1 of its own namespaces.
 set -Eeuo pipefail
 trap 'echo "FAILED at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND" >&2' ERR
 (($$ == 1)) || { echo "run this through scripts/test packages" >&2 && exit 2; }
@@ -24,7 +24,8 @@ printed() {
     ' "$checkout/crates/epochd/docs/${3:-start/install.md}"
 }
 
-# Polls a command until it succeeds. The bound is far above what anything needs: it means a hang.
+# Polls a command until it succeeds. The time limit is far above what anything needs, so reaching it means a
+# hang.
 await() {
     local ends=$((SECONDS + 120))
     until "$@" &>/dev/null; do
@@ -46,7 +47,7 @@ refused() {
     fi
 }
 
-# These use the part's own function `ctl`, which runs epochctl.
+# The functions below use the part's own function `ctl`, which runs epochctl.
 member_ids() { ctl member list -o json | jq -r '[.members[].id] | sort | join(",")'; }
 
 write_data() {
@@ -55,7 +56,7 @@ write_data() {
     ctl record put kept 'the record' --session "$session" --epoch "$epoch" >/dev/null
 }
 
-# The record is there, and the session still holds its grant at the same epoch.
+# Checks that the record exists, and that the session still holds its grant at the same epoch.
 check_data() {
     await ctl status
     same "$(ctl record get kept)" 'the record'

@@ -11,12 +11,12 @@ The spec of a Job that runs `epochctl cluster form`. Takes a dict:
 {{- $labels := dict "app.kubernetes.io/name" "epochd-form" "app.kubernetes.io/instance" .root.Release.Name -}}
 backoffLimit: 2
 {{- if not .makesTicket }}
-# A Job whose pod cannot start must neither act days later, nor block its schedule.
+# The deadline keeps a Job whose pod cannot start from acting days later, and from blocking its schedule.
 activeDeadlineSeconds: {{ mul 3 $values.forming.waitSeconds | add 300 }}
 {{- end }}
 podFailurePolicy:
   rules:
-    # A refusal, which another try would only repeat.
+    # Exit code 2 is a refusal, which another try would only repeat.
     - action: FailJob
       onExitCodes: { operator: In, values: [2] }
     - action: Ignore

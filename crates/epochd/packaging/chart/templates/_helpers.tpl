@@ -54,7 +54,8 @@ labels:
 
 {{/* What all pods have in common. */}}
 {{- define "epochd.pod" -}}
-# Services' variables, such as EPOCHD_CLIENT_PORT, would be read as settings.
+# Kubernetes would set variables for Services, such as EPOCHD_CLIENT_PORT, which epochd would read as
+# settings.
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
 {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}

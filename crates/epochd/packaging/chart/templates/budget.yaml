@@ -4,7 +4,7 @@ metadata:
   name: {{ include "epochd.name" . }}
   {{- include "epochd.metadata" . | nindent 2 }}
 spec:
-  # Also with five nodes, which then tolerate a failure during a drain.
+  # The limit is 1 with five nodes too, so that they still tolerate a failure during a drain.
   maxUnavailable: 1
   selector:
     matchLabels:

@@ -1,17 +1,18 @@
 {{- $name := include "epochd.name" . -}}
 {{- $spec := include "epochd.formingJob" (dict "root" . "makesTicket" true) -}}
-# Forms the cluster, and adds nodes and workers. It is no hook: with --wait, Helm runs hooks only
-# once the nodes are ready, and they need this Job for that.
+# Forms the cluster, and adds nodes and workers. This Job is not a Helm hook: with --wait, Helm runs hooks
+# only once the nodes are ready, and the nodes need this Job to become ready.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # A Job cannot be changed. The hash is for `helm template`, whose revision is always 1.
+  # A Job cannot be changed, so each revision gets a new name. The hash is for `helm template`, whose revision
+  # is always 1.
   name: {{ $name }}-form-{{ .Release.Revision }}-{{ sha256sum $spec | trunc 8 }}
   {{- include "epochd.metadata" . | nindent 2 }}
 spec:
   {{- $spec | nindent 2 }}
 ---
-# Helm waits for hooks, but not for other Jobs. This repeats the command, so that Helm reports
+# Helm waits for hooks, but not for other Jobs. This hook repeats the forming command, so that Helm reports
 # success only when all nodes vote and the workers' tokens work.
 apiVersion: batch/v1
 kind: Job
@@ -38,8 +39,9 @@ spec:
     spec:
       {{- include "epochd.formingJob" (dict "root" .) | nindent 6 }}
 ---
-# Without a schedule, it is only the template for `kubectl create job --from`. So a replacement
-# changes no value that a later upgrade could inherit.
+# Replaces nodes that have lost their volume. Without a schedule, this CronJob is only the template for
+# `kubectl create job --from`. That way, a replacement changes no Helm value that a later upgrade could
+# inherit.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

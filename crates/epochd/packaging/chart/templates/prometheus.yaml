@@ -14,7 +14,7 @@ spec:
     matchLabels:
       {{- include "epochd.selector" . | nindent 6 }}
   endpoints:
-    # Only the headless Service has this port. It also lists the nodes that are not ready.
+    # Only the headless Service has the admin port. That Service also lists the nodes that are not ready.
     - port: admin
       scheme: https
       interval: 15s

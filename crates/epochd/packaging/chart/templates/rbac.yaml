@@ -21,7 +21,7 @@ metadata:
   name: {{ $name }}-form
   {{- include "epochd.metadata" . | nindent 2 }}
 rules:
-  # Kubernetes cannot limit this verb to names.
+  # Kubernetes cannot limit the verb `create` to certain names.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]

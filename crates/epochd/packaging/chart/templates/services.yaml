@@ -1,4 +1,4 @@
-# Gives each node its name.
+# The headless Service, which gives each node its DNS name.
 apiVersion: v1
 kind: Service
 metadata:

@@ -10,13 +10,13 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ int .Values.replicas }}
-  # One at a time, the first pod would wait for a quorum forever.
+  # If pods started one at a time, the first pod would wait for a quorum forever.
   podManagementPolicy: Parallel
   # Cluster DNS may cache a pod's old address this long. Until then, an upgrade stops no other pod.
   minReadySeconds: 30
   selector:
     matchLabels: {{ toJson $selector }}
-  # Nothing in it depends on `replicas` or `workers`, so changing those restarts no node.
+  # Nothing in the pod template depends on `replicas` or `workers`, so changing those values restarts no node.
   template:
     metadata:
       labels: {{ merge dict $selector (.Values.podLabels | default dict) | toJson }}
@@ -78,7 +78,8 @@ spec:
             httpGet: { scheme: HTTPS, port: client, path: /livez }
             periodSeconds: 2
             failureThreshold: 300
-          # Never /readyz: without a quorum, Kubernetes would restart the nodes that are left.
+          # The liveness probe must not use /readyz: without a quorum, Kubernetes would restart the remaining
+          # nodes.
           livenessProbe:
             httpGet: { scheme: HTTPS, port: client, path: /livez }
             periodSeconds: 10
