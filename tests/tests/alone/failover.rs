@@ -14,7 +14,7 @@ use rand::RngExt as _;
 async fn one_two_or_all_nodes_are_killed_under_load_and_no_promise_breaks() -> Result<()> {
     let end = clock::boot() + Duration::from_secs(setting("EPOCH_FAILOVER_SECONDS", 1)?);
     let mut random = seed::rng(u64::MAX)?;
-    // Small, so that kills interrupt checkpoints, snapshots and purges.
+    // The snapshot threshold is small, so that kills interrupt checkpoints, snapshots and purges.
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "65536"]).await?;
     let mut load = Load::start(&cluster, 64, 1_000).await?;
     for (round, victims) in [1, 2, 3].into_iter().cycle().enumerate() {

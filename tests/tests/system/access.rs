@@ -1,4 +1,5 @@
-//! Permissions. A denial is the same whether or not what the call names exists.
+//! Tests of permissions. A denial looks the same whether or not the thing that the call names
+//! exists.
 
 mod batched;
 mod every_call;
@@ -60,7 +61,8 @@ impl Tenants {
             epoch,
         };
         tenants.cluster.call_as(&token("ops"));
-        // Some calls are judged by the node that receives them.
+        // Wait until every node has the permissions, because some calls are checked by the node
+        // that receives them.
         tenants.cluster.agreed().await?;
         Ok(tenants)
     }
@@ -101,7 +103,8 @@ async fn a_session_learns_nothing_about_another_tenants_scopes() -> Result<()> {
     let neighbour = tenants.client(1, "neighbour")?;
     let session = neighbour.open("neighbour/1", "1h").await?;
     for path in ["/v1/release", "/v1/transfer", "/v1/certify"] {
-        // The first three may have been granted. The last cannot have been yet.
+        // The first three epochs may have been granted. The last epoch is too high to have been
+        // granted yet.
         for epoch in (tenants.epoch - 1..=tenants.epoch + 1).chain([(1 << 53) - 1]) {
             let call = async |scope: &str| {
                 let mut request = json!({"scope": scope, "session_id": session, "epoch": epoch});

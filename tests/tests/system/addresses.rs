@@ -25,7 +25,7 @@ async fn update(cluster: &Cluster, id: u64, to: &Addresses) -> Result<String> {
         .await
 }
 
-/// Without the retries of `epochctl`.
+/// Checks that an update is refused. It calls the API directly, to avoid the retries of `epochctl`.
 async fn update_is_refused(cluster: &Cluster, id: u64, to: &Addresses, why: &str) -> Result<()> {
     let request = json!({"node": id, "client": to[0], "peer": to[1], "admin": to[2]});
     let answer = cluster
@@ -60,7 +60,8 @@ pub(crate) async fn move_nodes(cluster: &mut Cluster, moves: &[(u64, Addresses)]
     Ok(())
 }
 
-/// Starts all nodes, and waits until each finds all up and recorded where the test expects them.
+/// Starts all nodes, and waits until each node reports all members as up, at the addresses that the
+/// test expects.
 async fn settle(cluster: &mut Cluster) -> Result<()> {
     cluster.start_all().await?;
     wait::until("all addresses are recorded and in use", async || {
@@ -117,7 +118,7 @@ async fn a_typo_costs_no_quorum_and_is_undone_before_or_after_the_restart() -> R
     update(&cluster, leader, &typo).await?;
     cluster.terminate(leader).await?;
     ensure!(cluster.start_fails(leader, 1).await?.contains(&typo[1]));
-    // It is down, so it can learn of this only from its peers.
+    // The old leader is down, so it can learn its new address only from its peers.
     update(&cluster, leader, &new).await?;
     cluster.agreed().await?;
     cluster.expect_at(leader, new)?;
@@ -157,7 +158,7 @@ mod slow {
         cluster.kill(1)?;
         cluster.kill(2)?;
         move_nodes(&mut cluster, &swap).await?;
-        // Node 3 was told nothing, and node 2 is late.
+        // Node 3 does not know about the move, and node 2 has not started yet.
         cluster.start_node(1)?;
         cluster.all_ready().await?;
         eventually!(status(&cluster, 3).await?.contains("node_moving"));
@@ -294,7 +295,7 @@ mod optimised {
         cluster.expect_at(3, new.clone())?;
         settle(&mut cluster).await?;
 
-        // The release reads its own addresses only from seed.json and its settings.
+        // The last release reads its own addresses only from seed.json and its settings.
         cluster.kill_all()?;
         cluster.epochd = last_release()?;
         for (listener, address) in ["CLIENT", "PEER", "ADMIN"].into_iter().zip(new) {

@@ -19,7 +19,8 @@ use tokio::time::sleep;
 const TTL_MS: u64 = 5_000;
 const TTL: Duration = Duration::from_millis(TTL_MS);
 
-/// Opens `count` sessions that keep themselves alive, over eight clients. Each holds one scope.
+/// Opens `count` sessions that keep themselves alive, over eight clients. Each session holds one
+/// scope.
 async fn live_grants(cluster: &Cluster, count: usize) -> Result<Vec<Grant>> {
     let clients: Vec<_> = (0..8)
         .map(|_| cluster.library_client())
@@ -69,7 +70,7 @@ async fn expiries(mut watch: RawWatch, count: u64) -> Result<BTreeMap<String, u6
     Ok(expiries)
 }
 
-/// When any node has logged `message`, in milliseconds since 1970.
+/// The times at which any node has logged `message`, in milliseconds since 1970.
 fn logged_ms(cluster: &Cluster, message: &str) -> Result<Vec<u64>> {
     let mut times = Vec::new();
     for id in cluster.ids() {
@@ -82,11 +83,12 @@ fn logged_ms(cluster: &Cluster, message: &str) -> Result<Vec<u64>> {
     Ok(times)
 }
 
-/// The spans in which no leader served. Each begins when the test ends a leadership (`ended_ms`),
-/// or when a leader gives up because a restarted node is not back yet.
+/// The spans in which no leader served. Each span begins when the test ends a leadership
+/// (`ended_ms`), or when a leader gives up because a restarted node is not back yet.
 fn leaderless_spans(cluster: &Cluster, mut ended_ms: Vec<u64>) -> Result<Vec<(u64, u64)>> {
     let served_ms: BTreeSet<_> = logged_ms(cluster, "serving")?.into_iter().collect();
-    // Without these lines, the whole run would count as one span, and any expiry would pass.
+    // Without the "serving" log lines, the whole run would count as one span, and any expiry would
+    // pass.
     ensure!(served_ms.len() >= ended_ms.len(), "leaders went unlogged");
     ended_ms.extend(logged_ms(cluster, "no longer leading")?);
     ended_ms.sort_unstable();
@@ -106,13 +108,14 @@ async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes()
     use LeaderChange::{Kill, Terminate, Transfer};
     let dead = setting("EPOCH_DEAD_HOLDERS", 2)?;
     let mut random = seed::rng(u64::MAX)?;
-    // A node is killed while another starts. So a start must not replay the log for a whole TTL.
+    // One node is killed while another starts. Frequent snapshots keep a start from replaying the
+    // log for a whole TTL.
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "262144"]).await?;
     let load = Load::start(&cluster, 8, 1_000).await?;
     let live = live_grants(&cluster, 20).await?;
     let expiries = tokio::spawn(expiries(RawWatch::of(&cluster, "dead/").await?, dead));
     let (mut opened, mut ended_ms) = (Vec::new(), Vec::new());
-    // Twenty more changes take far longer than the bound.
+    // Twenty more leader changes take far longer than a dead session may take to expire.
     for (number, how) in (0..dead + 20).zip([Kill, Transfer, Terminate].into_iter().cycle()) {
         if number < dead {
             let scope = format!("dead/{number}");

@@ -26,10 +26,10 @@ const PLAIN: [(&str, &str); 7] = [
 /// A row of the table.
 #[derive(Debug)]
 pub(crate) struct ApiRow {
-    /// `Service.Method`.
+    /// The call's name, as `Service.Method`.
     pub(crate) call: String,
     pub(crate) method: String,
-    /// With `{id}` in place of the session id.
+    /// The route's path, with `{id}` in place of the session id.
     pub(crate) path: String,
     /// The fields in the query.
     pub(crate) query: BTreeSet<String>,
@@ -52,7 +52,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// The names of fields between backticks: `ttl`, or `open_id?` where it may be absent.
+/// The field names between backticks, such as `ttl`, or `open_id?` for an optional field.
 fn names(text: &str) -> BTreeSet<String> {
     let is_name = |text: &&str| {
         let mut letters = text.bytes();
@@ -143,12 +143,13 @@ fn every_reason_is_in_the_document() {
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&Reason>::new());
 }
 
-/// Whether a node knows a field of a call. The value never fits, so the call has no effect.
+/// Whether a node knows a field of a call. The test sends a value that never fits, so the call has
+/// no effect.
 async fn knows_field(client: &JsonClient, row: &ApiRow, name: &str) -> Result<bool> {
     let mut path = row.path.replace("{id}", "no-session");
     let mut body = String::new();
     match (&*row.method, &*row.call) {
-        // With a valid cursor, a watch would have no end.
+        // With a valid cursor, the watch would never end.
         (_, "EpochService.Watch") if name != "after" => path += &format!("?after=none&{name}="),
         ("GET", _) => path += &format!("?{name}="),
         _ => body = json!({ name: [[]] }).to_string(),

@@ -14,7 +14,7 @@ use epoch_tests::grants::take;
 use epoch_tests::{eventually, folder};
 use serde_json::Value;
 
-/// Exported from a real cluster. Later versions must verify it.
+/// An archive that was exported from a real cluster. All later versions must verify it.
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/samples/history-1.jsonl");
 const SAMPLE_PIN: &str =
     "epochd-root:e4441a58-7828-45bb-8c34-c0143e07d015:hC3tsUL786Jzd1-umrk9d6kV87dwVnn7KNdyJ-sV3xM";
@@ -33,7 +33,7 @@ async fn verify(cluster: &Cluster, line: &str) -> Result<ProcessOutput> {
     history(cluster, &format!("verify --pin {} {line}", cluster.pin()?)).await
 }
 
-/// Adds `count` entries.
+/// Adds `count` entries to the history.
 async fn grow(cluster: &Cluster, prefix: &str, count: u64) -> Result<()> {
     take(&cluster.leader_client().await?, prefix, count)
         .await

@@ -1,7 +1,7 @@
 //! Bad input gets the right reason, changes nothing, and crashes no node.
 //!
-//! JSON and gRPC requests share one parser, so `json` has the values and `grpc` only what its own
-//! encoding adds.
+//! JSON and gRPC requests share one parser. So the module `json` tests the bad values, and `grpc`
+//! tests only what its own encoding adds.
 
 mod grpc;
 mod json;
@@ -11,7 +11,7 @@ use epoch_tests::cluster::number;
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::shell::Shell;
 
-/// Well-formed, and never opened.
+/// A well-formed session id that was never opened.
 const UNKNOWN_SESSION: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.1.0";
 
 /// A node on which one session holds the scope `held`.

@@ -1,4 +1,4 @@
-//! `epochctl bench` at a tiny size. Its figures depend on the machine, so none is compared.
+//! `epochctl bench` at a tiny size. Its figures depend on the machine, so no figure is compared.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,7 +15,7 @@ use tokio::process::Command;
 
 const TINY: &str = "--clients 3 --held 100 --duration 100ms --repetitions 1";
 
-/// A folder for the nodes' data, which PostgreSQL's user can enter, and one for the report.
+/// A folder for the nodes' data, which PostgreSQL's user can enter, and a folder for the report.
 struct Folders {
     data: TempDir,
     out: TempDir,
@@ -32,7 +32,8 @@ impl Folders {
         let mut command = epochctl("", ["bench"])?;
         command.args(arguments.split(' ')).arg("--out");
         command.arg(self.out.path()).env("TMPDIR", self.data.path());
-        // As on a host that has real nodes.
+        // Set these variables as on a host that has real nodes. The bench's servers must not
+        // inherit them.
         command.env("EPOCHD_CONFIG", "/nowhere.toml");
         command.env("ETCD_CONFIG_FILE", "/nowhere.yaml");
         Ok(command)
@@ -122,7 +123,7 @@ async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()
     let output = run_long(&mut folders.bench(&arguments)?).await?;
     output.exits(0, &[])?;
     ensure!(output.stdout.contains("by PostgreSQL "), "{output:?}");
-    // More clients than connections.
+    // The run has more clients than connections.
     let expected = ["acquire-release: 40 clients: servers' CPU"];
     check_figures(&folders.report()?, &["epochd", "postgres"], &expected)?;
     folders.check_clean()
@@ -138,7 +139,7 @@ async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
     script.arg("--data-dir").arg(folders.data.path());
     script.arg("--out").arg(folders.out.path());
     script.env("EPOCHD_BIN", binary("epochd")?);
-    // As in an operator's shell. No worker may take these over.
+    // Set these variables as in an operator's shell. No worker may inherit them.
     script.env("EPOCHCTL_TOKEN_FILE", "/nowhere");
     script.env("PGSSLMODE", "require");
     let output = run_long(&mut script).await?;
@@ -152,7 +153,7 @@ async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
             check_figures(&report, &systems, &[&expected])?;
         }
     }
-    // In so short a time, a holder may use no CPU at all.
+    // Check only that the rows exist, because in so short a time a holder may use no CPU at all.
     for case in ["Python, 5 grants", "TypeScript, 5 grants"] {
         ensure!(output.stdout.contains(case), "{output:?}");
     }
@@ -173,7 +174,7 @@ async fn without_python_and_node_only_rusts_grant_is_timed_in_round_trips() -> R
     ensure!(rows.iter().all(is_rusts), "{report}");
     let is_grant = |row: &&Value| row["figure"] == "grant's round trips";
     let grant = rows.iter().find(is_grant).context("no grant was timed")?;
-    // A commit takes one, and a busy machine only adds to that.
+    // A commit takes at least one round trip, and a busy machine only makes it longer.
     ensure!(grant["epochd"]["median"].as_f64() >= Some(1.0), "{grant}");
     folders.check_clean()
 }
@@ -220,7 +221,8 @@ async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
         let bench = Subprocess::spawn(captured(command.args(["--repetitions", "100"])))?;
         eventually!(folders.servers(&format!("epochd-{system}-"))? == 3);
         if system == "etcd" {
-            // Only a node that has got this far is sure to die with the bench.
+            // Wait until each etcd node has its database. Only a node that has got this far is sure
+            // to die with the bench.
             let is_database = |file: &PathBuf| file.ends_with("member/snap/db");
             let databases = || {
                 anyhow::Ok(
@@ -325,7 +327,8 @@ mod slow {
         let rows = report["results"].as_array().context("no results")?;
         let p50 = rows.iter().find(|row| row["figure"] == "p50");
         for system in ["epochd", "etcd"] {
-            // A busy machine only adds to that.
+            // The added flush and round trip take 50 ms together, and a busy machine only adds to
+            // that.
             ensure!(
                 p50.context("no p50")?[system]["median"].as_f64() >= Some(50.0),
                 "{report}"

@@ -1,4 +1,4 @@
-//! Wrong clocks: which node leads, which issues epochs, and that no promise breaks.
+//! Tests with wrong clocks: which node leads, which node issues epochs, and that no promise breaks.
 
 use anyhow::{Result, ensure};
 use epoch_tests::clock::unix_ms;
@@ -35,7 +35,8 @@ async fn clock_is(cluster: &Cluster, id: u64, standing: &str, knows_time: bool) 
     .await
 }
 
-/// Waits until a new scope is granted. An attempt that a clock jump cuts off may leave its own held.
+/// Waits until a new scope is granted. Each try uses a new scope, because a try that a clock jump
+/// cuts off may leave its scope held.
 async fn new_grant(client: &JsonClient) -> Result<JsonGrant> {
     let attempt = async || JsonGrant::acquire(client, &uuid::Uuid::new_v4().to_string()).await;
     wait::until("an epoch is issued", attempt).await
@@ -74,12 +75,12 @@ async fn of_two_nodes_whose_clocks_disagree_only_one_that_saw_agreement_grants()
     let later = new_grant(cluster.client(first)?).await?;
     ensure!(later.epoch > grant.epoch);
 
-    // Now neither has.
+    // After this restart, neither node has seen the clocks agree.
     restart(&mut cluster, second, 0)?;
     for id in [first, second] {
         refuses(cluster.client(id)?, &grant, "CLOCK_UNTRUSTED").await?;
     }
-    // A certificate states its issue time, so none is signed.
+    // A certificate states its issue time, so a node that does not trust its clock signs none.
     let certify = json!({"scope": grant.scope, "session_id": grant.session, "epoch": grant.epoch});
     ensure!(client.post("/v1/certify", &certify).await?.reason() == Some("CLOCK_UNTRUSTED"));
 

@@ -1,5 +1,5 @@
-//! An earlier leader's entry is committed only together with an entry of the present one (Figure 8 of the
-//! Raft paper).
+//! An earlier leader's entry is committed only together with an entry of the current leader (Figure
+//! 8 of the Raft paper).
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number};
@@ -16,7 +16,8 @@ async fn strand_an_entry(cluster: &mut Cluster) -> Result<(u64, u64)> {
     drop(client.acquire("scope", &session, 1).await);
     cluster.kill_all()?;
     let last = |id| number(&cluster.inspect(id, &[])?["log"], "last_index");
-    // On a busy machine, it may have stopped leading before the acquire came.
+    // On a busy machine, the leader may have stepped down before the acquire arrived. The caller
+    // then tries again.
     ensure!(last(leader)? > last(followers[0])?.max(last(followers[1])?));
     Ok((leader, last(leader)?))
 }
@@ -37,7 +38,8 @@ async fn a_follower_applies_no_stranded_entry_while_the_new_leaders_own_is_unflu
     cluster.start_node(follower)?;
     eventually!(cluster.applied(follower).await? >= stranded);
     cluster.kill(leader)?;
-    // Alone, it learns of no further commit.
+    // The follower is alone now, so it learns of no further commit. It must already know that the
+    // new leader's own entry is committed.
     eventually!(cluster.applied(follower).await? > stranded);
     cluster.unharmed()
 }

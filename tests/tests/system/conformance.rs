@@ -25,7 +25,8 @@ use tokio_postgres::Client;
 use self::postgres::{Driver, PostgresNotes};
 use self::server::{DatabaseRoute, NotesDatabase};
 
-/// Each interleaving makes PostgreSQL verify two new certificates.
+/// The number of interleavings in a short run. It is small because each interleaving makes
+/// PostgreSQL verify two new certificates.
 const INTERLEAVINGS_SHORT: u64 = 25;
 
 fn is_long() -> Result<bool> {
@@ -57,7 +58,7 @@ fn conforms<D: Driver>(suite: Suite, route: DatabaseRoute, isolation: Isolation)
     passed(&format!("{}, {route:?}, {isolation:?}", D::NAME), &report)
 }
 
-/// The long run: every driver and route.
+/// The long run, which tests every driver and every route.
 fn conforms_everywhere(isolation: Isolation) -> Result<()> {
     for route in [DatabaseRoute::Direct, DatabaseRoute::PgBouncer] {
         conforms::<Client>(suite()?, route, isolation)?;

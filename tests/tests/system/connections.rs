@@ -19,7 +19,8 @@ const UNPROVEN_MAX: u64 = 1_024;
 const FLOOD: u64 = 1_500;
 const TOKEN: &str = "epochd_ops_secret";
 
-/// Each part waits out a time limit of the node, of up to 30 s, so they all run at once.
+/// Each part of this test waits for a time limit of the node, of up to 30 s, so all parts run at
+/// once.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn a_node_closes_idle_and_unread_connections_and_keeps_serving() -> Result<()> {
@@ -53,7 +54,8 @@ async fn a_node_closes_idle_and_unread_connections_and_keeps_serving() -> Result
     plain.unharmed()
 }
 
-/// More silent connections than a listener keeps. New clients are served, and the flood is closed.
+/// Opens more silent connections than a listener keeps. New clients must be served, and the flood
+/// must be closed.
 async fn silent_flood(
     cluster: &Cluster,
     id: u64,
@@ -67,10 +69,11 @@ async fn silent_flood(
         let labels = [r#"listener="client""#, label];
         cluster.labelled_metric(id, name, &labels).await
     };
-    // Displaced, and so closed before their silence has timed out.
+    // Count the connections that were displaced, which means closed before their silence timed out.
     let displaced = || metric("epochd_connections_closed_total", r#"cause="displaced""#);
     eventually!({
-        // A full accept queue delays a connect by a second, so the first ones may have timed out.
+        // A full accept queue delays a connect by a second, so the first connections may have timed
+        // out. Keep adding connections.
         for _ in 0..50 {
             flood.push(connect(cluster, id).await?);
         }
@@ -87,7 +90,8 @@ async fn silent_flood(
     Ok(())
 }
 
-/// A client that requests long answers and never reads them gets four, and is then disconnected.
+/// A client that requests long answers and never reads them gets four answers, and is then
+/// disconnected.
 async fn unread_long_answers(cluster: &Cluster, id: u64) -> Result<()> {
     let client = cluster.client(id)?;
     let session = client.open("holder", "10m").await?;
@@ -115,7 +119,8 @@ async fn unread_long_answers(cluster: &Cluster, id: u64) -> Result<()> {
     client.get("/v1/scopes", &[]).await?.ok().map(drop)
 }
 
-/// A connection with an admitted call may idle. Any other stays only while it completes calls.
+/// A connection with an admitted call may stay idle. Any other connection stays open only while it
+/// completes calls.
 async fn only_proven_connections_stay(cluster: &Cluster, leader: u64, follower: u64) -> Result<()> {
     let client = cluster.client(leader)?;
     let session = client.open("holder", "1h").await?;
@@ -150,7 +155,7 @@ async fn only_proven_connections_stay(cluster: &Cluster, leader: u64, follower: 
         let _any_end = wait::bounded("the connection is closed", connection).await?;
     }
     closed(public).await?;
-    // These have now been idle for longer than any of the closed ones.
+    // The proven connections have now been idle for longer than any of the closed connections.
     use_proven().await
 }
 

@@ -1,4 +1,4 @@
-//! Random damage to a data folder is either named or harmless. The node never starts empty, and
+//! Random damage to a data folder is either reported or harmless. The node never starts empty, and
 //! never exits without a message.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ const NODE: u64 = 1;
 #[ignore = "too slow for core: run scripts/test system"]
 async fn damage_to_a_data_folder_is_named_or_harmless() -> Result<()> {
     let mut random = seed::rng(0)?;
-    // Small enough for several segments, two snapshots and a checkpoint.
+    // These sizes are small enough to produce several segments, two snapshots and a checkpoint.
     let sizes = ["--snapshot-log-bytes=16384", "--log-segment-bytes=16384"];
     let mut cluster = Cluster::init_nodes(1, &sizes)?.started().await?;
     let (client, folder) = (cluster.leader_client().await?, cluster.folder(NODE));
@@ -51,7 +51,8 @@ async fn damage_to_a_data_folder_is_named_or_harmless() -> Result<()> {
         ensure!(cluster.exited(NODE).await?.code() == Some(1));
         let output = cluster.raw_log(NODE)?.split_off(earlier);
         ensure!(output.contains(&name), "{name} is not named: {output}");
-        // A changed address can be valid in a seed, and still not be one to listen on.
+        // A changed address in a seed can pass the inspection, although the node cannot listen on
+        // it.
         let is_found = inspected.is_err() || output.contains("cannot listen");
         ensure!(is_found, "inspect has missed this: {output}");
     }
@@ -64,7 +65,8 @@ fn damage(folder: &Path, random: &mut StdRng) -> Result<String> {
     let mut all: Vec<_> = contents(folder)?.into_iter().collect();
     all.retain(|(_, bytes)| !bytes.is_empty());
     let (file, mut bytes) = all.swap_remove(random.random_range(0..all.len()));
-    // The addresses in a seed are spared: no reader can tell a changed one from the original.
+    // The addresses in a seed are spared, because no reader can tell a changed address from the
+    // original.
     let text = str::from_utf8(&bytes).unwrap_or_default();
     let (start, end) = text
         .find("\"nodes\"")

@@ -58,7 +58,7 @@ async fn three_nodes_serve_from_one_process_and_keep_their_data() -> Result<()> 
 }
 
 /// Except in the first round, the signal comes when one node listens and the others are starting.
-/// What it interrupts differs from round to round.
+/// What the signal interrupts differs from round to round.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn an_ephemeral_cluster_leaves_nothing_behind_even_if_stopped_while_starting() -> Result<()> {
@@ -111,7 +111,7 @@ async fn clusters_on_free_ports_run_side_by_side_and_end_with_their_input() -> R
         verified.exits(0, &[])?;
         let admin = JsonClient::new(last("admin_endpoints")?)?;
         admin.get("/metrics", &[]).await?.ok_text()?;
-        // `wait` closes the input.
+        // `Child::wait` closes the child's stdin, which stops `epochd dev`.
         let status = wait::bounded("epochd dev has exited", dev.wait()).await??;
         ensure!(status.success(), "{status}");
     }

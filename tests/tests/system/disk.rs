@@ -34,7 +34,8 @@ async fn snapshots_repair_a_lagging_node_and_one_that_has_lost_its_states() -> R
     eventually!(cluster.epochctl(&transfer).await?.code == Some(0));
     assert_eq!(held(cluster.client(lagging)?, "").await?, taken);
 
-    // Its log is purged, so without its states the old leader has to fetch a peer's snapshot.
+    // The old leader's log is purged. So without its snapshots and its checkpoint, it has to fetch
+    // a peer's snapshot.
     cluster.terminate(leader).await?;
     for states in ["snapshots", "checkpoint"] {
         fs::remove_dir_all(cluster.folder(leader).join(states))?;
@@ -102,12 +103,14 @@ async fn a_node_serves_although_its_stderr_cannot_be_written() -> Result<()> {
     .await?;
     ensure!(node.try_wait()?.is_none(), "it has exited");
     node.kill().await?;
-    // There is no such folder, and the exit code says so although the message is lost.
+    // Node 2 has no folder. The exit code reports the failure although the message cannot be
+    // written.
     assert_eq!(serve(2)?.wait().await?.code(), Some(1));
     cluster.unharmed()
 }
 
-/// From its next start, a node's flushes take as many milliseconds more as the returned file says.
+/// Makes a node's flushes slower from its next start. The returned file holds the added delay in
+/// milliseconds.
 async fn preload_slow_sync(cluster: &mut Cluster, node: u64) -> Result<PathBuf> {
     let (shim, delay) = (cluster.path().join("shim.so"), cluster.path().join("delay"));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/shims/slow_sync.c");
@@ -158,7 +161,8 @@ async fn sigterm_ends_a_node_whose_disk_hangs() -> Result<()> {
     let delay = preload_slow_sync(&mut cluster, 3).await?;
     cluster.start_all().await?;
     fs::write(&delay, "3600000")?;
-    // Node 3 then wants to write down its peer's new process.
+    // After node 2 restarts, node 3 tries to store its peer's new process id, and hangs in the
+    // flush.
     cluster.kill(2)?;
     cluster.start_node(2)?;
     eventually!(cluster.folder(3).join("peers.json.tmp").exists());

@@ -1,4 +1,4 @@
-//! The drills, as an operator runs them. Each passes.
+//! The drills, as an operator runs them. Each drill must pass.
 
 mod check;
 mod command_line;
@@ -30,7 +30,7 @@ fn on_own_cluster(drill: &str, out: &Path) -> Result<Command> {
     Ok(command)
 }
 
-/// `long` with `EPOCHD_LONG=1`.
+/// Returns `long` if `EPOCHD_LONG=1` is set, and otherwise `short`.
 fn size(short: usize, long: usize) -> Result<usize> {
     let is_long = setting("EPOCHD_LONG", 0)? != 0;
     Ok(if is_long { long } else { short })
@@ -53,7 +53,7 @@ async fn passes(drill: &str) -> Result<()> {
     }
     command.arg(format!("--rounds={rounds}"));
     let ran = run_long(&mut command).await?;
-    // The history and the nodes' logs are the way to the cause.
+    // After a failure, keep the drill's history and the nodes' logs, which lead to the cause.
     out.disable_cleanup(ran.code != Some(0));
     ran.exits(0, &[])?;
     assert_eq!(ran.json()?["drills"][0]["history"]["nodes"], 3);

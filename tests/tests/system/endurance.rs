@@ -1,4 +1,5 @@
-//! Long runs of many jobs on real processes. They are written in TypeScript, because BullMQ is.
+//! Long runs of many jobs on real processes. The runs are written in TypeScript, because they use
+//! BullMQ.
 
 use anyhow::Result;
 
@@ -8,7 +9,7 @@ pub(crate) const SUITES: [&str; 3] = [JOBS, GROWTH, PLANTED];
 const JOBS: &str = "test/endurance/jobs.test";
 const GROWTH: &str = "test/endurance/growth.test";
 const PLANTED: &str = "test/endurance/planted.test";
-/// Without it, these tests are skipped.
+/// Without this environment, the TypeScript tests skip themselves.
 const LONG: &[(&str, &str)] = &[("EPOCHD_LONG", "1")];
 
 mod slow {

@@ -33,7 +33,7 @@ async fn one_command_forms_heals_and_never_forms_a_second_cluster() -> Result<()
 
     for host in [1, 2] {
         hosts.wipe(host).await?;
-        // Clients pass over the waiting node, although they do not trust its certificate.
+        // Clients skip the waiting node, although they do not trust its certificate.
         hosts.grant().await?;
         hosts.form("").await?.exits(2, &["is gone", "--replace"])?;
         assert_eq!(hosts.formed("--replace").await?["pin"], formed["pin"]);
@@ -59,7 +59,7 @@ async fn one_command_forms_heals_and_never_forms_a_second_cluster() -> Result<()
         .await?
         .exits(2, &["nothing was formed", "epochd restore"])?;
     assert_eq!(hosts.entries()?, stored);
-    // The cluster's keys alone forbid it too.
+    // Even without formation.json, the cluster's keys prevent a second forming.
     fs::remove_file(hosts.keys().join("formation.json"))?;
     hosts.form("").await?.exits(2, &["nothing was formed"])?;
     ensure!(hosts.none_is_enrolled());
@@ -90,7 +90,7 @@ async fn a_repeat_revives_neither_a_removed_token_nor_a_rolled_back_disk() -> Re
         "{repeat:?}"
     );
 
-    // A folder that has served never waits.
+    // A node whose folder has ever served does not wait to be formed: it refuses to start.
     hosts.local.kill(1)?;
     fs::remove_file(hosts.local.folder(1).join("seed.json"))?;
     let refusal = hosts.local.start_fails(1, 1).await?;

@@ -2,7 +2,7 @@
 //!
 //! `site`, `process`, `upstream` and `answer` are the harness.
 
-/// Makes two tests of an `async fn(Site)`: one for each kind of ledger. A test of another tier than
+/// Makes two tests of an `async fn(Site)`: one for each kind of ledger. A test in a tier other than
 /// `system` passes its own `#[ignore]`.
 macro_rules! on_both_ledgers {
     ($test:ident) => {

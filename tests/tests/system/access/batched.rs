@@ -1,4 +1,4 @@
-//! A stream of calls allows nothing that its single calls would not.
+//! A stream of batched calls allows nothing that the single calls would not allow.
 
 use anyhow::{Result, ensure};
 use epoch_client::{Client, Options, Token};

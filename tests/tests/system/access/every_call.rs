@@ -1,4 +1,5 @@
-//! Every call in the API's table, made by each kind of caller who must not get at the owner's scope.
+//! Every call in the API's table, made by each kind of caller who must not have access to the
+//! owner's scope.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -26,7 +27,7 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
         (None | Some("unknown"), ..) => Some("UNAUTHENTICATED"),
         (_, "Identity", "WhoAmI") => None,
         (Some("scraper"), ..) => Some("PERMISSION_DENIED"),
-        // To close a session that does not exist succeeds.
+        // Closing a session that does not exist succeeds.
         (_, "Session", "List" | "Close") | (_, "Trust", "Keys") | (_, "Cluster", "Status") => None,
         (
             Some("reader" | "colleague"),
@@ -41,7 +42,8 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
     }
 }
 
-/// A well-formed bundle of another cluster: a denied caller must not learn even that.
+/// A well-formed bundle of another cluster. A denied caller must not even learn that the bundle is
+/// foreign.
 fn foreign_bundle() -> Result<String> {
     let cluster = ClusterId(Uuid::from_u128(1));
     let root = RootKey::from_seed(cluster, Incarnation(Uuid::from_u128(2)), &[3; 32])?;
@@ -58,7 +60,8 @@ fn foreign_bundle() -> Result<String> {
     Ok(root.sign_first(terms, vec![key])?.to_text())
 }
 
-/// Two sets of values for the requests' fields: one names what exists, the other what does not.
+/// Two sets of values for the requests' fields. The first set names things that exist, and the
+/// second names things that do not.
 async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
     let owner = tenants.client(1, "owner")?;
     let kid = &owner.get("/v1/keys", &[]).await?.ok()?["keys"][0]["kid"];
@@ -92,11 +95,11 @@ async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
 fn pick<'a>(values: &Value, names: impl Iterator<Item = &'a String>) -> Map<String, Value> {
     let fields = names.filter_map(|name| Some((name.clone(), values.get(name)?.clone())));
     let mut fields: Map<_, _> = fields.collect();
-    // Other calls have a list under this name.
+    // An identity rule needs `audience` as a string. Other calls have a list under that name.
     if fields.contains_key("issuer") {
         fields.insert("audience".to_owned(), "epochd".into());
     }
-    // A watch takes one or the other.
+    // A watch takes either `scope` or `prefix`, not both.
     if fields.contains_key("scope") {
         fields.remove("prefix");
     }
@@ -114,7 +117,7 @@ async fn over_json(client: &JsonClient, row: &ApiRow, values: &Value) -> Result<
         request = request.json(&pick(values, row.request.iter()));
     }
     let (status, problem) = if row.call == "EpochService.Watch" {
-        // The body of a watch that is allowed has no end.
+        // The body of an allowed watch never ends, so read only the body of a refusal.
         match request.send().await? {
             stream if stream.status() == 200 => return Ok(None),
             refused => (refused.status().as_u16(), refused.json().await?),

@@ -11,7 +11,8 @@ use super::Tenants;
 use super::every_call::{denial_in, grpc_request};
 use crate::api_table::ApiRow;
 
-/// Between them, the two principals may make each call.
+/// Checks that removing a token ends every call in flight. It uses two principals, so that each
+/// call is allowed for at least one of them.
 pub(super) async fn ends_every_call(
     tenants: &Tenants,
     rows: &[ApiRow],
@@ -26,7 +27,7 @@ pub(super) async fn ends_every_call(
             let (request, begun) = (grpc_request(row, values)?, begun.clone());
             let mut is_removed = is_removed.subscribe();
             let request = async move {
-                // These fail only once the test has.
+                // The send and the wait fail only if the test has already failed.
                 let _failed = begun.send(());
                 drop(is_removed.wait_for(|it| *it).await);
                 request
@@ -46,7 +47,8 @@ pub(super) async fn ends_every_call(
             for _ in rows {
                 calls_begun.recv().await;
             }
-            // Its answer shows that the node has the earlier headers, and that the token works.
+            // The answer to this call shows that the node has received the earlier headers, and
+            // that the token works.
             raw_grpc::call(
                 channel,
                 "IdentityService.WhoAmI",

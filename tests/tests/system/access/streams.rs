@@ -1,4 +1,5 @@
-//! Calls that are open when the owner's grant is revoked, by callers who may not learn of that.
+//! Streams that are open when the owner's grant is revoked. Some belong to callers who must not
+//! learn about the revoke.
 
 use anyhow::{Result, ensure};
 use epoch_tests::caller::channel;
@@ -10,12 +11,12 @@ use serde_json::json;
 
 use super::{Tenants, token};
 
-/// What one node has open for the owner's session.
+/// The streams that are open on one node for the owner's session.
 struct Listeners {
     owner: RawKeepalives,
-    /// Each has guessed the session's position in the log, or has its whole id.
+    /// Each stranger has guessed the session's position in the log, or has the whole session id.
     strangers: Vec<(RawKeepalives, String)>,
-    /// These three have the token that is removed.
+    /// This stream and the next two use the token that the test removes.
     keepalives: RawKeepalives,
     watch: reqwest::Response,
     losses: reqwest::Response,
@@ -53,7 +54,7 @@ impl Listeners {
     }
 
     async fn check(mut self) -> Result<()> {
-        // So the node has sent all notices.
+        // Once the owner has its notice, the node has sent all notices.
         assert_eq!(self.owner.next().await?.lost[0].scope, "a/held");
         for (mut stream, id) in self.strangers {
             for _ in 0..2 {
@@ -63,7 +64,8 @@ impl Listeners {
         }
         let next = self.keepalives.next().await;
         ensure!(next.is_err(), "{next:?}");
-        // A client resumes its watch after that reason, with the token that has replaced this one.
+        // The watch ends with `NO_LEADER`, because a client resumes after that reason, using the
+        // token that has replaced the removed one.
         for (stream, reason) in [(self.watch, "NO_LEADER"), (self.losses, "UNAUTHENTICATED")] {
             let all = stream.text().await?;
             ensure!(!all.contains("revoked") && all.contains(reason), "{all}");

@@ -1,4 +1,5 @@
-//! Attempts over JSON: they need only `acquire`, and reach no other principal's task.
+//! Attempts over JSON. They need only the verb `acquire`, and cannot affect another principal's
+//! task.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{number, text};
@@ -23,7 +24,7 @@ async fn a_retry_replaces_only_its_own_principals_attempt() -> Result<()> {
     };
     let stuck = open("owner", 1).await?.ok()?;
     let stuck = text(&stuck, "session_id")?;
-    // More than one log entry ends.
+    // Acquire more grants than one log entry can end.
     for batch in 0..20 {
         let scopes: Vec<_> = (0..64).map(|each| format!("a/{batch}/{each}")).collect();
         let many = json!({"scopes": scopes, "session_id": stuck, "request_id": 1 + batch * 64});

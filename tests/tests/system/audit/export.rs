@@ -36,7 +36,8 @@ async fn fill(cluster: &Cluster, pruned: u64) -> Result<()> {
     Ok(())
 }
 
-/// Exports to a pipe, which blocks the export within its first page until `meanwhile` has ended.
+/// Exports to a pipe that is not read until `meanwhile` has ended, so the export blocks within its
+/// first page.
 async fn export_around(
     endpoints: &str,
     meanwhile: impl Future<Output = Result<()>>,

@@ -1,4 +1,4 @@
-//! Witnesses: broken ones, and litewitness.
+//! Tests with broken witnesses, and with the real witness litewitness.
 
 use std::fs::{self, File};
 
@@ -41,7 +41,8 @@ async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage(
     let cluster = &mut Cluster::start_with(&[&flag]).await?;
     let (mut call, _) = wait::bounded("the leader calls", silent.accept()).await??;
     grow(cluster, "s", 5).await?;
-    // The leader has not hung up, so the grants did not wait for the call's end.
+    // The leader's call to the witness is still open, so the grants did not wait for that call to
+    // end.
     call.readable().await?;
     let mut request = Vec::new();
     ensure!(futures::poll!(Box::pin(call.read_to_end(&mut request))).is_pending());
@@ -53,7 +54,8 @@ async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage(
     )
     .await?;
     ensure!(array(&history(cluster, "s").await?.json()?, "gaps")?.is_empty());
-    // That takes three time-outs.
+    // The status reports the hanging witness only after three time-outs, so only long runs check
+    // it.
     if std::env::var_os("EPOCHD_LONG").is_some() {
         status_says(cluster, &format!("not cosigned by the witness {hanging}")).await?;
     }
@@ -91,7 +93,7 @@ impl Litewitness {
         ran.exits(0, &[]).map(|()| ran.stdout)
     }
 
-    /// Returns its verifier key, and its processes.
+    /// Starts the witness. Returns its verifier key and its processes.
     async fn start(&self, address: &str, cluster: &Cluster) -> Result<(String, [Subprocess; 2])> {
         let agent = Subprocess::spawn(captured(
             &mut self.command("ssh-agent", "-D -a litewitness.sock"),
@@ -148,7 +150,7 @@ mod slow {
         export(cluster, "a").await?;
         witnessed(cluster, "a").await?.exits(0, &[])?;
         cluster.replace_leader().await?;
-        // The proof then spans two blocks.
+        // Add enough entries that the consistency proof spans two blocks.
         grow(cluster, "b", 300).await?;
         export(cluster, "b --after a").await?;
         witnessed(cluster, "a b").await?.exits(0, &[])?;

@@ -1,4 +1,4 @@
-//! Over gRPC.
+//! Bad input over gRPC.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -86,7 +86,8 @@ async fn bad_fields_messages_and_methods_are_refused() -> Result<()> {
         ("INVALID_ARGUMENT", "")
     );
 
-    // What follows never reaches epochd's own code, so it has a code and no reason.
+    // The following requests never reach epochd's own code, so their refusals have a gRPC code but
+    // no reason.
     for call in [ACQUIRE, KEEP_ALIVE] {
         let large = request(call, json!({"session_id": "s".repeat(64 << 10)}))?;
         assert_eq!(

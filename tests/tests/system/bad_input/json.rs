@@ -1,4 +1,4 @@
-//! Over JSON.
+//! Bad input over JSON.
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ const PATHS: [&str; 5] = [
     "/v1/revoke",
 ];
 const UUID: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11";
-/// JSON texts, and texts that look like JSON, that are no epoch or request id.
+/// Texts that are not a valid epoch or request id. Some are JSON, and some only look like it.
 const BAD_NUMBERS: &str = r#"0 -1 1.5 "4.2" 9007199254740992 18446744073709551615
     18446744073709551616 1e400 1.0 true [] {} 01 0x10 NaN"#;
 
@@ -24,7 +24,7 @@ fn bad_names(longest: usize) -> Vec<String> {
     [&malformed[..], &too_long].concat()
 }
 
-/// Texts that are no session id, or not its canonical spelling.
+/// Texts that are not a session id, or not its canonical spelling.
 fn bad_sessions() -> Vec<String> {
     let endings = ["", ".1", ".1.0.0", ".01.0", ".-1.0", ".1.4294967296"];
     let mut ids = endings.map(|ending| format!("{UUID}{ending}")).to_vec();
@@ -38,7 +38,7 @@ fn bad_sessions() -> Vec<String> {
     ids
 }
 
-/// For each path, fields and the values that they refuse.
+/// For each path, its fields and the values that each field must refuse.
 fn bad_fields() -> Value {
     json!({
         "/v1/sessions": {
@@ -61,7 +61,7 @@ fn bad_fields() -> Value {
             "lock_delay": ["25h"],
             "metadata": ["m".repeat(1_025)],
             "reissue": ["yes"],
-            // Unknown fields, and a second spelling of one that is there.
+            // Unknown fields, and a second spelling of a field that the body already has.
             "extra": [1], "Scope": ["s"], "epoch": [1], "requestId": [3],
         },
         "/v1/release": { "scope": ["", "a\nb", 7, ["s"]], "session_id": ["", 7], "epoch": [null] },
@@ -113,7 +113,7 @@ impl HeldScope {
                 self.rejects("POST", path, missing.to_string()).await?;
             }
         }
-        // Serde would read a list in the order of the fields as an object.
+        // By default, serde would accept a list of values in field order in place of an object.
         let list = json!(["s", self.session, 2, [], null, false, null]);
         self.rejects("POST", "/v1/acquire", list.to_string())
             .await?;

@@ -203,7 +203,7 @@ async fn explain_names_the_signers_and_the_successor_and_trusts_no_altered_claim
         .await?;
     let (token, revoked) = (text(&grant, "certificate")?, shell.json("revoke s").await?);
     let mut epochs = Vec::new();
-    // More than one step of the search reads.
+    // Make more grants than one step of the search reads.
     for _ in 0..40 {
         let later = JsonGrant::acquire(&http, "s").await?;
         later.release(&http).await?;
@@ -276,7 +276,7 @@ async fn explain_follows_a_grant_through_a_raise_a_rollback_and_a_restore() -> R
     assert_eq!(it["history"]["grant"]["cause"], "restore");
     explained(&restored, &lost, json!([1, false, "other_incarnation"])).await?;
     prints(&restored, "history kept --since 1h", "cannot tell").await?;
-    // Others may have held it between the backup and the restore.
+    // Other holders may have held the scope between the backup and the restore.
     let free = restored.json("history kept --at now").await?;
     ensure!(free["previous"].is_null(), "{free}");
     shell.cluster.unharmed()?;
@@ -324,7 +324,7 @@ async fn a_reported_rollback_is_a_gap_on_every_node_and_after_a_restart() -> Res
     }
     let gaps = shell.json("history").await?["gaps"].take();
     assert_eq!(gaps[0]["rolled_back"], true);
-    // The same proof again does not lengthen the gap.
+    // Showing the same proof again does not lengthen the gap.
     shell.run(proof).await?;
     shell.cluster.kill_all()?;
     shell.cluster.start_all().await?;

@@ -1,4 +1,4 @@
-//! Without a cluster: usage errors, help and completion. `epochctl`'s own tests have the values
+//! Usage errors, help and completion, without a cluster. `epochctl`'s own tests cover the values
 //! that each flag refuses.
 
 use anyhow::{Result, ensure};
@@ -9,7 +9,7 @@ const SESSION: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.42.0";
 #[tokio::test]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id() -> Result<()> {
-    // All but the last character: malformed, and still a secret.
+    // A session id without its last character is malformed, but is still a secret.
     let almost = &SESSION[..SESSION.len() - 1];
     for (line, cause) in [
         ("", "Usage"),
@@ -38,7 +38,7 @@ async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id(
         let output = run_offline(line.replace("$ID", SESSION).replace("$ALMOST", almost)).await?;
         output.exits(2, &[cause])?;
         let is_clean = output.stdout.is_empty() && !output.stderr.contains(almost);
-        // The endpoints are in the environment, so they are not missing.
+        // The endpoints are in the environment, so no message may report them as missing.
         let blames_endpoints = !line.is_empty() && output.stderr.contains("--endpoints");
         ensure!(is_clean && !blames_endpoints, "{line}: {output:?}");
     }

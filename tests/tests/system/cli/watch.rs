@@ -44,7 +44,7 @@ async fn a_watch_prints_a_line_for_each_event_until_a_signal_or_its_reader_ends_
     for field in ["scope", "epoch", "holder", "session"] {
         assert_eq!(granted[field], state[field]);
     }
-    // As under `nohup`, a hangup stays ignored.
+    // The watch was started with SIGHUP ignored, as under `nohup`, and must keep ignoring it.
     watch.signal(Signal::HUP)?;
     shell.json("revoke w/1").await?;
     ensure!(
@@ -99,7 +99,7 @@ async fn a_signal_ends_a_watch_that_blocks_on_its_output(
         Ok(())
     })
     .await?;
-    // While these are made, the watch blocks on the first.
+    // While these events are made, the watch is blocked on printing the first of them.
     for _event in 0..10 {
         reissue().await?;
     }

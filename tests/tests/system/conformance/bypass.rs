@@ -1,4 +1,4 @@
-//! Attempts to change protected data without the PostgreSQL guard.
+//! Tries to change protected data without the PostgreSQL guard.
 
 use epoch_core::{Scope, error_chain};
 use epoch_guard::conformance::{Failure, Request};
@@ -7,7 +7,7 @@ use epoch_guard::postgres::{Connection, Isolation, PostgresGuard, Transaction as
 use super::library::plain;
 use super::postgres::{APPEND, CLEAR};
 
-/// Tried in a transaction that has admitted nothing. `$1` is the scope.
+/// Statements that are tried in a transaction that has admitted nothing. `$1` is the scope.
 const UNADMITTED: &[&str] = &[
     "INSERT INTO note (scope) VALUES ($1)",
     "UPDATE note SET entry = '' WHERE scope = $1",
@@ -21,7 +21,7 @@ const UNADMITTED: &[&str] = &[
     "DELETE FROM epoch_guard.intent",
 ];
 
-/// Tried in a transaction that has admitted another scope.
+/// Statements that are tried in a transaction that has admitted another scope.
 const AFTER_ANOTHER_SCOPE: &[&str] = &[
     "INSERT INTO note (scope) VALUES ($1)",
     CLEAR,
@@ -29,7 +29,7 @@ const AFTER_ANOTHER_SCOPE: &[&str] = &[
     "TRUNCATE note",
 ];
 
-/// As `Resource::bypass`.
+/// Tries bypass number `way`, as `Resource::bypass` describes.
 pub(super) async fn try_one(
     connection: &mut impl Connection,
     scope: &Scope,

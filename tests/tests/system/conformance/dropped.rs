@@ -1,4 +1,5 @@
-//! A write whose future is dropped leaves no transaction open, and one can be spawned.
+//! A write whose future is dropped leaves no transaction open. A write's future can also be
+//! spawned.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -27,7 +28,7 @@ async fn dropped_after<T>(mut polls: usize, future: impl Future<Output = T>) -> 
     limited.await
 }
 
-/// Drops a write at each point at which it waits, until one ends by itself.
+/// Drops a write at each of its await points in turn, until a write runs to its end.
 async fn at_every_await(
     watcher: &Client,
     mut write: impl AsyncFnMut(usize) -> Result<bool>,
@@ -65,7 +66,8 @@ fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
         let mut client = Client::connect(&setup.server.url()).await?;
         let pool = PgPoolOptions::new().max_connections(1);
         let pool = pool.connect(&setup.server.url()).await?;
-        // The new holder is admitted. The old one is refused, which takes a second transaction.
+        // The new holder is admitted. The old holder is refused, and its refusal takes a second
+        // transaction.
         for (certificate, is_admitted) in [(&new, true), (&old, false)] {
             let write = plain(&scope, certificate);
             at_every_await(&watcher, async |polls| {
@@ -87,7 +89,7 @@ fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
                 let result = dropped_after(polls, written).await;
                 ensure!(result.as_ref().is_none_or(|r| r.is_ok() == is_admitted));
                 drop(connection);
-                // What the next borrower gets.
+                // Borrow the connection again, as the pool's next user would.
                 drop(pool.acquire().await?);
                 Ok(result.is_some())
             })

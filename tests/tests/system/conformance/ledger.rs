@@ -1,5 +1,5 @@
-//! The two ledgers of effects decide as the guards do. A call takes two commits, so the cases on
-//! crashes, races and failed writes do not apply: the gateway's tests have their counterparts.
+//! The two ledgers of effects decide as the guards do. A call takes two commits, so the suite's
+//! cases on crashes, races and failed writes do not apply. The gateway's tests cover those cases.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

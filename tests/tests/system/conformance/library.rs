@@ -1,4 +1,4 @@
-//! What the suite does not see of the PostgreSQL guard's Rust interface.
+//! The parts of the PostgreSQL guard's Rust interface that the conformance suite does not cover.
 
 use std::convert::Infallible;
 
@@ -115,7 +115,8 @@ async fn in_the_callers_transaction<D: Driver>(setup: &TrustedDatabase) -> Resul
     ensure!(again.replayed && again.outcome.as_deref() == Some(b"done"));
     transaction.commit().await?;
 
-    // This snapshot is older than the new holder's refusal, which raises the fence.
+    // This transaction's snapshot is taken before the new holder's refused write, which raises the
+    // fence.
     let mut other = D::connect(&setup.server.url()).await?;
     let mut late = other.begin(Isolation::RepeatableRead).await?;
     late.texts("SELECT entry FROM note WHERE false", &[])
@@ -167,7 +168,7 @@ async fn errors_in_the_business_write<D: Driver>(setup: &TrustedDatabase) -> Res
             let sql = format!("DO $$ BEGIN RAISE {code}; END $$");
             ensure!(guard_error(run(&sql, false).await)?.retryable());
         }
-        // The application's missing table is not a missing guard.
+        // A missing table of the application must not be reported as a missing guard.
         let missing = run("SELECT FROM missing", false).await;
         ensure!(matches!(&missing, Err(WriteError::Business(e)) if SqlRefusal::find(e).is_none()));
         let error = guard_error(run("SELECT FROM missing", true).await)?;

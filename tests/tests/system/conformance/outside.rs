@@ -33,7 +33,7 @@ impl Target {
         match case {
             // A refused writer stores no record of its refusal.
             "refusal kept" => false,
-            // The other guards run in the client, and bind only the writers that use them.
+            // The other guards run in the client, so they restrict only the writers that use them.
             "ways around the guard" => matches!(self, Self::GitWithHook(_)),
             _ => true,
         }
@@ -57,7 +57,7 @@ impl Target {
         })
     }
 
-    /// A short run has only the cases of `short`, and a few interleavings.
+    /// Runs the suite. A short run has only the cases in `short`, and a few interleavings.
     fn conforms(self, short: &[&str]) -> Result<()> {
         let (mut cases, interleavings) = match (is_long()?, self) {
             (false, _) => ([short, &["interleavings"]].concat(), INTERLEAVINGS_SHORT),
@@ -72,7 +72,8 @@ impl Target {
         )
     }
 
-    /// The case must fail with this symptom, and not because the adapter broke.
+    /// Plants `bug`, and checks that `case` fails with this symptom, and not because the adapter
+    /// broke.
     fn catches(self, bug: &'static str, case: &str, symptom: &str) -> Result<()> {
         let report = self.run(&[case], 0, Some(bug))?;
         let is_caught = report.failures().any(|(_, why)| why.contains(symptom));

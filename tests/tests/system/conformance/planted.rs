@@ -1,4 +1,5 @@
-//! Six bugs that a guard can have. Each is planted in the real PostgreSQL guard, and fails a case.
+//! Six bugs that a guard can have. Each bug is planted in the real PostgreSQL guard, and fails a
+//! case.
 
 use anyhow::{Result, ensure};
 use epoch_guard::conformance::{self, Answer, Failure, Suite};
@@ -83,7 +84,8 @@ impl GuardBug {
     }
 }
 
-/// Replaces text in the installed `lock_fence`. It fails unless the text is there exactly once.
+/// SQL that replaces text in the installed `lock_fence`. The SQL fails unless the text occurs
+/// exactly once.
 fn replaced(old: &str, new: &str) -> String {
     format!(
         "DO $plant$ DECLARE source text := pg_get_functiondef(
@@ -97,7 +99,7 @@ fn replaced(old: &str, new: &str) -> String {
     )
 }
 
-/// Runs these cases after `sql`. Each must fail, and say all of `words`.
+/// Runs these cases after `sql`. Each case must fail, with a message that contains all of `words`.
 fn fails(cases: &[&str], sql: &str, bug: Option<GuardBug>, words: &[&str]) -> Result<()> {
     let suite = Suite::new().map_err(any)?.only(cases);
     let server = NotesDatabase::start(&suite.pin(), suite.bundle(), DatabaseRoute::Direct)?;

@@ -51,8 +51,8 @@ impl Driver for PgConnection {
     }
 }
 
-/// A connection with a runtime of its own. It sends nothing once that runtime stops, so dropping
-/// the two closes the socket as a killed process would: without a rollback or a goodbye.
+/// A connection with its own runtime. The connection sends nothing once that runtime stops. So
+/// dropping both closes the socket as a killed process would, without a rollback or a goodbye.
 struct OwnedConnection<D> {
     connection: Paused<D>,
     runtime: Runtime,
@@ -159,7 +159,7 @@ impl<D: Driver> PostgresNotes<D> {
         })
     }
 
-    /// Lends a connection. One on which `work` failed is closed.
+    /// Lends a connection to `work`. If `work` fails, the connection is closed.
     fn with<T>(
         &self,
         pause: Pause,
@@ -251,7 +251,8 @@ impl<D: Driver> Resource for PostgresNotes<D> {
     }
 
     fn waiting(&self) -> Result<usize, Failure> {
-        // A lock is granted before its old holder's commit returns, so this is never out of date.
+        // A lock is granted before its old holder's commit returns, so this count is never out of
+        // date.
         let sql = "SELECT DISTINCT pid::text FROM pg_locks WHERE NOT granted";
         self.unpaused(async |connection| Ok(select(connection, sql, &[]).await?.len()))
     }

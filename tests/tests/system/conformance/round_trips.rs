@@ -45,7 +45,8 @@ async fn counted<D: Driver>(url: &str) -> Result<(D, Arc<AtomicUsize>)> {
     Ok((D::connect(&format!("{url}?sslmode=disable")).await?, count))
 }
 
-/// The round trips of a second write, from `BEGIN` to `COMMIT`, without any of the application's.
+/// Counts the round trips of a second write, from `BEGIN` to `COMMIT`. The application sends no
+/// statement of its own.
 async fn of_write<D: Driver>(
     setup: &TrustedDatabase,
     (connection, count): &mut (D, Arc<AtomicUsize>),

@@ -21,11 +21,13 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::{any, passed, suite};
 
-/// Set for a copy of this program that sends one request and is killed on the way.
+/// The variable that is set for a copy of this program that sends one request and is killed
+/// partway.
 const CRASH: &str = "EPOCHD_TEST_CRASH";
 const TEST: &str = "conformance::sqlite::sqlite_conforms";
 
-/// Unlike PostgreSQL's, this guard does not tell scopes apart, and trusts anyone who can drop a trigger.
+/// Statements that try to bypass the guard. Unlike PostgreSQL's guard, this guard does not tell
+/// scopes apart, and trusts anyone who can drop a trigger.
 const BYPASSES: &[&str] = &[
     "INSERT INTO note (scope, entry) VALUES (?1, '')",
     "UPDATE note SET entry = '' WHERE scope = ?1",
@@ -44,7 +46,8 @@ struct SqliteNotes {
 impl SqliteNotes {
     fn new(path: PathBuf, trust: Trust) -> Self {
         let verifier = Arc::new(CachedVerifier::new(Verifier::pinned(trust), &[7; 16]));
-        // SQLite has no view of its waiters. Without a time-out, it reports the wait as an error.
+        // SQLite does not show who waits for a lock. With a time-out of 0, it reports the wait as
+        // an error instead.
         let settings = SqliteSettings {
             busy_timeout_ms: 0,
             ..SqliteSettings::default()
@@ -81,7 +84,8 @@ impl SqliteNotes {
             Some(connection) => connection,
             None => {
                 let connection = Connection::open(&self.path)?;
-                // A killed process loses nothing that it has written.
+                // Flushes are not needed, because a killed process loses nothing that it has
+                // written.
                 connection.pragma_update(None, "synchronous", "OFF")?;
                 connection
             }
@@ -154,7 +158,7 @@ impl Resource for SqliteNotes {
     fn send(&self, request: &Request, pause: Pause) -> Result<Answer, Failure> {
         self.with(|connection| {
             let before_statement = move |event: TraceEvent<'_>| {
-                // The statements of triggers come as comments.
+                // The trace shows the statements of triggers as SQL comments. Skip those.
                 if matches!(event, TraceEvent::Stmt(_, sql) if !sql.starts_with("--")) {
                     pause();
                 }

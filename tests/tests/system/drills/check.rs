@@ -21,7 +21,7 @@ use serde_json::Value;
 use self::sample::{Edit, Kind, Sample};
 use super::size;
 
-/// A kind that fits none of this many random choices in a row has stopped working.
+/// If a kind of mutation fits none of this many random choices in a row, it has stopped working.
 const TRIES_MAX: usize = 10_000;
 
 /// The verdicts of one `drill check`, which must end with `code`.
@@ -49,7 +49,8 @@ fn broken(verdict: &Value) -> Result<Vec<&str>> {
         .collect())
 }
 
-/// Applies each kind in `each` random ways. Each must fail a check that the kind names.
+/// Applies each kind of mutation in `each` random ways. Every mutated history must fail a check
+/// that its kind names.
 #[expect(clippy::print_stdout, reason = "with --no-capture, the counts show")]
 async fn all_fail(kinds: &[Kind], each: usize) -> Result<usize> {
     let (samples, mut random) = (Sample::all()?, seed::rng(0)?);
@@ -69,7 +70,7 @@ async fn all_fail(kinds: &[Kind], each: usize) -> Result<usize> {
             }
         }
         ensure!(!histories.is_empty(), "no history fits: {name}");
-        // With an incomplete history among them, the exit code is 1 even if all are missed.
+        // Add an incomplete history, so that the exit code is 1 even if all mutations are missed.
         histories.push(r#"{"at_us":0,"event":"start","format":1}"#.to_owned());
         for verdict in &verdicts(&histories, 1).await?[..histories.len() - 1] {
             let found = broken(verdict)?;
@@ -116,7 +117,8 @@ async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Res
     for sample in &samples {
         let text = Edit::of(sample).text();
         let line_ends: Vec<_> = text.match_indices('\n').map(|(at, _)| at + 1).collect();
-        // Right after these lines, the log is ahead of the answer.
+        // Also cut right after the lines at which the log shows a grant whose answer is not
+        // recorded yet.
         let early = sample.grants.iter().filter(|it| it.logged < it.answers[0]);
         let early: Vec<_> = early.map(|it| line_ends[it.logged]).collect();
         let mut lengths = Vec::new();

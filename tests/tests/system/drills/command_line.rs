@@ -49,7 +49,8 @@ async fn an_interrupted_drill_fails_and_leaves_no_node_and_ignores_the_hosts_set
     for signal in [Signal::TERM, Signal::KILL] {
         let (out, temporary) = (tempfile::tempdir()?, tempfile::tempdir()?);
         let mut command = on_own_cluster("leader-pause", out.path())?;
-        // As on a host that has a real node.
+        // Set `EPOCHD_CONFIG` as on a host that has a real node. The drill's nodes must not inherit
+        // it.
         command
             .env("EPOCHD_CONFIG", "/nowhere.toml")
             .env("TMPDIR", temporary.path());

@@ -14,7 +14,8 @@ use tokio::process::Command;
 use super::running::drill;
 use super::size;
 
-/// `ops` may use the scopes under `drill/`, and `team` only those under `team/`.
+/// A cluster in which `ops` may use the scopes under `drill/`, and `team` only the scopes under
+/// `team/`.
 async fn closed_cluster() -> Result<Cluster> {
     let mut cluster = Cluster::start().await?;
     let mut client = cluster.leader_client().await?;
@@ -52,7 +53,8 @@ fn lines(file: &Path) -> usize {
     fs::read_to_string(file).unwrap_or_default().lines().count()
 }
 
-/// Starts one, and waits until it has run its command. Then it waits for a restart that never comes.
+/// Starts a `node-restart` drill, and waits until it has run its command. The drill then waits for
+/// a restart that never comes.
 async fn begin(cluster: &Cluster, principal: &str, prefix: &str) -> Result<Subprocess> {
     let before = lines(&asked(cluster));
     let first = Subprocess::spawn(captured(&mut restart(cluster, principal, prefix)?.0))?;
@@ -107,7 +109,7 @@ async fn a_second_drill_names_the_first_and_one_that_loses_its_lock_stops() -> R
 mod slow {
     use super::*;
 
-    /// It waits for two leases to expire.
+    /// This test waits for two leases to expire.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test slow"]
     async fn a_restart_that_was_cut_short_keeps_other_drills_out_until_a_revoke() -> Result<()> {
@@ -117,7 +119,7 @@ mod slow {
             first.signal(signal)?;
             first.output().await?;
             let before = lines(&asked(&cluster));
-            // Until the lease expires, it counts as running.
+            // Until its lease expires, the stopped drill counts as running.
             refused(&cluster, "ops", "drill/").await?;
             let (client, query) = (cluster.leader_client().await?, [("scope", "drill/lock")]);
             eventually!(client.get("/v1/scope", &query).await?.ok()?["delayed"] == true);

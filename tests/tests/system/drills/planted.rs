@@ -1,5 +1,5 @@
-//! Each planted bug fails its drill, at the check that the assurance page names. These need the
-//! binaries of the test build.
+//! Each planted bug fails its drill, at the check that the assurance page names. These tests need
+//! the binaries of the test build.
 
 use std::collections::BTreeSet;
 
@@ -74,9 +74,10 @@ bugs! {
     fence_outside_transaction,
 }
 
-/// These show only when a gateway is killed, which the tests in `gateway` do and no drill does.
+/// These bugs show only when a gateway is killed. The tests in `gateway` kill one, but no drill
+/// does.
 const TESTED_WITH_THE_GATEWAY: &[&str] = &["forward_before_begin", "doubt_forgotten"];
-/// No drill writes to git or to an object store.
+/// The conformance tests cover these bugs, because no drill writes to git or to an object store.
 const TESTED_FOR_CONFORMANCE: &[&str] =
     &["fence_forced", "hook_without_atomic", "pointer_overwritten"];
 

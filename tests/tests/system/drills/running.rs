@@ -52,7 +52,8 @@ async fn with_a_node_down_a_drill_says_so_and_changes_nothing() -> Result<()> {
 async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let others = grants::take(&cluster.leader_client().await?, "theirs", 3).await?;
-    // The command only asks, and returns at once. This test restarts the node.
+    // The restart command only records the request, and returns at once. This test then restarts
+    // the node.
     let asked = cluster.path().join("asked");
     let ask = format!("echo $DRILL_NODE $DRILL_HOST >> {}", asked.display());
     let (mut command, _) = drill(
@@ -78,7 +79,8 @@ async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> 
                 .ok_text()?;
         }
         if count == 1 {
-            // A node that only falls behind has not restarted. That nothing follows cannot be awaited.
+            // A node that only falls behind has not restarted, so the drill must not go on. The
+            // test sleeps, because the absence of a next step cannot be awaited.
             cluster.pause(id)?;
             sleep(Duration::from_millis(1_500)).await;
             cluster.resume(id)?;
@@ -129,7 +131,7 @@ async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named()
     let (mut command, _) = drill(&cluster, &["queue-storm"])?;
     let storm = Subprocess::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
     eventually!(cluster.metric(leader, "epochd_sessions").await? > 200);
-    // Twice, as `timeout` does.
+    // Send two signals in a row, as the program `timeout` does.
     storm.signal(Signal::TERM)?;
     storm.signal(Signal::HUP)?;
     let ended = storm.output().await?;
@@ -173,7 +175,7 @@ async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> R
     cluster.unharmed()
 }
 
-/// What a short drill prints. It must pass.
+/// Runs a short drill, which must pass, and returns what it prints.
 async fn printed(cluster: &Cluster, more: &[&str]) -> Result<String> {
     let (mut command, out) = drill(cluster, &["late-writer-sqlite", "--clients=2"])?;
     let ran = run_long(command.args(more)).await?;

@@ -28,7 +28,7 @@ impl Sender {
         Ok(self.secret.open_answer(sealed.as_bytes(), &answer)?)
     }
 
-    /// With the node's current challenge.
+    /// A request for this delivery, with the node's current challenge.
     async fn request(&self, delivery: &Delivery) -> Result<Request> {
         let describe = self
             .secret
@@ -80,7 +80,8 @@ async fn a_delivery_works_only_once_on_its_own_disk_and_under_the_secret() -> Re
         secret: fs::read_to_string(hosts.keys().join("forming-secret"))?.parse()?,
     };
 
-    // The delivery is a true one: its own disk takes it, though not from a stranger.
+    // The delivery is genuine: the disk that it was made for accepts it, though not from a
+    // stranger.
     hosts.local.kill(1)?;
     folder::roll_back(&image, &data)?;
     hosts.start_waiting(1).await?;

@@ -167,7 +167,8 @@ impl Hosts {
         Ok(epoch)
     }
 
-    /// The members. Each must vote, and the trust bundle must have one key for each, and no other.
+    /// The members' ids. Each member must vote, and the trust bundle must have exactly one key for
+    /// each member.
     pub(super) async fn voters(&self) -> Result<Vec<u64>> {
         let ids = |list: &Value, field| {
             let rows = list.as_array().context("no list")?;

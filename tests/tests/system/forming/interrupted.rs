@@ -28,7 +28,7 @@ async fn kill_after_each_step(hosts: &Hosts, more: &str) -> Result<usize> {
             .stderr(File::create(&log)?)
             .kill_on_drop(true)
             .spawn()?;
-        // No pause: two steps may be a millisecond apart.
+        // Poll without a pause, because two steps may be a millisecond apart.
         while hosts.entries()? == before && !has_reported()? {
             if let Some(status) = run.try_wait()? {
                 ensure!(status.success(), "{}", fs::read_to_string(&log)?);
@@ -41,7 +41,8 @@ async fn kill_after_each_step(hosts: &Hosts, more: &str) -> Result<usize> {
     anyhow::bail!("the runs make no progress: {}", fs::read_to_string(&log)?)
 }
 
-/// By the nodes' own logs, which outlive their disks: one cluster, and no id on two disks.
+/// Checks that there was only one cluster, and that no id was on two disks. The check uses the
+/// nodes' own logs, which outlive their disks.
 fn check_enrolments(hosts: &Hosts, disks: usize) -> Result<()> {
     let mut enrolments = Vec::new();
     for host in hosts.local.ids() {

@@ -1,4 +1,4 @@
-//! Arguments that would do lasting harm if they were taken at their word.
+//! Arguments that would do lasting harm if the command took them literally.
 
 use anyhow::{Result, ensure};
 

@@ -53,7 +53,8 @@ impl Answer {
         self
     }
 
-    /// Asserts that this is the stored error of an earlier call, with the way to send it again.
+    /// Asserts that this is the stored error of an earlier call, and that the answer says how to
+    /// send the call again.
     #[track_caller]
     pub(super) fn replays_failure(self, status: u16) -> Self {
         let marks = ["idempotent-replayed", "epoch-outcome"].map(|name| self.header(name));

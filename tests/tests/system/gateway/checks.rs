@@ -1,4 +1,4 @@
-//! A check resolves a doubt only with proof.
+//! A gateway's check resolves a call in doubt only if it finds proof.
 
 use anyhow::Result;
 use epoch_tests::eventually;
@@ -23,7 +23,8 @@ async fn a_check_asks_as_the_caller_and_takes_no_maintenance_page_for_proof() ->
         Some("Bearer secret")
     );
 
-    // The new process lacks the credential, and a stranger would get 404.
+    // The restarted gateway lacks the caller's credential, and without it the upstream would answer
+    // 404.
     gateway.restart().await?;
     site.upstream.set_page("/sent/1", 404, "");
     eventually!(

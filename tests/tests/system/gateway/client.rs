@@ -83,7 +83,7 @@ fn http(layer: &GatewayLayer) -> Result<Http> {
 #[derive(Default)]
 struct Mails {
     sent: Mutex<Vec<String>>,
-    /// The mail `slow` is answered only after this.
+    /// The API answers the mail `slow` only after this is notified.
     finish: Notify,
 }
 
@@ -169,7 +169,7 @@ async fn a_redirect_takes_the_certificate_to_no_other_origin() -> Result<()> {
     let mut fixture = Fixture::start(&[], api).await?;
     let http = http(&fixture.layer(&fixture.grant().await?)?)?;
 
-    // The last is a replay.
+    // The last request is a replay.
     for (method, status) in [("GET", 307), ("POST", 307), ("POST", 303), ("POST", 303)] {
         let request = Request::builder()
             .method(method)
@@ -182,7 +182,7 @@ async fn a_redirect_takes_the_certificate_to_no_other_origin() -> Result<()> {
         );
         assert_eq!(answer.status(), status);
 
-        // What a service above the layer does to follow it.
+        // Follow the redirect, as a service above the layer would.
         let next = Request::get(answer.headers()["location"].to_str()?);
         http.clone().oneshot(next.body(String::new())?).await?;
         let headers = seen.lock().await.pop().context("it did not arrive")?;

@@ -25,9 +25,9 @@ const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
 const CHUNKED: &str = "Transfer-Encoding: chunked";
 const CHUNKS: &str = "1\r\na\r\n2;x=y\r\nbc\r\n0\r\n\r\n";
 
-/// The request line, further headers, the body, and the status. The certificate is for `r/1`.
-/// With 200, the upstream must get exactly this request. Otherwise it must get nothing.
-/// The gateway's unit tests have more cases for paths, headers and templates.
+/// Each case has the request line, further headers, the body, and the expected status. The
+/// certificate is for `r/1`. With status 200, the upstream must get exactly this request. Otherwise
+/// it must get nothing. The gateway's unit tests have more cases for paths, headers and templates.
 #[rustfmt::skip]
 const CASES: &[(&str, &str, &str, u16)] = &[
     ("PUT /r/1?a=%2F&b", "", "any", 200),
@@ -41,11 +41,11 @@ const CASES: &[(&str, &str, &str, u16)] = &[
     ("GET /trigger", "", "", 401),
     ("POST /job", JSON, r#"{"to":"x"}"#, 200),
     ("POST /other-job", "", "", 401),
-    // Headers.
+    // Cases about headers.
     ("PUT /r/1", "epoch-certificate: CERTIFICATE", "", 400),
     ("PUT /r/1", "Epoch-Call: forged", "", 200),
     ("PUT /r/1", "X-A: 1\r\n folded", "", 400),
-    // Lengths.
+    // Cases about the body's length.
     ("PUT /r/1", "Content-Length: 1\r\nContent-Length: 3", "abc", 400),
     ("PUT /r/1", "Content-Length: 1, 3", "abc", 400),
     ("PUT /r/1", "Content-Length: +3", "abc", 400),
@@ -59,19 +59,19 @@ const CASES: &[(&str, &str, &str, u16)] = &[
     ("DELETE /r/2", CHUNKED, CHUNKS, 401),
     ("GET /r/1", CHUNKED, CHUNKS, 200),
     ("PUT /r/1", "Connection: content-length", "DELETE /r/2 HTTP/1.1\r\n\r\n", 200),
-    // Targets.
+    // Cases about the request target.
     ("PUT UPSTREAM/r/1", "", "", 400),
     ("PUT /r%2F1", "", "", 400),
     ("GET /a/../trigger", "", "", 400),
-    // Overrides.
+    // Cases that override the method.
     ("GET /r/2", "X-HTTP-Method-Override: DELETE", "", 400),
     ("POST /search", FORM, "_method=DELETE", 400),
-    // A template's values.
+    // Cases about the values that a scope template reads from the body.
     ("POST /body", JSON, r#"{ "id": 1, "n": 1.10 }"#, 200),
     ("POST /body", JSON, r#"{"id":1,"id":2}"#, 400),
 ];
 
-/// Sends `start`, then `filler` without end if there is any, until the response arrives.
+/// Sends `start`, and then repeats `filler`, unless it is empty, until the response arrives.
 async fn exchange(gateway: &Gateway, start: &str, filler: &str) -> Result<Message> {
     let (reader, mut writer) = TcpStream::connect(&gateway.address).await?.into_split();
     writer.write_all(start.as_bytes()).await?;

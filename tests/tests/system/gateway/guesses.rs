@@ -1,8 +1,9 @@
 //! Runs `tests/guesses.txt` for each kind of caller.
 //!
-//! This file compares, `table` reads the rows, and `upstream` plays their answers. A caller only
-//! makes the calls, and reports what it was told: see `caller` here, `programs/guesses.py` in the
-//! Python package's tests, and `guesses.test.ts` in the npm package's.
+//! This file compares the results, `table` reads the rows, and `upstream` plays their answers. A
+//! caller only makes the calls, and reports the answers that it got. The callers are `caller` here,
+//! `programs/guesses.py` in the Python package's tests, and `guesses.test.ts` in the npm package's
+//! tests.
 
 mod caller;
 mod table;
@@ -53,8 +54,8 @@ impl Stage {
         self.check(&told)
     }
 
-    /// `program` reads the rows from the JSON file that it is given, and replaces them by a list
-    /// of words for each.
+    /// Runs a caller in another language, and checks its results. `program` reads the rows from the
+    /// JSON file that it is given, and overwrites the file with a list of words for each row.
     async fn run_program(self, program: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
         let file = self.cluster.path().join("guesses.json");
         let plan = json!({

@@ -1,4 +1,5 @@
-//! A ledger that is new, restored or away, and a cluster that is down or changes its keys.
+//! Tests with a ledger that is new, restored or unreachable, and with a cluster that is down or
+//! changes its keys.
 
 use anyhow::{Context as _, Result};
 use epoch_proto::v1;
@@ -12,7 +13,7 @@ use tokio::process::Command;
 use super::answer::{Call as _, NOT_FORWARDED, SUPERSEDED, UNCERTIFIED};
 use super::site::{BY_PATH, Site};
 
-/// Backs the ledger up, and restores that beside it. Returns the copy.
+/// Backs the ledger up, and restores the backup beside it. Returns the location of the copy.
 async fn restored(site: &Site) -> Result<String> {
     let Some(postgres) = &site.postgres else {
         let copy = site.path("restored.db").display().to_string();

@@ -115,7 +115,8 @@ pub(super) fn name_of(text: &str) -> String {
         .collect::<String>()
 }
 
-/// The branch or key of a write's entry. A retry has the same one; only the content can differ.
+/// The branch or key of a write's entry. A retry has the same name, and only its content can
+/// differ.
 pub(super) fn entry_name(write: &Write) -> String {
     let unique = || Uuid::new_v4().to_string();
     write.intent_id.as_deref().map_or_else(unique, name_of)
@@ -126,7 +127,7 @@ pub(super) trait Store: Sync {
     /// Part of the error that [`Change::AppendAndFail`] provokes.
     const FAILURE: &str;
 
-    /// The request's command, and where it will pause.
+    /// The command for a request, and the points at which it will pause.
     async fn prepare(&self, request: &Request) -> Result<(Command, Pauses)>;
 
     async fn read(&self, scope: &Scope) -> Result<State>;
@@ -136,7 +137,7 @@ pub(super) trait Store: Sync {
         Ok(())
     }
 
-    /// As [`Resource::bypass`].
+    /// See [`Resource::bypass`].
     async fn bypass(&self, _: &Scope, _way: usize, _other: &Request) -> Result<Option<String>> {
         Ok(None)
     }
@@ -157,7 +158,8 @@ impl<'a, S: Store> Adapter<'a, S> {
         }
     }
 
-    /// Calls `paused` at each pause point. If that breaks, kills the process group, and returns `None`.
+    /// Runs a request, and calls `paused` at each pause point. If `paused` returns `Break`, kills
+    /// the process group and returns `None`.
     async fn run(
         &self,
         request: &Request,
@@ -202,7 +204,8 @@ impl<'a, S: Store> Adapter<'a, S> {
         let replayed = json["replayed"].as_bool().context("no `replayed`")?;
         let mut outcome = write.outcome.clone();
         if replayed {
-            // These guards store only the revision. The suite's outcome is a prefix and the entry.
+            // These guards store only the revision, so rebuild the outcome that the suite expects:
+            // a prefix and the entry.
             let entries = self.store.read(&request.scope).await?.entries;
             let found = (1..).zip(entries).find(|(at, _)| *at == revision);
             let (_, entry) = found.context("no entry has the replayed revision")?;
@@ -215,7 +218,8 @@ impl<'a, S: Store> Adapter<'a, S> {
         })
     }
 
-    /// Never a conflict: `epochctl` must try again by itself.
+    /// Reads the answer from a failed command's stderr. A conflict is never a valid answer, because
+    /// `epochctl` must retry by itself.
     fn refusal(request: &Request, stderr: &str) -> Result<Answer> {
         let change = request.write.as_ref().map(|write| write.change);
         if change == Some(Change::AppendAndFail) && stderr.contains(S::FAILURE) {
@@ -263,7 +267,7 @@ impl<S: Store> Resource for Adapter<'_, S> {
         Ok(self.runtime.block_on(running)?.is_none())
     }
 
-    /// No request blocks: each attempt at a folder's lock is a step.
+    /// Always 0, because no request blocks: each try to take a folder's lock is a separate step.
     fn waiting(&self) -> Result<usize, Failure> {
         Ok(0)
     }

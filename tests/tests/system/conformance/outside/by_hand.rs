@@ -17,7 +17,7 @@ const NO_NEXT_COMMIT: &str = "does not add one commit";
 const WRONG_COMMIT: &str = "does not follow from its certificate";
 const OTHER_SCOPE: &str = "the certificate is for scope";
 
-/// Spoils a valid push of the current holder. It also gets a valid push to another scope.
+/// Spoils a valid push of the current holder. The second argument is a valid push to another scope.
 type Spoil = fn(&mut HandMadePush<'_>, HandMadePush<'_>);
 
 /// Each way around the hook: its name, part of the hook's refusal, and how it is made.
@@ -96,7 +96,8 @@ pub(super) struct HandMadePush<'a> {
     certificate: Option<String>,
     is_atomic: bool,
     refspecs: Vec<String>,
-    /// Where the fence commit goes, which consists of the remaining fields.
+    /// The ref to which the fence commit is pushed. The remaining fields are the content of that
+    /// commit.
     fence_ref: Option<String>,
     parent: Option<String>,
     subject: String,
@@ -122,7 +123,7 @@ impl<'a> HandMadePush<'a> {
         let before = latest.map_or(json!({"revision": 0, "intents": []}), |it| {
             it["state"].clone()
         });
-        // No argument can have a NUL.
+        // A command-line argument cannot contain a NUL.
         let certificate = request.certificate.as_ref().map(|it| it.replace('\0', " "));
         let claims = certificate
             .as_deref()
@@ -186,7 +187,7 @@ impl<'a> HandMadePush<'a> {
         run(&mut push).await
     }
 
-    /// The hook must refuse the push, with these words.
+    /// Checks that the hook refuses the push, with these words in its message.
     pub(super) async fn is_refused(&self, words: &str) -> Result<()> {
         let output = self.send().await?;
         ensure!(output.code != Some(0), "the server accepted: {output:?}");

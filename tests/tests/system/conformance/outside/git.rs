@@ -1,7 +1,7 @@
 //! `epochctl git`, with and without the server's hook.
 //!
-//! Each entry is a branch with one commit. On a shared branch, git's fast-forward check would refuse
-//! most late writes, and hide a fence that does not.
+//! Each entry is a branch with one commit. On a shared branch, git's fast-forward check would
+//! refuse most late writes, and so hide a fence that fails to refuse them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,9 +31,9 @@ pub(super) struct Branches<'a> {
     transport: Transport,
     has_hook: bool,
     shim_path: String,
-    /// In the order of their first use.
+    /// The scopes' remotes, in the order of their first use.
     remotes: Mutex<Vec<ScopeRemote>>,
-    /// One for each scope and certificate, so that a holder finds the fence that it saw last.
+    /// One clone for each scope and certificate, so that a holder finds the fence that it saw last.
     clones: Mutex<BTreeMap<String, Repository>>,
     /// The latest admitted write of each scope.
     admitted: Mutex<BTreeMap<Scope, Request>>,
@@ -124,7 +124,8 @@ impl<'a> Branches<'a> {
         })
     }
 
-    /// The guard's hook runs between `pre-receive` and `update`, and git locks the refs after both.
+    /// Starts a server with hooks that pause. The guard's hook runs between `pre-receive` and
+    /// `update`, and git locks the refs after both.
     async fn new_server(&self) -> Result<GitServer> {
         let server = GitServer::start(self.transport).await?;
         server.hook("pre-receive", PAUSE)?;
@@ -138,7 +139,7 @@ impl<'a> Branches<'a> {
         if let Some(known) = remotes.iter().find(|it| it.scope == *scope) {
             return Ok(known.clone());
         }
-        // Scopes with similar names must meet on one server.
+        // Scopes with similar names must be on the same server.
         let is_similar = |it: &ScopeRemote| {
             it.scope.as_str().split('/').nth(1) == scope.as_str().split('/').nth(1)
         };
@@ -204,7 +205,8 @@ impl Store for Branches<'_> {
         Pauses::in_scripts(command, remote.server).await
     }
 
-    /// The fence's history only orders the entries. A branch that it does not name counts too.
+    /// Reads a scope's state. The fence's history only orders the entries, so a branch that the
+    /// history does not name is an entry too.
     async fn read(&self, scope: &Scope) -> Result<State> {
         let remote = self.remote(scope).await?;
         let (mut history, mut branches) = tokio::try_join!(remote.history(), remote.branches())?;
@@ -222,14 +224,15 @@ impl Store for Branches<'_> {
         })
     }
 
-    /// `epochctl` refuses before it pushes. The hook must refuse a client that pushes anyway.
+    /// `epochctl` refuses a bad write before it pushes. So after a refusal, push by hand, and check
+    /// that the hook refuses too.
     async fn answered(&self, request: &Request, answer: &Answer) -> Result<()> {
         match answer {
             Answer::Admitted { .. } => {
                 let mut admitted = self.admitted.lock().await;
                 admitted.insert(request.scope.clone(), request.clone());
             }
-            // These two are conditions of the client's own.
+            // Only the client checks these two conditions, so the hook would not refuse them.
             Answer::Refused {
                 reason: Reason::IntentReused | Reason::RevisionMismatch,
                 ..
@@ -246,7 +249,8 @@ impl Store for Branches<'_> {
     async fn bypass(&self, scope: &Scope, way: usize, other: &Request) -> Result<Option<String>> {
         let other = self.by_hand(other).await?;
         let Some((name, refusal, spoil)) = by_hand::WAYS.get(way) else {
-            // The control: it is each way's own fault that the hook has refused.
+            // As a control, an unspoiled push must succeed. That shows that the hook refused each
+            // spoiled push for its own fault.
             other.send().await?.exits(0, &[])?;
             return Ok(None);
         };

@@ -15,11 +15,12 @@ use tokio::net::unix::pipe;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
-/// Bash that waits until the test closes the connection. Over HTTP, a header sets the variable.
+/// A line of bash that waits until the test closes the connection. Over HTTP, a request header sets
+/// `HTTP_PAUSE_PORT`.
 pub(super) const PAUSE: &str =
     "[[ -z $HTTP_PAUSE_PORT ]] || read -r </dev/tcp/127.0.0.1/$HTTP_PAUSE_PORT || true";
 
-/// After each of these, strace stops the process.
+/// The system calls after which strace stops the process.
 const SYSTEM_CALLS: &str = "/^(flock|fsync|openat|rename.*|unlink.*)$";
 
 /// Makes a folder with a `git` that pauses before and after it talks to the server. Returns a `PATH`.
@@ -47,7 +48,7 @@ pub(super) enum Pauses {
     },
     Requests {
         proxy: S3Proxy,
-        /// With whether the server has answered it.
+        /// The held request, and whether the server has answered it.
         waiting: Option<(Exchange, bool)>,
     },
     SystemCalls {
@@ -57,7 +58,7 @@ pub(super) enum Pauses {
 }
 
 impl Pauses {
-    /// Wherever the shim or a hook runs [`PAUSE`].
+    /// Pauses the command wherever the shim or a hook runs [`PAUSE`].
     pub(super) async fn in_scripts(
         mut command: Command,
         server: Arc<GitServer>,
@@ -74,7 +75,8 @@ impl Pauses {
         ))
     }
 
-    /// Before and after the server handles each request. Of the probe, only the last one counts.
+    /// Pauses the command before and after the server handles each request. Of the probe's
+    /// requests, only the last is a pause point.
     pub(super) async fn at_requests(
         mut command: Command,
         server: &S3Server,
@@ -85,7 +87,8 @@ impl Pauses {
         Ok((command, Self::Requests { proxy, waiting }))
     }
 
-    /// After each system call that [`is_step`]. The trace comes through a new pipe at `fifo`.
+    /// Pauses the command after each system call for which [`is_step`] is true. The trace comes
+    /// through a new pipe at `fifo`.
     pub(super) fn at_system_calls(command: &Command, fifo: &Path) -> Result<(Command, Self)> {
         mkfifoat(CWD, fifo, Mode::RWXU)?;
         let trace = pipe::OpenOptions::new()
@@ -101,7 +104,8 @@ impl Pauses {
             .arg(format!("--inject={SYSTEM_CALLS}:signal=STOP"))
             .arg(command.get_program())
             .args(command.get_args())
-            // Cargo sets it, and the loader would be stopped at each of its folders.
+            // Cargo sets `LD_LIBRARY_PATH`, and the loader would be stopped at each folder in that
+            // path.
             .env_remove("LD_LIBRARY_PATH")
             .envs(
                 command
@@ -167,7 +171,8 @@ impl Pauses {
     }
 }
 
-/// Reads the trace until the thread that got the signal has stopped. Returns whether it took a step.
+/// Reads the trace until the thread that got the signal has stopped. Returns whether the process
+/// took a step.
 async fn next_stop(trace: &mut Lines<BufReader<pipe::Receiver>>) -> Result<bool> {
     let (mut signalled, mut has_stepped) = (None, false);
     loop {
@@ -185,9 +190,10 @@ async fn next_stop(trace: &mut Lines<BufReader<pipe::Receiver>>) -> Result<bool>
 
 fn is_step(event: &str) -> bool {
     match event.split_once('(') {
-        // Opening decides which pointer is read, so one pause is between comparison and rename.
+        // The open decides which version of the pointer is read, so this pause falls between the
+        // comparison and the rename.
         Some(("openat", file)) => file.contains("/pointer.json"),
-        // Files, not the folders above them.
+        // Flushes of files are steps, but flushes of their folders are not.
         Some(("fsync", file)) => file.contains("/data/") || file.contains("/draft-"),
         other => other.is_some(),
     }

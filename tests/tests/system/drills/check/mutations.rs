@@ -1,5 +1,6 @@
-//! What a faulty cluster or guard could do, as changes to a real history. Each follows from the text
-//! of a promise in `guarantees.md`. Many also change the lines around it, as the fault would.
+//! What a faulty cluster or guard could do, as mutations of a real history. Each mutation follows
+//! from the text of a promise in `guarantees.md`. Many also change the neighbouring lines, as the
+//! real fault would.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -53,7 +54,7 @@ fn rows(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     (old < new && s.lines[old]["epoch"] != s.lines[new]["epoch"]).then_some((old, new))
 }
 
-/// A keepalive, and the next one of its session, which follows within a second.
+/// A keepalive, and the next keepalive of its session, which follows within a second.
 fn renewals(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     let one = s.any(&json!({"call": "keepalive"}), random)?;
     let all = s.find(&json!({"call": "keepalive", "session": s.lines[one]["session"]}));
@@ -61,7 +62,7 @@ fn renewals(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     (s.at_us(next) < number(&s.lines[one], "sent_us") + 1_000_000).then_some((one, next))
 }
 
-/// A pair whose first holder releases, and renews its session after the second grant.
+/// A handover whose first holder releases, and still renews its session after the second grant.
 fn live_handover<'a>(s: &'a Sample, random: &mut StdRng) -> Option<(&'a Grant, &'a Grant)> {
     let (first, second) = s.handover(random)?;
     let renewals = s.find(&json!({"call": "keepalive", "session": s.logged(first, "session")}));
@@ -195,7 +196,8 @@ pub(super) const KINDS: &[Kind] = &[
         (is_same && first.logged < second.logged).then_some(())?;
         edit.set(&second.answers, &json!({"request_id": s.lines[first.answers[0]]["request_id"]}))
     }),
-    // If a refused request of the session may have been granted late, that grant is lost instead.
+    // If a refused request of the session may have been granted late, it explains the extra grant.
+    // The checker then reports an early loss (P6) instead of P3.
     ("P3|P6", "a request is granted twice, and one answer is lost", |s, edit, random| {
         let (grant, _) = live_handover(s, random)?;
         edit.copy(grant.logged, grant.logged, &json!({"epoch": grant.epoch + 1}))

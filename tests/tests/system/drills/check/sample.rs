@@ -10,8 +10,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 
-/// The checks of which one must fail, what goes wrong, and how to write that into a history. The
-/// function returns `None` if its random choice does not fit.
+/// A kind of mutation: the checks of which at least one must fail, what goes wrong, and a function
+/// that writes this into a history. The function returns `None` if its random choice does not fit.
 pub(super) type Kind = (
     &'static str,
     &'static str,
@@ -22,7 +22,7 @@ pub(super) struct Sample {
     pub(super) name: String,
     texts: Vec<String>,
     pub(super) lines: Vec<Value>,
-    /// Those that were logged, in the order of the log. The samples have an answer for each.
+    /// The logged grants, in the order of the log. The samples have an answer for each of them.
     pub(super) grants: Vec<Grant>,
 }
 
@@ -32,9 +32,9 @@ pub(super) struct Grant {
     pub(super) logged: usize,
     pub(super) answers: Vec<usize>,
     pub(super) releases: Vec<usize>,
-    /// Every line that names it.
+    /// Every line that names the grant.
     pub(super) all: Vec<usize>,
-    /// The scope's next grant, in `grants`.
+    /// The index in `grants` of the scope's next grant.
     next: Option<usize>,
 }
 
@@ -131,7 +131,7 @@ impl Sample {
         (is_calm && second.epoch > first.epoch + 1).then_some((first, second))
     }
 
-    /// Such a pair, of two sessions.
+    /// Like [`pair`](Self::pair), but the two grants belong to different sessions.
     pub(super) fn handover(&self, random: &mut StdRng) -> Option<(&Grant, &Grant)> {
         let session = |grant| self.logged(grant, "session");
         self.pair(random).filter(|(a, b)| session(a) != session(b))
@@ -154,7 +154,7 @@ pub(super) struct Edit<'a> {
     added: BTreeMap<usize, Vec<Value>>,
 }
 
-/// The line with these fields. A null removes one.
+/// A copy of `line` with these fields set. A null value removes its field.
 pub(super) fn with(line: &Value, fields: &Value) -> Value {
     let mut line = line.as_object().cloned().unwrap_or_default();
     line.extend(fields.as_object().cloned().unwrap_or_default());
@@ -171,7 +171,8 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Like the other changes, it returns `None` if there is no line to change.
+    /// Sets fields in these lines. Like the other edits, it returns `None` if there is no line to
+    /// change.
     pub(super) fn set(&mut self, lines: &[usize], fields: &Value) -> Option<()> {
         for &at in lines {
             let original = || Some(self.sample.lines[at].clone());
@@ -207,7 +208,7 @@ impl<'a> Edit<'a> {
         grant.all.first().map(drop)
     }
 
-    /// The client gets `outcome` instead of the grant, and so never uses it.
+    /// Makes the client get `outcome` instead of the grant, so that it never uses the grant.
     pub(super) fn answer(&mut self, grant: &Grant, outcome: &Value) -> Option<()> {
         let lines = &self.sample.lines;
         let is_used = |at: &usize| lines[*at]["event"] != "logged" && *at != grant.answers[0];
@@ -226,7 +227,7 @@ impl<'a> Edit<'a> {
         self.set(answers, &json!({"position": position}))
     }
 
-    /// Equal for equal changes.
+    /// A text that is equal for equal edits.
     pub(super) fn summary(&self) -> String {
         json!([self.changed, self.added]).to_string()
     }

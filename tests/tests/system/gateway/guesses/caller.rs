@@ -19,9 +19,9 @@ use super::table::{Call, Row};
 use crate::gateway::process::http;
 
 const REVISION: &str = "2026-07-28";
-/// Has the form of a task's intent. Rust has no function for one.
+/// An intent id in the form of a task's intent. The Rust library has no function that makes one.
 const TASK_INTENT: &str = "task:0123456789abcdef0123456789abcdef:step";
-/// Part of the way to send a failed call again.
+/// Part of the gateway's advice on how to send a failed call again.
 const REOPEN: &str = "epoch-gateway reopen";
 
 #[derive(Clone, Default)]
@@ -51,7 +51,8 @@ struct Answer {
 }
 
 impl Caller {
-    /// It collects this thread's warnings until the guard is dropped.
+    /// A caller that uses the library. It collects this thread's warnings until the guard is
+    /// dropped.
     pub(super) fn library() -> (Self, DefaultGuard) {
         let log = Log::default();
         let writer = log.clone();
@@ -61,7 +62,7 @@ impl Caller {
         (Self::Library(log), guard)
     }
 
-    /// Returns what each call was told.
+    /// Makes the row's calls, and returns the word for each call's answer.
     pub(super) async fn run(
         &self,
         client: &Client,
@@ -155,7 +156,8 @@ impl Caller {
             .json(&json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params }));
         let response: Value = request.send().await?.json().await?;
         if let Some(message) = response["error"]["message"].as_str() {
-            // The library is not shown a JSON-RPC error. Its message has all that the gateway says.
+            // A JSON-RPC error is not passed to the library. The error's message has all that the
+            // gateway says.
             return Ok(Self::Bare.word_of(&Answer {
                 is_error: true,
                 is_replay: message.contains("REPLAYED"),

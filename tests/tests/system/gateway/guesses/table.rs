@@ -14,10 +14,10 @@ pub(super) const ROUTES: [(&str, &str); 5] = [
     ("keyed", ""),
 ];
 
-/// One line over one transport. A caller gets nothing of what is expected.
+/// One line of the table, over one transport. The expected results are not passed to a caller.
 #[derive(Serialize)]
 pub(super) struct Row {
-    /// As in `line-70-http`. It is part of each call's content, and names the task.
+    /// The row's id, such as `line-70-http`. It is part of each call's content, and names the task.
     pub(super) id: String,
     pub(super) is_tool: bool,
     pub(super) has_task: bool,
@@ -41,7 +41,7 @@ pub(super) struct Block {
 #[derive(Serialize)]
 pub(super) struct Call {
     pub(super) content: String,
-    /// `task` stands for the task's intent.
+    /// The call's intent. The value `task` stands for the task's intent.
     pub(super) intent: Option<String>,
     pub(super) header: Option<(String, String)>,
     pub(super) loses_request: bool,

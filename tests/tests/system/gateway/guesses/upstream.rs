@@ -80,7 +80,7 @@ async fn serve_api(
     }
 }
 
-/// Speaks revision 2026-07-28.
+/// An MCP server that speaks revision 2026-07-28.
 async fn serve_tools(State(upstream): State<Upstream>, Json(request): Json<Value>) -> Response {
     let mut response = json!({ "jsonrpc": "2.0", "id": request["id"] });
     let mut result = match request["method"].as_str() {
