@@ -157,7 +157,7 @@ async fn a_wrong_url_a_server_without_atomic_pushes_and_a_damaged_fence_are_name
             ensure!(site.refs().await? == before);
             Ok(())
         };
-        // Not 6, which invites a retry.
+        // The exit code must not be 6, which invites a retry.
         let mistyped = format!("git push {}x main", site.server.url());
         site.run(&a, mistyped)
             .await?

@@ -6,7 +6,7 @@ use epoch_tests::load::Load;
 use serde_json::json;
 
 const TRANSFER: &str = "/v1/leader/transfer";
-/// Logged after a transfer, and never after an election.
+/// A message that is logged after a transfer, and never after an election.
 const TRANSFERRED: &str = "the leadership was handed on";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,12 +22,14 @@ async fn transfers_and_sigterm_move_the_leadership_under_load() -> Result<()> {
         cluster.start_all().await?;
         load.wait_for_grants(50).await?;
     }
-    // On a machine that stalls, an election can be quicker once.
+    // One transfer is enough, because on a machine that stalls, an election can be quicker than the
+    // transfer.
     ensure!(transfers > 0, "only elections replaced the stopped leaders");
 
     let [leader, one, other] = cluster.roles().await?;
     for to in [one, other, leader] {
-        // A follower forwards the first call, and answers the second as the leader.
+        // The node forwards the first call as a follower, and answers the second call as the
+        // leader.
         let (client, request) = (cluster.client(to)?, json!({ "node": to }));
         assert_eq!(client.transfer_leader(&request).await?["leader"], to);
         assert_eq!(

@@ -87,7 +87,7 @@ async fn nothing_is_missing_after_all_nodes_crash_a_snapshot_or_a_join() -> Resu
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "16384"]).await?;
     let mut load = Load::start(&cluster, 8, 200).await?;
     for _ in 0..2 {
-        // From then on, no node's restart applies the earlier entries again.
+        // Wait for a snapshot on every node, so that no restart applies the earlier entries again.
         let applied = cluster.applied(1).await?;
         for id in cluster.ids() {
             eventually!(cluster.metric(id, "epochd_snapshot_index").await? > applied);
@@ -144,7 +144,7 @@ async fn an_unwritable_or_damaged_history_is_named_and_stops_no_grant() -> Resul
     eventually!(finding(&cluster, "history_damaged").await?.is_none());
     agrees(&cluster, &seen).await?;
 
-    // Without any intact copy, the history says from when it knows.
+    // If no node has an intact copy, the history reports the time from which it is complete.
     for id in cluster.ids() {
         cluster.purge_log(id).await?;
     }

@@ -29,7 +29,7 @@ async fn serve(cluster: &Cluster, arguments: &[&str]) -> Result<Child> {
 
 async fn stop(mut node: Child) -> Result<()> {
     let pid = Pid::from_raw(node.id().context("it has exited")?.try_into()?);
-    // The first two must not end it.
+    // SIGUSR1 and SIGUSR2 must not end the node.
     for signal in [Signal::USR1, Signal::USR2, Signal::TERM] {
         kill_process(pid.context("no pid")?, signal)?;
     }
@@ -136,7 +136,7 @@ async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<(
     let client = cluster.client(1)?;
     let (mut open, mut path) = (Vec::new(), String::new());
     for number in 0..576 / 2 {
-        // One session cannot have them all.
+        // A single session may not have all the loss streams, so open a new session now and then.
         if number % 50 == 0 {
             path = format!("/v1/sessions/{}/losses", client.open("a", "1h").await?);
         }

@@ -33,7 +33,7 @@ fn now_s() -> u64 {
     clock::unix_ms() / 1_000
 }
 
-/// An object with some members changed. Null removes one.
+/// A copy of `object` with some members changed. A null value removes its member.
 fn changed(mut object: Value, changes: Value) -> Value {
     if let (Value::Object(members), Value::Object(changes)) = (&mut object, changes) {
         members.extend(changes);
@@ -94,7 +94,7 @@ impl IdentityRig {
         self.post("/v1/identity/put", changed(rule, changes)).await
     }
 
-    /// As in a pod's projected token.
+    /// Claims like those of a pod's projected token, with `changes` applied.
     fn claims(&self, changes: Value) -> Value {
         let named = |name| json!({"name": name, "uid": uuid::Uuid::new_v4()});
         let claims = json!({

@@ -43,7 +43,7 @@ async fn sessions_are_renewed_while_all_disks_hang() -> Result<()> {
     let session = cluster.leader_client().await?.open("worker", "1h").await?;
     cluster.agreed().await?;
     let [leader, followers @ ..] = cluster.roles().await?;
-    // The leader's probe hangs first, so it is the first to count as hung.
+    // Make the leader's disk probe hang first, so that the leader is the first to count as hung.
     cluster.slow_disk(leader, 3_600_000)?;
     eventually!(finds(&cluster, leader, "disk_slow").await?);
     for follower in followers {

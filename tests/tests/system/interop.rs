@@ -168,7 +168,7 @@ async fn epochctl_verify_checks_signature_scope_audience_and_cluster() -> Result
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools (python, node): run scripts/test system"]
 async fn pyjwt_checks_the_proof_of_a_holders_key() -> Result<()> {
-    // Only signed, never contacted.
+    // This URL is only signed, never contacted.
     const URL: &str = "https://files.example.org/reports/7";
     let mut shell = Shell::with_nodes(1).await?;
     shell.json("holder-key make --out other.pem").await?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result};
 use cargo_metadata::{DependencyKind, MetadataCommand};
 
-/// Each crate's level: it may depend on lower ones only.
+/// Each crate's level. A crate may depend only on crates of lower levels.
 const LEVELS: &[(&str, u32)] = &[
     ("epoch-clock", 0),
     ("epoch-core", 0),
@@ -43,12 +43,12 @@ const LEVELS: &[(&str, u32)] = &[
 /// The one exception: the state machine's tests, but not its library, use the promise checkers.
 const TESTS_ONLY: (&str, &str) = ("epochd-machine", "epoch-lab");
 
-/// Who may depend on a crate directly: everyone else goes through those.
+/// The crates that may depend directly on a walled crate. All other crates must go through those.
 const WALLS: &[(&str, &[&str])] = &[
     ("openraft", &["epochd-consensus"]),
     ("sled", &["epochd-store"]),
     ("raft-engine", &[]),
-    // The log's owner: nobody else opens a log. epochctl reads backups.
+    // epochd-store owns the log, and no other crate opens one. epochctl needs it to read backups.
     (
         "epochd-store",
         &[
@@ -66,10 +66,10 @@ const WALLS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Crates that are a function of their arguments.
+/// The pure crates, whose results depend only on their arguments.
 const PURE: &[&str] = &["epoch-core", "epochd-history", "epochd-machine"];
 
-/// What a pure crate may not reach, not even through others.
+/// The crates that a pure crate may not depend on, not even indirectly.
 const IMPURE: &[&str] = &[
     "async-std",
     "axum",
@@ -86,14 +86,15 @@ const IMPURE: &[&str] = &[
     "tonic",
 ];
 
-/// What a pure crate may not name itself: a library below it may use them for its own ends.
+/// The crates that a pure crate may not depend on directly. A library below it may use them for its
+/// own purposes.
 const IMPURE_DIRECTLY: &[&str] = &["fastrand", "getrandom", "libc", "rand", "time", "chrono"];
 
-/// The dependencies between packages by name; those of the workspace, and all others.
+/// The dependencies between packages by name, both inside and outside the workspace.
 #[derive(Debug, Clone, Default)]
 struct DependencyGraph {
     members: BTreeSet<String>,
-    /// With tests and build scripts.
+    /// All dependencies, including those of tests and build scripts.
     all: BTreeMap<String, BTreeSet<String>>,
     /// What the library itself links.
     linked: BTreeMap<String, BTreeSet<String>>,
@@ -101,7 +102,8 @@ struct DependencyGraph {
 
 impl DependencyGraph {
     fn of_workspace() -> Result<Self> {
-        // For this platform only: the others' packages need not have been downloaded.
+        // Filter for this platform, because the packages of other platforms may not have been
+        // downloaded.
         let options = ["--locked", "--offline", "--filter-platform", "host-tuple"];
         let metadata = MetadataCommand::new()
             .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"))
@@ -209,7 +211,7 @@ fn violations(graph: &DependencyGraph) -> Vec<String> {
 fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<()> {
     let sound = DependencyGraph::of_workspace()?;
     assert_eq!(violations(&sound), Vec::<String>::new());
-    // A wall around a misspelt name would hold nothing back.
+    // Check the names first, because a wall around a misspelt name would hold nothing back.
     for name in ["openraft", "epochd-store", "epochd-machine"] {
         assert!(
             sound.direct("epochd-consensus").any(|found| found == name),

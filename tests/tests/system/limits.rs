@@ -1,6 +1,6 @@
-//! Each count in limits.md: the cluster is filled to it, it all ends at once, the leader changes, and every
-//! node restarts. Until that restart, bystanders with a TTL of 3 s keep their grants, and there is no
-//! election that was not ordered.
+//! Tests each count in limits.md. The cluster is filled to the limit, everything ends at once, the
+//! leader changes, and every node restarts. Until that restart, bystanders with a TTL of 3 s must
+//! keep their grants, and the only elections are those that the test orders.
 
 mod access;
 mod calls;
@@ -19,9 +19,9 @@ use epoch_tests::{clock, eventually};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::process::Child;
 
-/// Each has one session and one grant.
+/// The number of bystanders. Each has one session and one grant.
 const BYSTANDERS: u64 = 3;
-/// For work that grows with the state.
+/// The time limit for work that grows with the state.
 const PATIENCE: Duration = Duration::from_mins(30);
 
 /// Calls `call` with each number below `count`, `at_once` at a time.
@@ -58,9 +58,9 @@ fn is_over_limit<T>(result: Result<T>) -> Result<()> {
 struct Rig {
     cluster: Cluster,
     client: Client,
-    /// `epochctl run`, in processes of their own.
+    /// The bystanders, each an `epochctl run` process.
     bystanders: Vec<Child>,
-    /// The term and the leader since the last ordered election.
+    /// The term and the leader since the last election that the test has ordered.
     leadership: (u64, u64),
     begun: Duration,
 }
@@ -76,7 +76,7 @@ impl Rig {
         Self::on(cluster.started().await?, &[]).await
     }
 
-    /// `flags` are the bystanders'.
+    /// Starts the bystanders on `cluster`, with `flags` as their extra flags.
     async fn on(cluster: Cluster, flags: &[&str]) -> Result<Self> {
         let leader = cluster.leader().await?;
         let start = |number| {
@@ -153,10 +153,11 @@ impl Rig {
         self.passed("the leader has changed").await
     }
 
-    /// The last steps.
+    /// Runs the last steps of every test: a leader change and a restart of all nodes.
     async fn change_leader_and_restart(mut self) -> Result<()> {
         self.change_leader().await?;
-        // A bystander whose keepalives had stopped would notice within its TTL.
+        // Let one TTL pass, by waiting for a new session to expire. A bystander whose keepalives
+        // had stopped would notice within that time.
         self.cluster
             .client(self.leader())?
             .open("ops", "3s")

@@ -39,7 +39,8 @@ async fn holders_that_are_cut_off_signal_their_loss_before_the_next_grant() -> R
 
     proxies.pass(Pass::Nothing);
     let cut_ns = clock::boot_ns();
-    // By the leader's clock, which leaves out the time that an answer takes.
+    // Take the grants' times from the leader's clock, which leaves out the time that an answer
+    // takes.
     let mut granted_ms = BTreeMap::new();
     while granted_ms.len() < holders.len() {
         let events = watch.until(|event| event.kind == "granted").await?;
@@ -87,7 +88,7 @@ async fn every_node_notifies_holders_of_a_loss_long_before_their_next_keepalive(
             let is_named = matches!(&notice.lost[..], [it] if it.scope == scope && it.kind == kind);
             ensure!(is_named && notice.ttl.is_none(), "{notice:?}");
         }
-        // A notice on this stream would come before the acknowledgement.
+        // The plain stream must get no notice. A notice would come before this acknowledgement.
         plain.renew(&session, false).await?;
         library
             .close(CloseRequest {
@@ -97,7 +98,7 @@ async fn every_node_notifies_holders_of_a_loss_long_before_their_next_keepalive(
         assert_eq!(notified.next().await?.reason(), "SESSION_EXPIRED");
     }
 
-    // The client library asks for notices, and again on its new stream after a failover.
+    // The client library asks for notices, and asks again on its new stream after a failover.
     let day = Duration::from_secs(24 * 3_600);
     let session = library.open_session(&"holder".parse()?, day).await?;
     for fail_over in [false, true] {
@@ -127,8 +128,8 @@ async fn remaining(leader: &JsonClient) -> Result<Duration> {
     Ok(humantime::parse_duration(left.unwrap_or("0s"))?)
 }
 
-/// The leader ends before a restarted follower has received anything from it, as during a long log
-/// replay.
+/// The leader stops before a restarted follower has received anything from it, as can happen during
+/// a long log replay.
 async fn restart_renews_no_session(planned: bool) -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install_between(&mut cluster)?;
@@ -137,8 +138,8 @@ async fn restart_renews_no_session(planned: bool) -> Result<()> {
     let client = cluster.client(leader)?.clone();
     client.open("dead", "10s").await?;
     cluster.kill(restarted)?;
-    // With a whole log, that node could win an election and be deposed before it serves. TTLs may
-    // restart then (limits.md).
+    // Write an entry that the restarted node lacks. With a complete log, that node could win an
+    // election and be deposed before it serves, and TTLs may restart then (limits.md).
     let live = client.open("live", "1h").await?;
     proxies.pass_to(restarted, Pass::Nothing)?;
     eventually!(remaining(&client).await? < Duration::from_secs(3));
@@ -153,7 +154,8 @@ async fn restart_renews_no_session(planned: bool) -> Result<()> {
         cluster.terminate(leader).await?;
         // The successor has no quorum, and steps down.
         eventually!(cluster.metric(informed, "epochd_is_leader").await? == 0);
-        // The outage outlasts its calls to that node, so its next call finds a broken connection.
+        // Let the outage outlast the successor's calls to the restarted node, so that its next call
+        // finds a broken connection.
         tokio::time::sleep(Duration::from_secs(2)).await;
     } else {
         cluster.kill(leader)?;
@@ -161,8 +163,8 @@ async fn restart_renews_no_session(planned: bool) -> Result<()> {
     proxies.cut();
     proxies.pass(Pass::All);
 
-    // At most 8 s: one and a half TTLs, less the 7 s that have passed. A session that counted as
-    // renewed at the restart would have 11 s.
+    // The dead session has at most 8 s left: one and a half TTLs, less the 7 s that have passed. If
+    // it had counted as renewed at the restart, it would have 11 s.
     ensure!(remaining(&cluster.leader_client().await?).await? < Duration::from_secs(9));
     cluster.unharmed()
 }

@@ -1,4 +1,5 @@
-//! The streams that tell an HTTP client of its losses, and its keepalives for many sessions.
+//! The streams that notify an HTTP client of its losses, and the call that renews many sessions at
+//! once.
 
 use anyhow::{Context as _, Result};
 use epoch_tests::cluster::Cluster;
@@ -68,7 +69,8 @@ fn workers_token() -> Value {
     json!({"principal": "w", "label": "t", "hash": token_hash("secret")})
 }
 
-/// Its clients call as the operator. `TOKEN` is that of `w`, who may only acquire.
+/// A cluster whose clients call as the operator. `TOKEN` belongs to the principal `w`, which may
+/// only acquire.
 async fn cluster_with_a_worker() -> Result<Cluster> {
     let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
     let first_token = std::fs::read_to_string(cluster.path().join("operator.token"))?;
@@ -123,7 +125,7 @@ async fn any_node_tells_a_session_of_its_own_losses_without_the_read_verb() -> R
     operator.post("/v1/tokens/remove", &label).await?.ok()?;
     idle.ends_with("UNAUTHENTICATED").await?;
 
-    // A node that is cut off would miss losses.
+    // A node that is cut off would miss losses, so it must end its streams.
     operator
         .post("/v1/tokens/add", &workers_token())
         .await?

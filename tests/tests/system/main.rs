@@ -1,4 +1,5 @@
-//! The whole system, by subject. One binary, since each further one costs a build as much again.
+//! The system tests, by subject. They form one binary, because each further binary would cost as
+//! much build time again.
 
 mod access;
 mod addresses;

@@ -30,7 +30,7 @@ async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
         cluster.start_node(expected)?;
     }
     for id in ["4", "5"] {
-        // Refused until the node has caught up.
+        // The promotion is refused until the node has caught up.
         eventually!(cluster.epochctl(&["member", "promote", id]).await?.code == Some(0));
         load.wait_for_grants(20).await?;
     }
@@ -99,7 +99,8 @@ async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log
     cluster.unharmed()
 }
 
-/// Three voters, of which the next bundle needs all: the removed node 4 still has a key.
+/// A cluster of three voters that must all sign the next bundle, because the removed node 4 still
+/// has a key.
 async fn with_a_removed_signer() -> Result<Cluster> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -118,7 +119,7 @@ async fn keys(cluster: &Cluster) -> Result<Vec<Value>> {
     array(&listed.json()?, "keys").cloned()
 }
 
-/// Null if the node has no key.
+/// A node's key, or null if it has none.
 async fn key_of(cluster: &Cluster, node: u64) -> Result<Value> {
     let mut keys = keys(cluster).await?.into_iter();
     Ok(keys.find(|key| key["node"] == node).unwrap_or_default())
@@ -131,7 +132,8 @@ async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Res
     let [leader, leaving, _] = cluster.roles().await?;
     let client = cluster.client(leader)?;
     let retire = json!({"kid": key_of(&cluster, 4).await?["kid"]});
-    // It can sign only once it has stored the retirement. The removal alone would be done by then.
+    // The leaving node can sign only once it has stored the retirement. With its slow disk, a
+    // removal that did not wait for the signature would be done before that.
     cluster.slow_disk(leaving, 1_000)?;
     eventually!(cluster.log_count(leaving, "the flushes of this process are delayed")? > 0);
     client.post("/v1/keys/retire", &retire).await?.ok()?;
@@ -160,7 +162,8 @@ async fn a_signer_whose_disk_hangs_fails_a_retirement_and_can_be_removed() -> Re
     cluster.unharmed()
 }
 
-/// A cluster in which each entry stays uncommitted for half a second, and its leader and followers.
+/// A cluster in which each entry stays uncommitted for half a second. Also returns its leader and
+/// followers.
 async fn with_slow_followers() -> Result<(Cluster, [u64; 3])> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -296,7 +299,8 @@ mod slow {
             eventually!(node.cluster().await?["health"]["verdict"] == "unavailable");
         }
 
-        // A new leader has not found any follower stalled yet, and must go by the reported flush.
+        // A new leader has not found any follower stalled yet, so it must rely on the flush time
+        // that the follower reports.
         let hangs = |node: &Value| node["flush_us"].as_u64() >= Some(FLUSH_HANGS_MS * 1_000);
         for node in cluster.clients() {
             eventually!(array(&node.cluster().await?, "nodes")?.iter().any(hangs));

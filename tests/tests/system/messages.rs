@@ -11,7 +11,8 @@ use epoch_tests::shell::Shell;
 use epoch_tests::wait;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
-/// Longer than a test waits for a command: one that ends has not waited for its deadline.
+/// A deadline that is longer than a test waits for a command. So a command that ends has not waited
+/// for its deadline.
 const NEVER: [&str; 2] = ["--deadline", "1h"];
 
 /// `epochctl status` at one node, once it shows `text`. Runs of spaces count as one.
@@ -25,7 +26,8 @@ async fn status_with(cluster: &Cluster, id: u64, text: &str) -> Result<ProcessOu
     .await
 }
 
-/// Repeats a command until it names `cause`: on a busy machine, no node may answer within its deadline.
+/// Repeats a command until it names `cause`. On a busy machine, a try can reach its deadline before
+/// any node answers.
 async fn is_refused(cluster: &Cluster, command: &[&str], cause: &str) -> Result<()> {
     wait::until(&format!("{command:?} names {cause:?}"), async || {
         cluster.epochctl(command).await?.exits(6, &[cause])
@@ -144,7 +146,8 @@ async fn dev_names_a_port_that_is_taken_and_leaves_nothing_behind() -> Result<()
 async fn nodes_join_and_leave_without_asking_for_the_root_key_and_a_removed_one_is_named()
 -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
-    // Two nodes are left to sign the next bundle only if the new one counts.
+    // After two replacements, enough nodes are left to sign the next bundle only if the new nodes
+    // count as signers.
     let mut leaving = shell.cluster.all_but(shell.cluster.leader().await?);
     for _ in 0..2 {
         let new = shell.cluster.join().await?;

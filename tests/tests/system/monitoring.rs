@@ -19,10 +19,10 @@ const DASHBOARD: &str = include_str!("../../../crates/epochd/monitoring/dashboar
 const METRICS_PAGE: &str = include_str!("../../../crates/epochd/docs/reference/metrics.md");
 const RUNBOOK: &str = include_str!("../../../crates/epochd/docs/operate/runbook.md");
 
-/// All that a node exports before it belongs to a cluster.
+/// The only metrics that a node exports before it belongs to a cluster.
 const WAITING_NODE: &str = "# TYPE epochd_waiting gauge\nepochd_waiting 1\n";
 
-/// In the rules, the gateway's group follows the nodes'.
+/// The start of the gateway's group of alert rules, which follows the nodes' group.
 const GATEWAY_GROUP: &str = "- name: epoch-gateway\n";
 
 /// The word after each `mark` in a text.
@@ -55,7 +55,8 @@ fn check_dashboard(exposition: &Exposition, dashboard: &str) -> Result<()> {
     check_panels(exposition, &panels, &dashboard["templating"]["list"][1])
 }
 
-/// `jobs` is the variable by which the panels select their job.
+/// Checks the panels' queries. `jobs` is the dashboard variable by which the panels select their
+/// job.
 fn check_panels(exposition: &Exposition, panels: &[Value], jobs: &Value) -> Result<()> {
     for panel in panels {
         for target in array(panel, "targets")? {
@@ -179,7 +180,8 @@ async fn the_gauges_that_alerts_read_follow_the_loss_of_nodes() -> Result<()> {
     eventually!(gauges(&cluster).await? == [0, 1, 2, 3]);
     cluster.kill(2)?;
     eventually!(gauges(&cluster).await? == [0, 0, 1, 3]);
-    // A node without a quorum gives its keys only as its own view.
+    // A node without a quorum still lists its own view of the keys, but refuses to list the current
+    // keys.
     let keys = async |query| {
         cluster
             .client(1)?

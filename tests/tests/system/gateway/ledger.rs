@@ -73,7 +73,7 @@ async fn fencing_needs_the_ledger_but_not_the_cluster(mut site: Site) -> Result<
     let gateway = site.gateway(&settings).await?;
     let old = site.grant("a").await?;
     gateway.write(&old, "1").answer().await?.is(200);
-    // A certificate's time is in whole seconds.
+    // Wait for the next second, because a certificate's time is in whole seconds.
     let opened_s = clock::unix_ms() / 1_000;
     eventually!(clock::unix_ms() / 1_000 > opened_s);
     let new = site.successor(&old).await?;
@@ -122,7 +122,7 @@ async fn fencing_needs_the_ledger_but_not_the_cluster(mut site: Site) -> Result<
     }
     assert_eq!(site.upstream.count("a"), 4);
     eventually!(gateway.write(&new, "5").answer().await?.status == 200);
-    // The outcome that arrived meanwhile is not lost.
+    // The outcome that arrived while the ledger was unreachable is not lost.
     eventually!(gateway.write(&new, "open").answer().await?.text == "kept");
     assert_eq!(site.upstream.count("a"), 5);
     site.unharmed()

@@ -1,4 +1,4 @@
-//! What the listener lets through without a certificate of the caller's.
+//! What the listener lets through when the caller sends no certificate.
 
 use anyhow::Result;
 

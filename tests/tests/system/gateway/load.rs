@@ -75,7 +75,8 @@ impl Load<'_> {
             .body(intent.to_owned())
     }
 
-    /// Retries each write until it is done. Half of the clients keep an ended grant until refused.
+    /// One client, which retries each write until it is done. Half of the clients keep using an
+    /// ended grant until it is refused.
     async fn client(&self, client: usize) -> Result<()> {
         let mut rng = seed::rng(client.try_into()?)?;
         let current = || self.grants.borrow()[client % SCOPES].clone();
@@ -127,7 +128,8 @@ impl Load<'_> {
             self.allowed.send_replace(at + writes / handovers);
             epoch_tests::eventually!(self.started.get() >= at);
             if is_kill {
-                // So each kill leaves at least one effect whose outcome nobody knows.
+                // Hold a call open first, so that each kill leaves at least one effect whose
+                // outcome nobody knows.
                 let grant = self.site.grant(&format!("kill/{n}")).await?;
                 self.request(n % 2, &grant, &grant.scope)
                     .header("x-hold", 1)
@@ -144,7 +146,8 @@ impl Load<'_> {
         Ok(())
     }
 
-    /// Looks each call in doubt up at the upstream, and resolves it. Returns whether any was open.
+    /// Acts as the operator: looks up each call in doubt at the upstream, and resolves it. Returns
+    /// whether any call was open.
     async fn operate(&self) -> Result<bool> {
         self.check_effects()?;
         let calls = self.site.list("doubts --all").await?;
@@ -180,7 +183,8 @@ impl Load<'_> {
         Ok(())
     }
 
-    /// The upstream's answer to each effect has reached a client, or the call was listed as in doubt.
+    /// Checks for each effect that the upstream's answer has reached a client, or that the call was
+    /// listed as in doubt.
     fn check_outcomes(&self) -> Result<()> {
         let (effects, answers) = (self.site.upstream.requests(), self.answers.borrow());
         for (number, effect) in effects.iter().enumerate() {
@@ -285,8 +289,9 @@ async fn fails(mut site: Site, bug: Option<&str>, violations: &[&str]) -> Result
     site.unharmed()
 }
 
-/// Compares a known certificate with the fence without locking it. In each scope, one call at a time
-/// stalls before it is recorded, which would do no harm under the lock.
+/// SQL that plants a bug: the guard compares a known certificate with the fence without locking the
+/// fence. To expose the bug, one call at a time in each scope stalls before it is recorded, which
+/// would do no harm under the lock.
 const COMPARE_OUTSIDE_THE_LOCK: &str = "DO $plant$
     DECLARE
         source text := pg_get_functiondef('epoch_guard.try_begin_call'::regproc)

@@ -56,7 +56,7 @@ fn sent() -> Value {
     json!({"result": {"content": [{"type": "text", "text": "sent"}]}})
 }
 
-/// Returns the text for the model.
+/// Asserts that a tool call was refused for `reason`. Returns the text that the model reads.
 #[track_caller]
 fn assert_refused<'a>(response: &'a Value, reason: &str) -> &'a str {
     let result = &response["result"];
@@ -79,7 +79,7 @@ fn assert_replayed(response: &Value) {
     );
 }
 
-/// Asserts that the model reads how to send the call again, and that it is a replay.
+/// Asserts that the response tells the model how to send the call again, and that it is a replay.
 #[track_caller]
 fn assert_failed_before(response: &Value) {
     let text = response
@@ -113,7 +113,7 @@ async fn tool_calls_are_fenced_over_stdio() -> Result<()> {
     all_cases(Wrapper::start(&site, TOOLS).await?, site).await
 }
 
-/// A message that is wrongly forwarded fails the next `forward`.
+/// Runs all cases on one wire. If the gateway wrongly forwards a message, the next `forward` fails.
 async fn all_cases(mut wire: impl Wire, mut site: Site) -> Result<()> {
     a_late_call_is_told_to_stop(&site, &mut wire).await?;
     each_tool_has_its_rule(&site, &mut wire).await?;
@@ -216,7 +216,7 @@ async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Re
     let good = call(&site.grant("odd").await?, "1").to_string();
     let two_names = good.replace(r#""name":"#, r#""name":"look","Name":"#);
     let ping = request("ping", json!({}));
-    // The last two also test where the transport ends a message.
+    // The last two messages also test where the transport ends a message.
     for message in [two_names, format!("{ping}{good}"), "{".into()] {
         wire.send(&message).await?;
         let response = wire
@@ -232,7 +232,8 @@ async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Re
 
 async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Result<()> {
     let grant = site.grant("outcomes").await?;
-    // A released library takes a result with a revision for a write, and counts it under a task.
+    // A released client library treats any result with a revision as a write, and counts it under a
+    // task. So a failed call under such an intent gets no revision.
     let counted = format!("task:{}:tool:{}:1", "a".repeat(32), "b".repeat(64));
     for (intent, has_revision) in [("named", true), (&*counted, false)] {
         let error = json!({"result": {"content": [], "isError": true}});
@@ -363,7 +364,8 @@ async fn a_cancelled_task_leaves_no_doubt(site: &Site, wire: &mut impl Wire) -> 
     let grant = site.grant("cancels").await?;
     let created = json!({"result": {"task": state("working")["result"]}});
 
-    // Revision 2025-11-25: the client learns that the task goes on.
+    // Under revision 2025-11-25, a cancellation only tells the client that the task is still
+    // running.
     wire.round_trip(&call(&grant, "runs"), created.clone())
         .await?;
     let poll = wire.receive().await?;
@@ -378,7 +380,8 @@ async fn a_cancelled_task_leaves_no_doubt(site: &Site, wire: &mut impl Wire) -> 
     eventually!(site.call("cancels").await?.is_null());
     assert_replayed(&wire.ask(&call(&grant, "runs")).await?);
 
-    // Revision 2026-07-28, and a task that would wait for its client for ever.
+    // Under revision 2026-07-28, the gateway cancels a task that would otherwise wait for its
+    // client forever.
     wire.round_trip(&call(&grant, "waits"), created).await?;
     let cancel = with_meta(
         cancel,
@@ -398,7 +401,8 @@ async fn a_cancelled_task_leaves_no_doubt(site: &Site, wire: &mut impl Wire) -> 
     eventually!(site.call("cancels").await?.is_null());
     assert_failed_before(&wire.ask(&call(&grant, "waits")).await?);
 
-    // Any other task may be a read-only tool's.
+    // The cancellation of any other task is forwarded, because the task may belong to a read-only
+    // tool.
     let other = request("tasks/cancel", json!({"taskId": "read"}));
     wire.round_trip(&other, state("cancelled")).await.map(drop)
 }

@@ -26,7 +26,8 @@ fn node(site: &Site, script: &str) -> Result<Command> {
     Ok(node)
 }
 
-/// Runs all scenarios, the pending ones too. None may fail. Returns the checks that have passed.
+/// Runs all scenarios, including the pending ones. No scenario may fail. Returns the checks that
+/// have passed.
 async fn passed_checks(site: &Site, url: &str, folder: &str) -> Result<BTreeSet<String>> {
     let mut suite = node(site, "node_modules/.bin/conformance")?;
     suite.args(["server", "--suite", "all", "--url", url, "-o", folder]);
@@ -78,7 +79,8 @@ mod slow {
         let fenced = passed_checks(&site, &gateway.url("mcp"), "fenced").await?;
         assert_eq!(fenced, direct);
 
-        // Some scenarios would take a refusal's text for the tool's. So count the calls that were done.
+        // Some scenarios would mistake a refusal's text for the tool's result. So also count the
+        // calls that were done.
         let receipt = gateway.barrier(&grant).answer().await?.json();
         assert_eq!(receipt["revision"], DONE_CALLS, "{receipt}");
         assert_eq!(site.list("doubts --all").await?.len(), 0);

@@ -139,8 +139,8 @@ async fn sigterm_waits_until_each_call_has_ended_or_timed_out() -> Result<()> {
     site.unharmed()
 }
 
-/// The file, the flags, and what the error must name.
-/// The gateway's unit tests have the other messages.
+/// Each case has the settings file, the flags, and what the error must name. The gateway's unit
+/// tests cover the other messages.
 #[rustfmt::skip]
 const WRONG_SETTINGS: &[(&str, &str, &str)] = &[
     ("scoep = 'a'", "", "scoep"),
@@ -169,7 +169,8 @@ async fn wrong_settings_are_named_and_exit_with_2() -> Result<()> {
         .exits(2, &["pin"])?;
     site.new_ledger("$HOME.db").await?;
     site.run("doubts").await?.exits(2, &["not expanded"])?;
-    // An empty list would say that nothing is in doubt.
+    // A mistyped ledger must be an error, because an empty list would suggest that nothing is in
+    // doubt.
     site.new_ledger("mistyped.db").await?;
     site.run("doubts").await?.exits(1, &["mistyped.db"])?;
     site.unharmed()

@@ -40,7 +40,7 @@ check = { path = '/sent/{id}', absent_after = '2s' }
 on_both_ledgers!(each_failure_has_its_outcome_and_no_second_effect);
 async fn each_failure_has_its_outcome_and_no_second_effect(mut site: Site) -> Result<()> {
     let gateway = &site.gateway(&format!("{BY_PATH}{ROUTES}")).await?;
-    // Side by side, since most of them wait for seconds.
+    // The cases run concurrently, because most of them wait for seconds.
     tokio::try_join!(
         the_status_decides(&site, gateway),
         an_upstream_resets_and_dies(&site),
@@ -58,7 +58,7 @@ async fn each_failure_has_its_outcome_and_no_second_effect(mut site: Site) -> Re
     site.unharmed()
 }
 
-/// Leaves the intent `open` in doubt. Returns the call's id too.
+/// Leaves a call with the intent `open` in doubt. Returns the grant and the call's id.
 async fn doubt(site: &Site, gateway: &Gateway, scope: &str) -> Result<(JsonGrant, String)> {
     let grant = site.grant(scope).await?;
     let (caller, held) = site.open_call(gateway, &grant).await?;
@@ -134,7 +134,8 @@ async fn an_upstream_resets_and_dies(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// HTTP libraries like to send a request again if a reused connection closes without an answer.
+/// Many HTTP libraries send a request again if a reused connection closes without an answer. The
+/// gateway must not do that.
 async fn a_kept_connection_closes(site: &Site, other: &Gateway) -> Result<()> {
     let gateway = site.gateway(BY_PATH).await?;
     gateway
@@ -213,7 +214,8 @@ async fn a_proxy_repeats_a_write_without_a_key(site: &Site, gateway: &Gateway) -
 }
 
 async fn a_gateway_is_killed(site: &Site, other: &Gateway) -> Result<()> {
-    // The call of a live gateway stays in flight, although it is the older one.
+    // The call of a live gateway stays in flight, although it is older than the killed gateway's
+    // call.
     let _slow = site.open_call(other, &site.grant("slow").await?).await?;
     let checked =
         "route = [{ scope = 'killed', check = { path = '/gone/{intent}', absent_after = '1ms' } }]";
@@ -232,7 +234,8 @@ async fn a_gateway_is_killed(site: &Site, other: &Gateway) -> Result<()> {
         .answer()
         .await?
         .refuses(IN_DOUBT);
-    // A silent gateway may only be paused, so finding nothing proves nothing.
+    // A silent gateway may only be paused, and may still send the call. So a check that finds
+    // nothing does not resolve the doubt.
     eventually!(site.upstream.count("gone/open") > 1);
     assert_eq!(site.call("killed").await?["state"], "in_doubt");
     assert_eq!(site.call("slow").await?["state"], "in_flight");
@@ -267,7 +270,8 @@ async fn a_gateway_is_paused(site: &Site, other: &Gateway) -> Result<()> {
     Ok(())
 }
 
-/// The call is in the ledger, and waits for the upstream's side of the TLS handshake.
+/// The gateway is paused when the call is in the ledger, and is waiting for the upstream's side of
+/// the TLS handshake.
 async fn a_gateway_is_paused_before_it_sends(site: &Site, other: &Gateway) -> Result<()> {
     let (listener, tls) = (
         TcpListener::bind("127.0.0.1:0").await?,
@@ -282,7 +286,8 @@ async fn a_gateway_is_paused_before_it_sends(site: &Site, other: &Gateway) -> Re
     ]);
     let (gateway, grant) = (site.ready(command).await?, site.grant("unsent").await?);
     let caller = gateway.write(&grant, "1").start();
-    // The gateway gives up after 4 s, and listing its calls can take that long.
+    // Wait for the connection, not for the call to be listed: the gateway gives up after 4 s, and
+    // listing its calls can take that long.
     let (stream, _) = wait::bounded("it connects", listener.accept()).await??;
     wait::bounded("its handshake begins", stream.peek(&mut [0])).await??;
     pause_between_commits(site, &gateway)?;
@@ -301,8 +306,9 @@ async fn a_gateway_is_paused_before_it_sends(site: &Site, other: &Gateway) -> Re
     Ok(())
 }
 
-/// A process that is paused within a commit would keep SQLite's lock. One that waits for that lock
-/// would keep its turn, which is a lock on the -wal file.
+/// Pauses a gateway while it holds no lock on the ledger. A process that is paused within a commit
+/// would keep SQLite's lock. A process that is paused while it waits for that lock would keep its
+/// turn, which is a lock on the -wal file.
 fn pause_between_commits(site: &Site, gateway: &Gateway) -> Result<()> {
     let _locks = if site.postgres.is_none() {
         let turn = File::open(format!("{}-wal", site.ledger))?;
@@ -314,7 +320,7 @@ fn pause_between_commits(site: &Site, gateway: &Gateway) -> Result<()> {
         None
     };
     gateway.signal(Signal::STOP)?;
-    // A thread that has not stopped yet could still take a lock.
+    // Wait until every thread has stopped, because a running thread could still take a lock.
     for thread in fs::read_dir(format!("/proc/{}/task", gateway.pid()?))? {
         let id = thread?.file_name().to_string_lossy().parse()?;
         while procfs::is_stopped(id).is_ok_and(|is_stopped| !is_stopped) {

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
-/// Dropping it kills the process.
+/// A gateway process. Dropping this value kills the process.
 pub(super) struct Gateway {
     pub(super) address: String,
     pub(super) process: Child,

@@ -1,4 +1,4 @@
-//! When a stored answer is the answer to a request.
+//! In which cases a gateway replays a stored answer.
 
 use anyhow::Result;
 use epoch_tests::grants::JsonGrant;
@@ -52,7 +52,7 @@ async fn a_replay_needs_the_same_upstream_and_party(site: &Site) -> Result<()> {
         (1, 1)
     );
 
-    // A renewed token gets no repetition past a doubt.
+    // Repeating a call in doubt with a renewed token is refused too.
     one.write(&grant, "3")
         .header("x-status", 500)
         .answer()
@@ -101,7 +101,7 @@ async fn settings_name_the_upstream_and_the_party(site: &Site) -> Result<()> {
     Ok(())
 }
 
-/// Writes each letter. Returns them, the replayed ones in lower case.
+/// Writes each letter. Returns the letters, with the replayed ones in lower case.
 async fn write_letters(gateway: &Gateway, grant: &JsonGrant, letters: &str) -> Result<String> {
     let mut told = String::new();
     for letter in letters.to_uppercase().chars() {
@@ -122,7 +122,7 @@ async fn write_letters(gateway: &Gateway, grant: &JsonGrant, letters: &str) -> R
 }
 
 async fn another_write_ends_a_guess(site: &Site, gateway: &Gateway) -> Result<()> {
-    // A dash is a handover.
+    // Each pattern is the expected result of `write_letters`. A dash stands for a handover.
     for scope in [
         "AaBAa",
         "A-B-A",
@@ -148,7 +148,8 @@ async fn another_write_ends_a_guess(site: &Site, gateway: &Gateway) -> Result<()
             bodies,
             scope.matches(char::is_uppercase).collect::<String>()
         );
-        // An upstream that honours keys would drop the second A.
+        // Each forwarded write needs its own key. Otherwise an upstream that honours keys would
+        // drop the second A.
         let keys: std::collections::BTreeSet<_> = sent
             .iter()
             .map(|request| request.header("idempotency-key"))

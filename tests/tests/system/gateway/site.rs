@@ -24,7 +24,8 @@ use super::upstream::{Held, Upstream};
 /// Settings under which each path is its own scope, and nothing waits.
 pub(super) const BY_PATH: &str = "scope = '{path}'\nwait = '0s'\n";
 
-/// Its files are in the cluster's folder, which is kept if a test fails.
+/// A cluster, a ledger and an upstream. The site's files are in the cluster's folder, which is kept
+/// if a test fails.
 pub(super) struct Site {
     pub(super) cluster: Cluster,
     pub(super) upstream: Upstream,
@@ -53,7 +54,8 @@ impl Site {
         Self::sqlite().await?.with_postgres().await
     }
 
-    /// Moves to a ledger in the database `db`. The role `app` is a mere writer.
+    /// Switches the site to a PostgreSQL ledger in the database `db`. The role `app` is only a
+    /// writer.
     pub(super) async fn with_postgres(mut self) -> Result<Self> {
         let postgres = Postgres::start().await?;
         let roles = "CREATE ROLE gateway LOGIN; CREATE ROLE app LOGIN";
@@ -89,7 +91,7 @@ impl Site {
         Ok(fs::rename(self.path("new"), self.path(name))?)
     }
 
-    /// A port that stays this test's, also while nothing listens on it.
+    /// A port that stays reserved for this test, even while nothing listens on it.
     pub(super) fn port(&self) -> Result<u16> {
         let ports = Ports::claim()?;
         let port = ports.client();
@@ -146,7 +148,7 @@ impl Site {
         JsonGrant::acquire(self.cluster.client(1)?, scope).await
     }
 
-    /// Ends a grant, and returns the next one of its scope.
+    /// Ends a grant, and returns the next grant of its scope.
     pub(super) async fn successor(&self, grant: &JsonGrant) -> Result<JsonGrant> {
         grant.release(self.cluster.client(1)?).await?;
         self.grant(&grant.scope).await

@@ -7,14 +7,16 @@ use super::answer::{Call as _, IN_DOUBT, IN_FLIGHT};
 use super::process::Gateway;
 use super::site::{BY_PATH, Site};
 
-/// A changed digest would refuse each retry across an upgrade, or forward it again.
+/// If the digest of a request changed between versions, each retry across an upgrade would be
+/// refused or forwarded again.
 #[tokio::test]
 #[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let dump = include_str!("../../../samples/ledger-1.sql")
         .replace("http://127.0.0.1:7830", &site.upstream.url)
-        // Its incarnation must be older than this cluster's, whatever the clock says.
+        // The stored ledger's incarnation must be older than this cluster's, whatever the clock
+        // says.
         .replace("01a2c085-45d8", "00000000-0001");
     let unexpired = "UPDATE epoch_intent SET recorded_at_ms = unixepoch() * 1000";
     rusqlite::Connection::open(&site.ledger)?.execute_batch(&(dump + unexpired))?;

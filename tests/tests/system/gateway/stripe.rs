@@ -1,7 +1,7 @@
 //! 1,000 jobs charge through Stripe's SDK, while calls fail and jobs change hands.
 //!
-//! `interop/stripe_jobs.py` has the workers and the stand-in for Stripe, and counts the charges. With
-//! `EPOCHD_PYTHON` set, that interpreter runs it with the wheel that it has installed.
+//! `interop/stripe_jobs.py` has the workers and the stand-in for Stripe, and counts the charges.
+//! With `EPOCHD_PYTHON` set, that interpreter runs the script with its own installed wheel.
 
 use std::{env, fs};
 
@@ -42,7 +42,7 @@ fn python(site: &Site) -> Result<Command> {
             Command::new(installed("python/venv/bin/python")?)
         }
     };
-    // No proxy, key or endpoint of the developer's may apply.
+    // Clear the environment, so that the developer's proxies, keys and endpoints do not apply.
     python
         .env_clear()
         .env("HOME", site.cluster.path())
@@ -69,7 +69,7 @@ mod slow {
         each_job_charges_once_under_the_routes_intent
     );
     async fn each_job_charges_once_under_the_routes_intent(site: Site) -> Result<()> {
-        // The same intent in every scope: the keys that reach Stripe must still differ.
+        // Every scope uses the same intent, and the keys that reach Stripe must still differ.
         run_jobs(site, "random", "--intent charge").await
     }
 }

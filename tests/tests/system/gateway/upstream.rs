@@ -1,8 +1,8 @@
 //! An API that cannot fence. It records each request as it was on the wire.
 //!
-//! It answers with the number of the request. These request headers change that:
-//! `X-Status` sets the status, `X-Delay-Ms` delays the effect, and `X-Hold` leaves the answer to the
-//! test. So does the path `/mcp`.
+//! The API answers with the number of the request. Three request headers change that: `X-Status`
+//! sets the status, `X-Delay-Ms` delays the effect, and `X-Hold` leaves the answer to the test. The
+//! test also answers all requests for the path `/mcp`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// Knows only `Content-Length`. Any other framing shows up as a further message.
+    /// Reads one message. Only `Content-Length` is understood, so any other framing shows up as a
+    /// further message.
     pub(super) async fn read(stream: &mut BufReader<impl AsyncRead + Unpin>) -> Result<Self> {
         let mut message = Self::default();
         while !message.head.ends_with("\r\n\r\n") {
@@ -71,7 +72,7 @@ impl Held {
         self.write(&response(status, "close", body)).await
     }
 
-    /// Answers as an API that knows the request's key.
+    /// Answers as an API would that has seen the request's idempotency key before.
     pub(super) async fn replay(mut self, status: u16, body: &str) -> Result<()> {
         let headers = "close\r\nIdempotent-Replayed: true";
         self.write(&response(status, headers, body)).await
@@ -93,7 +94,7 @@ struct State {
     pages: BTreeMap<String, (u16, String)>,
 }
 
-/// It serves until the test's runtime ends.
+/// The upstream server. It serves until the test's runtime ends.
 #[derive(Clone)]
 pub(super) struct Upstream {
     pub(super) url: String,

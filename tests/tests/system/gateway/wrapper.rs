@@ -119,7 +119,7 @@ async fn a_call_ends_although_run_is_stopped_or_killed() -> Result<()> {
         let mut site = Site::sqlite().await?;
         let mut wrapper = Wrapper::start(&site, under_run(&site, &[SCOPE], "")?).await?;
         let call = wrapper.forward(&tool("send")).await?;
-        // The wrapper must stay although nobody waits for the result.
+        // After this cancellation nobody waits for the result, but the wrapper must keep running.
         let cancel = json!({"method": "notifications/cancelled", "params": {"requestId": "send"}});
         wrapper.send(&cancel).await?;
         wrapper.round_trip(&request("ping")).await?;
@@ -148,7 +148,7 @@ async fn run_kills_a_wrapper_that_hangs_past_its_calls_time_limit() -> Result<()
     let mut wrapper = Wrapper::start(&site, run).await?;
     wrapper.forward(&tool("send")).await?;
     revoke(&site).await?;
-    // `run` wakes stopped processes along with its TERM, so stop it again until it is gone.
+    // `run` sends SIGCONT along with its SIGTERM, so keep stopping the wrapper until it is gone.
     eventually!(kill_process(pid(wrapper.id)?, Signal::STOP).is_err());
     assert_eq!(wrapper.exited().await?.code(), LOST);
     assert!(!is_running(wrapper.server_id));
@@ -160,7 +160,7 @@ async fn run_kills_a_wrapper_that_hangs_past_its_calls_time_limit() -> Result<()
 #[ignore = "needs tools (postgres): run scripts/test system"]
 async fn no_call_is_forwarded_once_run_has_reported_the_loss() -> Result<()> {
     let mut site = Site::sqlite().await?;
-    // As under a `run` that has no folder for calls yet.
+    // Write only the lease file, as a `run` does that has no folder for calls yet.
     site.put("lease", "epoch-lease-1 99999999999\n")?;
     site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
     let mut wrapper = Wrapper::with_file(&site, "certificate").await?;
@@ -177,7 +177,7 @@ async fn a_call_ends_although_its_client_kills_the_wrappers_group() -> Result<()
     site.put("old", &site.grant(SCOPE).await?.certificate)?;
     let mut wrapper = Wrapper::with_file(&site, "old").await?;
     let call = wrapper.forward(&tool("send")).await?;
-    // The server logs before it answers, and must survive that too.
+    // The server logs before it answers, and must also survive the loss of its stderr.
     drop(wrapper.process.stderr.take());
     let group = pid(wrapper.process.id().unwrap_or_default())?;
     kill_process_group(group, Signal::KILL)?;

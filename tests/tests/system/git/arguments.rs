@@ -1,4 +1,4 @@
-//! `epochctl git push ARGS` beside `git push ARGS`, each in a copy of the same repositories.
+//! Compares `epochctl git push ARGS` with `git push ARGS`, each in a copy of the same repositories.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use tokio::process::Command;
 
 use crate::writers::{Writer, succeeds};
 
-/// `main` and `topic` are ahead of the server, `forked` has diverged, and `new` is not there.
+/// A script that creates the repositories. `main` and `topic` are ahead of the server, `forked` has
+/// diverged, and `new` is not on the server.
 const REPOSITORIES: &str = r#"
     for it in origin other; do git init --template= --bare -b main $it; done
     git -C origin config receive.advertisePushOptions true
@@ -29,7 +30,8 @@ const STATE: &str = "for it in origin other work; do
     done; cat work/.git/config origin/options";
 const FENCES: &str = "for it in origin other; do git -C $it log --glob=refs/x-epoch; done";
 
-/// Git commands that come first, and the arguments of the push.
+/// The pushes that must be accepted. Each case has the git commands that run first, and the
+/// arguments of the push.
 const ACCEPTED: &[(&str, &str)] = &[
     ("", ""),
     ("", "other"),
@@ -84,7 +86,8 @@ const REFUSED_BY_BOTH: &[(&str, &str)] = &[
     ("branch -D forked", "--all --tags"),
 ];
 
-/// With a part of the message.
+/// The pushes that only a fenced push refuses. Each case is as in `ACCEPTED`, with a part of the
+/// expected message.
 const REFUSED_WITH_A_FENCE: &[(&str, &str, &str)] = &[
     ("", "--mirror", "overwrite the fences"),
     (

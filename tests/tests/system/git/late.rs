@@ -13,7 +13,8 @@ use super::site::GitPoint::{Decided, PrePush, PreReceive, Prepared, ProcReceive}
 use super::site::GitSite;
 use crate::writers::{Site as _, Writer, story, succeeds};
 
-/// The transport, and the late push's flags. A short run has the first two.
+/// The variants of the test: a transport, and the late push's flags. A short run has only the first
+/// two.
 fn variants() -> Result<impl Iterator<Item = (Transport, &'static [&'static str])>> {
     let all: [(_, &[_]); 4] = [
         (Transport::Path, &[]),
@@ -88,7 +89,7 @@ mod slow {
             Writer::next(&shell, "a").await?,
             Writer::next(&shell, "b").await?,
         );
-        // B's git lets A push first, each time.
+        // B's `git` is a script that lets A push first, each time.
         let overtake = r#"PATH=${PATH#*:}
         if [[ " $* " == *" push "* ]]; then
             env -C ../a -u GIT_CONFIG_COUNT "$EPOCHCTL" git push --certificate "$A" &> ../last

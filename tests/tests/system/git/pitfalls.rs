@@ -1,4 +1,5 @@
-//! Where git does less than an atomic push suggests, and settings that a fenced push must follow.
+//! Cases in which git does less than an atomic push suggests, and settings that a fenced push must
+//! follow.
 
 use std::fs;
 
@@ -35,7 +36,7 @@ async fn a_ref_that_the_server_drops_from_an_atomic_push_is_an_error() -> Result
     shell.cluster.unharmed()
 }
 
-/// A server that is paused between two renames then still has the fence locked.
+/// With this order, a server that is paused between the two renames still has the fence locked.
 #[tokio::test]
 #[ignore = "needs tools (shell): run scripts/test system"]
 async fn the_server_moves_an_existing_branch_before_the_fence() -> Result<()> {
@@ -67,7 +68,8 @@ async fn a_retry_does_not_push_what_was_committed_meanwhile() -> Result<()> {
         Writer::next(&shell, "a").await?,
     );
     site.a.commit("work").await?;
-    // First on another branch, and then on the one that is being pushed.
+    // The first round commits on another branch, and the second round on the branch that is being
+    // pushed.
     for (code, message) in [(0, "pushing again"), (1, "local refs have changed")] {
         let paused = site
             .pause(site.command(&a, "git push origin HEAD")?, GitPoint::PrePush)

@@ -12,7 +12,8 @@ use crate::writers::pruning::{self, PRUNE, PrunedSite};
 use crate::writers::{Site as _, Writer};
 
 impl PrunedSite for GitSite {
-    /// On the server if that has the hook, and else from a clone.
+    /// An operator's command. It runs on the server's repository if that has the hook, and
+    /// otherwise from a clone.
     fn operate(&self, shell: &Shell, args: &str) -> Result<Command> {
         let server = self.server.bare().path();
         let mut command = shell.command(format!("-o json git {args}"))?;
@@ -63,7 +64,7 @@ async fn a_fence_that_moves_during_the_prune_stays() -> Result<()> {
         let second = bare.git(format!("rev-parse {fence}")).await?;
         bare.git(format!("update-ref {fence} {fence}~")).await?;
         site.becomes_idle(&shell).await?;
-        // The second push arrives when the prune has judged, and writes its floor.
+        // The second push arrives after the prune has chosen its scopes, while it writes its floor.
         let arrives = format!("git -C {:?} update-ref {fence} {second}", bare.path());
         let script =
             format!(r#"PATH=${{PATH#*:}}; [[ $1 != mktree ]] || {arrives}; exec git "$@""#);

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use super::site::{GitPoint, GitSite, fence_ref};
 use crate::writers::{Site as _, Writer, is_superseded, succeeds};
 
-/// Creates, moves and deletes refs of each kind, after [`add_refs_of_each_kind`].
+/// Push arguments that create, move and delete refs of each kind, after [`add_refs_of_each_kind`].
 const EACH_KIND: &str = "--force --follow-tags origin main main:refs/heads/new :refs/heads/old \
     main:refs/tags/new :refs/tags/old main:refs/notes/old main:refs/z/new :refs/z/old";
 
@@ -39,7 +39,7 @@ async fn a_clone_that_saw_a_higher_fence_refuses_after_the_server_loses_it() -> 
         is_superseded(&site.run(&a, "git push --force").await?)?;
         site.server.clone_as("other").await?.git(loss).await?;
         let before = site.refs().await?;
-        // The first command's fetch also takes the fence from the clone's refs.
+        // The first command's fetch also removes the fence from the clone's refs.
         for late in [
             "git push --force",
             "git push --force",

@@ -1,4 +1,5 @@
-//! A push that is repeated under its intent: it is a replay only if the first one did all that it asks for.
+//! A push that is repeated under its intent is a replay only if the first push did everything that
+//! the second asks for.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::command_line::ProcessOutput;
@@ -18,7 +19,8 @@ const REWIND: &str = "push -f origin main~:main";
 const FOLLOW: &str = "--follow-tags origin main";
 const OPTIONS: &str = "force, push options or signing";
 
-/// The remote's refs show that these ask for more, so no recorded details are needed.
+/// Cases in which the remote's refs show that the second push asks for more, so no recorded details
+/// are needed.
 const WIDENED: &[Case] = &[
     (FOLLOW, TAG, FOLLOW, "refs/tags/v1"),
     ("origin main", TAG_AND_SET, "origin main", "refs/tags/v1"),
@@ -86,11 +88,11 @@ const SAME: &[Case] = &[
         "",
     ),
     (FOLLOW, "push origin :v0", FOLLOW, "do not have it now"),
-    // A clone with a tag that someone else has pushed.
+    // The clone has a tag that someone else has pushed.
     (FOLLOW, "tag -m note v1; push origin v1", FOLLOW, ""),
 ];
 
-/// As [`SAME`], after a first push by a version that recorded no details.
+/// Like [`SAME`], but the first push was made by a version that recorded no details.
 const SAME_AS_AN_OLDER_PUSH: &[Case] = &[
     (FOLLOW, "", FOLLOW, ""),
     (FOLLOW, REWIND, FOLLOW, "do not have it now"),
@@ -111,7 +113,8 @@ async fn git_each(site: &GitSite, commands: &str) -> Result<()> {
     Ok(())
 }
 
-/// The clone's `main`, `topic` and tag `v0` are ahead of the server, which also has the branch `old`.
+/// Prepares a site so that the clone's `main`, `topic` and tag `v0` are ahead of the server, which
+/// also has the branch `old`.
 async fn prepared(site: GitSite) -> Result<GitSite> {
     let bare = site.server.bare();
     bare.git("config receive.advertisePushOptions true").await?;
@@ -120,7 +123,7 @@ async fn prepared(site: GitSite) -> Result<GitSite> {
     Ok(site)
 }
 
-/// Leaves the fence's last commit as a pusher of format 4 writes it.
+/// Rewrites the fence's last commit as a pusher of format 4 would have written it.
 async fn forget_details(site: &GitSite) -> Result<()> {
     let (bare, fence) = (site.server.bare(), fence_ref()?);
     let message = bare.git(["log", "-1", "--format=%B", &fence]).await?;
@@ -133,7 +136,7 @@ async fn forget_details(site: &GitSite) -> Result<()> {
     bare.git(["update-ref", &fence, &commit]).await.map(drop)
 }
 
-/// Returns the second push's output. That push must change no ref.
+/// Runs a case, and returns the second push's output. That push must change no ref.
 async fn repeat(a: &Writer<'_>, case: Case, is_older: bool) -> Result<ProcessOutput> {
     let (first, between, second, _) = case;
     let site = prepared(GitSite::start(Transport::Path).await?).await?;

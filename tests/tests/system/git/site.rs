@@ -1,4 +1,5 @@
-//! A git server, and a clone each for the holders `a` and `b`. The value is the subject of `main`.
+//! A git server, and one clone each for the holders `a` and `b`. The stored value is the commit
+//! subject of `main`.
 
 use std::{env, fs};
 
@@ -47,7 +48,7 @@ impl GitSite {
         Ok(Self { server, a, b })
     }
 
-    /// With the hook, which protects `main`.
+    /// A site whose server has the guard's hook, which protects `main`.
     pub(super) async fn guarded(shell: &Shell, transport: Transport) -> Result<Self> {
         let site = Self::start(transport).await?;
         let flags = format!("--pin {} --branch main={SCOPE}", shell.cluster.pin()?);
@@ -154,7 +155,7 @@ impl Site for GitSite {
         };
         let paused =
             Paused::start(write, async |_| wait::until("it stops", has_stopped).await).await?;
-        // No other push stops there.
+        // Restore the script, so that no other push stops there.
         fs::remove_file(&stopped)?;
         fs::rename(original, &script).or_else(|_| fs::remove_file(&script))?;
         Ok(paused)

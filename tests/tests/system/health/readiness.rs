@@ -35,7 +35,8 @@ async fn becomes_unready(cluster: &Cluster, id: u64, cause: &str) -> Result<()> 
     .await
 }
 
-/// An acquire through the node succeeds, and so its status exits with 0.
+/// Checks that an acquire through the node succeeds, and that the node's status therefore exits
+/// with 0.
 async fn check_forwards(cluster: &Cluster, id: u64) -> Result<()> {
     let client = cluster.client(id)?;
     JsonGrant::acquire(client, "forwarded").await?;
@@ -87,7 +88,7 @@ async fn only_voters_are_ready_and_two_are_not_healthy() -> Result<()> {
     replace_step_by_step(Cluster::init()?).await
 }
 
-/// Heartbeats and calls get through at once, and a megabyte takes most of a minute.
+/// A link on which heartbeats and calls get through at once, but a megabyte takes most of a minute.
 const TRICKLE: Pass = Pass::Slowly(25_000);
 
 /// Restarts a follower with this version, after it has missed a few large entries.
@@ -103,7 +104,7 @@ async fn fall_behind(mut cluster: Cluster) -> Result<()> {
     cluster.start_node(behind)?;
 
     becomes_unready(&cluster, behind, "has not caught up").await?;
-    // After 10 s it counts as stalled, and that finding begins with the same words.
+    // After 10 s the node counts as stalled instead, and that finding begins with the same words.
     let finding = format!("node {behind} is behind");
     eventually!(cluster.epochctl_ok(&["status"]).await?.contains(&finding));
     check_forwards(&cluster, behind).await?;
@@ -169,7 +170,8 @@ mod slow {
         for (id, flush_ms) in [(leader, 100), (other, 100), (slowest, 1_200)] {
             cluster.slow_disk(id, flush_ms)?;
         }
-        // It must also get ready, although it never has the newest entry.
+        // The slowest node must also become ready after a restart, although it never has the newest
+        // entry.
         cluster.kill(slowest)?;
         cluster.start_all().await?;
         for _ in 0..50 {
@@ -186,7 +188,8 @@ mod slow {
         cluster.unharmed()
     }
 
-    /// Over this link, one full append would outlast its time-out, and nobody would ever serve.
+    /// Over this link, one full append would outlast its time-out, and the cluster would never
+    /// serve.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test slow"]
     async fn a_new_leader_resends_nothing_to_followers_that_have_caught_up() -> Result<()> {

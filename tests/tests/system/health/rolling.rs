@@ -64,8 +64,8 @@ async fn wait_for_more(grants: &mut watch::Receiver<Grants>) -> Result<()> {
     Ok(())
 }
 
-/// Restarts all nodes with `program`: first one that has missed 20 MB, then the leader. Returns
-/// whether each node had what it had missed by the time that it was ready.
+/// Restarts all nodes with `program`: first a node that has missed 20 MB, then the leader. Returns
+/// whether each node had the entries that it had missed by the time that it was ready.
 async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<bool> {
     let proxies = Proxies::install_between(&mut cluster)?;
     cluster.start_all().await?;
@@ -100,7 +100,7 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
         cluster.ready(id).await?;
         println!("node {id} is ready after {:.1?}", clock::since(started));
         were_caught_up &= cluster.applied(id).await? >= missed;
-        // Otherwise the stopped node could return before the stall shows.
+        // Stop the leader for good. Otherwise the stopped node could return before the stall shows.
         if !were_caught_up {
             cluster.terminate(leader).await?;
             break;
@@ -122,7 +122,8 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
 mod optimised {
     use super::*;
 
-    /// The control: the other tests would notice a node that is ready too early.
+    /// A control test, which shows that the other tests would notice a node that is ready too
+    /// early.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn the_last_release_is_ready_too_early() -> Result<()> {

@@ -10,7 +10,8 @@ use serde_json::json;
 
 use super::{status_becomes, upgraded};
 
-/// Gives a node small disks of its own for its data (`$1`) and its backups (`$2`), and runs it.
+/// A script that gives a node its own small disks for its data (`$1`) and its backups (`$2`), and
+/// runs the node.
 const ON_SMALL_DISKS: &str = r#"set -e
 cp -a "$1" "$1.copy" && mkdir "$2"
 mount -t tmpfs -o size=512m data "$1"
@@ -109,7 +110,8 @@ async fn age_a_token(mut cluster: Cluster) -> Result<()> {
     cluster.unharmed()
 }
 
-/// Stops at one per cent, because a bundle takes a quarter of a second. A unit test has the threshold.
+/// Lengthens the chain only to one per cent of its limit, because each bundle takes a quarter of a
+/// second. A unit test covers the warning's threshold.
 async fn lengthen_the_chain(cluster: Cluster) -> Result<()> {
     let mut shell = Shell::start(cluster).await?;
     let client = shell.http()?;

@@ -1,4 +1,4 @@
-//! The causes that only the leader knows, and what a restore leaves.
+//! The causes of a grant's end that only the leader knows, and the causes that a restore leaves.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number, text};

@@ -26,7 +26,7 @@ fn cpu_us(pid: u32) -> Result<f64> {
         .sum()
 }
 
-/// Pipelined, so that the node does not sleep between calls.
+/// Makes the calls over JSON. They are pipelined, so that the node does not sleep between calls.
 async fn over_json(url: &str, headers: CallHeaders<'_>) -> Result<()> {
     let headers = headers
         .map(|(name, value)| format!("{name}: {value}\r\n"))

@@ -1,4 +1,4 @@
-//! What the leader asks of an issuer, and what it accepts.
+//! What the leader requests from an issuer, and which answers it accepts.
 
 use std::fs;
 
@@ -73,7 +73,7 @@ async fn a_nodes_token_goes_only_to_its_issuer_under_its_own_ca() -> Result<()> 
     fs::write(folder.path().join("ca.crt"), &issuer.ca)?;
     rig.put(json!({"issuer": issuer.url})).await?.ok()?;
     let sent = [&issuer, &rig.issuer].map(|it| it.requests("Bearer of-the-node"));
-    // A background fetch may follow the operator's at once.
+    // A background fetch may follow the operator's fetch at once.
     assert!(matches!(sent, [2..=4, 0]), "{sent:?}");
     rig.cluster.unharmed()
 }
@@ -102,7 +102,8 @@ async fn a_follower_learns_a_new_key_and_forgets_the_withdrawn_one() -> Result<(
     rig.cluster.unharmed()
 }
 
-/// Returns when a new fetch has ended. A keepalive under an unknown key causes one soonest.
+/// Returns when a new fetch has ended. A keepalive under an unknown key is the quickest way to
+/// cause a fetch.
 async fn fetch_again(rig: &IdentityRig, session: &str) -> Result<()> {
     let token = rig
         .key
@@ -167,7 +168,8 @@ mod slow {
         let mut rig = IdentityRig::start(1, &[]).await?;
         let token = rig.token(json!({}))?;
         rig.issuer.publish(&[]);
-        // Half of the interval, so that the rest is within the bound of a wait.
+        // Sleep for half of the refresh interval, so that the other half fits within the time limit
+        // of a wait.
         tokio::time::sleep(std::time::Duration::from_secs(30)).await;
         eventually!(rig.whoami(&token).await?.status == 401);
         rig.cluster.unharmed()

@@ -19,9 +19,10 @@ pub(super) const KEYS: &str = "/keys";
 #[derive(Clone)]
 pub(super) struct LocalIssuer {
     pub(super) url: String,
-    /// Its self-signed certificate, as PEM.
+    /// The issuer's self-signed certificate, as PEM.
     pub(super) ca: String,
-    /// Whole replies, by path. A request for another path hangs, until that has a reply.
+    /// The complete replies, by path. A request for any other path hangs until that path has a
+    /// reply.
     replies: watch::Sender<BTreeMap<&'static str, String>>,
     heads: watch::Sender<Vec<String>>,
 }
@@ -70,7 +71,7 @@ impl LocalIssuer {
         Ok(stream.shutdown().await?)
     }
 
-    /// Headers may follow the status.
+    /// Sets the reply for `path`. In `status`, header lines may follow the status.
     pub(super) fn answer(&self, path: &'static str, status: &str, body: &Value) {
         let reply = format!("HTTP/1.1 {status}\r\nconnection: close\r\n\r\n{body}");
         self.replies

@@ -101,7 +101,7 @@ async fn a_key_that_is_replaced_under_its_id_fails_no_call() -> Result<()> {
     let second = JwtSigner::new("ES256", "first")?;
     let mut rig = IdentityRig::start(1, &[]).await?;
     let forged = JwtSigner::new("ES256", "first")?.sign(json!({}), &rig.claims(json!({})))?;
-    // A cool-down runs after this.
+    // The forged token causes a fetch, which starts the cool-down between fetches.
     rig.whoami(&forged).await?;
     rig.key = second;
     rig.issuer.publish(&[&rig.key]);
@@ -182,7 +182,7 @@ async fn unknown_key_ids_cause_one_fetch_a_cool_down_and_delay_no_holder() -> Re
         .await?;
     let key = JwtSigner::new("ES256", "second")?;
     let holder = node.with_token(Some(&key.sign(json!({}), &rig.claims(json!({})))?));
-    // The operator's, and perhaps a background fetch right after it.
+    // Count the fetches so far: the operator's, and perhaps a background fetch right after it.
     let before = rig.issuer.requests(DISCOVERY);
     let present = async |number: u32| {
         let header = json!({"alg": "RS256", "kid": number.to_string()});
@@ -200,7 +200,7 @@ async fn unknown_key_ids_cause_one_fetch_a_cool_down_and_delay_no_holder() -> Re
         .map(present)
         .buffer_unordered(8);
     let rotation = async {
-        // A cool-down has just begun.
+        // Wait for a fetch, so that the rotation happens at the start of a cool-down.
         eventually!(rig.issuer.requests("/keys") > before);
         rig.whoami(
             &rig.key
@@ -214,7 +214,7 @@ async fn unknown_key_ids_cause_one_fetch_a_cool_down_and_delay_no_holder() -> Re
             .ok()
     };
     tokio::try_join!(flood.try_collect::<()>(), rotation)?;
-    // Without the holder's.
+    // Subtract the fetch that the holder's keepalive has caused.
     let (fetches, took) = (
         (rig.issuer.requests(DISCOVERY) - before) as u64 - 1,
         clock::since(begun),

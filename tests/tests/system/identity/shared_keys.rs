@@ -49,7 +49,7 @@ async fn a_rule_cannot_give_other_rules_a_strangers_keys_but_keys_rotate() -> Re
     assert!(logs_in(&rig, next).await?);
     assert!(!logs_in(&rig, production).await?);
 
-    // The source that all rules trust may replace all keys.
+    // A key source that all rules trust may replace all keys.
     for key in [next, production] {
         rig.issuer.publish(&[key]);
         rig.put(json!({"discovery": true})).await?.ok()?;

@@ -55,11 +55,11 @@ impl JwtSigner {
         }
     }
 
-    /// Without `alg`, and with a certificate that nobody needs to read.
+    /// The public key as a JWK. It has no `alg`, and has a certificate that the node need not read.
     pub(super) fn jwk(&self) -> Value {
         let public = self.public();
         let jwk = match &self.key {
-            // The modulus in DER, with its sign byte.
+            // These bytes of the DER key are the modulus, including its sign byte.
             PrivateJwk::Rsa(..) => {
                 json!({"kty": "RSA", "n": encoded(&public[8..265]), "e": "AQAB"})
             }

@@ -1,4 +1,4 @@
-//! Which tokens pass, and what the others are told.
+//! Which tokens are accepted, and the messages with which the others are refused.
 
 use anyhow::Result;
 use aws_lc_rs::hmac;
@@ -9,7 +9,8 @@ use serde_json::json;
 use super::signer::{encoded, unsigned};
 use super::{IdentityRig, JwtSigner, LocalIssuer, SUBJECT, changed, now_s, says};
 
-/// Each with a part of its refusal. Some name the `stranger` as their source of keys.
+/// Invalid tokens, each with a part of its expected refusal. Some name the `stranger` as their
+/// source of keys.
 async fn wrong_tokens(
     rig: &IdentityRig,
     stranger: &LocalIssuer,
@@ -141,7 +142,8 @@ async fn a_key_file_may_mix_kinds_and_each_key_keeps_its_restrictions() -> Resul
             rig.put(json!({"keys": format!("\u{feff}{set}\r\n")}))
                 .await?
                 .ok()?;
-            // Until the first key file, the node may also have fetched by itself.
+            // Start counting after the first key file is stored. Until then, the node may also have
+            // fetched by itself.
             fetches.get_or_insert_with(|| rig.issuer.requests("/keys"));
             for header in [json!({}), json!({"kid": null}), json!({"kid": ""})] {
                 let found = rig.whoami(&key.sign(header, &claims)?).await?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Rig, for_each};
 
-/// A key set with the most keys.
+/// A key set with the highest allowed number of keys.
 fn keys() -> Result<String> {
     let key = |number| {
         let x = URL_SAFE_NO_PAD.encode(Ed25519KeyPair::generate()?.public_key());
@@ -19,7 +19,8 @@ fn keys() -> Result<String> {
     Ok(json!({"keys": (0..64).map(key).collect::<Result<Vec<_>>>()?}).to_string())
 }
 
-/// The paths that add and remove, how many can be added beside the operator's, and the request of each.
+/// A kind of item: the paths that add and remove one, how many can be added beside the operator's
+/// own, and the request for each item.
 type Kind<'a> = (&'a str, &'a str, u64, &'a dyn Fn(u64) -> Value);
 
 mod optimised {

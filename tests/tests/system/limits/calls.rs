@@ -16,7 +16,8 @@ const WAITS: u64 = 1_000_000;
 const WAITS_FOR_A_SCOPE: u64 = 10_000;
 const CALLS_OF_A_CONNECTION: usize = 100_000;
 
-/// What a node allows on its client listener. It has this process's limit on open files.
+/// The number of connections that a node allows on its client listener. The node inherits this
+/// process's limit on open files.
 fn client_sockets() -> Result<u64> {
     let files = getrlimit(Resource::Nofile).maximum.context("no limit")?;
     Ok((files * 3 / 4 * 3 / 4).min(16_384))
@@ -75,7 +76,7 @@ mod optimised {
         rig.change_leader_and_restart().await
     }
 
-    /// The watches see 100,000 events, and do not read them.
+    /// The watches get 100,000 events, and do not read them.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn watches_and_other_streams() -> Result<()> {
@@ -113,7 +114,7 @@ mod optimised {
                 streams.prove().await?;
             }
             let open = streams.get_until_refused(path, limit).await?;
-            // The bystanders and this test's client may have a few.
+            // The bystanders and this test's client may have a few of these streams open.
             ensure!(
                 (limit - BYSTANDERS - 2..=limit).contains(&open),
                 "{path}: {open} of {limit}"
@@ -131,7 +132,8 @@ mod optimised {
     async fn connections() -> Result<()> {
         let mut rig = Rig::start().await?;
         let (address, mut open) = (&rig.cluster.addresses(rig.leader())?[0], Vec::new());
-        // More than may be proven, so the last ones displace each other.
+        // Open more connections than a node keeps as proven, so that the last connections displace
+        // each other.
         for _ in 0..client_sockets()? {
             open.push_mut(RawStreams::to(address).await?)
                 .prove()

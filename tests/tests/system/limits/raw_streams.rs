@@ -1,4 +1,5 @@
-//! Very many open calls on one HTTP/2 connection, at little cost to the test. Dropping it ends them all.
+//! Very many open calls on one HTTP/2 connection, at little cost to the test. Dropping a
+//! `RawStreams` ends all its calls.
 
 use anyhow::Result;
 use bytes::{BufMut as _, Bytes};
@@ -11,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 pub(super) struct RawStreams {
-    /// First, so that the socket closes before each stream is reset.
+    /// This field is dropped first, so that the socket closes before each stream is reset.
     _connection: JoinSet<Result<(), h2::Error>>,
     address: String,
     sender: SendRequest<Bytes>,
@@ -35,7 +36,8 @@ impl RawStreams {
         })
     }
 
-    /// A gRPC path gets a POST whose body follows, any other a GET.
+    /// Begins a request. A gRPC path gets a POST whose body follows later, and any other path gets
+    /// a GET.
     async fn begin(&self, path: &str) -> Result<(ResponseFuture, SendStream<Bytes>)> {
         let (url, is_grpc) = (
             format!("http://{}{path}", self.address),

@@ -46,7 +46,7 @@ async fn acquire_range(
     Ok(client.acquire_many(request).await?.grants)
 }
 
-/// What all nodes have written to files and sockets, once they have the same log.
+/// The MiB that all nodes have written to files and sockets, measured once they have the same log.
 async fn written_mib(cluster: &Cluster) -> Result<u64> {
     cluster.agreed().await?;
     let mut bytes = 0;
@@ -73,7 +73,7 @@ mod optimised {
             open_for(client, Duration::from_secs(1)).await
         })
         .await?;
-        // Twice as long as the opens will take.
+        // Estimate twice the time that the opens will take.
         let filling = clock::since(begun) / SAMPLE * u32::try_from(2 * SESSIONS)?;
         rig.until("epochd_sessions", BYSTANDERS).await?;
         let end = clock::boot() + filling;
@@ -91,7 +91,7 @@ mod optimised {
         rig.change_leader_and_restart().await
     }
 
-    /// It also overruns the events kept for watches.
+    /// This test also produces more events than the nodes keep for watches.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn grants_of_one_session_that_expires_and_leaves_lock_delays() -> Result<()> {
@@ -178,7 +178,7 @@ mod optimised {
         rig.change_leader_and_restart().await
     }
 
-    /// With them, a backup is too large to be sent to a caller that does not read.
+    /// The records make a backup too large to be sent completely to a caller that does not read.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn records_and_backups_being_sent() -> Result<()> {
@@ -260,7 +260,7 @@ mod optimised {
                 break;
             }
         }
-        // Each write adds an intent, until not even that fits.
+        // Each empty write adds an intent, until not even an intent fits.
         for grant in small[1..]
             .iter()
             .flat_map(|grant| [grant; 16])
@@ -343,7 +343,8 @@ mod optimised {
                 .epochctl_ok(&["member", "remove", &id.to_string()])
                 .await?;
             rig.cluster.forget(id).await?;
-            // Otherwise too few of the bundle's keys would be left to sign the next one.
+            // Retire the removed node's keys. Otherwise too few of the bundle's keys would be left
+            // to sign the next bundle.
             let keys = rig.client.keys(KeysRequest::default()).await?.keys;
             for key in keys.iter().filter(|key| key.node == id) {
                 rig.cluster

@@ -1,4 +1,5 @@
-//! The assurance page names only tests and drills that exist, and some of each for every promise.
+//! The assurance page names only tests and drills that exist, and names some of each for every
+//! promise.
 
 use std::fs;
 
@@ -7,7 +8,7 @@ use epochctl_drill::{DRILLS, Drill};
 
 use super::page::{ManualPage, path};
 
-/// What stands between backticks.
+/// The texts between backticks.
 fn names(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
@@ -18,7 +19,7 @@ fn item<'a>(section: &'a str, label: &str) -> &'a str {
     item.unwrap_or_default()
 }
 
-/// Checks one promise. A test is a link from its name to its file.
+/// Checks one promise's section. Each test must appear as a link from its name to its file.
 fn check(section: &str) -> Result<()> {
     let (drills, tests) = (item(section, "Drills"), item(section, "Tests"));
     for label in ["Argument", "Drills", "Tests", "Gaps"] {
@@ -62,7 +63,7 @@ fn every_test_and_drill_on_the_assurance_page_exists() -> Result<()> {
     let promises = promises(&page.text);
     assert_eq!(promises.len(), 7);
     promises.iter().try_for_each(|section| check(section))?;
-    // A misspelt drill, a renamed test, and a function that is no test.
+    // The check must catch a misspelt drill, a renamed test, and a function that is not a test.
     for (name, planted) in [
         ("`leader-kill`", "`leader-kil`"),
         (

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::ROOT;
 
-/// Folders that tools fill with other people's files.
+/// The folders that tools fill with third-party files.
 const FOREIGN: &[&str] = &["node_modules", "target", "venv", ".venv"];
 
 /// The Markdown files at or below `path`.

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::ROOT;
 
-/// Pages are named by their path from the manual's folder.
+/// The README's name. Pages are named by their path relative to the manual's folder.
 pub(super) const README: &str = "../../../README.md";
 const DOCS: &str = "crates/epochd/docs";
 

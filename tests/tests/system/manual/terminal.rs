@@ -17,7 +17,8 @@ use tokio::process::Command;
 use super::page::ManualPage;
 use super::{ROOT, rehearsal};
 
-/// Far more than the longest page takes: a loop that waits has hung by then.
+/// The time limit for a page, far more than the longest page takes. A waiting loop that reaches it
+/// has hung.
 const BOUND: Duration = Duration::from_secs(240);
 
 /// The folder that a page tells its reader to work in.
@@ -25,11 +26,11 @@ const BOUND: Duration = Duration::from_secs(240);
 pub(super) enum PageFolder {
     /// The root of a checkout, with `epochd dev` running there.
     Checkout,
-    /// The same, with a new PostgreSQL server.
+    /// Like `Checkout`, with a new PostgreSQL server.
     Database,
     /// A checkout, in a virtual environment that has the Python package.
     Python,
-    /// An empty one. The page starts its own nodes.
+    /// An empty folder. The page starts its own nodes.
     Empty,
     /// An empty folder, in which `rehearsal.sh` starts nodes and causes the runbook's faults.
     Rehearsal,
@@ -81,12 +82,13 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
     let mut shell = shell.spawn()?;
     let group = Pid::from_raw(i32::try_from(shell.id().context("it has ended")?)?);
     let ended = tokio::time::timeout(BOUND, shell.wait()).await;
-    // The nodes that the page has left running, if any.
+    // Kill the nodes that the page has left running, if any.
     let _none_left = kill_process_group(group.context("process id 0")?, Signal::KILL);
 
     let output = fs::read_to_string(output)?;
     let succeeded = matches!(ended, Ok(Ok(status)) if status.success());
-    // The summary of a test run shows only an error's first lines, and the cause is in the last.
+    // Put the output's last lines first. They hold the cause, and the summary of a test run shows
+    // only an error's first lines.
     let lines: Vec<_> = output.lines().collect();
     let last = lines[lines.len().saturating_sub(10)..].join("\n");
     ensure!(
@@ -109,7 +111,7 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
 
 async fn database() -> Result<Postgres> {
     let postgres = Postgres::start().await?;
-    // No superuser: the pages say that none is needed.
+    // The role is not a superuser, because the pages say that none is needed.
     let admin = "CREATE ROLE postgres LOGIN CREATEROLE; ALTER DATABASE postgres OWNER TO postgres";
     postgres.sql("postgres", admin).await?;
     Ok(postgres)
@@ -136,7 +138,7 @@ fn shell(ports: &Ports) -> Result<Command> {
             on_ports("127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602", ports),
         )
         .env("PIP_NO_INDEX", "1")
-        // Most pages need no Python.
+        // The wheels may be missing, because most pages need no Python.
         .envs(installed("python/wheels").map(|wheels| ("PIP_FIND_LINKS", wheels)))
         .envs(std::env::var("PYTHONPYCACHEPREFIX").map(|cache| ("PYTHONPYCACHEPREFIX", cache)))
         .stdin(Stdio::null())
@@ -144,7 +146,7 @@ fn shell(ports: &Ports) -> Result<Command> {
     Ok(shell)
 }
 
-/// With the claimed ports in place of the default ones of five nodes, a gateway and its upstream.
+/// Replaces the default ports of five nodes, a gateway and its upstream by the claimed ports.
 fn on_ports(text: &str, ports: &Ports) -> String {
     let firsts = [
         (7600, ports.client()),

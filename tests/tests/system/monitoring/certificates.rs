@@ -56,7 +56,8 @@ async fn an_expiring_and_an_expired_certificate_are_findings_until_it_is_renewed
         eventually!(cluster.raw_log(2)?.matches("or is not valid yet").count() >= refused);
         cluster.client(2)?.get("/livez", &[]).await?.ok_text()?;
     }
-    // One that becomes valid in two seconds is used then, though its file has not changed again.
+    // A certificate that becomes valid in two seconds is used from then on, although its file has
+    // not changed again.
     replace_certificate(&cluster, SystemTime::now() + 100 * HOUR + 2 * SECOND)?;
     eventually!(findings().await?.is_empty());
     replace_certificate(&cluster, SystemTime::now() + 3 * SECOND)?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// Prometheus adds these to every series. Their values are the operator's choice.
+/// Prometheus adds these labels to every series. Their values are the operator's choice.
 const SCRAPE_LABELS: [&str; 2] = ["job", "instance"];
 
 /// For each metric, the values of each label.
@@ -22,7 +22,7 @@ fn pairs(list: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// What lies between a bracket at the start of `text` and `close`, and the rest.
+/// Splits `text`, which starts with a bracket, into the part up to `close` and the rest.
 fn bracketed(text: &str, close: char) -> Result<(&str, &str)> {
     let inside = text.trim_start().get(1..).unwrap_or_default();
     inside.split_once(close).context("an open bracket")
@@ -47,7 +47,8 @@ impl Exposition {
     }
 
     /// Checks every metric, label and label value in a query, and that its result has the labels
-    /// that a legend or an annotation shows. It knows only as much PromQL as our queries use.
+    /// that a legend or an annotation shows. This parser knows only as much PromQL as our queries
+    /// use.
     pub(super) fn check<'a>(
         &self,
         query: &str,

@@ -1,4 +1,4 @@
-//! What only HTTP has, and what only stdio has.
+//! The cases that apply only to HTTP, or only to stdio.
 
 use anyhow::Result;
 use epoch_tests::{eventually, wait};
@@ -51,7 +51,8 @@ async fn headers_must_agree(site: &Site, wire: &mut Http) -> Result<()> {
         (4, 0)
     );
 
-    // The same payload and key each time: only the doubt at the end stops the next one.
+    // Every request below has the same payload and key. Only the call in doubt at the end blocks
+    // the next request.
     let write = uncertified("send", "headers");
     let post = || {
         let request = wire
@@ -85,7 +86,7 @@ async fn a_cancelled_call_completes(site: &Site, wire: &mut Http) -> Result<()> 
     let progress = json!({"jsonrpc": "2.0", "method": "notifications/progress"});
     held.write(&format!("{EVENT_STREAM}data: {progress}\n\n"))
         .await?;
-    // Events pass before the call has ended. Then the caller leaves.
+    // Events reach the caller before the call has ended. Then the caller leaves.
     assert!(caller.await??.chunk().await?.is_some());
     wire.post(&cancellation(&first)).answer().await?.is(202);
     assert_refused(&wire.ask(&call(&grant, "1")).await?, "CALL_IN_FLIGHT");
@@ -125,7 +126,7 @@ async fn a_session_outlasts_its_call_whose_error_is_an_outcome(
     Ok(())
 }
 
-/// Fails the gateway's next requests, each in another passing way.
+/// Fails the gateway's next three requests, each with a different temporary failure.
 async fn fail_thrice(site: &Site) -> Result<()> {
     drop(site.upstream.held("mcp").await?);
     site.upstream.held("mcp").await?.answer(503, "").await?;
@@ -194,12 +195,13 @@ async fn wrappers_share_a_ledger_reread_the_certificate_and_outlast_their_client
     site.put("certificate", &new.certificate)?;
     one.round_trip(&uncertified("send", "a"), sent()).await?;
 
-    // A server that got the cancellation would never answer.
+    // The gateway must not forward the cancellation, because a server that got it would never
+    // answer.
     let cancelled = call(&new, "2");
     let open = one.forward(&cancelled).await?;
     one.send(&cancellation(&cancelled)).await?;
     let ping = one.forward(&request("ping", json!({}))).await?;
-    // The server asks back, under the id of the open call.
+    // The server sends a request of its own, with the same id as the open call.
     let question = json!({"jsonrpc": "2.0", "id": open.message["id"], "method": "roots/list"});
     one.reply(ping, question.clone()).await?;
     assert_eq!(one.response().await?, question);

@@ -61,7 +61,7 @@ pub(super) trait Wire {
         Ok(received)
     }
 
-    /// `outcome` has a `result` or an `error`.
+    /// Answers a request as the server. `outcome` has a `result` or an `error`.
     async fn finish(&mut self, request: Received, mut outcome: Value) -> Result<()> {
         outcome["jsonrpc"] = json!("2.0");
         outcome["id"] = request.message["id"].clone();
@@ -85,7 +85,7 @@ pub(super) struct Http {
 }
 
 impl Http {
-    /// With `streams`, the server answers with server-sent events.
+    /// Starts a gateway. With `streams`, the server answers with server-sent events.
     pub(super) async fn start(site: &Site, settings: &str, streams: bool) -> Result<Self> {
         Ok(Self {
             gateway: site.gateway(&format!("mcp = true\n{settings}")).await?,
@@ -149,7 +149,8 @@ impl Wire for Http {
         if !self.streams {
             return held.answer(200, &message.to_string()).await;
         }
-        // The server's own request has the same id. The response has several lines.
+        // The stream first has a request from the server with the same id, and then the response,
+        // spread over several lines.
         let request = json!({"jsonrpc": "2.0", "id": message["id"], "method": "ping"});
         let lines = format!("{message:#}").replace('\n', "\r\ndata: ");
         held.write(&format!(

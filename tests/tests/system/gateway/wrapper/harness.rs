@@ -1,4 +1,5 @@
-//! A wrapper whose processes the test knows. The test is its client, and speaks for its server.
+//! A wrapper whose process ids the test knows. The test acts as the wrapper's client, and answers
+//! for its server.
 
 use std::fs;
 use std::process::{ExitStatus, Stdio};
@@ -17,14 +18,14 @@ use crate::gateway::site::Site;
 pub(super) const SCOPE: &str = "jobs/1";
 const STDIO: &str = "stdio --scope-prefix jobs/ --intent {tool} --read-only look --wait 0s";
 
-/// Relays its input to the test's port, and the test's lines to its log and its output. Like most
-/// servers, it dies of TERM, and at the end of its input.
+/// A server script that relays its input to the test's port, and the test's lines to its log and
+/// its output. Like most servers, it dies on SIGTERM, and at the end of its input.
 const SERVER: &str = r#"exec 3<>"/dev/tcp/127.0.0.1/$SERVER_PORT"
     echo "[$$, $PPID]" >&3
     while read -r line; do echo "$line" >&2; echo "$line"; done <&3 &
     cat >&3; kill $!"#;
 
-/// Starts its arguments, and then lives until it is killed.
+/// An agent script that runs its arguments as a command, and then lives until it is killed.
 const AGENT: &str = r#"echo $$ >agent; "$@" <&0 & trap '' TERM; exec sleep 600"#;
 
 pub(super) fn request(method: &str) -> Value {
@@ -71,15 +72,15 @@ pub(super) fn under_run(site: &Site, scopes: &[&str], flags: &str) -> Result<Com
             None => run.env_remove(name),
         };
     }
-    // A killed `run` leaves its folder behind.
+    // Use the cluster's folder as `TMPDIR`, because a killed `run` leaves its own folder behind.
     run.env("TMPDIR", site.cluster.path());
     Ok(run)
 }
 
 pub(super) struct Wrapper {
-    /// What the test has started. It leads a process group.
+    /// The process that the test has started. It leads a process group.
     pub(super) process: Child,
-    /// The server's parent.
+    /// The id of the wrapper's process, which is the server's parent.
     pub(super) id: u32,
     pub(super) server_id: u32,
     input: ChildStdin,
@@ -88,7 +89,7 @@ pub(super) struct Wrapper {
 }
 
 impl Wrapper {
-    /// With this certificate file, and without `run`.
+    /// Starts a wrapper with this certificate file, and without `run`.
     pub(super) async fn with_file(site: &Site, name: &str) -> Result<Self> {
         let command = site.command(format!("{STDIO} --certificate-file {name}"))?;
         Self::start(site, command).await
