@@ -159,7 +159,7 @@ mod slow {
             Writer::next(&shell, "a").await?,
             Writer::next(&shell, "b").await?,
         );
-        // In each attempt, B finds the lock taken once, and stops there.
+        // In each try, B finds the lock taken once, and strace stops B there.
         let mut strace = Command::new("strace");
         strace.args(
             "-D -f -o trace --trace=flock --inject=flock:error=EAGAIN:signal=STOP:when=1+2"

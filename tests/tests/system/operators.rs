@@ -65,7 +65,8 @@ async fn closing_a_cluster_keeps_named_sessions_and_never_locks_the_last_operato
     revoke(&ops, "ops").await?.ok()?;
     second.post("/v1/tokens/remove", &remove).await?.ok()?;
 
-    // A certificate that was not presented does not count: it may not exist.
+    // An operator whose certificate was never presented does not count, because that certificate
+    // may not exist.
     grant(&second, "spiffe://ops", "operate").await?.ok()?;
     refused(revoke(&second, "second").await?)?;
     // An operator can lift its own rate limit.
@@ -101,7 +102,7 @@ async fn a_bundle_that_no_node_could_follow_is_refused_though_the_root_signed_it
         .key
         .id()
         .to_string();
-    // A key that its node does not have, and a node that is no member.
+    // Try a key that its node does not have, and a key of a node that is not a member.
     for (node, culprit) in [(2, &*stray.id().to_string()), (7, "node 7")] {
         let added = BundleKey {
             node,

@@ -1,4 +1,5 @@
-//! Hosts as they come: with Debian's line `127.0.1.1 hostname`, a silent first name server, or new addresses.
+//! Tests on ordinary hosts: with Debian's line `127.0.1.1 hostname`, with a silent first name
+//! server, or with new addresses.
 //!
 //! The scripts in `ordinary_hosts/` build such hosts in namespaces, which have no route out.
 

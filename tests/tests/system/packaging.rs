@@ -1,5 +1,5 @@
-//! What can be checked of the packages in seconds. `scripts/test packages` installs them for real,
-//! with the shell scripts in `packaging/`.
+//! The checks of the packages that take only seconds. `scripts/test packages` installs the packages
+//! for real, with the shell scripts in `packaging/`.
 
 mod chart;
 mod pods;
@@ -54,7 +54,8 @@ async fn unpacked_deb(folder: &Path) -> Result<PathBuf> {
             let cause = format!("./{program} was built with the tests");
             run(&mut package).await?.exits(2, &[&cause])?;
         }
-        // This replaces the link by a copy that lacks the name by which the script knows such a build.
+        // Replace the link by a copy that lacks the name by which the script recognises a test
+        // build.
         let rename = "s/fence-outside-transaction/FENCE-OUTSIDE-TRANSACTION/g";
         let renamed = shell(folder, &format!("LC_ALL=C sed -i {rename} {program}")).await?;
         renamed.exits(0, &[])?;
@@ -83,7 +84,7 @@ async fn the_package_has_no_planted_bugs_names_its_own_files_and_serves_once_see
     let start: Vec<_> = setting("ExecStart=")?.split(' ').collect();
     ensure!(start.contains(&conffile), "{start:?} without {conffile}");
 
-    // The same paths, relative to the unpacked package.
+    // Use the unit's own paths, relative to the unpacked package.
     let in_root = |path: &str| path.trim_start_matches('/').to_owned();
     let settings_file = root.join(in_root(conffile));
     let data = setting("StateDirectory=")?.split(' ').next();
@@ -130,7 +131,7 @@ async fn gateway_serves_once_configured(root: &Path, endpoint: &str) -> Result<(
     let file = root.join("etc/epochd/gateway.toml");
     let settings = fs::read_to_string(&file)?.replace("/var/lib/epoch-gateway/", "");
     fs::write(&file, &settings)?;
-    // systemd does not restart it after this code.
+    // systemd does not restart the gateway after exit code 2.
     run(&mut service).await?.exits(2, &[])?;
 
     let pin = RootKey::from_json(&fs::read(root.join("../cluster/root-key.json"))?)?.pin();
@@ -160,7 +161,7 @@ async fn seeding_takes_one_whole_folder_and_never_overwrites_a_node() -> Result<
     fs::create_dir_all(folder.join("data/lost+found"))?;
     for (input, cause) in [
         ("true", "not a complete tar archive"),
-        // Without its two empty blocks and the last key's block, but with the seed.
+        // This archive has the seed, but lacks its two empty end blocks and the last key's block.
         (
             "tar -C cluster/node1 -b 1 -c ./seed.json ./keys | head -c -1536",
             "not a complete tar archive",
@@ -192,9 +193,9 @@ async fn seeding_replaces_only_what_a_waiting_node_has_left() -> Result<()> {
     init(folder.path(), &Ports::claim()?, &[]).await?;
     let seed = "tar -C cluster/node1 -c . | epochd-seed data";
     for change in [
-        // Keys, but no waiting node.
+        // The folder has keys, but no waiting node.
         "mkdir -p data/keys data/tls && touch data/LOCK data/keys/old data/tls/old",
-        // A node that has served, and lost its seed.
+        // The folder belongs to a node that has served, and has lost its seed.
         "mkdir data/waiting data/log",
     ] {
         shell(change).await?.exits(0, &[])?;

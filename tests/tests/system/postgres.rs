@@ -1,4 +1,5 @@
-//! The PostgreSQL guard's SQL and `epochctl guard`. Its decisions are in `conformance`.
+//! The PostgreSQL guard's SQL and `epochctl guard`. The guard's decisions are tested in
+//! `conformance`.
 
 mod arrivals;
 mod command_line;
@@ -43,7 +44,7 @@ fn now_s() -> u64 {
     clock::unix_ms() / 1_000
 }
 
-/// One JWS over any header and payload: what a broken or hostile issuer with a good key can make.
+/// A JWS over any header and payload, as a broken or hostile issuer with a valid key could make it.
 fn jws(seed: u8, header: &str, payload: &[u8]) -> String {
     let signed = [header.as_bytes(), payload].map(|part| URL_SAFE_NO_PAD.encode(part));
     let signed = signed.join(".");
@@ -112,7 +113,7 @@ async fn connect(url: &str) -> Result<Client> {
     Ok(client)
 }
 
-/// Why the guard refused, if it did. Any other error is a failure.
+/// The guard's refusal in `result`, if there is one. Any other error fails the test.
 fn refusal<T>(result: Result<T, tokio_postgres::Error>) -> Result<Option<SqlRefusal>> {
     let find = |error| SqlRefusal::find(&error).with_context(|| format!("{error:?}"));
     result.err().map(find).transpose()

@@ -1,6 +1,7 @@
 //! Long calls and streams behind real nginx and HAProxy, with their defaults.
 //!
-//! With `EPOCHD_LONG=1` the queues stand for five minutes, past every time-out of the proxies.
+//! With `EPOCHD_LONG=1`, the waiters stay queued for five minutes, longer than every time-out of
+//! the proxies.
 
 mod servers;
 mod waiters;
@@ -39,10 +40,11 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy)]
 struct RunSize {
     is_long: bool,
-    /// For how many seconds the queues stand, with one event in each.
+    /// For how many seconds the waiters stay queued. Each second has one event.
     seconds: usize,
     ttl: Duration,
-    /// The sessions of one client behind nginx. 1,500 send over 1 MiB of keepalives in 30 s.
+    /// The number of sessions of one client behind nginx. 1,500 sessions send over 1 MiB of
+    /// keepalives in 30 s.
     sessions: u64,
 }
 
@@ -106,7 +108,7 @@ async fn waits_watches_and_streams_work_behind_nginx_and_haproxy() -> Result<()>
     Ok(())
 }
 
-/// Each second brings more than half of the 1 MiB that nginx allows a stream.
+/// Each second, the client sends more than half of the 1 MiB that nginx allows a stream.
 async fn bursts_of_calls_are_each_answered(front: &Front, size: RunSize) -> Result<()> {
     let client = scale::client(&front.grpc)?;
     let (session_id, scope) = (
@@ -156,7 +158,7 @@ async fn a_queue_keeps_its_order(front: &Front, direct: &JsonClient, size: RunSi
     let client = scale::client(&front.grpc)?;
     let session = client.open_session(&"holder".parse()?, size.ttl).await?;
     let grant = session.acquire(&scope.parse()?).await?;
-    // In a client of its own, so that its keepalive stream is quiet.
+    // This session has its own client, so that its keepalive stream is quiet.
     let patient = scale::client(&front.grpc)?;
     let patient = patient.open_session(&"patient".parse()?, WAIT).await?;
 
@@ -177,7 +179,8 @@ async fn a_queue_keeps_its_order(front: &Front, direct: &JsonClient, size: RunSi
         eventually!(waiter::queue(direct, &scope).await? == names[1..]);
     }
 
-    // The next event is made only after both watches have this one, so none can push another out.
+    // Each event is made only after both watches have the previous one, so a later event cannot
+    // flush out an event that a proxy holds back.
     let mut seconds = tokio::time::interval(SECOND);
     for count in 1..=size.seconds + 1 {
         seconds.tick().await;
@@ -215,7 +218,7 @@ async fn waits_that_time_out_say_so(
     JsonGrant::acquire(direct, &scope).await?;
     let waiter = waiter_of(front, direct, &scope, "impatient");
     let short_timeout = HeaderMap::from_iter([(TIMEOUT_HEADER.parse()?, "1s".parse()?)]);
-    // The same call each time, through each node in turn. That must not restart the wait.
+    // The same call is repeated through each node in turn. The repeats must not restart the wait.
     let calls = waiter.json_calls(short_timeout, || SECOND * 2);
     let (calls, ()) = tokio::try_join!(
         wait::bounded("the wait times out", calls),
@@ -227,7 +230,8 @@ async fn waits_that_time_out_say_so(
         "{problem}"
     );
     if size.is_long {
-        // The node cannot see HAProxy, so there the caller sends the time that is left.
+        // The node cannot detect HAProxy, so behind HAProxy the caller sends the remaining time
+        // itself.
         let (began, wait) = (Instant::now(), SECOND * 130);
         let left = || match front.name {
             "nginx" => wait,
@@ -244,9 +248,9 @@ async fn waits_that_time_out_say_so(
     Ok(())
 }
 
-/// A gRPC reply's head comes while the call still waits.
+/// The headers of a gRPC reply arrive while the call still waits.
 async fn a_refusal_follows_an_early_head(waiter: &Waiter) -> Result<()> {
-    // Only an election, which a busy machine can cause, makes this repeat.
+    // This loop repeats only after an election, which a busy machine can cause.
     let reason = loop {
         match wait::bounded("the wait is cancelled", cancel_after_head(waiter)).await?? {
             Some(Reason::NoLeader | Reason::NoQuorum) => {}

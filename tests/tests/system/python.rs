@@ -34,7 +34,7 @@ pub(crate) const JOBS: &str = "tests/jobs";
 /// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
 pub(crate) struct Python {
     pub(crate) command: Command,
-    /// What `PYTHONPATH` names.
+    /// The folder that `PYTHONPATH` names.
     _folder: TempDir,
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn lay_out(package: &Path) -> Result<()> {
     fs::create_dir(package)?;
     for entry in fs::read_dir(format!("{PACKAGE}/python/epochd"))? {
         let entry = entry?;
-        // Not a native module that `maturin develop` has left among the sources.
+        // Skip any native module that `maturin develop` has left among the sources.
         if entry.path().extension().is_none_or(|end| end != "so") {
             symlink(entry.path(), package.join(entry.file_name()))?;
         }
@@ -100,7 +100,8 @@ pub(crate) fn lay_out(package: &Path) -> Result<()> {
 #[tokio::test]
 #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_package_passes_its_suite() -> Result<()> {
-    // Slow elections: the debug build's leader must keep its lead beside a worker that spins.
+    // Use slow elections, because the debug build's leader must keep leading beside a worker that
+    // spins.
     let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
     let (mut cluster, postgres) = tokio::try_join!(cluster, Postgres::start())?;
     let chain = run_epochctl(&cluster.endpoints(), &["key", "bundle"]).await?;
@@ -163,7 +164,7 @@ async fn guards_in_the_process_honour_a_max_future_statement() -> Result<()> {
     cluster.unharmed()
 }
 
-/// These tests start, copy and stop PostgreSQL servers of their own.
+/// Runs pytest tests that start, copy and stop their own PostgreSQL servers.
 async fn run_unattended(tests: &str) -> Result<()> {
     let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
     let mut cluster = cluster.await?;
@@ -181,7 +182,8 @@ async fn a_holder_goes_on_after_its_database_fails_over() -> Result<()> {
     run_unattended(&format!("{UNATTENDED}::{test}")).await
 }
 
-/// In a process of its own: a program that uses a gateway reports each loss as `Superseded`.
+/// These tests run in a separate process, because a program that uses a gateway reports each loss
+/// as `Superseded`.
 #[tokio::test]
 #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
@@ -196,7 +198,8 @@ async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
     cluster.unharmed()
 }
 
-/// In a process of its own: the fixture points every client at its own cluster.
+/// These tests run in a separate process, because the fixture points every client at its own
+/// cluster.
 #[tokio::test]
 #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
@@ -207,7 +210,8 @@ async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
     python.run(&suite).await
 }
 
-/// With them, a child that closes its descriptors after a fork has tokio read its own sockets.
+/// With tokio's signal feature, a child that closes its descriptors after a fork would make tokio
+/// read the child's own sockets.
 #[tokio::test]
 #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {

@@ -18,7 +18,7 @@ use tonic::transport::Endpoint;
 
 const SCOPE: &str = "queue/scope";
 const TTL: Duration = Duration::from_secs(5);
-/// Allows for committing an expiry and answering a grant, with a wide margin. Less than a TTL.
+/// The time to commit an expiry and answer a grant, with a wide margin. It is less than a TTL.
 const SERVED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Reads up to the grant of epoch `last`. Returns the holders that were granted the scope, in order.
@@ -79,7 +79,7 @@ async fn a_wait_that_was_cut_off_is_resumed_by_its_request_id() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let (one, two) = (cluster.client(1)?.clone(), cluster.client(2)?.clone());
 
-    // On another node, it keeps its place ahead of a later waiter.
+    // A wait that is resumed on another node keeps its place ahead of a later waiter.
     let mut watch = RawWatch::of(&cluster, SCOPE).await?;
     let first = JsonGrant::acquire(&one, SCOPE).await?;
     let cut = cut_off_wait(&one, SCOPE).await?;
@@ -105,7 +105,8 @@ async fn a_wait_that_was_cut_off_is_resumed_by_its_request_id() -> Result<()> {
     before_claimed.release(&one).await?;
     let many = json!({ "scopes": [CLAIMED], "session_id": session, "request_id": 1 });
     let answer = one.post("/v1/acquire-many", &many).await?.ok()?;
-    // This one is granted later, so its release shows that the other's time has passed too.
+    // The unclaimed scope is granted later than the claimed one. So its release shows that the time
+    // to claim has passed for both.
     before_unclaimed.release(&one).await?;
     watch
         .until(|it: &Event| it.kind == "released" && it.holder() == "cut")
@@ -120,7 +121,7 @@ async fn a_wait_that_was_cut_off_is_resumed_by_its_request_id() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn thousands_of_waits_on_one_connection_block_no_other_call() -> Result<()> {
-    /// Many times what HTTP/2 servers commonly allow on one connection.
+    /// Many times the number of streams that HTTP/2 servers commonly allow on one connection.
     const WAITS: u64 = 5_056;
     let mut cluster = Cluster::start().await?;
     let [leader, follower, _] = cluster.roles().await?;
@@ -154,7 +155,8 @@ async fn thousands_of_waits_on_one_connection_block_no_other_call() -> Result<()
     let mut waits = JoinSet::new();
     for (request_id, scope) in (1..).zip(scopes) {
         waits.spawn(acquire(scope, request_id));
-        // In steps: on a small machine, one burst of all could depose the leader.
+        // Send the waits in steps, because on a small machine a single burst could depose the
+        // leader.
         if request_id % 512 == 0 || request_id == WAITS {
             let listed = async || {
                 leader

@@ -65,7 +65,7 @@ async fn epochs_rise_over_two_restores_of_one_backup_and_older_ones_are_refused(
     let reports = &mut Reports::create(&first.path().join("reports.db"))?;
     let mut history = Load::burst(&first, 50).await?;
     let (backup, saved_ms) = (save(&first).await?, unix_ms());
-    // Also scopes that the backup does not know.
+    // This load also uses scopes that the backup does not know.
     history.append(Load::burst(&first, 200).await?);
     let (first_guard, of_first) = (guard(&first).await?, new_grant(&first).await?);
     assert_eq!(write(reports, &first_guard, &of_first)?, None);
@@ -88,7 +88,7 @@ async fn epochs_rise_over_two_restores_of_one_backup_and_older_ones_are_refused(
     second.unharmed()?;
     second.kill_all()?;
 
-    // Again at once, with clocks that are two seconds behind, but not behind the backup.
+    // Restore again at once, with clocks that are two seconds behind, but not behind the backup.
     eventually!(unix_ms() > saved_ms + 2_000);
     let mut third = second.restored(&backup, -2_000)?.started().await?;
     let (third_guard, of_third) = (guard(&third).await?, new_grant(&third).await?);
@@ -137,7 +137,8 @@ async fn a_stopped_nodes_folder_restores_and_holders_learn_of_it_at_once() -> Re
     assert_eq!(session.loss(), Some(Loss::Expired));
     ensure!(new_grant(&second).await?.epoch > before.epoch);
 
-    // `epochd-store` tries every byte of a backup. These show that both readers check it.
+    // `epochd-store`'s tests damage every byte of a backup. These two cases only show that both
+    // readers check the backup.
     let file = save(&second).await?;
     ensure!(save(&second).await.is_err(), "a backup was overwritten");
     let mut flipped = fs::read(&file)?;

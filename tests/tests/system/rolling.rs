@@ -12,10 +12,10 @@ use epoch_tests::{eventually, scale};
 use serde_json::json;
 
 const BYSTANDERS: usize = 100;
-/// More sessions than fit one message between the nodes of this version.
+/// More sessions than fit into one message between the nodes of this version.
 const IDLE_SESSIONS: u64 = 20_000;
 
-/// Restarts each node with `program`. After each, every node leads once.
+/// Restarts each node with `program`. After each restart, every node leads once.
 async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<()> {
     program.clone_into(&mut cluster.epochd);
     for id in cluster.ids() {
@@ -41,7 +41,8 @@ async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<
     Ok(())
 }
 
-/// An older leader would drop these fields, so no node may forward them.
+/// Checks the request fields that the last release does not know. Its leader would drop them, so no
+/// node may forward them.
 async fn check_new_options(cluster: &Cluster) -> Result<()> {
     let client = cluster.leader_client().await?;
     let session = client.open("options", "10m").await?;

@@ -51,7 +51,7 @@ async fn the_command_gets_the_grant_but_no_secret_and_its_exit_code_is_passed_on
     }
     job.is_released().await?;
 
-    // It gets the input of `run`, and none of its other descriptors.
+    // The command gets the stdin of `run`, and none of the other descriptors of `run`.
     let input = job.folder.join("input");
     std::fs::write(&input, "text\n")?;
     let mut command = job.command("", "cat; ls -l /proc/$$/fd | grep -c socket; kill -KILL $$")?;

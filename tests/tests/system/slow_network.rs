@@ -11,7 +11,8 @@ use epoch_tests::scale::{self, HoldPlan};
 const SLOWLY: Pass = Pass::Slowly(400_000);
 const RECEIVING: &str = "receiving a snapshot";
 
-/// A cluster with a stopped follower, which is returned too. It has missed 1.6 MB of random records.
+/// A cluster with a stopped follower that has missed 1.6 MB of random records. Also returns the
+/// proxies and that follower's id.
 async fn one_behind() -> Result<(Cluster, Proxies, u64)> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install_between(&mut cluster)?;
@@ -44,7 +45,7 @@ async fn a_new_leader_keeps_leading_through_a_long_snapshot_and_resumes_it() -> 
     cluster.kill(old)?;
     eventually!(cluster.log_count(behind, RECEIVING)? == 2);
     proxies.cut();
-    // The remaining two are a quorum only once the snapshot has arrived.
+    // The remaining two nodes are a quorum only once the snapshot has arrived.
     JsonGrant::acquire(&cluster.leader_client().await?, "late").await?;
     eventually!(cluster.log_count(behind, "snapshot installed")? == 1);
     ensure!(cluster.log_count(behind, RECEIVING)? == 2, "it restarted");

@@ -18,7 +18,7 @@ use epochd_store::snapshot::{self, Snapshots};
 #[ignore = "too slow for core: run scripts/test system"]
 async fn a_pool_of_a_million_names_is_churned_within_bounds() -> Result<()> {
     let time = Duration::from_secs(setting("EPOCH_CHURN_SECONDS", 3)?);
-    // Small, so that a short run has several snapshots too.
+    // The snapshot threshold is small, so that a short run has several snapshots too.
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "131072"]).await?;
     let client = cluster.library_client()?;
     let [mut grants, _] = scale::churn(&client, 1_000_000, 64, time).await?;
@@ -89,7 +89,7 @@ mod slow {
         // The nodes compare their hashes at every 1,024th index.
         let load = Load::start(&cluster, 2, 100).await?;
         cluster.start_node(odd)?;
-        // In steps, because on a busy machine so many commits can outlast one wait.
+        // Wait in steps, because on a busy machine so many commits can outlast one wait.
         for index in [340, 680] {
             eventually!(cluster.applied(leader).await? >= index);
         }

@@ -1,11 +1,11 @@
-//! What earlier versions stored opens whole.
+//! Data that earlier versions stored still opens completely.
 //!
-//! `tests/samples/format-N.tar.gz` holds what the first release of format N wrote: the folders of three
-//! nodes (snapshots, checkpoints and a log after them) that were stopped while a session waited, a
-//! backup, the root key, an operator's token, a guard's SQLite file, and the cluster's answers then.
-//! The nodes have their own loopback addresses (127.0.19.N).
-//! Each later sample is the previous one's cluster, raised and written to.
-//! From format 3 on, it has an identity rule with a JWT for it, and a history.
+//! `tests/samples/format-N.tar.gz` holds what the first release of format N wrote. It has the
+//! folders of three nodes (snapshots, checkpoints and a log after them) that were stopped while a
+//! session waited. It also has a backup, the root key, an operator's token, a guard's SQLite file,
+//! and the cluster's answers at that time. The nodes have their own loopback addresses
+//! (127.0.19.N). Each later sample is the previous sample's cluster, raised and written to. From
+//! format 3 on, a sample has an identity rule with a JWT for it, and a history.
 //!
 //! `format-4.tar.gz` is a cluster of its own, from `epochctl cluster form`, with the answers to its
 //! acquires. Its nodes have the default addresses, so the test moves them. Their certificates for the
@@ -32,7 +32,7 @@ const SCOPE: &str = "reports/note";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_folders_the_backup_and_the_fences_of_formats_1_to_3_open_whole() -> Result<()> {
-    // One after the other, because they have the same addresses.
+    // Open the samples one after another, because they have the same addresses.
     for format in 1..=Format::THIRD.0 {
         let opened = Box::pin(open_sample(format)).await;
         opened.with_context(|| format!("format {format}"))?;
@@ -66,7 +66,7 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
             .get("/v1/record", &[("scope", "jobs/1")])
             .await?
             .ok()?;
-        // "state"
+        // The value is "state" in base64.
         assert_eq!(
             [&record["value"], &record["epoch"]],
             [&json!("c3RhdGU"), &held[0]["epoch"]]
@@ -87,7 +87,7 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
         assert_eq!(ended[0]["cause"], "revoked");
     }
 
-    // A grant from before the raise orders its writes after it.
+    // A grant from before the raise can use request ids to order its writes after the raise.
     raise_to_newest(client).await?;
     let tenant = client.with_token(Some(read("team-a.token")?.trim_end()));
     let (session, epoch) = (&held[0]["session_id"], &held[0]["epoch"]);
@@ -132,7 +132,7 @@ async fn open_sample(format: u8) -> Result<()> {
     );
     assert_eq!(client.cluster().await?["format"], format);
     let record = client.get("/v1/record", &[("scope", SCOPE)]).await?.ok()?;
-    // "checkpoint 41"
+    // The value is "checkpoint 41" in base64.
     assert_eq!(record["value"], "Y2hlY2twb2ludCA0MQ");
     let (session, epoch) = (text(&grant, "session_id")?, number(&grant, "epoch")?);
     let same = json!({
@@ -180,7 +180,7 @@ async fn open_sample(format: u8) -> Result<()> {
     cluster.unharmed()
 }
 
-/// Before format 4, every node refuses a task, and names the cure.
+/// Before format 4, every node refuses a task, and names the format that tasks need.
 async fn check_tasks(cluster: &Cluster, format: u8) -> Result<()> {
     let open = json!({"holder": "operator/c", "ttl": "10m", "task": "job", "attempt": 2});
     for client in cluster.clients() {
@@ -191,7 +191,8 @@ async fn check_tasks(cluster: &Cluster, format: u8) -> Result<()> {
     Ok(())
 }
 
-/// The stored rule and key accept their token. An earlier format refuses rules, and names the cure.
+/// The stored rule and key accept their token. A cluster of an earlier format refuses rules, and
+/// advises `version raise`.
 async fn check_identity(clusters: [&Cluster; 2], format: u8) -> Result<()> {
     for cluster in clusters {
         let client = cluster.client(1)?;
@@ -216,7 +217,8 @@ async fn raise_to_newest(client: &JsonClient) -> Result<()> {
     Ok(())
 }
 
-/// The history begins at the raise, and knows the stored grants that end afterwards.
+/// The history begins at the raise of the format, and includes the stored grants that end
+/// afterwards.
 async fn raise_under_load(cluster: &Cluster, session: &str) -> Result<()> {
     let (client, is_raised) = (cluster.client(1)?, Cell::new(false));
     let refused = client.get("/v1/history", &[]).await?.text;

@@ -136,7 +136,7 @@ async fn grants(client: &JsonClient, verifier: &Verifier) -> Result<()> {
     Ok(())
 }
 
-/// The names look alike, and are different scopes. They are in byte order.
+/// Lists scopes whose names look alike but differ. `alike` has them in byte order.
 async fn lists(client: &JsonClient) -> Result<()> {
     let longest = format!("r/{}", "x".repeat(510));
     let alike = [

@@ -38,7 +38,7 @@ async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Resu
     let cluster = &shell.cluster;
     let follower = cluster.all_but(cluster.leader().await?)[0];
     let (address, port) = client_address(cluster, follower)?;
-    // A load balancer's checks are no failed handshakes.
+    // A load balancer's TCP checks must not count as failed handshakes.
     for _ in 0..20 {
         std::net::TcpStream::connect(&address)?;
     }
@@ -71,7 +71,7 @@ async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Resu
     let failed = cluster.metric(follower, "epochd_tls_handshakes_failed_total");
     assert!(failed.await? < 20);
 
-    // 0.0.0.0 does not count as loopback, and leads to this node and no other host.
+    // 0.0.0.0 does not count as loopback, although it leads to this node and no other host.
     fs::write(cluster.path().join("token"), "s3cret")?;
     for (flags, code, advice) in [
         (format!("https://{address}"), 6, "CA"),
@@ -93,7 +93,8 @@ async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Resu
 async fn the_peer_listener_accepts_only_nodes_and_the_client_listener_no_node() -> Result<()> {
     let cluster = Cluster::init_with_certificates()?;
     let file = |name: &str| cluster.path().join(name);
-    // Each listener trusts the CA of the certificate that it must refuse, so only its name can fail.
+    // Each listener trusts the CA of the certificate that it must refuse, so only the certificate's
+    // name can cause the refusal.
     let init = "init --out stranger --peer-ca-cert peer-ca.pem --peer-ca-key peer-ca-key.pem";
     run(epochd(init.split(' '))?.current_dir(cluster.path()))
         .await?
@@ -140,7 +141,7 @@ async fn new_certificates_are_used_without_a_restart_and_broken_ones_are_not() -
     let mut other = Cluster::init_with_certificates()?;
     let (address, _) = client_address(&cluster, 1)?;
     let (old, new) = (fs::read(cluster.client_ca())?, fs::read(other.client_ca())?);
-    // A new client each time: an open connection keeps its certificate.
+    // Use a new client each time, because an open connection keeps its certificate.
     let connect = async |ca: &[u8]| {
         let client = JsonClient::over_tls(&address, ca, None)?;
         client.get("/livez", &[]).await?.ok_text()

@@ -61,7 +61,8 @@ async fn start_job(cluster: &Cluster) -> Result<(Subprocess, String)> {
     Ok((job, path.context("the job printed nothing")?))
 }
 
-/// After a rotation, a node has two keys.
+/// Checks that `key retire --node` retires all keys of a node. After a rotation, a node has two
+/// keys.
 async fn all_keys_of_a_node_are_retired(cluster: &Cluster, client: &Client) -> Result<()> {
     let nodes = async || {
         let keys = client.keys(v1::KeysRequest::default()).await?.keys;
@@ -88,7 +89,7 @@ async fn all_keys_of_a_node_are_retired(cluster: &Cluster, client: &Client) -> R
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Result<()> {
-    // A new key signs only after the maximum age, so that is short.
+    // The maximum key age is short, because a new key signs only after that age.
     let ages = ["--key-max-age", "2s", "--bundle-lifetime", "1h"];
     let mut cluster = Cluster::init_as(&ages)?.started().await?;
     let (client, pin) = (cluster.library_client()?, cluster.pin()?);
@@ -231,7 +232,7 @@ async fn a_leader_that_cannot_erase_its_key_drops_it_and_is_reported_until_it_ha
     let mut cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
     let folder = cluster.folder(leader).join("keys");
-    // Permissions would not stop root.
+    // Put a file in the folder's place, because file permissions would not stop root.
     fs::remove_dir_all(&folder)?;
     fs::write(&folder, "")?;
     let retire = ["key", "retire", "--node", &leader.to_string()];
@@ -244,7 +245,7 @@ async fn a_leader_that_cannot_erase_its_key_drops_it_and_is_reported_until_it_ha
     cluster.unharmed()
 }
 
-/// Has the root key put a node's unendorsed key into the bundle.
+/// Uses the root key to add a node's unendorsed key to the bundle.
 async fn add_offered_key(cluster: &Cluster, node: u64) -> Result<()> {
     let client = cluster.library_client()?;
     let offered = wait::until("the node offers a key", async || {
@@ -263,7 +264,7 @@ async fn add_offered_key(cluster: &Cluster, node: u64) -> Result<()> {
     let sign = ["key", "sign", &chain, "--root", &root, "--add", &added];
     let next = cluster.epochctl(&sign).await?.stdout;
     cluster.epochctl_ok(&["key", "submit", next.trim()]).await?;
-    // The next chain may come from any node.
+    // Wait until all nodes have the bundle, because the next chain may come from any node.
     cluster.agreed().await
 }
 
@@ -303,7 +304,7 @@ async fn two_retirements_at_once_do_not_count_on_the_lost_key_of_a_stopped_node(
         client.rotate_keys(v1::RotateRequest { node }).await?;
     }
     eventually!(keys(&client, "aging").await?.len() == 3);
-    // The others forget what node 3 has reported.
+    // Restart nodes 1 and 2, so that they forget what node 3 has reported.
     cluster.kill_all()?;
     for id in [1, 2] {
         cluster.start_node(id)?;

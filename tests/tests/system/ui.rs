@@ -1,4 +1,5 @@
-//! The page `/ui` and `epochctl status`, without a browser. `scripts/test script::browser` uses one.
+//! The page `/ui` and `epochctl status`, without a browser. `scripts/test script::browser` tests
+//! the page in a browser.
 
 mod permissions;
 mod scope;

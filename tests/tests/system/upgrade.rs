@@ -11,7 +11,7 @@ use serde_json::json;
 const NEXT_FORMAT: &str = "EPOCHD_NEXT_FORMAT";
 const TOO_OLD: &str = "this cluster is at format 6, this version reads 1 to 5: use a newer one";
 
-/// Raises a cluster from format 1 to the newest real one. The verb `metrics` needs format 3.
+/// Raises a cluster from format 1 to the newest real format. The verb `metrics` needs format 3.
 async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
     let grant = [
         "permission",
@@ -91,7 +91,7 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
         .await?;
         set_limits_and_restart(&mut cluster, id, "before").await?;
     }
-    // Refused until the leader has a ping from each restarted node.
+    // The raise is refused until the leader has a ping from each restarted node.
     eventually!(
         cluster
             .epochctl_ok(&["version", "raise"])
@@ -139,10 +139,10 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
     cluster.start_all().await?;
     cluster.agreed().await?;
     let [leader, behind, _] = cluster.roles().await?;
-    // Paused right after a ping, the node counts as upgraded but misses the raise.
+    // If the node is paused right after a ping, it counts as upgraded but misses the raise.
     let raised = wait::until("the format is raised", async || {
         cluster.pause(behind)?;
-        // Its other threads run on until one has taken the signal.
+        // The node's other threads keep running until one thread has taken the signal.
         eventually!(procfs::is_stopped(cluster.pid(behind)?)?);
         let raise = json!({"format": 6});
         let raised = cluster
@@ -158,7 +158,8 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
     assert_eq!(raised.await?["raised"], true);
     cluster.kill(behind)?;
     cluster.set_environment(behind, NEXT_FORMAT, "false")?;
-    // It stops first when it applies the entry, and then at its next start.
+    // The node stops first when it applies the entry (code 70), and then again at its next start
+    // (code 1).
     for code in [70, 1] {
         assert_eq!(
             cluster

@@ -16,11 +16,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const PREFIX: &str = "busy/";
-/// Its grant is the last event.
+/// The scope whose grant is the last event.
 const LAST: &str = "busy/last";
-/// Its holder's session expires.
+/// The scope whose holder's session expires.
 const ABANDONED: &str = "busy/abandoned";
-/// A watch stores only its cursor, so a node stays far below this.
+/// The memory limit for a node. A watch stores only its cursor, so a node stays far below this
+/// limit.
 const RESIDENT_BYTES_MAX: u64 = 256 << 20;
 
 /// The kind and the epoch of each event, by scope.
@@ -46,7 +47,7 @@ async fn work(client: Client, prefix: String, grants: watch::Sender<u64>) -> Res
             break;
         }
         scale::release(&client, &scope, &session_id, epoch).await?;
-        // Paced, because hundreds of watches multiply each event.
+        // Pace the work, because hundreds of watches multiply each event.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     client.close(CloseRequest { session_id }).await?;

@@ -21,7 +21,7 @@ use tonic::{Request, Response};
 const PARENT: &str = "00-abababababababababababababababab-cdcdcdcdcdcdcdcd-01";
 const PARENT_SPAN: [u8; 8] = [0xcd; 8];
 
-/// Keeps what it is sent.
+/// A trace collector that keeps every span that it receives.
 #[derive(Debug, Clone, Default)]
 struct Collector(Arc<Mutex<ExportTraceServiceRequest>>);
 
@@ -65,7 +65,7 @@ impl Collector {
     }
 }
 
-/// Makes the nodes send their spans to `listener`, and soon.
+/// Makes the nodes send their spans to `listener`, with a short batching delay.
 fn trace_to(cluster: &mut Cluster, listener: &TcpListener) -> Result<()> {
     let address = listener.local_addr()?.to_string();
     for id in cluster.ids() {
@@ -137,14 +137,14 @@ async fn a_collector_that_hangs_or_is_gone_fails_no_call_and_no_stop() -> Result
     let client = cluster.client(1)?.clone();
     let session = client.open("worker", "1h").await?;
     let _never_answered = wait::bounded("the node connects", listener.accept()).await??;
-    // Far more spans than the queue holds.
+    // Produce far more spans than the queue holds.
     for id in 1..=50 {
         let grant = client.acquire(&format!("a/{id}"), &session, id).await?;
         grant.ok()?;
     }
     ensure!(cluster.terminate(1).await?.success());
 
-    // It closes each connection at once.
+    // At first, the collector closes each connection at once.
     let (recover, recovered) = tokio::sync::oneshot::channel::<()>();
     tokio::spawn(async move {
         let closing = async { while listener.accept().await.is_ok() {} };

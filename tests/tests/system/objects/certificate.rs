@@ -6,7 +6,7 @@ use epoch_lab::SampleGrant;
 
 use crate::writers::SCOPE;
 
-/// A certificate for [`SCOPE`], issued on this day after a start in 2025.
+/// A certificate for [`SCOPE`], issued `day` days after a fixed date in 2025.
 pub(super) fn certificate(epoch: u64, day: u64) -> Result<Certificate> {
     certificate_for(SCOPE, epoch, day)
 }

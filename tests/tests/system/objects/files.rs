@@ -42,7 +42,7 @@ async fn a_writers_umask_does_not_shut_out_the_folders_group() -> Result<()> {
 /// Sends `signal` to a `get` that has saved a part of [`KEY`] below `out`.
 async fn interrupt(site: &ObjectSite, get: &mut Command, signal: Signal) -> Result<()> {
     let out = site.folder.path().join("out");
-    // As a pipe, the content gives one chunk and then stalls.
+    // Replace the content by a pipe, which gives one chunk and then stalls.
     let content = fs::read_dir(site.path("data")?)?
         .next()
         .context("no content")??
@@ -81,7 +81,8 @@ async fn the_drafts_of_a_killed_get_are_not_stored() -> Result<()> {
         let site = ObjectSite::folder()?;
         site.writes(&a, "text").await?;
         interrupt(&site, site.command(&a, "get")?.args(args), Signal::KILL).await?;
-        // The drafts of format 4's `get --recursive` and of the Python package, and a user's file.
+        // Add the drafts that format 4's `get --recursive` and the Python package leave, and a
+        // user's file with a similar name.
         for name in [
             ".epochd-0123456789abcdef0123456789abcdef/part",
             "below/.epochd-0123456789abcdef",

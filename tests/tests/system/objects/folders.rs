@@ -33,7 +33,7 @@ impl Holder<'_> {
     }
 }
 
-/// Each file's content is its path.
+/// Creates these files. Each file's content is its path.
 fn create(site: &ObjectSite, paths: &[&str]) -> Result<()> {
     for path in paths {
         let file = site.folder.path().join(path);

@@ -14,7 +14,7 @@ use super::certificate::certificate;
 struct StoredDocument(Option<FenceDocument>);
 
 impl StoredDocument {
-    /// With the intents from `1` to `count`.
+    /// A document after writes with the intents `1` to `count`.
     fn after(count: u64, certificate: &Certificate) -> Result<Self> {
         let mut stored = Self::default();
         for id in 1..=count {
@@ -23,7 +23,7 @@ impl StoredDocument {
         Ok(stored)
     }
 
-    /// Returns whether it was a replay.
+    /// Applies a write to the document. Returns whether the write was a replay.
     fn write(&mut self, id: Option<&str>, certificate: &Certificate) -> Result<bool> {
         let payload = PayloadDigest::of(b"");
         let id = id.map(IntentId::parse).transpose()?;
@@ -59,12 +59,13 @@ async fn a_job_of_260_intents_runs_again_and_keeps_a_correction() -> Result<()> 
                 .await?,
         )
     };
-    // The first certificate is a month older, but its writes happen now, and count from now.
+    // The first certificate is a month older, but its writes happen now, and their intents' age
+    // counts from now.
     let (first, second) = (certificate(1, 0)?, certificate(2, 30)?);
-    // The first ten include both older and latest intents.
+    // The ten intents that the second holder replays include both older and latest intents.
     for (certificate, count, is_replay) in [(&first, 260, false), (&second, 10, true)] {
         for number in 1..=count {
-            // Few keys keep the pointer small, and this test fast.
+            // Use few keys, which keeps the pointer small and this test fast.
             let key = format!("page-{}", number.min(10));
             let accepted = put(certificate, &key, &number.to_string(), "draft").await?;
             assert_eq!((accepted.revision, accepted.replayed), (number, is_replay));

@@ -17,7 +17,7 @@ use super::certificate::certificate;
 use super::stand_in::{Quirks, S3StandIn};
 use crate::writers::stored_scope;
 
-/// More than are transferred at once.
+/// More objects than the guard transfers at once.
 const SEVERAL: usize = 40;
 
 /// A folder with `count` files of 1 kB, in ten subfolders.
@@ -145,10 +145,10 @@ async fn a_replay_or_a_refusal_uploads_nothing() -> Result<()> {
 
     let mismatch = put(&second, None, Some(0), batch(&other)).await;
     assert_eq!(mismatch, Err(Some(Reason::RevisionMismatch)));
-    // That refusal has raised the fence.
+    // The refusal for the wrong revision has raised the fence.
     let late = put(&first, None, None, batch(&other)).await;
     assert_eq!(late, Err(Some(Reason::EpochSuperseded)));
-    // The same objects in another order, and from memory.
+    // The same objects count as a replay, even in another order and from memory.
     let mut again = Batch::new();
     for (path, content) in tree(source.path())?.into_iter().rev() {
         again.add_bytes(format!("site/{}", path.display()).parse()?, content);
@@ -254,7 +254,7 @@ async fn a_bad_batch_is_refused_before_anything_is_stored() -> Result<()> {
     assert_fails(put(texts(["a", "b", "a"])?).await, "the key \"a\" twice");
     let too_many = texts((0..=100_000).map(|number| number.to_string()))?;
     assert_fails(put(too_many).await, "more than 100000 objects");
-    // JSON doubles each of these characters.
+    // JSON escapes each quote, which doubles its size.
     let quotes = "\"".repeat(1_000);
     let too_long = texts((0..15_000).map(|number| format!("{number}{quotes}")))?;
     assert_fails(put(too_long).await, "list of objects would exceed");

@@ -28,7 +28,7 @@ fn open() -> Result<(TempDir, ObjectGuard)> {
     Ok((folder, guard))
 }
 
-/// A prune of what under `jobs/` is a day old, this many days from now.
+/// A prune, `days` days from now, of everything under `jobs/` that is a day old.
 fn prune_in(days: u32) -> Result<Prune> {
     let sample = certificate_for("jobs/", 1, 0)?;
     Ok(Prune {
@@ -74,7 +74,7 @@ async fn is_below_floor(guard: &ObjectGuard, scope: &str, epoch: u64) -> Result<
     }
 }
 
-/// A folder counts as a byte.
+/// The size of a file or tree. Each folder counts as one byte.
 fn size(path: &Path) -> Result<u64> {
     match path.is_dir() {
         true => fs::read_dir(path)?.try_fold(1, |sum, entry| Ok(sum + size(&entry?.path())?)),

@@ -24,7 +24,7 @@ async fn only_a_job_that_can_never_write_reads_without_the_barrier() -> Result<(
         ("EROFS", 0, "raises no barrier", "content"),
         ("ENOSPC", 1, "free space", ""),
     ] {
-        // A file's mode would not bind root.
+        // Inject the errors with strace, because a file's mode would not stop root.
         let mut strace = Command::new("strace");
         strace.args(["-f", "-o", "/dev/null", "--trace=/^rename"]);
         strace.arg(format!("--inject=/^rename:error={failure}"));

@@ -15,7 +15,7 @@ use super::many::{files, tree};
 use super::site::{ObjectPoint, ObjectSite};
 use crate::writers::{SCOPE, Site as _, Writer, is_superseded, succeeds, wrapped};
 
-/// The store must be empty.
+/// Checks that a recursive put stores all files or none. The store must be empty at the start.
 pub(super) async fn all_files_or_none(shell: &Shell, site: &ObjectSite) -> Result<()> {
     let put = |writer, source: &TempDir| {
         site.command(writer, &format!("put site {} -r", source.path().display()))
@@ -34,7 +34,7 @@ pub(super) async fn all_files_or_none(shell: &Shell, site: &ObjectSite) -> Resul
     let a = Writer::next(shell, "a").await?;
     let b = Writer::next(shell, "b").await?;
     let (first, second, third) = (files(20, "one")?, files(21, "two")?, files(25, "late")?);
-    // In two parts, in S3.
+    // This file is large enough to be uploaded to S3 in two parts.
     fs::write(first.path().join("large"), vec![7; 9 << 20])?;
     fs::write(second.path().join("large"), "")?;
     succeeds(&mut put(&a, &first)?).await?;

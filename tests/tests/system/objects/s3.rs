@@ -57,7 +57,7 @@ async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
 async fn each_request_of_an_upload_survives_a_passing_error() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     let a = Writer::next(&shell, "a").await?;
-    // The large content goes in two parts.
+    // The large content is uploaded in two parts.
     for (status, code, size, exit) in [
         (400, "RequestTimeout", 9 << 20, 0),
         (400, "RequestTimeout", 1, 0),

@@ -1,9 +1,9 @@
 //! The folder and the git repository that the first version of format 3 wrote still work.
 //!
 //! `tests/samples/fences-3.tar.gz` has a folder (`store`), what `object list` printed for it, and a
-//! guarded repository (`origin.git`) without its hook, which names a path. Each had two writes, the
-//! second with the intent `publish`. It also has a backup of the cluster that issued the grant,
-//! whose root key and token are in `format-3.tar.gz`.
+//! guarded repository (`origin.git`) without its hook, which names a path. The folder and the
+//! repository each had two writes, the second with the intent `publish`. The archive also has a
+//! backup of the cluster that issued the grant, whose root key and token are in `format-3.tar.gz`.
 
 use std::fs;
 
@@ -51,7 +51,7 @@ async fn a_stored_folder_and_repository_keep_their_fences_intents_and_trust() ->
     let replayed = json!({"revision": 2, "replayed": true});
 
     let listed: Value = serde_json::from_slice(&fs::read(folder.join("list.json"))?)?;
-    // Without the grant, whose barrier would change the fence.
+    // List without the grant, because the grant's barrier would change the fence.
     let mut list = site.reader("list")?;
     list.args(["--scope", SCOPE]);
     assert_eq!(epochctl(list).await?, listed);

@@ -1,4 +1,4 @@
-//! A folder or a bucket. The value is the object [`KEY`].
+//! A folder or a bucket as a test site. The stored value is the object [`KEY`].
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,9 +21,9 @@ pub(super) const KEY: &str = "manifest";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ObjectPoint {
-    /// It has uploaded the content, read the pointer and decided.
+    /// The write has uploaded the content, read the pointer and decided.
     Decided,
-    /// In a folder: it has the lock, has compared, and is entering `rename`.
+    /// In a folder, the write holds the lock, has compared the pointer, and is entering `rename`.
     BeforeRename,
     Swapped,
     /// A prune is about to remove the pointer.
@@ -33,7 +33,7 @@ pub(super) enum ObjectPoint {
 pub(super) struct ObjectSite {
     url: String,
     server: Option<S3Server>,
-    /// Has the store as `store`, and the files that are put.
+    /// The folder that contains the store, as `store`, and the files that are put.
     pub(super) folder: TempDir,
     /// The readers' endpoint, where nothing listens.
     no_cluster: Ports,
@@ -75,7 +75,7 @@ impl ObjectSite {
         Ok(self.completed(writer.command("object")?, args))
     }
 
-    /// The same without a grant or a cluster.
+    /// Like [`command`](Self::command), but without a grant or a cluster.
     pub(super) fn reader(&self, args: &str) -> Result<Command> {
         let endpoint = format!("127.0.0.1:{}", self.no_cluster.client());
         Ok(self.completed(epochctl(&endpoint, ["-o", "json", "object"])?, args))
@@ -153,7 +153,8 @@ impl Site for ObjectSite {
     }
 }
 
-/// strace delays one system call, until strace is killed. With -D, the write is still our child.
+/// Pauses a write in a folder: strace delays one system call until strace is killed. With -D, the
+/// write is still this process's child.
 async fn pause_in_a_folder(write: &Command, point: ObjectPoint) -> Result<Paused> {
     let (call, delay, mark) = match point {
         ObjectPoint::Decided => ("flock", "enter", "flock("),

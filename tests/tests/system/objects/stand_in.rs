@@ -17,17 +17,17 @@ use uuid::Uuid;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Quirks {
-    /// The header that it checks only before it reads the body, as SeaweedFS 4.09 does.
+    /// The header that the server checks only before it reads the body, as SeaweedFS 4.09 does.
     pub(super) checks_early: Option<&'static str>,
-    /// It serves nothing else while it reads a body.
+    /// The server serves nothing else while it reads a body.
     pub(super) locks: bool,
-    /// It returns ETags in quotes, and matches them only without, as Ceph does.
+    /// The server returns ETags in quotes, but matches them only without quotes, as Ceph does.
     pub(super) wants_unquoted: bool,
-    /// It denies every write, as for a reader's keys.
+    /// The server denies every write, as it would for a reader's keys.
     pub(super) is_read_only: bool,
-    /// It answers this many overtaken writes with 503.
+    /// The server answers this many overtaken writes with 503.
     pub(super) failures: u32,
-    /// It refuses this many writes of a pointer whose condition holds.
+    /// The server refuses this many writes of a pointer although their condition holds.
     pub(super) conflicts: u32,
 }
 
@@ -78,7 +78,7 @@ impl S3StandIn {
         _server.spawn(axum::serve(listener, router).into_future());
         let options = [
             ("endpoint", &*endpoint),
-            // In place of any proxy that the environment names.
+            // Override any proxy that the environment names.
             ("proxy_url", &*endpoint),
             ("access_key_id", "test-key"),
             ("secret_access_key", "test-secret"),
@@ -119,7 +119,7 @@ async fn serve(State(shared): State<Arc<Mutex<Memory>>>, request: Request) -> Re
     if request.method() == Method::PUT {
         return put(&shared, request).await;
     }
-    // Only a scope without a pointer is listed.
+    // An empty list is enough, because the guard lists only a scope that has no pointer.
     if request.uri().query().is_some() {
         return "<ListBucketResult/>".into_response();
     }

@@ -16,7 +16,8 @@ use crate::writers::{Site as _, Writer, is_superseded, succeeds};
 
 const NO_GRACE: &str = "--grace 0s";
 
-/// How many contents it removed, and how many it kept that no pointer names.
+/// Runs a sweep. Returns how many contents it removed, and how many it kept although no pointer
+/// names them.
 async fn sweep(site: &ObjectSite, flags: &str) -> Result<(u64, u64)> {
     let swept = succeeds(&mut site.reader(&format!("sweep {flags}"))?)
         .await?
@@ -24,7 +25,7 @@ async fn sweep(site: &ObjectSite, flags: &str) -> Result<(u64, u64)> {
     Ok((number(&swept, "removed")?, number(&swept, "kept")?))
 }
 
-/// The store must be empty.
+/// Checks that a sweep spares the uploads of running writes. The store must be empty at the start.
 pub(super) async fn spares_running_writes(shell: &Shell, site: &ObjectSite) -> Result<()> {
     let uploaded = async |writer, text| {
         site.pause(site.write(writer, text).await?, ObjectPoint::Decided)
@@ -35,7 +36,7 @@ pub(super) async fn spares_running_writes(shell: &Shell, site: &ObjectSite) -> R
         Writer::next(shell, "b").await?,
     );
     succeeds(&mut site.advance(&a)?).await?;
-    // At the fence's epoch, and at an epoch that the store has not seen.
+    // Write once at the fence's epoch, and once at an epoch that the store has not seen.
     for (writer, text, replaced) in [(&a, "current", 0), (&b, "higher", 1)] {
         let paused = uploaded(writer, text).await?;
         assert_eq!(sweep(site, NO_GRACE).await?, (0, 1), "{text}");
@@ -112,7 +113,8 @@ async fn killed_uploads_and_old_contents_go_and_foreign_files_stay() -> Result<(
     let b = Writer::next(&shell, "b").await?;
     succeeds(&mut site.advance(&b)?).await?;
     assert_eq!(sweep(&site, "--scope other").await?, (0, 0));
-    // The killed upload goes. The grace of `first` counts from its replacement.
+    // The killed upload is removed. The grace period of `first` counts from the time when it was
+    // replaced.
     assert_eq!(sweep(&site, "").await?, (1, 1));
     age("replaced")?;
     assert_eq!(sweep(&site, "--grace 48h").await?, (0, 1));

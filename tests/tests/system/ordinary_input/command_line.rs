@@ -1,4 +1,4 @@
-//! To `epochctl`.
+//! Ordinary input to `epochctl`.
 
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -45,7 +45,7 @@ async fn text_variables_files_and_times_are_taken_as_people_write_them() -> Resu
     control_characters_reach_a_terminal_escaped(&shell).await?;
     spaces_and_empty_variables_are_ignored(&shell).await?;
     verify_takes_edited_files_and_time_offsets(&shell).await?;
-    // Last, because it closes the cluster to anonymous callers.
+    // This part runs last, because it closes the cluster to anonymous callers.
     a_token_has_an_end_date_and_survives_an_editor(&shell).await?;
     shell.cluster.unharmed()
 }
@@ -99,7 +99,7 @@ async fn spaces_and_empty_variables_are_ignored(shell: &Shell) -> Result<()> {
     run(status.env("EPOCHCTL_ENDPOINTS", spaced))
         .await?
         .exits(0, &[])?;
-    // This command reads the endpoints and calls none.
+    // This command parses the endpoints but calls none of them.
     run_epochctl("", &["completion", "bash"])
         .await?
         .exits(0, &[])?;
@@ -128,7 +128,8 @@ async fn verify_takes_edited_files_and_time_offsets(shell: &Shell) -> Result<()>
     let pin = shell.table("key pin --root root-key.json").await?;
     ensure!(pin.ends_with('\n'));
 
-    // A certificate is valid for 12 hours. This time is within them only if the offset counts.
+    // A certificate is valid for 12 hours. This time is within those hours only if its UTC offset
+    // is applied.
     let granted = UNIX_EPOCH + Duration::from_millis(number(&grant, "epoch")? >> 10);
     let later = humantime::format_rfc3339_millis(granted + Duration::from_mins(12 * 60 + 30));
     for (offset, code) in [("+01:00", 0), ("Z", 1)] {

@@ -1,4 +1,4 @@
-//! Over JSON and gRPC.
+//! Ordinary input over JSON and gRPC.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, text};
@@ -20,7 +20,7 @@ fn names_cause(response: &HttpResponse, status: u16, cause: &str) -> Result<()> 
 #[ignore = "needs tools (python): run scripts/test system"]
 async fn requests_are_taken_as_clients_write_them_or_their_fault_is_named() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    // A follower, so that each request must also survive being forwarded.
+    // Call a follower, so that each request must also survive being forwarded.
     let client = cluster.client(cluster.all_but(cluster.leader().await?)[0])?;
     a_forgotten_value_empties_no_record(client).await?;
     durations_have_any_spelling(client).await?;
@@ -31,7 +31,7 @@ async fn requests_are_taken_as_clients_write_them_or_their_fault_is_named() -> R
     cluster.unharmed()
 }
 
-/// Leaves the scope `held` held.
+/// Afterwards the scope named `held` is still held, which a later part of the test needs.
 async fn a_forgotten_value_empties_no_record(client: &JsonClient) -> Result<()> {
     const RECORD: &str = "/v1/record?scope=held";
     let session = client.open("holder", "1h").await?;
@@ -83,7 +83,7 @@ async fn durations_have_any_spelling(client: &JsonClient) -> Result<()> {
 
 async fn a_bad_encoding_or_type_is_named(client: &JsonClient) -> Result<()> {
     const WITH_BOM: &str = "\u{feff}{\"holder\": \"h\",\r\n\"ttl\": \"10s\"}\r\n";
-    // `printf {} | gzip -n`
+    // The output of `printf {} | gzip -n`.
     const GZIP: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\xae\x05\0\x43\xbf\xa6\xa3\x02\0\0\0";
     let post = async |body: &[u8]| client.raw("POST", "/v1/sessions", body).await;
     assert_eq!(post(WITH_BOM.as_bytes()).await?.ok()?["holder"], "h");
@@ -113,8 +113,9 @@ async fn a_bad_encoding_or_type_is_named(client: &JsonClient) -> Result<()> {
     Ok(())
 }
 
-/// Some proxies send an empty DATA frame between a request's message and its end. h2 allows one after
-/// each frame with data, and closes a connection at its 101st other one.
+/// Some proxies send an empty DATA frame between a request's message and its end. h2 allows one
+/// empty frame after each frame with data, and closes a connection at the 101st empty frame beyond
+/// those.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools (python): run scripts/test system"]
 async fn a_connection_serves_on_after_hundreds_of_empty_data_frames() -> Result<()> {
@@ -144,7 +145,7 @@ async fn a_connection_serves_on_after_hundreds_of_empty_data_frames() -> Result<
     Ok(())
 }
 
-/// Over bare HTTP/2: a gRPC library would end the call by its own timer.
+/// Uses bare HTTP/2, because a gRPC library would end the call by its own timer.
 async fn a_grpc_timeout_ends_a_wait(node: &JsonClient) -> Result<()> {
     let session = node.open("other", "1h").await?;
     let wait = json!({"scope": "held", "session_id": session, "request_id": 1, "wait": "1m"});

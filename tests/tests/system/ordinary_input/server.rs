@@ -1,4 +1,4 @@
-//! To `epochd`.
+//! Ordinary input to `epochd`.
 
 use std::fs;
 
@@ -37,7 +37,7 @@ async fn a_node_starts_from_edited_files_empty_variables_and_any_log_level() -> 
     cluster.start_node(1)?;
     cluster.start_node(2)?;
     cluster.all_ready().await?;
-    // Each warns that node 3 does not answer.
+    // Each running node warns that node 3 does not answer.
     for (id, has_info) in [(1, false), (2, true)] {
         let log = wait::until("a warning is logged", async || {
             let log = cluster.raw_log(id)?;

@@ -58,7 +58,7 @@ impl LocalPod<'_> {
         Subprocess::spawn(command.stdout(Stdio::piped()))
     }
 
-    /// Runs the init container, and seeds the volume once that waits.
+    /// Runs the init container, and seeds the volume once the container is waiting.
     async fn seed(&self) -> Result<()> {
         let (volume, node) = (self.localized(DATA_DIR), self.ordinal + 1);
         fs::create_dir(self.folder.join(&volume))?;
@@ -72,7 +72,7 @@ impl LocalPod<'_> {
         waiting.output().await?.exits(0, &[])
     }
 
-    /// As in the kubelet, certificates are not verified.
+    /// Whether a probe passes. As in the kubelet, certificates are not verified.
     async fn passes(&self, probe: &str) -> Result<bool> {
         let container = &self.spec["containers"][0];
         let get = &container[probe]["httpGet"];
@@ -94,7 +94,7 @@ async fn pods_wait_for_their_seed_and_are_alive_before_a_quorum_makes_them_ready
     let set = &manifests["StatefulSet"]["spec"];
     let (folder, ports) = (tempfile::tempdir()?, Ports::claim()?);
     init(folder.path(), &ports, &["--dev-certs"]).await?;
-    // Only the Secret has a server certificate.
+    // Move the server certificate into the Secret, so that no node's folder has one.
     let secret = "mkdir secret && cd cluster && cp node1/tls/server.pem ../secret/tls.crt &&
         cp node1/tls/server-key.pem ../secret/tls.key && rm node*/tls/server* node*/tls/client*";
     shell(folder.path(), secret).await?.exits(0, &[])?;
@@ -110,7 +110,8 @@ async fn pods_wait_for_their_seed_and_are_alive_before_a_quorum_makes_them_ready
     eventually!(pods[0].passes("startupProbe").await?);
     ensure!(pods[0].passes("livenessProbe").await?);
     ensure!(!pods[0].passes("readinessProbe").await?);
-    // So the others must start, and be found, while this one is not ready.
+    // The first pod is not ready by itself, so the other pods must start, and be found, while it is
+    // not ready.
     assert_eq!(set["podManagementPolicy"], "Parallel");
     let service = &manifests["Service"];
     assert_eq!(service["metadata"]["name"], set["serviceName"]);

@@ -35,9 +35,9 @@ const WRONG_FLAGS: [(&str, &str); 4] = [
     ("--client-listen=:1", "client_listen"),
 ];
 
-/// These may pass without a change of the settings.
+/// Failures that may go away without a change of the settings.
 const PASSING: [(&str, &str); 4] = [
-    // An address for documentation, which no host has. Binding it sends nothing.
+    // This address is reserved for documentation, so no host has it. Binding it sends nothing.
     ("--peer-listen=192.0.2.1:7610", "cannot listen"),
     ("--admin-listen= TAKEN ", "in use"),
     ("--data-dir=not-mounted", "member replace"),

@@ -56,7 +56,7 @@ async fn however_rows_arrive_the_earlier_grants_of_their_scopes_must_prove_thems
             .await?;
         ensure!(warnings(&postgres).await?.contains(table), "{table}");
 
-        // A refusal rolls back, and its challenge must outlast that.
+        // A refusal rolls the transaction back, and its challenge must survive that rollback.
         let scope = &format!("{table}/1");
         let old = earlier(scope);
         let refused = app

@@ -22,7 +22,7 @@ pub(super) async fn installed() -> Result<(Shell, Postgres)> {
         "--owner=Owner",
         "--writer=app, ",
     ];
-    // Two at once wait for each other.
+    // Two concurrent installs wait for each other.
     let (one, other) = tokio::try_join!(shell.json(install), shell.json(install))?;
     assert_eq!(one, other);
     assert_eq!(one["problems"].as_array().map(Vec::len), Some(1));
@@ -159,7 +159,8 @@ async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Re
     )
     .await?;
 
-    // Steps of a later version: one that old clients can ignore, and one that they cannot.
+    // Add the steps of a later version: a step that old clients can ignore, and then a step that
+    // they cannot.
     for (step, code) in [("1, false", 0), ("2, true", 6)] {
         let later = format!(r#"INSERT INTO "user".migration VALUES ({VERSION} + {step})"#);
         postgres.sql("postgres", &later).await?;

@@ -1,4 +1,5 @@
-//! A certificate's first use: the functions that neither wait nor refuse, and the step that adds them.
+//! A certificate's first use: the functions that neither wait nor refuse, and the migration step
+//! that adds them.
 
 use anyhow::{Result, ensure};
 use epoch_guard::postgres::{STEPS, Schema};
@@ -39,7 +40,7 @@ async fn a_call_at_once_is_admitted_or_leaves_transaction_and_fence_as_they_were
     let (write, barrier) = ("admit_at_once($1, 'a')", "advance_at_once($1, 'a')");
     let skew = "SELECT epoch_guard.configure('skew', '1h')";
     owner.batch_execute(skew).await?;
-    // The server has just started, so it has a challenge.
+    // The server has just started, so the guard challenges new certificates.
     assert_eq!(row_of(&app, write, &certificate("a", 5)).await?, None);
     outlast_the_start(&owner).await?;
 
@@ -72,7 +73,8 @@ async fn a_call_at_once_is_admitted_or_leaves_transaction_and_fence_as_they_were
     }
     let stale = "admit_at_once($1, 'a', expected_revision => 1)";
     assert_eq!(row_of(&app, stale, &successor).await?, None);
-    // This shows that none of those has kept the lock, or raised the fence.
+    // Another transaction can lock the fence with the old certificate. So none of the calls above
+    // has kept the lock, or raised the fence.
     other.batch_execute("BEGIN").await?;
     assert_eq!(admit(&other, &holder, "a").await?, None);
     for call in [write, barrier] {
@@ -143,7 +145,7 @@ async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> R
     assert_eq!(refusal, None);
     assert_eq!(admit(&earlier, &certificate("b", 1), "b").await?, None);
 
-    // The base point, and the bundle's four keys.
+    // There are five combs: one for the base point, and one for each of the bundle's four keys.
     let combs = "SELECT count(*) / 1024 FROM epoch_guard.comb_entry";
     assert_eq!(postgres.sql("postgres", combs).await?, "5\n");
     Ok(())

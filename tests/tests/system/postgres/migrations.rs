@@ -61,7 +61,7 @@ async fn a_dropped_column_stops_writes_until_the_owner_decides() -> Result<()> {
     let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1";
     earlier.batch_execute(snapshot).await?;
     postgres.sql("db", migration).await?;
-    // Its snapshot still shows the row triggers.
+    // The earlier transaction's snapshot still shows the row triggers.
     let refused = super::refusal(
         earlier
             .batch_execute("INSERT INTO report VALUES ('x')")
@@ -115,7 +115,7 @@ async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Resu
     let person = super::connect(&postgres.url("person", "db")).await?;
     let change = format!("BEGIN; {reason}; {insert}");
     person.batch_execute(&change).await?;
-    // Meanwhile, others read, and stay fenced.
+    // During the override, other transactions can read, and are still fenced.
     let cases = [
         ("TABLE report", ""),
         (reason, NOT_ADMITTED),
@@ -134,7 +134,7 @@ async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Resu
         ("SELECT epoch_guard.override(' ')", INVALID),
     ];
     expect(&postgres, "person", "", &cases).await?;
-    // A holder that has read before the change notices it.
+    // The override raises the revision, so a holder that has read before the change notices it.
     let revision = postgres.sql(
         "db",
         "SELECT revision FROM epoch_guard.fences ORDER BY scope",

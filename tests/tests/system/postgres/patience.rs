@@ -62,18 +62,20 @@ async fn is_ended(stalled: &Client) -> bool {
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn a_successor_ends_a_stalled_holder_wherever_it_stalls() -> Result<()> {
     let db = Database::new().await?;
-    // Its fence is not committed yet.
+    // The stalled holder's fence is not committed yet.
     let stalled = db.open("app", &admit("a", 1)).await?;
     assert_eq!(db.commit("app", &admit("a", 2)).await?, "");
     assert!(is_ended(&stalled).await);
 
-    // Its raise is not committed yet, and the successor commits only a barrier.
+    // The stalled holder's raise of the fence is not committed yet, and the successor commits only
+    // a barrier.
     let stalled = db.open("app", &admit("a", 3)).await?;
     let barrier = admit("a", 4).replace(".admit", ".advance");
     assert_eq!(db.commit("app", &barrier).await?, "");
     assert!(is_ended(&stalled).await);
 
-    // Its certificate is known, it admitted in a savepoint, and a second connection queues behind.
+    // The stalled holder's certificate is known, it was admitted in a savepoint, and a second
+    // connection queues behind it.
     let known = admit("a", 5);
     assert_eq!(db.commit("app", &known).await?, "");
     let in_savepoint = format!("SAVEPOINT s; {known} RELEASE s");
@@ -89,7 +91,7 @@ async fn a_successor_ends_a_stalled_holder_wherever_it_stalls() -> Result<()> {
         assert!(is_ended(&queued).await);
     }
 
-    // Its backend is active, so no idle time-out applies.
+    // The stalled holder's backend is active, so no idle time-out applies.
     let stalled = db.open("app", &admit("a", 7)).await?;
     let copy = stalled.copy_in::<_, &[u8]>("COPY note FROM STDIN").await?;
     db.until_waiting("wait_event = 'ClientRead'").await?;
@@ -108,7 +110,8 @@ async fn no_other_transaction_is_ended() -> Result<()> {
     let bystander = db.open("app", &admit("b", 1)).await?;
     let forged = admit("a", 9).replacen("',", "A',", 1);
     for (user, open, waiting, code) in [
-        // A higher epoch, with a lower one in another scope.
+        // The open transaction has a higher epoch in this scope, and a lower epoch in another
+        // scope.
         (
             "app",
             admit("c", 1) + &admit("a", 9),
@@ -133,7 +136,8 @@ async fn no_other_transaction_is_ended() -> Result<()> {
         ),
     ] {
         let other = db.open(user, &open).await?;
-        // A superuser could end any connection.
+        // The waiter is a superuser, so a lack of rights cannot be what spares the other
+        // transaction.
         assert_eq!(db.commit("test", &waiter(waiting)).await?, code, "{open}");
         other.batch_execute("ROLLBACK").await?;
     }
@@ -155,7 +159,8 @@ async fn roles_and_the_callers_time_outs_do_not_block_a_successor() -> Result<()
     assert_eq!(db.commit("app", &successor).await?, LOCK_TIMEOUT);
     let problems = db.0.sql("db", "SELECT epoch_guard.problems()").await?;
     assert!(problems.contains("GRANT pg_signal_backend TO guard_owner"));
-    // The grant is older than this patience, which the successor's time-out would never reach.
+    // The grant is older than this patience, so the successor does not wait for it. Otherwise the
+    // successor's lock time-out would come first.
     let mend =
         "GRANT pg_signal_backend TO guard_owner; SELECT epoch_guard.configure('patience', '1h')";
     db.0.sql("db", mend).await?;
@@ -173,7 +178,7 @@ async fn a_transaction_that_admits_a_higher_epoch_during_the_wait_is_spared() ->
     let holder = db.open("app", &admit("a", 1)).await?;
     let waiter = format!("SET lock_timeout = '7s'; {}", admit("a", 2));
     let goes_on = async {
-        // By then the waiter has looked once at what the holder presented.
+        // After half a second, the waiter has looked once at the epoch that the holder presented.
         let event = "wait_event_type = 'Lock' AND now() - query_start > '0.5s'";
         db.until_waiting(event).await?;
         anyhow::Ok(holder.batch_execute(&admit("a", 3)).await?)
@@ -195,7 +200,7 @@ async fn a_batch_announces_its_scopes_until_the_table_of_locks_is_half_full() ->
     assert_eq!(db.commit("app", &admit("69", 2)).await?, "");
     assert!(is_ended(&stalled).await);
 
-    // The default table holds 6,400.
+    // PostgreSQL's lock table holds 6,400 locks by default.
     let flood = "SELECT count(*) FILTER (WHERE epoch_guard.announce(n)) BETWEEN 3000 AND 3300
         FROM generate_series(1, 20000) n";
     assert_eq!(db.0.sql("db", flood).await?, "t\n");
@@ -225,7 +230,8 @@ async fn an_override_waits_for_a_holder_and_gives_way_to_it() -> Result<()> {
     db.0.sql("db", table).await?;
     // An override in an unused guard might be a restore, and would demand a proof.
     assert_eq!(db.commit("app", &admit("b", 1)).await?, "");
-    // The first round is the scope's first write, so it has no fence that others could see.
+    // The first round is the scope's first write, so the scope has no fence that other transactions
+    // could see.
     for (pause_writers, code) in [(false, "40P01"), (false, "40P01"), (true, "")] {
         let holder = db.open("app", &admit("a", 2)).await?;
         let change = format!(

@@ -9,8 +9,8 @@ use super::{certificate, first_bundle, guarded, now_s};
 pub(super) const NOT_ADMITTED: &str = "ZE007";
 const DENIED: &str = "42501";
 
-/// Runs each statement as `user` in a transaction of its own, after `before`. Each has to fail with
-/// its SQLSTATE, or succeed if that is empty.
+/// Runs each statement as `user` in its own transaction, after `before`. Each statement must fail
+/// with its SQLSTATE, or succeed if that is empty.
 pub(super) async fn expect(
     postgres: &Postgres,
     user: &str,
@@ -155,7 +155,8 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
     expect(&postgres, "app", &admit("a"), &cases).await?;
     expect(&postgres, "other", "", &[(&admit("a"), DENIED)]).await?;
 
-    // Functions of the caller's own, first in its path, never run with the owner's rights.
+    // The caller's own functions never run with the owner's rights, even if they come first in its
+    // search path.
     let trap = "CREATE SCHEMA trap AUTHORIZATION app; SET ROLE app;
         CREATE FUNCTION trap.sha256(bytea) RETURNS bytea LANGUAGE sql AS 'SELECT (1/0)::text::bytea'";
     postgres.sql("db", trap).await?;

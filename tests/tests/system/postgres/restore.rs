@@ -1,4 +1,4 @@
-//! A database that may have lost fences takes only grants that are known to be current.
+//! A database that may have lost fences accepts only grants that are known to be current.
 //! `test_unattended.py` in the Python package has real workers, and every kind of copy.
 
 use std::convert::Infallible;
@@ -39,7 +39,8 @@ async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write(
         dump.stdout
     );
     postgres.sql("db", &restore).await?;
-    // As if the next transaction got the id of one that was admitted before the dump.
+    // Pretend that the next transaction gets the id of a transaction that was admitted before the
+    // dump.
     let same_id = "UPDATE epoch_guard.fence SET admitted_by = (pg_current_xact_id()::text::int + 1)::text::xid8;
         INSERT INTO report VALUES (2)";
     let opened = postgres.psql("restored", same_id).await?;
@@ -127,7 +128,7 @@ async fn a_promoted_standby_takes_only_an_answer_to_its_own_challenge() -> Resul
         Err(WriteError::Guard(GuardError::Unanswered { .. }))
     ));
     assert_eq!(write(true).await?.revision, 2);
-    // The proof is the grant's, whichever certificate comes.
+    // The proof applies to the grant, whichever of its certificates is presented.
     assert_eq!(write(false).await?.revision, 3);
     assert_eq!(admit(&app, &old, "a").await?, Some(Reason::EpochSuperseded));
 
@@ -144,7 +145,8 @@ async fn a_promoted_standby_takes_only_an_answer_to_its_own_challenge() -> Resul
 async fn a_reseed_tells_old_grants_from_new_ones_while_the_clusters_time_is_ahead() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let app = connect(&postgres.url("app", "db")).await?;
-    // The cluster's time stands still there, so every scope's epochs begin at the same number.
+    // While the cluster's time is ahead, it stands still, so every scope's epochs begin at the same
+    // number.
     let first = ((now_s() + 1_800) * 1_000) << 10;
     let reseed = format!("SELECT epoch_guard.reseed('{INCARNATION}', {first} + 1, '[]'");
     let without_index = postgres.psql("db", &format!("{reseed})")).await?;

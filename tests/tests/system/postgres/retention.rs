@@ -1,8 +1,8 @@
 //! Intents expire, and one-time scopes are forgotten.
 //!
 //! No test waits for an age: the procedure `pass` moves the stored times back instead. Most epochs
-//! are small numbers, and so of 1970. Their certificates are fresh, as after a rollback of the
-//! cluster's disks or with the guard's clock set back: only a floor can refuse them.
+//! are small numbers, and so date from 1970. Their certificates are fresh, as after a rollback of
+//! the cluster's disks or with the guard's clock set back, so only a floor can refuse them.
 
 mod floors;
 mod intents;
@@ -79,7 +79,7 @@ impl Database {
         self.run(&format!("CALL pass('{span}')")).await
     }
 
-    /// Then another scope's writer commits.
+    /// Lets `span` pass, and then commits a write to another scope, which triggers the sweep.
     async fn pass_and_sweep(&self, span: &str) -> Result<()> {
         self.pass(span).await?;
         Ok(self.app.batch_execute(&bystander()).await?)
@@ -102,7 +102,8 @@ impl Database {
     }
 }
 
-/// The last row's first value; or a refusal's reason and check; or another error's SQLSTATE.
+/// Runs `sql`. Returns the first value of the last row, or a refusal's reason and check, or another
+/// error's SQLSTATE.
 async fn answer(client: &Client, sql: &str) -> String {
     match client.simple_query(sql).await {
         Ok(messages) => {
@@ -123,13 +124,13 @@ fn epoch_now() -> u64 {
     clock::unix_ms() << 10
 }
 
-/// Answers the revision.
+/// SQL that admits a write, and returns the revision.
 fn admit(scope: &str, epoch: u64) -> String {
     let certificate = certificate(scope, epoch);
     format!("SELECT revision FROM epoch_guard.admit('{certificate}', '{scope}');")
 }
 
-/// The same with an intent. A replay answers the first write's revision.
+/// Like [`admit`], with an intent. A replay returns the first write's revision.
 fn admit_once(scope: &str, epoch: u64) -> String {
     let certificate = certificate(scope, epoch);
     format!("SELECT revision FROM epoch_guard.admit('{certificate}', '{scope}', 'once');")
@@ -139,7 +140,8 @@ fn bystander() -> String {
     admit("bystander", epoch_now())
 }
 
-/// Confirms the grant, and begins the call `md5(scope)` with a guessed intent. Answers whether it is sent.
+/// SQL that confirms the grant, and begins the call `md5(scope)` with a guessed intent. It returns
+/// whether the call is to be sent.
 fn begin_call(scope: &str, epoch: u64) -> String {
     let grant = format!("'{}', '{scope}'", certificate(scope, epoch));
     format!(

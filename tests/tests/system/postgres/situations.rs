@@ -1,4 +1,4 @@
-//! Runs `tests/situations.txt` with both drivers. Its header says how each row is staged.
+//! Runs `tests/situations.txt` with both drivers. The file's header says how each row is staged.
 
 use std::io;
 
@@ -54,7 +54,8 @@ fn rows() -> Result<Vec<Row>> {
     lines.map(parse).collect()
 }
 
-/// The word for how a call ended. An error without one stands for itself, and matches no row.
+/// The table's word for how a call ended. An error that has no word is returned as its own text,
+/// and matches no row.
 fn told(result: Result<Admitted, WriteError<io::Error>>) -> String {
     match result {
         Ok(admitted) if admitted.replayed => "replayed".into(),
@@ -73,7 +74,7 @@ fn guard_word(error: &GuardError) -> String {
     }
 }
 
-/// Runs a statement. The error's text is its word.
+/// Runs a statement. If it fails, the error's text is the table's word for that failure.
 async fn sql(transaction: &mut impl Transaction, statement: &str) -> Result<()> {
     let Err(error) = transaction.texts(statement, &[]).await else {
         return Ok(());
@@ -159,7 +160,8 @@ impl<C: Connection> Stage<'_, C> {
         let holder = &self.holder;
         let connection = &mut (self.connect)().await?;
         match self.situation {
-            // The closure's transaction borrows the connection, and the closure only borrows it.
+            // These situations cannot be written in Rust: the transaction borrows the connection,
+            // and the closure only borrows the transaction.
             "nested_same_connection" | "handle_after_block" => return Ok("impossible".into()),
             "replaced_before" => self.replace().await?,
             "revoked_before" => self.revoke().await?,
@@ -187,7 +189,7 @@ impl<C: Connection> Stage<'_, C> {
         Ok(holder.write(connection, "b").await)
     }
 
-    /// What the block does after it has written a.
+    /// What the block does after it has written the entry `a`.
     async fn go_on(&self, transaction: &mut impl Transaction) -> Result<()> {
         let holder = &self.holder;
         let elsewhere = &mut (self.connect)().await?;

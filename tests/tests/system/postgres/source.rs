@@ -16,7 +16,8 @@ const SOURCE: &str = "crates/epoch-guard/sql/postgres-source";
 const STEPS: &str = "crates/epoch-guard/sql/postgres";
 const LIST_OF_STEPS: &str = "crates/epoch-guard/src/postgres/schema.rs";
 
-/// Each line has a change of the source, and after `--` how the report ends the line about it.
+/// Each line has a change of the source. After `--` comes the end of the report's line about that
+/// change.
 const PLANTED: &str = "
 CREATE OR REPLACE FUNCTION curve_d() RETURNS numeric LANGUAGE sql IMMUTABLE AS 'SELECT 1'; -- curve_d(): differs in definition
 ALTER FUNCTION status SECURITY DEFINER; -- status(): differs in definition
@@ -128,7 +129,7 @@ async fn a_new_step_gets_functions_and_grants_and_keeps_what_is_written_by_hand(
     let step = format!("{STEPS}/{name}");
     checkout.insert_after(&step, &format!("VALUES ({version}, false);\n"), table)?;
     checkout.guard_step("trial").await?.exits(0, &[])?;
-    // The two new functions, intended_for, allow_gateway and refill.
+    // The step replaces five functions: the two new ones, intended_for, allow_gateway and refill.
     assert_eq!(
         checkout.read(&step)?.matches("CREATE OR REPLACE").count(),
         5

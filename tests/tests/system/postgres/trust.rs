@@ -11,10 +11,10 @@ use super::{
 };
 
 const BUNDLE: &str = "epoch-bundle+jwt";
-/// Node 1 has rotated its key.
+/// The keys, as (node, seed), after node 1 has rotated its key.
 const ROTATED: [(u64, u8); 3] = [(1, 5), (2, 2), (3, 3)];
 
-/// Whether anything was new; `None` if the chain is refused.
+/// Imports a chain. Returns whether anything was new, or `None` if the chain is refused.
 async fn import(client: &Client, chain: &Value) -> Result<Option<bool>> {
     let sql = "SELECT epoch_guard.import_bundles($1::text::jsonb)";
     match client.query_one(sql, &[&chain.to_string()]).await {

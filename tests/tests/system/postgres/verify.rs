@@ -18,7 +18,8 @@ const ORDER: [u8; 32] = [
     0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
 ];
 
-/// The same signature with S + L: the equation holds, and RFC 8032 refuses it.
+/// The same signature with S replaced by S + L. The equation still holds, but RFC 8032 refuses the
+/// signature.
 fn with_order_added(mut signature: [u8; 64]) -> [u8; 64] {
     let mut carry = 0;
     for (byte, order) in signature[32..].iter_mut().zip(ORDER) {
@@ -42,7 +43,8 @@ async fn ed25519_agrees_with_the_library() -> Result<()> {
             cases.extend(signatures.map(|s| (public, message.clone(), s.to_vec())));
         }
     }
-    // Small orders, no points (y = 2), and second encodings (the sign of x = 0; y = p + 1).
+    // Add points of small order, encodings that are not points (y = 2), and non-canonical encodings
+    // (a sign bit with x = 0; y = p + 1).
     let point = |first, middle, last| {
         let mut bytes = [middle; 32];
         (bytes[0], bytes[31]) = (first, last);
@@ -80,7 +82,8 @@ async fn ed25519_agrees_with_the_library() -> Result<()> {
             expected.is_ok(),
             "{public:?} {signature:?}"
         );
-        // Without half of the comb, which is slow.
+        // Also verify with half of the comb deleted. That is slow, so do it only for every fifth
+        // case.
         if n % 5 == 0 {
             let damage = "BEGIN; DELETE FROM epoch_guard.comb_entry WHERE number >= 512";
             owner.batch_execute(damage).await?;
@@ -97,7 +100,8 @@ async fn ed25519_agrees_with_the_library() -> Result<()> {
     Ok(())
 }
 
-/// Good signatures over payloads that are odd or wrong. `null` removes a member.
+/// Valid signatures over payloads that are odd or wrong. In the list of changes, `null` removes a
+/// member.
 fn odd_claims() -> Vec<String> {
     let (now, hash) = (now_s(), "A".repeat(43));
     let epoch_at = |seconds: u64| ((now + seconds) * 1_000) << 10;
@@ -141,7 +145,7 @@ fn odd_claims() -> Vec<String> {
     tokens
 }
 
-/// Good signatures over texts that are odd or wrong, and good texts with one character changed.
+/// Valid signatures over texts that are odd or wrong, and valid texts with one character changed.
 fn odd_texts() -> Vec<String> {
     let (usual, payload) = (header(1, "epoch+jwt"), claims(SCOPE, 42).to_string());
     let deep = format!(r#"{{"a":{}{},"#, "[".repeat(200), "]".repeat(200));
@@ -189,7 +193,7 @@ fn odd_texts() -> Vec<String> {
     let other = signed(&[2], "epoch+jwt", &claims(SCOPE, 43));
     texts.extend([",", ".", "=", &format!(",{other}")].map(|end| format!("{good}{end}")));
     texts.extend(["", "..", "a.b.c", "é", &"a".repeat(1 << 20)].map(str::to_owned));
-    // Counted from the end, whose last character has bits that carry nothing.
+    // Count from the end, so as to include the last character, which has unused bits.
     for at in (0..good.len()).rev().step_by(23) {
         let mut bytes = good.clone().into_bytes();
         bytes[at] += 1;
@@ -260,7 +264,7 @@ async fn a_certificate_is_verified_once_and_still_expires() -> Result<()> {
     assert_eq!(owner.query_one(count, &[]).await?.get::<_, i64>(0), 2);
     owner.batch_execute("COMMIT").await?;
 
-    // As a file holds it.
+    // A certificate is also accepted as a file may hold it, with a byte-order mark and a line end.
     assert_eq!(
         admit(&owner, &format!("\u{feff}{first}\r\n"), "a").await?,
         None

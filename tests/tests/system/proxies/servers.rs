@@ -20,7 +20,7 @@ const HAPROXY_DEFAULTS: &str = "defaults
     timeout server 50000
 ";
 
-/// One way to the cluster.
+/// One route to the cluster, through one proxy.
 #[derive(Debug, Clone)]
 pub(super) struct Front {
     pub(super) name: &'static str,
@@ -29,7 +29,7 @@ pub(super) struct Front {
     pub(super) page: String,
 }
 
-/// Stopped when dropped.
+/// A proxy's process, which is stopped when this value is dropped.
 struct ProxyProcess(Child);
 
 impl ProxyProcess {
@@ -61,9 +61,9 @@ pub(super) struct ProxiedCluster {
     _haproxy: ProxyProcess,
     nginx_log: PathBuf,
     pub(super) cluster: Cluster,
-    /// Past the proxies, for the test's own calls.
+    /// A client that bypasses the proxies, for the test's own calls.
     pub(super) direct: JsonClient,
-    /// nginx comes first.
+    /// The routes to the cluster. The route through nginx comes first.
     pub(super) fronts: [Front; 3],
     _ports: Ports,
 }
@@ -105,7 +105,7 @@ impl ProxiedCluster {
         let [nginx, haproxy] = ["nginx.conf", "haproxy.cfg"].map(|it| cluster.path().join(it));
         fs::write(
             &nginx,
-            // Long calls must not need even this setting.
+            // Remove `max_fails=0`, because long calls must work even without that setting.
             nginx_config(
                 cluster.path(),
                 &blocks(&page, "nginx").replace(" max_fails=0", ""),
@@ -130,14 +130,15 @@ impl ProxiedCluster {
         Ok(started)
     }
 
-    /// Returns once the old worker has begun to close its connections.
+    /// Reloads nginx. Returns once the old worker has begun to close its connections.
     pub(super) async fn reload_nginx(&self) -> Result<()> {
         self.nginx.signal(Signal::HUP)?;
         eventually!(fs::read_to_string(&self.nginx_log)?.contains("gracefully shutting down"));
         Ok(())
     }
 
-    /// nginx logs an error for each call that it ends, and for each failure that it counts.
+    /// Checks that nginx has logged no error. It logs one for each call that it ends, and for each
+    /// failure that it counts.
     pub(super) fn check_nginx_log(&self) -> Result<()> {
         let log = fs::read_to_string(&self.nginx_log)?;
         let errors: Vec<_> = log.lines().filter(|it| it.contains("[error]")).collect();
@@ -157,7 +158,8 @@ fn blocks(page: &str, kind: &str) -> String {
     blocks.filter_map(|it| it.strip_prefix(kind)).collect()
 }
 
-/// Adds only what keeps nginx in the foreground, and its files in `folder`.
+/// A complete nginx configuration around `servers`. It adds only what keeps nginx in the
+/// foreground, and its files in `folder`.
 fn nginx_config(folder: &Path, servers: &str) -> String {
     let folder = folder.display();
     let user = if geteuid().is_root() {

@@ -1,4 +1,5 @@
-//! The kinds of clients that wait for a scope. Each frees the scope as soon as it has it.
+//! The kinds of clients that wait for a scope. Each client releases the scope as soon as it is
+//! granted.
 
 use std::time::Duration;
 
@@ -56,7 +57,8 @@ impl Waiter {
         Ok(())
     }
 
-    /// A generated stub, which retries after an election and after HAProxy's 504, and nothing else.
+    /// Waits through a generated stub, which retries only after an election and after HAProxy's
+    /// 504.
     pub(super) async fn grpc(self) -> Result<()> {
         let session = self.direct.open(&self.holder, "1h").await?;
         let request = AcquireRequest {
@@ -72,7 +74,7 @@ impl Waiter {
                 Ok(grant) => break grant.into_inner().epoch,
                 Err(status) => status,
             };
-            // Only this proxy ends the call. A busy machine can cause an election.
+            // Only HAProxy in HTTP mode ends the call. A busy machine can cause an election.
             let is_cut = self.front.name == "haproxy-http" && status.message().contains("504");
             let is_election = matches!(
                 reason_of(&status),

@@ -135,7 +135,8 @@ async fn the_backups_tokens_are_listed_and_a_new_operator_ends_the_operators_one
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_backup_is_named_and_a_new_operator_closes_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
-    // Tokens close no cluster. These are too many to list, and their names would reorder a line.
+    // Tokens alone do not close a cluster. These tokens are too many to list, and their names have
+    // a character that would reorder a line of output.
     for number in 0..25 {
         let principal = format!("bot\u{202e}{number}");
         let token = json!({"principal": principal, "label": "a", "hash": format!("{number:042}A")});

@@ -1,4 +1,5 @@
-//! A node that is cut off answers with current data or with an error, never with what it has.
+//! A node that is cut off answers with current data or with an error, never with its own stale
+//! data.
 
 use std::io::Cursor;
 
@@ -10,7 +11,8 @@ use epoch_tests::proxy::{Pass, Proxies};
 use epoch_tests::scale;
 use epochd_store::snapshot::Backup;
 
-/// The grants in a backup that is fetched as older versions of `epochctl` do it: with one call.
+/// The number of grants in a backup that is fetched with a single call, as older versions of
+/// `epochctl` do.
 async fn grants_in_backup(endpoints: &str) -> Result<usize> {
     let (mut parts, mut bytes) = (scale::client(endpoints)?.backup().await?, Vec::new());
     while let Some(part) = parts.next().await? {
@@ -36,7 +38,7 @@ async fn a_backup_has_all_that_was_acknowledged_though_its_first_node_is_cut_off
     }
     let node = cluster.client(cut)?.without_retries();
     let is_refused = async |path| anyhow::Ok(node.get(path, &[]).await?.status == 503);
-    // It still takes itself for the leader.
+    // The node that is cut off still believes that it is the leader.
     let (backup, audit) = tokio::try_join!(is_refused("/v1/backup"), is_refused("/v1/audit"))?;
     ensure!(backup && audit);
     let leader = cluster.client(cluster.leader_among(&[one, other]).await?)?;

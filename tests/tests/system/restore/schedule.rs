@@ -12,14 +12,14 @@ use epochd_store::snapshot::Backup;
 const AGE: &str = "epochd_backup_age_seconds";
 const FAILED: &str = "epochd_backups_failed_total";
 
-/// Takes effect at the node's next start.
+/// Sets a node's backup schedule, which takes effect at the node's next start.
 fn schedule(cluster: &mut Cluster, id: u64, dir: &Path, interval: &str) -> Result<()> {
     cluster.set_environment(id, "EPOCHD_BACKUP_DIR", dir)?;
     cluster.set_environment(id, "EPOCHD_BACKUP_INTERVAL", interval)?;
     cluster.set_environment(id, "EPOCHD_BACKUP_KEEP", "2")
 }
 
-/// Oldest first.
+/// The backups in `dir`, oldest first.
 fn backups(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = folder::files(dir)?;
     files.retain(|file| file.extension().is_some_and(|it| it == "backup"));
@@ -33,7 +33,7 @@ fn grants_in_newest(dir: &Path) -> Result<usize> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_share_a_folder_outlast_its_failure_and_write_nothing_stale() -> Result<()> {
-    // With permissions: the schedule has no credential.
+    // The cluster has permissions, to show that scheduled backups need no credential.
     let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
     let token = fs::read_to_string(cluster.path().join("operator.token"))?;
     cluster.call_as(token.trim());

@@ -12,7 +12,8 @@ use tokio::net::{TcpSocket, TcpStream};
 
 const HELD: &str = "held";
 
-/// The far cluster advertises the near one's address, and is reached at another, as by a tunnel.
+/// The far cluster advertises the near cluster's address, and is reached at another address, as
+/// through a tunnel.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn no_call_reaches_another_cluster_or_waits_for_an_address_that_drops_packets() -> Result<()>
@@ -28,7 +29,7 @@ async fn no_call_reaches_another_cluster_or_waits_for_an_address_that_drops_pack
     tokio::try_join!(near.start_all(), far.start_all())?;
     JsonGrant::acquire(far.client(1)?, HELD).await?;
 
-    // An attempt at an address that drops packets would outlast the test.
+    // With these time-outs, a try at an address that drops packets would outlast the test.
     let patient = Options {
         deadline: Duration::MAX,
         attempt_timeout: Duration::MAX,
@@ -61,7 +62,7 @@ async fn no_call_reaches_another_cluster_or_waits_for_an_address_that_drops_pack
     near.unharmed()
 }
 
-/// Only `cluster` knows that [`HELD`] is held.
+/// Checks that `client` calls `cluster`. Only that cluster knows that [`HELD`] is held.
 async fn stays_with(cluster: &Cluster, client: &Client) -> Result<()> {
     let (holder, scope): (_, Scope) = ("second".parse()?, HELD.parse()?);
     for _ in 0..3 {
@@ -81,7 +82,7 @@ async fn stays_with(cluster: &Cluster, client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// This protects a client behind a load balancer that chooses a node for each call.
+/// This refusal protects a client behind a load balancer that chooses a node for each call.
 async fn a_node_refuses_a_call_for_another_cluster(one: &Cluster, other: &Cluster) -> Result<()> {
     const HEADER: &str = "epochd-cluster";
     let http = reqwest::Client::builder().no_proxy().build()?;

@@ -1,4 +1,5 @@
-//! `epochctl acquire` tells the truth if its first attempt arrives after the retry was refused.
+//! `epochctl acquire` reports the true outcome if its first try arrives after the retry was
+//! refused.
 
 use anyhow::{Context as _, Result};
 use epoch_tests::cluster::Cluster;
@@ -7,11 +8,11 @@ use tonic::Code;
 
 use super::relay::{self, Call};
 
-/// When the scope becomes free, and the first attempt arrives.
+/// The moment at which the scope becomes free and the first try arrives.
 #[derive(Clone, Copy, PartialEq)]
 enum Arrival {
     BeforeCancel,
-    /// Before the cancel too, and its grant is revoked at once.
+    /// Like `BeforeCancel`, but the first try's grant is revoked at once.
     Revoked,
     AfterExit,
 }

@@ -15,7 +15,7 @@ use tonic::Code;
 
 use super::relay::{self, Call};
 
-/// More than a record remembers.
+/// More writes than a record remembers.
 const MANY: usize = 20;
 
 async fn hold(cluster: &Cluster, scope: &str) -> Result<Grant> {
@@ -48,8 +48,8 @@ async fn record(endpoints: &str, grant: &Grant, command: &[&str]) -> Result<Proc
     run_epochctl(endpoints, &[&verb, &held[..], &command[1..]].concat()).await
 }
 
-/// The command's first attempt gets no answer, and `meanwhile` runs before its retry. Also returns that
-/// attempt.
+/// Runs a command whose first try gets no answer, and runs `meanwhile` before the retry. Returns
+/// the command's output and that first try.
 async fn retried(
     cluster: &Cluster,
     grant: &Grant,
@@ -78,8 +78,8 @@ async fn retried(
     Ok((output, first.context("no write")?))
 }
 
-/// Gives `worker` an endpoint at which its first write gets no answer. That attempt reaches the node
-/// just before the worker reads the record.
+/// Gives `worker` an endpoint at which its first write gets no answer. That first try reaches the
+/// node just before the worker reads the record.
 pub(crate) async fn with_a_late_first_write(
     worker: impl AsyncFnOnce(&str) -> Result<()>,
 ) -> Result<()> {

@@ -1,4 +1,4 @@
-//! A gRPC proxy that leaves the fate of each unary call to the test.
+//! A gRPC proxy that lets the test decide what happens to each unary call.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ pub(super) struct Call {
     reply: SendResponse<Bytes>,
 }
 
-/// Returns the proxy's address, and its calls.
+/// Starts a proxy in front of `node`. Returns the proxy's address, and the calls that reach it.
 pub(super) async fn start(node: String) -> Result<(String, UnboundedReceiver<Call>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
@@ -46,7 +46,7 @@ async fn serve(caller: TcpStream, node: String, arrivals: UnboundedSender<Call>)
                 message,
                 reply,
             };
-            // The caller then makes single calls.
+            // Refuse the batch stream, so that the caller makes single calls.
             if call.is("epochd.v1.BatchService") {
                 return call.fail(Code::Unimplemented).ok();
             }
@@ -80,7 +80,7 @@ impl Call {
     /// Makes the call, and gives the caller the answer.
     pub(super) async fn pass_on(mut self) -> Result<()> {
         let (mut head, mut body) = self.send().await?.into_parts();
-        // The caller would follow this hint, and go round the proxy.
+        // Remove the leader hint. The caller would follow it, and bypass the proxy.
         head.headers.remove("epochd-leader");
         let is_whole = head.headers.contains_key("grpc-status");
         let mut rest = self
@@ -106,7 +106,7 @@ impl Call {
     }
 }
 
-/// A body that is shorter than HTTP/2's first window.
+/// Reads a whole body, which must be shorter than HTTP/2's initial window.
 async fn read(body: &mut RecvStream) -> Result<Bytes> {
     let mut whole = Vec::new();
     while let Some(part) = body.data().await {

@@ -1,4 +1,5 @@
-//! `epochctl release` tells the truth if its answer is lost, and its retry finds the next holder.
+//! `epochctl release` reports the true outcome if its answer is lost, and its retry finds the next
+//! holder.
 
 use anyhow::Result;
 use epoch_tests::cluster::{Cluster, number};
@@ -15,7 +16,8 @@ enum Case {
     LookDenied,
     /// The same session takes the scope again.
     HeldAgain,
-    /// The holder releases it, and the command names another session with the same holder name.
+    /// The holder releases the scope, and the command names another session with the same holder
+    /// name.
     OfStranger,
 }
 

@@ -1,4 +1,4 @@
-//! `epochctl` tells the truth about a change whose first answer was lost.
+//! `epochctl` reports the true outcome of a change whose first answer was lost.
 
 use std::fs;
 use std::sync::Arc;

@@ -12,8 +12,9 @@ use tokio::process::Command;
 use super::job::{RunJob, UNTIL_GO};
 use super::loss::LOST;
 
-/// Every process of this script inherits a lock on the file `alive`. The two that keep forking stop
-/// by themselves once the test's folder is gone. Only a subreaper catches `hop` outside its group.
+/// Every process of this script inherits a lock on the file `alive`. The two processes that keep
+/// forking stop by themselves once the test's folder is gone. Only a subreaper catches `hop`
+/// outside its group.
 const RUNAWAYS: &str = r#"
     exec 9> alive 2> /dev/null; flock 9
     timeout 1h sh -c 'trap "echo > terminated; exit" TERM; echo > group; sleep 600 & wait' &
@@ -43,7 +44,7 @@ async fn no_descendant_outlives_a_revoke_the_command_or_run() -> Result<()> {
     shell.json("revoke revoked").await?;
     run.output().await?.exits(LOST, &["EPOCH_SUPERSEDED"])?;
     none_is_left(&job)?;
-    // TERM came first, also in another group and for a stopped process.
+    // SIGTERM came before SIGKILL, even for a process in another group and for a stopped process.
     job.read("terminated").await?;
     job.read("woken").await?;
 
@@ -83,7 +84,8 @@ async fn a_child_from_before_run_is_left_alone(shell: &Shell) -> Result<()> {
     job.read("survived").await.map(drop)
 }
 
-/// A second TERM would abort its cleanup.
+/// A command under two nested `run`s must get only one SIGTERM, because a second would abort its
+/// cleanup.
 async fn a_command_under_a_second_run_gets_one_term(shell: &Shell) -> Result<()> {
     const COUNTER: &str = r#"
 import os, signal
@@ -107,7 +109,7 @@ print("terms:", seen.count(signal.SIGTERM))
     job.read("counting").await?;
     run.signal(Signal::TERM)?;
     job.read("terminated").await?;
-    // USR1 takes the same way, so it arrives after any copy of TERM.
+    // SIGUSR1 takes the same path, so it arrives after any duplicate of SIGTERM.
     run.signal(Signal::USR1)?;
     assert_eq!(run.output().await?.stdout, "terms: 1\n");
     Ok(())

@@ -52,7 +52,7 @@ impl<'a> RunJob<'a> {
         self.command_under(None, flags, script)
     }
 
-    /// The same, with a signal option of `env`.
+    /// Like [`command`](Self::command), with a signal option for `env`.
     pub(super) fn command_under(
         &self,
         env: Option<&str>,
@@ -67,7 +67,8 @@ impl<'a> RunJob<'a> {
         let line = format!("run {} --holder runner {ttl} {flags} -- sh -c", self.scope);
         let mut command = self.shell.command_under(env, line)?;
         command.arg(script).current_dir(&self.folder);
-        // A `run` that is killed leaves its folder.
+        // Use the job's folder as `TMPDIR`, because a `run` that is killed leaves its own folder
+        // behind.
         command.env("TMPDIR", &self.folder);
         Ok(command)
     }
@@ -85,12 +86,14 @@ impl<'a> RunJob<'a> {
     /// Starts a script that keeps writing `beat` from another session, and stops its `run` with a
     /// signal.
     pub(super) async fn suspended(&self, flags: &str, signal: Signal) -> Result<Subprocess> {
-        // `sleep &` forks. A shell that is stopped in the middle of a vfork never shows state `T`.
+        // The script uses `sleep &`, which forks. A plain `sleep` would vfork, and a shell that is
+        // stopped in the middle of a vfork never shows state `T`.
         let script = "echo $EPOCH_CERT_FILE > certificate
             setsid sh -c 'echo $$ > ready
                 until test -e go; do echo > beat; sleep 0.02 & wait; done' &
             wait; exit 7";
-        // As a shell with job control starts it. Otherwise the kernel may discard SIGTSTP.
+        // Start `run` in its own process group, as a shell with job control does. Otherwise the
+        // kernel may discard SIGTSTP.
         let run = Subprocess::spawn(self.command(flags, script)?.process_group(0))?;
         self.read("beat").await?;
         run.signal(signal)?;
@@ -123,7 +126,7 @@ impl<'a> RunJob<'a> {
         Ok(())
     }
 
-    /// Waits until that process has ended.
+    /// Waits until the process whose id is in a file has ended.
     pub(super) async fn ends(&self, name: &str) -> Result<()> {
         wait::until(&format!("{name} ends"), async || self.has_ended(name).await).await
     }

@@ -46,7 +46,7 @@ pub(super) async fn never_resumes(job: &RunJob<'_>, run: Subprocess, reason: &st
 #[ignore = "too slow for core: run scripts/test system"]
 async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
-    // After a loss the grace is short, whatever was asked for.
+    // After a loss the grace period is short, whatever `--grace` says.
     let job = RunJob::new(&shell, "long-grace")?;
     let run = job.start("--grace 10m", FAMILY).await?;
     shell.json("revoke long-grace").await?;
@@ -69,13 +69,14 @@ async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result
 async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Result<()> {
     const TTL: &str = "--ttl 3s";
     let mut shell = Shell::with_nodes(1).await?;
-    // It reports progress for longer than the stall limit and the TTL together, and then hangs.
+    // The command reports progress for longer than the stall limit and the TTL together, and then
+    // hangs.
     let stalls = RunJob::new(&shell, "stalls")?;
     let work = "for step in $(seq 100); do touch $EPOCH_PROGRESS_FILE; sleep 0.05; done";
     let flags = format!("{TTL} --stall-limit 1s");
     let stalls_run = stalls.spawn(&flags, &format!("{work}; {UNTIL_GO}"))?;
 
-    // It is killed when its lease ends, while `run` is still stopped.
+    // The command is killed when its lease ends, while `run` is still stopped.
     let stopped = RunJob::new(&shell, "stopped")?;
     let stopped_run = stopped.suspended(TTL, Signal::STOP).await?;
     stopped.ends("ready").await?;

@@ -1,5 +1,5 @@
-//! The code that `run` uses on macOS, where it is no subreaper. `scripts/test versions` also runs the other
-//! tests of `run` that way.
+//! The code that `run` uses on macOS, where it is not a subreaper. `scripts/test versions` also
+//! runs the other tests of `run` with that code.
 
 use anyhow::{Result, ensure};
 use epoch_tests::command_line::Subprocess;
@@ -10,7 +10,8 @@ use super::job::{RunJob, UNTIL_GO};
 use super::loss::LOST;
 use super::watchdog::pid;
 
-/// Starts three processes that ignore TERM. Each can be found in only one way.
+/// A script that starts three processes that ignore TERM. Each of them can be found in only one
+/// way.
 const HIDERS: &str = r#"
     exec > /dev/null 2>&1; echo $PPID > watchdog
     hide='trap "" TERM; echo $$ > $0; while test -e $0; do sleep 1; done'
@@ -19,7 +20,7 @@ const HIDERS: &str = r#"
     (env -i setsid sh -c "$hide" by-parent & wait) &"#;
 const NAMES: [&str; 3] = ["by-variable", "by-group", "by-parent"];
 
-/// Starts it as `nohup` does.
+/// Starts [`HIDERS`] under a `run` that ignores SIGHUP, as under `nohup`.
 async fn start(job: &RunJob<'_>) -> Result<Subprocess> {
     let script = format!("{HIDERS} kill -HUP $$; {UNTIL_GO}; exit 3");
     let mut command = job.command_under(Some("--ignore-signal=HUP"), "--grace 200ms", &script)?;

@@ -44,7 +44,8 @@ async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Resul
     until_state(job.read("ready").await?, 'T').await?;
     ends(&job, run, &[term], 143).await?;
 
-    // The command never gets the terminal, so it would stay stopped.
+    // The command never gets the terminal, so after these signals it would stay stopped forever.
+    // `run` ends it instead.
     for name in ["TTIN", "TTOU"] {
         let job = RunJob::new(&shell, name)?;
         let run = job.spawn("", &format!("echo $$ > ready; kill -{name} $$"))?;
@@ -55,7 +56,8 @@ async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Resul
     let run = job.spawn("", "echo $$ > ready; kill -TERM $PPID; exec sleep 600")?;
     ends(&job, run, &[], 143).await?;
 
-    // User signals start no grace: their handlers take longer than it.
+    // SIGUSR1 and SIGUSR2 start no grace period. To show that, their handlers take longer than the
+    // grace period.
     let job = RunJob::new(&shell, "user-signals")?;
     let traps = r#"for name in USR1 USR2; do trap "sleep 0.3; echo > $name" $name; done"#;
     let run = job
@@ -68,7 +70,8 @@ async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Resul
     job.go()?;
     ends(&job, run, &[], 7).await?;
 
-    // What the parent of `run` ignores stays ignored, also in the command. What it blocks is unblocked.
+    // A signal that the parent of `run` ignores stays ignored, also in the command. A signal that
+    // the parent blocks is unblocked.
     let survives = format!("kill -HUP $$; kill -INT $$; {UNTIL_GO}");
     for (name, env, script, signals, code) in [
         (
@@ -129,7 +132,7 @@ async fn no_signal_to_run_leaves_the_command_running() -> Result<()> {
     let harmless = [S::CHILD, S::CONT, S::URG, S::WINCH, S::PIPE];
     let stopping = [S::STOP, S::TSTP, S::TTIN, S::TTOU];
     let forwarded = [S::TERM, S::INT, S::HUP, S::QUIT, S::USR1, S::USR2];
-    // Rust's handler for stack overflows takes the first SEGV or BUS.
+    // Rust's handler for stack overflows swallows the first SEGV or BUS.
     let crashing = [S::KILL, S::ILL, S::TRAP, S::FPE, S::SYS, S::SEGV, S::BUS];
     let check = async |number: i32| {
         let is_in = |signals: &[Signal]| signals.iter().any(|it| it.as_raw() == number);
@@ -164,7 +167,8 @@ async fn no_signal_to_run_leaves_the_command_running() -> Result<()> {
         }
         job.has_ended("daemon").await
     };
-    // The C library keeps 32 and 33 for itself. They crash `run`, or are ignored.
+    // The C library reserves the signals 32 and 33. They are left out, because they either crash
+    // `run` or are ignored.
     let numbers: Vec<_> = (1..=31).chain(34..=64).collect();
     for numbers in numbers.chunks(8) {
         let checks = numbers.iter().map(async |&number| {

@@ -17,7 +17,8 @@ pub(super) fn pid(id: impl ToString) -> Result<Pid> {
 #[ignore = "too slow for core: run scripts/test system"]
 async fn run_and_its_watchdog_each_end_the_command_if_the_other_is_killed() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
-    // As `kill -9 %1` does. A descendant that checks its lease during the grace learns of the loss.
+    // Kill `run` as `kill -9 %1` does. A descendant that checks its lease during the grace period
+    // learns of the loss.
     let job = RunJob::new(&shell, "run")?;
     let epochctl = std::path::absolute(binary("epochctl")?)?;
     let script = format!(

@@ -46,7 +46,7 @@ async fn serves_calls(cluster: &Cluster, id: u64) -> Result<()> {
 
 async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
     let client = cluster.client(id)?;
-    // A peer that has been silent for half a second has fewer fields.
+    // The status of a peer that has been silent for half a second has fewer fields.
     let status = wait::until("the node hears its peers and a leader", async || {
         let status = client.cluster().await?;
         let nodes = array(&status, "nodes")?.iter();
@@ -70,7 +70,7 @@ async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
         if node["id"] != status["node"] {
             fields += " round_trip_us";
         }
-        // Absent before a node's first flush, and after slow ones.
+        // `flush_us` is absent before a node's first flush, and after slow flushes.
         if node.get("flush_us").is_some() {
             fields += " flush_us";
         }

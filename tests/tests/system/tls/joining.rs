@@ -1,4 +1,5 @@
-//! `epochd join` makes a folder only with a CA by which the node and its cluster accept each other.
+//! `epochd join` makes a folder only if the given CA lets the node and its cluster accept each
+//! other.
 
 use std::fs;
 use std::path::Path;
@@ -25,7 +26,7 @@ async fn join_token(cluster: &Cluster) -> Result<String> {
     Ok(text(&added.json()?, "join_token")?.to_owned())
 }
 
-/// Stores the CA in `keys`, and runs `join`. It must make a folder if and only if it succeeds.
+/// Stores the CA in `keys`, and runs `join`. `join` must make a folder if and only if it succeeds.
 async fn join(keys: &Path, token: &str, cas: &[&str], key: &str) -> Result<ProcessOutput> {
     let scratch = tempfile::tempdir()?;
     let folder = scratch.path().join("node");
@@ -91,7 +92,7 @@ async fn the_wrong_ca_is_refused_and_an_intermediate_joins_during_a_rotation() -
         .await?
         .exits(0, &[])?;
 
-    // With that last CA, which the leader knows only by its root.
+    // Join a real node with the last CA, which the leader knows only by its root.
     let node = cluster.join().await?;
     cluster.start_node(node)?;
     eventually!(

@@ -38,7 +38,7 @@ async fn tenants() -> Result<Cluster> {
 
 async fn signed_in(cluster: &Cluster, principal: &str) -> Result<Viewer> {
     let mut viewer = Viewer::new(cluster, 1)?;
-    // As pasted from a file.
+    // The token has the whitespace that it would have if it were pasted from a file.
     let form = format!("token=+{}%0D%0A", token(principal));
     let reply = viewer.submit("/ui/sign-in?prefix=a%2F", form).await?;
     ensure!(reply.status() == 303, "{reply:?}");
@@ -168,7 +168,8 @@ async fn a_tenant_cannot_tell_whether_anothers_scope_is_held_was_held_or_never_w
     client.release("b/1", &session, epoch).await?.ok()?;
     assert_eq!(replies().await?, never_held);
 
-    // The stream keeps its timeline, but not the right to see it.
+    // An open stream has cached its timeline, but must stop showing it when the permission is
+    // revoked.
     let mut events = team.events("?scope=c/1").await?;
     events.until("timeline", "No grant is known").await?;
     let revoke = json!({"principal": "team", "prefix": "c/"});

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::acquire_many;
 use super::viewer::{Viewer, between, section, unescaped};
 
-/// The parts must be in the section, in this order.
+/// Checks that the section `id` contains these parts, in this order.
 fn tells(html: &str, id: &str, parts: &[&str]) -> Result<()> {
     let shown = section(html, id)?;
     let mut rest = shown.as_str();
@@ -30,7 +30,7 @@ async fn a_follower_tells_who_held_a_scope_and_why_it_ended_even_without_a_quoru
     let unknown = events.until("timeline", "No grant is known").await?;
     tells(&unknown, "verdict", &["free a"])?;
 
-    // Free before and after: only the timeline changes.
+    // The scope is free before and after this grant, so only the timeline changes.
     let brief = client.open("brief", "1h").await?;
     let epoch = number(&client.acquire("a", &brief, 1).await?.ok()?, "epoch")?;
     client.release("a", &brief, epoch).await?.ok()?;
@@ -164,7 +164,7 @@ async fn a_lost_file_of_the_history_shows_as_a_gap() -> Result<()> {
     let files = || folder::files(&cluster.folder(1).join("history")).unwrap_or_default();
     let mut request_id = 1;
     while files().len() < 4 {
-        // Hashes, because the history is compressed.
+        // Use hashes as names, because the history is compressed.
         let name = |n| {
             (0..8)
                 .map(|part| token_hash(&format!("{n}.{part}")))

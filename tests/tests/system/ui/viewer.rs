@@ -124,7 +124,7 @@ pub(super) fn section(html: &str, id: &str) -> Result<String> {
 }
 
 pub(super) fn unescaped(html: &str) -> String {
-    // The ampersand is last, so that nothing is unescaped twice.
+    // The ampersand is unescaped last, so that nothing is unescaped twice.
     let unescape =
         |text: String, it: char| text.replace(&format!("&#{};", u32::from(it)), &it.to_string());
     "<>\"'&".chars().fold(html.to_owned(), unescape)

@@ -8,7 +8,8 @@ use serde_json::json;
 
 use super::{Site, Writer, is_superseded, succeeds};
 
-/// A dies between its write and the answer. A repeats the intent, and then its successor does.
+/// Holder A dies between its write and the answer. A repeats the intent, and then its successor
+/// repeats it too.
 pub(crate) async fn an_intent_takes_effect_once<S: Site>(shell: &Shell, site: &S) -> Result<()> {
     let with_intent = async |writer, text| {
         let mut write = site.write(writer, text).await?;
@@ -74,7 +75,8 @@ pub(crate) async fn awkward_scopes_get_distinct_fences(
         let check = async {
             let a = Writer::take(shell, "a", scope, "10m").await?;
             let b = Writer::take(shell, "b", scope, "10m").await?;
-            // A fence that it shared with an earlier scope would have a revision already.
+            // If this scope shared its fence with an earlier scope, the fence would have a revision
+            // already.
             let flags = ["--scope", scope, "--expected-revision", "0"];
             succeeds(site.write(&b, "text").await?.args(flags)).await?;
             is_superseded(&run(&mut site.advance(&a)?).await?)

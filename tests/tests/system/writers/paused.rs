@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 /// What keeps a write at its point.
 pub(crate) enum Hold {
-    /// A process, and the signal to it that lets the write go on.
+    /// A process, and the signal to that process that lets the write continue.
     Process(u32, Signal),
     Request(Box<Exchange>, S3Proxy),
 }
@@ -29,7 +29,8 @@ fn pid(id: u32) -> Result<Pid> {
 }
 
 impl Paused {
-    /// `reached` gets the process id, and returns when the write is held.
+    /// Starts a write, and stops it at its point. `reached` gets the process id, and returns when
+    /// the write is held.
     pub(crate) async fn start(
         mut write: Command,
         reached: impl AsyncFnOnce(u32) -> Result<Hold>,
@@ -49,8 +50,8 @@ impl Paused {
     pub(crate) async fn end(mut self, signal: Signal) -> Result<ProcessOutput> {
         let mut _proxy = None;
         match self.leftovers.hold.take().context("nothing holds it")? {
-            // strace dies with the group. It may have swallowed the STOP, so killing it first could
-            // let the write run to its end.
+            // strace dies with the group. strace may have swallowed the SIGSTOP, so killing it
+            // first could let the write run to its end.
             Hold::Process(_, release) if release == Signal::KILL && signal == Signal::KILL => {}
             Hold::Process(id, release) => kill_process(pid(id)?, release)?,
             Hold::Request(exchange, proxy) => {

@@ -85,7 +85,7 @@ async fn play_one<S: Site>(
         let found = site.read().await?;
         ensure!(found == *expected, "after {step:?}, it has {found}");
     }
-    // As if A had been paused between two writes.
+    // A new write of A is refused too, as if A had been paused between two writes.
     is_superseded(&run(site.write(&a, &late).await?.args(flags)).await?)?;
     ensure!(site.read().await? == next);
     Ok(())

@@ -1,4 +1,4 @@
-//! What is forgotten, and that no late write passes afterwards.
+//! Which scopes are forgotten, and that no late write passes afterwards.
 
 use anyhow::Result;
 
@@ -23,7 +23,7 @@ async fn only_unused_scopes_go_and_every_matching_floor_binds() -> Result<()> {
     )
     .await?;
     db.run(&used).await?;
-    // By the epochs no time has passed, as if the database's clock had jumped ahead.
+    // Judged by the epochs, no time has passed, as if the database's clock had jumped ahead.
     db.pass("31d").await?;
     db.run("SELECT sweep()").await?;
     assert_eq!(
@@ -50,7 +50,7 @@ async fn only_unused_scopes_go_and_every_matching_floor_binds() -> Result<()> {
         assert_eq!(db.write(&write).await, expected);
     }
 
-    // An override's fence opens nothing, and its cutoff becomes a floor.
+    // The fence that an override creates admits no old grant, and its cutoff later becomes a floor.
     let by_hand = "CREATE TABLE public.job (id text); SELECT protect('job', 'jobs/slow/{id}');
         SELECT override('test'); INSERT INTO job VALUES ('a')";
     db.run(by_hand).await?;
@@ -84,7 +84,8 @@ async fn a_scope_stays_while_a_call_is_open_or_lately_resolved() -> Result<()> {
     Ok(())
 }
 
-/// A late writer takes its snapshot. Only then come the rule, its successor and the sweep.
+/// A late writer takes its snapshot. Only afterwards is the rule set, the successor admitted, and
+/// the scope swept.
 async fn write_from_an_old_snapshot(db: &Database, level: &str, scope: &str) -> Result<String> {
     let late = db.open("app", level).await?;
     db.run(&format!(

@@ -9,7 +9,7 @@ use super::{DONE, Database, LEVELS, admit_once, answer, begin_call, certificate,
 async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<()> {
     let db = Database::new().await?;
     for revision in ["1", "2", "3"] {
-        // One transaction, so that no sweep comes before either lookup.
+        // Use one transaction, so that no sweep comes before either lookup.
         db.app.batch_execute("BEGIN").await?;
         assert_eq!(db.write(&admit_once("mail", 1)).await, revision);
         assert_eq!(db.write(&begin_call("call", 1)).await, "t");
@@ -21,7 +21,7 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
         db.pass("10 min").await?;
     }
 
-    // A call that ends late is replayed from then on, also to a successor.
+    // A call that ends late is replayed from the time when it ends, also to a successor.
     assert_eq!(db.write(&begin_call("slow", 1)).await, "t");
     db.pass_and_sweep("8d").await?;
     assert_eq!(db.write(&finish_call("slow", DONE)).await, "1");
@@ -31,7 +31,7 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
     assert_eq!(db.scopes_in("intent").await, "");
     assert_eq!(db.scopes_in("guess").await, "");
 
-    // However many come after it.
+    // An intent is replayed however many intents come after it.
     assert_eq!(db.write(&admit_once("busy", 1)).await, "1");
     let more = format!(
         "UPDATE fence SET intents = 1e9 WHERE scope = 'busy';

@@ -77,7 +77,8 @@ async fn a_sweep_respects_what_has_happened_since_its_snapshot() -> Result<()> {
     Ok(())
 }
 
-/// Copies the rows of the scope `model` for 200 jobs: verifying that many certificates would be slow.
+/// SQL that copies the rows of the scope `model` for 200 jobs, because verifying that many
+/// certificates would be slow.
 const ADD_JOBS: &str = "DO $$ DECLARE name text; BEGIN
     FOREACH name IN ARRAY '{fence, intent, guess, call_order, proof}'::text[] LOOP
         EXECUTE format('INSERT INTO %1$s SELECT job.* FROM %1$s model, generate_series(1, 200) n,
@@ -122,7 +123,7 @@ mod slow {
     #[ignore = "needs tools (postgres): run scripts/test slow"]
     async fn a_batch_reads_only_its_own_pages() -> Result<()> {
         let db = Database::new().await?;
-        // The plans are made while the tables are tiny.
+        // Let PostgreSQL make its query plans while the tables are tiny.
         for epoch in 1..8 {
             db.run(&admit_once("jobs/a", epoch)).await?;
             db.pass("31d").await?;
@@ -136,7 +137,7 @@ mod slow {
         WHERE relnamespace = 'epoch_guard'::regnamespace AND relname !~ 'forget_rule'";
         let sweep = format!("BEGIN; SELECT sweep(); {read}");
         let most: u64 = db.read(&sweep).await.parse()?;
-        // A scan of any table or index would reach 5,000.
+        // A full scan of any table or index would read 5,000 rows.
         assert!((1..5_000).contains(&most), "{most}");
         let left: u64 = db.read("SELECT count(*) FROM fence").await.parse()?;
         assert!((4_500..4_900).contains(&left), "{left}");
