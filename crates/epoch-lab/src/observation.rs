@@ -1,4 +1,5 @@
-//! One line of a recording. The JSON names are a stored format: see `docs/reference/drill-history.md` of epochd.
+//! One line of a recording. The JSON names are a stored format: see
+//! `docs/reference/drill-history.md` of epochd.
 //!
 //! Sessions appear as their hashes, and certificates not at all, so a recording holds no secret.
 

@@ -75,7 +75,7 @@ bugs! {
     HungVoterCounts,
     /// A follower assumes that the leader has flushed every entry that the leader has sent.
     UnflushedAsLost,
-    /// A vote counts as fresh when it arrives, however long ago it was cast.
+    /// A vote counts as fresh when it arrives, however long ago it was requested.
     LateVoteCounts,
     /// A leader that has stopped sending does not step down, and still counts the answers to its
     /// earlier messages.

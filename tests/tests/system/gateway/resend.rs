@@ -102,7 +102,7 @@ async fn a_retry_takes_over_from_a_dead_gateway(site: &Site, settings: &str) -> 
     Ok(())
 }
 
-/// Before the route had the resend setting, the upstream got the caller's own key. Such a call must
+/// Before the route had `idempotent_for`, the upstream got the caller's own key. Such a call must
 /// not be sent again under the gateway's key.
 async fn a_call_under_another_key_is_not_sent_again(site: &Site, settings: &str) -> Result<()> {
     let before = site.gateway(&format!("{BY_PATH}intent = 'pay'")).await?;

@@ -100,7 +100,7 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
         cluster.ready(id).await?;
         println!("node {id} is ready after {:.1?}", clock::since(started));
         were_caught_up &= cluster.applied(id).await? >= missed;
-        // Stop the leader for good. Otherwise the stopped node could return before the stall shows.
+        // Leave the leader stopped. Otherwise it could return before the stall shows.
         if !were_caught_up {
             cluster.terminate(leader).await?;
             break;

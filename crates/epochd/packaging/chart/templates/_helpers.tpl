@@ -3,7 +3,7 @@
 {{- .Values.fullnameOverride | default $default -}}
 {{- end }}
 
-{{/* Each node's host name is its pod's name under this. */}}
+{{/* The nodes' DNS domain. Each node's host name is its pod's name under this domain. */}}
 {{- define "epochd.domain" -}}
 {{ include "epochd.name" . }}.{{ .Release.Namespace }}.svc
 {{- end }}
@@ -69,7 +69,7 @@ securityContext: {{ toJson .Values.podSecurityContext }}
 {{- define "epochd.container" -}}
 {{- $repository := required "set image.repository to where you pushed the image" .Values.image.repository -}}
 {{- $tag := .Values.image.tag | default .Chart.AppVersion | required "set image.tag, or use the packaged chart" -}}
-{{- /* Through JSON, or the tag 20260131 from a values file would become 2.0260131e+07. */ -}}
+{{- /* Format the tag as JSON. Otherwise the tag 20260131 from a values file would become 2.0260131e+07. */ -}}
 image: {{ print $repository ":" (toJson $tag | trimAll "\"") | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError

@@ -1,7 +1,7 @@
-{{- /* Refuses what the schema cannot express. It renders nothing. */ -}}
+{{- /* Refuses the wrong values that the schema cannot catch. This file renders nothing. */ -}}
 {{- $name := include "epochd.name" . }}
 
-{{- /* A Job's name has at most 63 characters, and the longest suffix needs the rest. */ -}}
+{{- /* A Job's name has at most 63 characters, so this name leaves room for the longest suffix. */ -}}
 {{- if not (regexMatch "^[a-z]([a-z0-9-]{0,40}[a-z0-9])?$" $name) }}
 {{- fail (printf "%q cannot name the objects: set fullnameOverride to at most 42 lower-case letters, digits and hyphens, with a letter first" $name) }}
 {{- end }}
@@ -25,7 +25,7 @@
 {{- fail (printf "the name %s would form a second cluster in place of %s: set fullnameOverride=%[2]s" $name .metadata.name) }}
 {{- end }}
 
-{{- /* A removed member is never ready. */ -}}
+{{- /* Refuse to stop a pod that is ready. Its node still votes, because a removed member is never ready. */ -}}
 {{- range untilStep (int $.Values.replicas) (int .spec.replicas) 1 }}
 {{- $pod := printf "%s-%d" $name . }}
 {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
