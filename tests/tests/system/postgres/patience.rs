@@ -159,8 +159,8 @@ async fn roles_and_the_callers_time_outs_do_not_block_a_successor() -> Result<()
     assert_eq!(db.commit("app", &successor).await?, LOCK_TIMEOUT);
     let problems = db.0.sql("db", "SELECT epoch_guard.problems()").await?;
     assert!(problems.contains("GRANT pg_signal_backend TO guard_owner"));
-    // A patience of an hour does not block the successor, because the guard waits for at most half
-    // of the successor's `lock_timeout`.
+    // The successor's `lock_timeout` is far below this patience. It still ends the stalled holder,
+    // because its own grant (epoch 4, from 1970) is already older than the patience.
     let mend =
         "GRANT pg_signal_backend TO guard_owner; SELECT epoch_guard.configure('patience', '1h')";
     db.0.sql("db", mend).await?;
