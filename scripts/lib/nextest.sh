@@ -26,7 +26,7 @@ nextest() {
     core) selection=() ;;
     system) selection=(--profile system --run-ignored only) ;;
     esac
-    cargo-nextest nextest "$@" "${build[@]}" --locked "${selection[@]}" -- "${filters[@]}"
+    "$tools/nextest/bin/cargo-nextest" nextest "$@" "${build[@]}" --locked "${selection[@]}" -- "${filters[@]}"
 }
 
 # Prints each selected test's binary and name.
