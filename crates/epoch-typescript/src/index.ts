@@ -55,6 +55,7 @@ export {
 } from './errors.js';
 export { Grant } from './grant.js';
 export type { ConnectOptions, Fetch, GrantOptions } from './options.js';
+export { kyselyDialect } from './postgres/index.js';
 export type { Admission, Database, Transaction, TransactionOptions, WriteOptions } from './postgres/index.js';
 export type { PutRecordOptions, RecordChange, RecordInfo, RecordOptions, ScopeRecord } from './records.js';
 export { scope, type ScopeValue } from './scope.js';

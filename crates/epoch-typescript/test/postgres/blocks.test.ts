@@ -4,9 +4,10 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { inspect } from 'node:util';
+import v8 from 'node:v8';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { pgTable, text } from 'drizzle-orm/pg-core';
-import { type Transaction, UsageError } from 'epochd';
+import { kyselyDialect, type Transaction, UsageError } from 'epochd';
 import { CompiledQuery, Kysely, PostgresDialect } from 'kysely';
 import PQueue from 'p-queue';
 import pg from 'pg';
@@ -80,7 +81,7 @@ test('what was prepared in a block cannot be sent after it, in any form', LIMIT,
   const row = subject();
   const insert = row.insert('late', 'note');
   const note = pgTable('note', { id: text() });
-  const kysely = new Kysely<{ note: { id: string } }>({ dialect: new PostgresDialect({ pool }) });
+  const dialects = [kyselyDialect(pool, (pool) => new PostgresDialect({ pool })), new PostgresDialect({ pool })];
   const calls: (() => unknown)[] = [];
   await using g = await client.grant(row.scope);
   await g.transaction(pool, (tx) => {
@@ -94,11 +95,13 @@ test('what was prepared in a block cannot be sent after it, in any form', LIMIT,
     calls.push(() => prepared.execute());
     calls.push(() => tx.query.note.findFirst());
   });
-  await g.transaction(kysely, (tx) => {
-    const built = tx.withoutPlugins().insertInto('note').values({ id: row.id });
-    calls.push(() => built.execute());
-    calls.push(() => tx.executeQuery(CompiledQuery.raw(insert)));
-  });
+  for (const dialect of dialects) {
+    await g.transaction(new Kysely<{ note: { id: string } }>({ dialect }), (tx) => {
+      const built = tx.withoutPlugins().insertInto('note').values({ id: row.id });
+      calls.push(() => built.execute());
+      calls.push(() => tx.executeQuery(CompiledQuery.raw(insert)));
+    });
+  }
   for (const driver of ['postgres', 'postgres3']) {
     await g.transaction((await opened(t, driver)).root as Sql, (tx) => {
       const built = tx`INSERT INTO ${tx('note')} VALUES (${row.id})`;
@@ -218,13 +221,32 @@ test("OpenTelemetry's SQL comments change nothing", LIMIT, async () => {
   const row = subject();
   await run(process.execPath, ['test/postgres/traced.js', row.id], { env });
   const stored = await row.stored();
-  assert.equal(stored.filter((body) => String(body).includes('traceparent')).length, 9);
+  assert.equal(stored.filter((body) => String(body).includes('traceparent')).length, 12);
+});
+
+test('only a Kysely instance without kyselyDialect makes the package hook promises', LIMIT, async (t) => {
+  const onInit = t.mock.method(v8.promiseHooks, 'onInit');
+  await using g = await client.grant(subject().scope);
+  await g.transaction((await opened(t, 'kysely/postgres3')).root, ignore);
+  assert.equal(onInit.mock.callCount(), 0);
+  await g.transaction((await opened(t, 'bare-kysely/postgres3')).root, ignore);
+  assert.equal(onInit.mock.callCount(), 1);
+});
+
+test('kyselyDialect refuses anything but a pool, and a dialect that is built on another pool', LIMIT, async (t) => {
+  const pool = (await opened(t, 'pg')).root as pg.Pool;
+  const onOuterPool = () => new PostgresDialect({ pool });
+  assert.throws(() => kyselyDialect(onOuterPool(), onOuterPool), /UsageError.*a pool of pg or postgres.js first/);
+  assert.throws(() => kyselyDialect(pool, onOuterPool() as never), /UsageError.*a function last/);
+  await using g = await client.grant(subject().scope);
+  const db = new Kysely({ dialect: kyselyDialect(pool, onOuterPool) });
+  await assert.rejects(g.transaction(db, ignore), /UsageError.*does not use the pool/);
 });
 
 test('a driver with other private parts is refused, with the supported versions', LIMIT, async (t) => {
   await using g = await client.grant(subject().scope);
   const sql = { typed: ignore, unsafe: () => Promise.resolve([]) };
-  const kysely = { isTransaction: false, getExecutor: () => ({}) };
+  const kysely = { isTransaction: false, withoutPlugins: ignore, getExecutor: () => ({}) };
   const sessionless = Object.assign(drizzle((await opened(t, 'pg')).root as pg.Pool), { session: undefined });
   for (const db of [sql, kysely, sessionless]) {
     await assert.rejects(g.advance(db as never), /UsageError.*this version of.*use pg 8/);

@@ -1,12 +1,13 @@
 // Each driver behind one interface: with one connection, and with settings that change its rows.
 
-import type { Database, Transaction } from 'epochd';
+import { type Database, kyselyDialect, type Transaction } from 'epochd';
 import type { Dialect } from 'kysely';
 import type { PgDatabase, PgQueryResultHKT } from 'drizzle-orm/pg-core';
 import type { Pool, PoolClient } from 'pg';
 import type { Sql, TransactionSql } from 'postgres';
 
-export const DRIVERS = ['', 'kysely/', 'drizzle/'].flatMap((top) =>
+/** `bare-kysely` is a Kysely instance without `kyselyDialect`, which is deprecated. */
+export const DRIVERS = ['', 'kysely/', 'bare-kysely/', 'drizzle/'].flatMap((top) =>
   ['pg', 'postgres', 'postgres3'].map((low) => top + low),
 );
 /** `grant.transaction` does not take these. */
@@ -28,6 +29,8 @@ export const logged: unknown[] = [];
 
 export async function open(driver: string, url: string): Promise<Db> {
   if (ORMS.includes(driver)) return (await import('./orms.js')).openOrm(driver, url);
+  const dialectOn = <P extends object>(pool: P, create: (pool: P) => Dialect) =>
+    driver.startsWith('bare-') ? create(pool) : kyselyDialect(pool, create);
   if (driver.endsWith('pg')) {
     const { default: pg } = await import('pg');
     const pool = new pg.Pool({ connectionString: url, max: 1 });
@@ -36,8 +39,10 @@ export async function open(driver: string, url: string): Promise<Db> {
       for (const type of [BOOL, BYTEA, INT8, JSON, JSONB]) client.setTypeParser(type, () => 'custom');
     });
     if (driver === 'pg') return overPg(pool);
-    if (driver === 'kysely/pg') {
-      return overKysely(new (await import('kysely')).PostgresDialect({ pool }), () => pool.end());
+    if (driver.includes('kysely')) {
+      const { PostgresDialect } = await import('kysely');
+      const dialect = dialectOn(pool, (pool) => new PostgresDialect({ pool }));
+      return overKysely(dialect, () => pool.end());
     }
     return overDrizzle((await import('drizzle-orm/node-postgres')).drizzle(pool, { logger }), () => pool.end());
   }
@@ -47,7 +52,9 @@ export async function open(driver: string, url: string): Promise<Db> {
   if (driver.startsWith('postgres')) return overPostgres(sql, close);
   if (driver.startsWith('drizzle'))
     return overDrizzle((await import('drizzle-orm/postgres-js')).drizzle(sql, { logger }), close);
-  return overKysely(new (await import('kysely-postgres-js')).PostgresJSDialect({ postgres: sql }), close);
+  const { PostgresJSDialect } = await import('kysely-postgres-js');
+  const dialect = dialectOn(sql, (postgres) => new PostgresJSDialect({ postgres }));
+  return overKysely(dialect, close);
 }
 
 const logger = { logQuery: (...values: unknown[]) => void logged.push(values) };

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { AsyncResource } from 'node:async_hooks';
 import { test } from 'node:test';
 import { drizzle } from 'drizzle-orm/node-postgres';
-import { connect } from 'epochd';
+import { connect, kyselyDialect } from 'epochd';
 import { Kysely, PostgresDialect } from 'kysely';
 import pg from 'pg';
 import postgres from 'postgres';
@@ -62,7 +62,7 @@ test('single connections work, and keep the scope until any form of commit or th
   const single = new pg.Client(server.url());
   const pool = postgres(server.url());
   const kysely = new Kysely({
-    dialect: new PostgresDialect({ pool: new pg.Pool({ connectionString: server.url() }) }),
+    dialect: kyselyDialect(new pg.Pool({ connectionString: server.url() }), (pool) => new PostgresDialect({ pool })),
   });
   t.after(() => Promise.all([single.end(), pool.end({ timeout: 0 }), kysely.destroy()]));
   await single.connect();

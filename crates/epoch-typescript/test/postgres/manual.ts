@@ -3,6 +3,7 @@
 import { eq } from 'drizzle-orm';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { pgTable, text } from 'drizzle-orm/pg-core';
+import { kyselyDialect } from 'epochd';
 import { Kysely, PostgresDialect } from 'kysely';
 import postgres from 'postgres';
 
@@ -21,7 +22,8 @@ await client.withGrant('reports/note', { wait: '30s' }, async (g) => {
 });
 
 const sql = postgres(process.env.DATABASE_URL ?? '');
-const kysely = new Kysely<{ report: { id: string; body: string } }>({ dialect: new PostgresDialect({ pool }) });
+const dialect = kyselyDialect(pool, (pool) => new PostgresDialect({ pool }));
+const kysely = new Kysely<{ report: { id: string; body: string } }>({ dialect });
 const db = drizzle(pool);
 const report = pgTable('report', { id: text(), body: text() });
 const id = 'note';

@@ -19,7 +19,7 @@ export function driverFor(value: unknown): Driver {
   if (has('query', 'connect', 'totalCount')) return pgPool(value as PgPool);
   if (isPgClient(value)) return pgClient(value);
   if (has('unsafe', 'typed')) return postgresJs(value as Sql);
-  if (has('getExecutor', 'isTransaction')) return kysely(value as Kysely);
+  if (has('withoutPlugins', 'isTransaction')) return kysely(value as Kysely);
   if (has('transaction', 'selectDistinctOn')) return drizzle(value as Drizzle, driverFor);
   if (has('transactionProvider', 'client')) return knex(value as Knex);
   if (has('manager', 'createQueryRunner') || has('manager', 'startTransaction')) return driverFor(object.manager);

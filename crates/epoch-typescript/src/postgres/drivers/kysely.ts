@@ -1,51 +1,49 @@
 // Kysely, over any dialect for PostgreSQL.
 
-import { type KyselyConnection, rawQuery, requireReached, surviveDisconnect } from './below-kysely.js';
-import { firstColumn, hasMethods, inTransactionAlready, replaceMethod, unsupported } from './driver.js';
+import { firstColumn, inTransactionAlready, replaceMethod } from './driver.js';
 import type { Driver, Observer } from './driver.js';
+import { type KyselyAccess, type KyselyConnection, rawQuery } from './kysely-connection.js';
+import { loadProbes, throughExecutor } from './kysely-deprecated.js';
+import { hasKyselyDialect, isPlaceholder, throughDialect } from './kysely-dialect.js';
 import { type Loan, ORIGINAL } from './loan.js';
 
 export interface Kysely {
   isTransaction: boolean;
+  introspection: object;
   withPlugin(plugin: object): Kysely;
   withoutPlugins(): Kysely;
   executeQuery(...values: unknown[]): Promise<unknown>;
-  /** Private. */
-  getExecutor(): { provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T> };
   transaction(): { execute<T>(work: (tx: Kysely) => Promise<T>): Promise<T> };
 }
 
 export function kysely(db: Kysely): Driver {
-  if (!hasMethods(db.getExecutor(), 'provideConnection')) throw unsupported('Kysely');
-  let used: KyselyConnection | undefined;
+  const isDeprecated = !hasKyselyDialect(db);
+  // eslint-disable-next-line @typescript-eslint/no-deprecated -- Programs that pass such an instance must keep working.
+  const withAccess = isDeprecated ? throughExecutor(db) : throughDialect(db.withoutPlugins());
+  let used: KyselyAccess | undefined;
   return {
     isPool: !db.isTransaction,
     async query(sql, parameters = []) {
-      const query = rawQuery(sql, parameters);
-      const run = async (connection: KyselyConnection) => {
-        used = connection;
-        surviveDisconnect(connection);
-        // Kysely's log shows parameters. It wraps the method on the object, and not on its class.
-        const ofClass = (Object.getPrototypeOf(connection) as Partial<KyselyConnection>).executeQuery;
-        const execute = (parameters.length > 0 ? ofClass : undefined) ?? connection.executeQuery;
-        const { rows } = await execute.call(connection, query);
-        requireReached(connection);
-        return firstColumn(rows);
+      const run = async (access: KyselyAccess) => {
+        used = access;
+        return firstColumn((await access.execute(rawQuery(sql, parameters))).rows);
       };
       // Later statements skip Kysely's queue, where a ROLLBACK may be waiting for them.
-      return used ? run(used) : db.getExecutor().provideConnection(run);
+      return used ? run(used) : withAccess(run);
     },
-    connection: () => used && { identity: used, observe: observe.bind(undefined, used) },
+    connection: () => used && { identity: used.connection, observe: observe.bind(undefined, used.connection) },
     async transaction(work) {
       if (db.isTransaction) throw inTransactionAlready();
+      if (isDeprecated) await loadProbes();
       return db.transaction().execute(work);
     },
     async lend(loan, block) {
       try {
         return await loan.during(() => block(handleOf(db, loan)));
       } finally {
-        // Older versions send ROLLBACK ahead of the statements in their queue, which would then run outside.
-        await db.getExecutor().provideConnection(() => Promise.resolve());
+        // Wait until Kysely's queue is empty. Older versions of Kysely send ROLLBACK ahead of the
+        // queued statements, which would then run outside the transaction.
+        await withAccess(() => Promise.resolve());
       }
     },
   };
@@ -69,6 +67,7 @@ function handleOf(tx: Kysely, loan: Loan): Kysely {
 function observe(connection: KyselyConnection, observer: Observer): () => void {
   const { executeQuery, streamQuery } = connection;
   const restoreExecute = replaceMethod(connection, 'executeQuery', async (query, ...rest) => {
+    if (isPlaceholder(query)) return executeQuery.call(connection, query, ...rest);
     return (await observer.statement(query.sql, () => executeQuery.call(connection, query, ...rest))) ?? { rows: [] };
   });
   const restoreStream = replaceMethod(connection, 'streamQuery', async function* (...values) {

@@ -85,7 +85,7 @@ function handleOf(client: PgClient, loan: Loan): PgClient {
  * A successor ends a stalled holder's connection. pg then emits `error`, which ends the process if
  * nobody listens. The next statement fails too, and that is where the caller can handle it.
  */
-function catchErrorEvents(client: PgClient): void {
+export function catchErrorEvents(client: PgClient): void {
   // It stays, since the event can come after the transaction's last statement has failed.
   if (!client.listeners('error').includes(ignore)) client.on('error', ignore);
 }

@@ -1,26 +1,19 @@
-// Kysely keeps its driver's connection in a private field. Both pg and postgres.js 3 can end the
-// process when that connection is lost, so an empty statement goes down to find it.
+// Only `kysely-deprecated.ts` loads this file, for a Kysely instance that was made without `kyselyDialect`.
+//
+// Both pg and postgres.js 3 can end the process when a connection is lost, and Kysely keeps their
+// connection in a private field. To find that connection, this file sends an empty statement through Kysely.
 
 import type { EventEmitter } from 'node:events';
 import v8 from 'node:v8';
 import { isDisconnect } from '../failures.js';
 import { unsupported } from './driver.js';
+import { type KyselyConnection, rawQuery } from './kysely-connection.js';
 import { shield, type Statement3 } from './postgres-js-3.js';
-
-export interface KyselyConnection {
-  executeQuery: (query: { sql: string; parameters: unknown[] }, ...rest: unknown[]) => Promise<{ rows: object[] }>;
-  streamQuery: (...values: unknown[]) => AsyncIterable<unknown>;
-}
 
 const seen = new WeakSet<object>();
 /** Connections whose driver was looked for, and was not found as expected. */
 const unreached = new WeakSet<object>();
 const ignore = () => undefined;
-
-/** As Kysely's `CompiledQuery.raw`. Some dialects read its node. */
-export function rawQuery(sql: string, parameters: unknown[] = []) {
-  return { sql, parameters, query: { kind: 'RawNode', sqlFragments: [sql], parameters: [] } };
-}
 
 export function surviveDisconnect(connection: KyselyConnection): void {
   const { executeQuery } = Object.getPrototypeOf(connection) as Partial<KyselyConnection>;

@@ -1,0 +1,172 @@
+// Reaches the connection of a Kysely transaction through Kysely's public dialect interface.
+//
+// A Kysely instance exposes neither its dialect nor its connection. So `kyselyDialect` marks the
+// introspector, which `db.introspection` returns, and its connections answer a placeholder query
+// by calling back into the package.
+
+import { UsageError } from '../../errors.js';
+import { kindOf } from '../../values.js';
+import { viewOf } from '../../view.js';
+import { hasMethods, unsupported } from './driver.js';
+import { type KyselyAccess, type KyselyConnection, type KyselyQuery, rawQuery } from './kysely-connection.js';
+import type { WithAccess } from './kysely-connection.js';
+import { catchErrorEvents, type PgPool } from './pg.js';
+import { type Connection3, shield, type Statement3 } from './postgres-js-3.js';
+
+/** The methods of Kysely's `Dialect`. */
+export interface KyselyDialect {
+  createDriver(): object;
+  createQueryCompiler(): object;
+  createAdapter(): object;
+  createIntrospector(db: never): object;
+}
+
+interface KyselyDriver {
+  acquireConnection: (...values: unknown[]) => Promise<KyselyConnection>;
+}
+
+interface Placeholder extends KyselyQuery {
+  [ON_ACCESS]?: (access: KyselyAccess) => Promise<unknown>;
+}
+
+interface ReservedSql {
+  unsafe(text: string, values?: unknown[], options?: object): Statement3;
+  release(): void;
+}
+
+/** What a wrapped pool has found out about the connections that it handed out. */
+interface PoolState {
+  isUsed: boolean;
+  /** False if postgres.js 3 lacks the private parts that `shield` needs. */
+  isSupported: boolean;
+}
+
+// Both symbols are registered, so that a second copy of the package recognises them.
+const MARK = Symbol.for('epochd.kyselyDialect');
+const ON_ACCESS = Symbol.for('epochd.onKyselyAccess');
+const EXAMPLE = 'kyselyDialect(pool, (pool) => new PostgresDialect({ pool }))';
+
+/**
+ * Makes the dialect for a Kysely instance that you pass to a grant. It does not fence statements by itself: write
+ * through `g.transaction`, or after `g.admit`.
+ *
+ * `pool` is a pg pool or a postgres.js instance. `create` must build the dialect on the pool that it receives: that
+ * pool keeps a lost connection from ending the process. Kysely's log shows the guard's turns on a connection as
+ * queries that consist of a comment. They are not sent to the database.
+ *
+ * @example
+ * new Kysely({ dialect: kyselyDialect(pool, (pool) => new PostgresDialect({ pool })) });
+ * new Kysely({ dialect: kyselyDialect(sql, (postgres) => new PostgresJSDialect({ postgres })) });
+ */
+export function kyselyDialect<P extends object, D extends KyselyDialect>(
+  pool: P,
+  create: (pool: P) => D,
+): Pick<D, keyof KyselyDialect> {
+  const state = { isUsed: false, isSupported: true };
+  const wrapped = wrapPool(pool, state);
+  if (typeof create !== 'function') {
+    throw new UsageError(`kyselyDialect takes a function last, not ${kindOf(create)}; write ${EXAMPLE}`);
+  }
+  const dialect = create(wrapped);
+  return {
+    createDriver: () => answerPlaceholders(dialect.createDriver() as KyselyDriver, state),
+    createQueryCompiler: () => dialect.createQueryCompiler(),
+    createAdapter: () => dialect.createAdapter(),
+    createIntrospector: (db) => Object.assign(dialect.createIntrospector(db), { [MARK]: true }),
+  };
+}
+
+export function hasKyselyDialect(db: { introspection: object }): boolean {
+  try {
+    return MARK in db.introspection;
+  } catch {
+    // A third party's dialect may have no introspector.
+    return false;
+  }
+}
+
+export function isPlaceholder(query: KyselyQuery): boolean {
+  return ON_ACCESS in query;
+}
+
+/** `db` must have no plugins, since they would receive the result of a query that they have not seen. */
+export function throughDialect(db: { executeQuery(query: Placeholder): Promise<unknown> }): WithAccess {
+  return async (use) => {
+    let result: ReturnType<typeof use> | undefined;
+    // An error of `use` can contain the certificate, so it must not reach Kysely's log.
+    const onAccess = (access: KyselyAccess) => (result = use(access)).catch(() => undefined);
+    await db.executeQuery({ ...rawQuery('/* epochd */'), [ON_ACCESS]: onAccess });
+    if (!result) throw unsupported('Kysely');
+    return result;
+  };
+}
+
+function answerPlaceholders(driver: KyselyDriver, state: PoolState): KyselyDriver {
+  const acquire = driver.acquireConnection.bind(driver);
+  const prepared = new WeakSet<KyselyConnection>();
+  driver.acquireConnection = async (...values) => {
+    const connection = await acquire(...values);
+    if (!prepared.has(connection)) prepare(connection, state);
+    prepared.add(connection);
+    return connection;
+  };
+  return driver;
+}
+
+/** Runs before Kysely wraps `executeQuery` for its log, so `unlogged` bypasses the log. */
+function prepare(connection: KyselyConnection, state: PoolState): void {
+  const unlogged = connection.executeQuery.bind(connection);
+  const execute = async (query: KyselyQuery) => {
+    if (!state.isUsed) {
+      throw new UsageError(`the dialect does not use the pool that kyselyDialect gave it; write ${EXAMPLE}`);
+    }
+    const result = await (query.parameters.length > 0 ? unlogged(query) : connection.executeQuery(query));
+    if (!state.isSupported) throw unsupported('postgres.js');
+    return result;
+  };
+  connection.executeQuery = (query: Placeholder, ...rest) => {
+    const onAccess = query[ON_ACCESS];
+    return onAccess ? onAccess({ connection, execute }).then(() => ({ rows: [] })) : unlogged(query, ...rest);
+  };
+}
+
+/** Returns a view of the pool whose connections can be lost without ending the process. */
+function wrapPool<P extends object>(pool: P, state: PoolState): P {
+  if (hasMethods(pool, 'connect') && 'totalCount' in pool) {
+    const connect = async () => {
+      state.isUsed = true;
+      const client = await (pool as unknown as PgPool).connect();
+      catchErrorEvents(client);
+      return client;
+    };
+    return viewOf(pool, { connect });
+  }
+  if (hasMethods(pool, 'reserve', 'typed')) {
+    const reserve = async (...values: unknown[]) => {
+      state.isUsed = true;
+      return shielded(await (pool as { reserve(...values: unknown[]): Promise<ReservedSql> }).reserve(...values), state);
+    };
+    return viewOf(pool, { reserve });
+  }
+  throw new UsageError(`kyselyDialect takes a pool of pg or postgres.js first, not ${kindOf(pool)}; write ${EXAMPLE}`);
+}
+
+/** Only postgres.js 3 calls `onexecute`. Version 4 handles a lost connection by itself. */
+function shielded(reserved: ReservedSql, state: PoolState): ReservedSql {
+  let loss: Error | undefined;
+  return viewOf(reserved, {
+    unsafe(text: string, values?: unknown[], options?: object) {
+      if (loss) throw loss;
+      const onexecute = (connection: Connection3) => {
+        if (!shield(connection, statement, (error) => (loss = error))) state.isSupported = false;
+        return true;
+      };
+      const statement = reserved.unsafe(text, values, { ...options, onexecute });
+      return statement;
+    },
+    release() {
+      // The pool takes a lost connection back by itself.
+      if (!loss) reserved.release();
+    },
+  });
+}
