@@ -5,7 +5,7 @@ import { CertificateWatch, jwtPart } from './certificates.js';
 import { nowMs, requireRealTicks } from './clock.js';
 import { HolderName } from './holder-name.js';
 import type { Settings } from './settings.js';
-import type { Answer } from './transport/attempt.js';
+import type { Answer } from './transport/try.js';
 import { call, type Limits } from './transport/call.js';
 import { Fallback } from './transport/fallback.js';
 import { Gate } from './transport/gate.js';

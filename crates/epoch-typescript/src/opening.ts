@@ -6,7 +6,7 @@ import { wallMs } from './clock.js';
 import type { Cluster } from './cluster.js';
 import { EpochError, Unavailable } from './errors.js';
 import type { GrantRequest } from './settings.js';
-import type { Answer } from './transport/attempt.js';
+import type { Answer } from './transport/try.js';
 
 /** An acquire that follows an open without a grant must repeat it: the cluster may have made the grant. */
 export const FIRST_REQUEST_ID = 1;

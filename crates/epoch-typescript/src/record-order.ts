@@ -55,7 +55,7 @@ export class RecordOrder {
     const { reason, highest, forgotten } = error.detail;
     if (typeof highest !== 'number' || typeof forgotten !== 'number') throw error;
     if (isInDoubt && this.#lastId <= forgotten) {
-      const cause = 'an attempt got no answer, and later writes of the grant have overtaken it';
+      const cause = 'a try got no answer, and later writes of the grant have overtaken it';
       throw new Unavailable(`${cause}; the outcome is unknown: read the record before you write again`, { reason });
     }
     if (highest >= Number.MAX_SAFE_INTEGER || nowMs() >= endMs) {

@@ -15,7 +15,7 @@ import type { Address } from './keepalive/keeper.js';
 import type { Held } from './keepalive/renewal.js';
 import { acquireFields, FIRST_REQUEST_ID, type Granted, type Opened, Opening, withoutAttempts } from './opening.js';
 import type { GrantRequest } from './settings.js';
-import type { Answer } from './transport/attempt.js';
+import type { Answer } from './transport/try.js';
 import type { Call } from './transport/pool.js';
 import { warn } from './warn.js';
 

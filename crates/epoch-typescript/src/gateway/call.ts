@@ -9,7 +9,7 @@ import { type Duration, durationMs, text } from '../values.js';
 export const WAIT_MS = 65_000;
 export const PAUSE_MS = 250;
 /** The last attempt at a barrier still outlasts the gateway's default `wait`. */
-const ATTEMPT_MS_MIN = 5000;
+const TRY_MS_MIN = 5000;
 
 export interface FenceOptions {
   /** A call that is not bound to a grant carries the innermost grant whose scope begins with this. */
@@ -62,8 +62,8 @@ export function refused(lease: Lease | undefined, refusal: EpochError): EpochErr
 
 /** The refusal of a barrier that got no answer. `gateway` is an origin, or `mcp`. */
 export function unreachable(gateway: string, cause: unknown): EpochError {
-  const place = gateway === 'mcp' ? 'over MCP' : `at ${gateway}`;
-  const message = `the barrier ${place} failed: ${String(cause)}; check that the gateway runs`;
+  const where = gateway === 'mcp' ? 'over MCP' : `at ${gateway}`;
+  const message = `the barrier ${where} failed: ${String(cause)}; check that the gateway runs`;
   return fromGateway(gateway, 'NOT_FORWARDED', message);
 }
 
@@ -71,7 +71,7 @@ export function unreachable(gateway: string, cause: unknown): EpochError {
 export async function repeatBarrier(
   lease: Lease,
   waitMs: number,
-  attempt: (timeoutMs: number) => Promise<EpochError | undefined>,
+  tryOnce: (timeoutMs: number) => Promise<EpochError | undefined>,
 ): Promise<void> {
   const deadline = nowMs() + waitMs;
   // Waiting for the predecessor's call is not stalling.
@@ -81,7 +81,7 @@ export async function repeatBarrier(
   });
   try {
     for (;;) {
-      const refusal = await attempt(Math.ceil(Math.max(deadline - nowMs(), ATTEMPT_MS_MIN)));
+      const refusal = await tryOnce(Math.ceil(Math.max(deadline - nowMs(), TRY_MS_MIN)));
       if (!refusal) return;
       const error = refused(lease, refusal);
       if (!error.retryable || nowMs() >= deadline) throw error;

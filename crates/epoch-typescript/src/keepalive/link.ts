@@ -2,7 +2,7 @@
 
 import { after, pause } from '../clock.js';
 import { EpochError, Unavailable } from '../errors.js';
-import { ATTEMPT_MS, call, type Limits } from '../transport/call.js';
+import { TRY_MS, call, type Limits } from '../transport/call.js';
 import { Fallback } from '../transport/fallback.js';
 import { Gate } from '../transport/gate.js';
 import type { Pool } from '../transport/pool.js';
@@ -35,8 +35,8 @@ export class Link {
   ) {
     this.losses = new LossStreams(pool, this.keepalives);
     this.periodMs = ttlMs / KEEPALIVES_PER_TTL;
-    this.retryMs = Math.min(Math.max(ttlMs / RETRIES_PER_TTL, RETRY_MS_MIN), ATTEMPT_MS);
-    this.#limits = { deadlineMs: ttlMs, attemptMs: Math.min(this.periodMs, ATTEMPT_MS), retryMs: this.retryMs };
+    this.retryMs = Math.min(Math.max(ttlMs / RETRIES_PER_TTL, RETRY_MS_MIN), TRY_MS);
+    this.#limits = { deadlineMs: ttlMs, tryMs: Math.min(this.periodMs, TRY_MS), retryMs: this.retryMs };
   }
 
   wakeAt(ms: number): void {

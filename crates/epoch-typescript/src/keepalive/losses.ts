@@ -4,8 +4,8 @@
 // the streams that are no larger. Then there are few streams, and a session seldom moves.
 
 import { after, nowMs, pause } from '../clock.js';
-import { lacksRoute } from '../transport/attempt.js';
-import { ATTEMPT_MS } from '../transport/call.js';
+import { lacksRoute } from '../transport/try.js';
+import { TRY_MS } from '../transport/call.js';
 import { Fallback } from '../transport/fallback.js';
 import { Gate } from '../transport/gate.js';
 import { BODY_LENGTH_MAX, type HttpResponse, readJson } from '../transport/http.js';
@@ -139,7 +139,7 @@ export class LossStreams {
         // After a failover all streams open again. Leases depend on keepalives, so those that are queued go first.
         await this.keepalives.pass(() => Promise.resolve());
         open.signal.throwIfAborted();
-        cancelTimeout = after(2 * ATTEMPT_MS, stop, true);
+        cancelTimeout = after(2 * TRY_MS, stop, true);
         connection.ids = this.#withSmallerStreams(stream);
         return this.pool.send(origin, requestFor(connection.ids), open.signal);
       });

@@ -7,7 +7,7 @@ import { bytes, checkIntent, checkOptions } from '../values.js';
 import { findConnection, notATransaction } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { sqlState } from './failures.js';
-import { EndedEarly, Guard, type Place } from './guard.js';
+import { EndedEarly, Guard, type TransactionIdentity } from './guard.js';
 import { addAdmitted, FenceWait } from './nesting.js';
 import type { Admission, Transaction, WriteOptions } from './types.js';
 import { Watch } from './watch.js';
@@ -26,7 +26,7 @@ export function admit(lease: Lease, tx: Transaction, options: WriteOptions = {})
     const write = checkWrite(lease, options);
     return guarded(lease, tx, isAwaited, async (guard, watch) => {
       const admission = await guard.admit(write);
-      addAdmitted({ lease, watch, place: guard.place });
+      addAdmitted({ lease, watch, identity: guard.identity });
       return admission;
     });
   });
@@ -61,9 +61,9 @@ async function guarded<T>(
   const connection = driver.connection() ?? (await findConnection(driver));
   const watch = Watch.of(connection);
   const query = watch.own(driver.query);
-  const beforeLock = async (place: Place) => {
+  const beforeLock = async (identity: TransactionIdentity) => {
     const wait = new FenceWait(lease);
-    wait.arrive(place);
+    wait.arrive(identity);
     // Otherwise two transactions that wait for each other would each take the other for idle.
     let markIdle = watch.busy();
     const mayDeadlock = async () => {

@@ -23,7 +23,7 @@ const SET_CERTIFICATE = "pg_catalog.set_config('epochd.certificate', $1::text, t
 /** Two servers do not start in the same microsecond. */
 const DATABASE =
   "pg_catalog.current_database() || ' ' || (EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1e6)::bigint";
-const PLACE = `${DATABASE}, pg_catalog.txid_current()::text`;
+const IDENTITY = `${DATABASE}, pg_catalog.txid_current()::text`;
 
 type Values = (string | null)[];
 
@@ -48,7 +48,7 @@ const schemasAtOnce = new WeakMap<object, Set<string>>();
 const presented = new WeakSet<Lease>();
 
 /** Where a call runs, whichever pool, driver or address has led there. */
-export interface Place {
+export interface TransactionIdentity {
   database: string;
   transactionId: string;
 }
@@ -61,7 +61,7 @@ export interface Circumstances {
   /** A cursor that exists only in the transaction that the call is meant for. */
   cursor?: string;
   /** Runs before a call can wait for the fence's lock. */
-  beforeLock: (place: Place) => void | Promise<void>;
+  beforeLock: (identity: TransactionIdentity) => void | Promise<void>;
 }
 
 /** The transaction ended while a call to the guard was under way. */
@@ -74,7 +74,7 @@ export class EndedEarly extends UsageError {
 /** One call of one grant, in an open transaction. After an `EpochError`, call `undo`. */
 export class Guard {
   /** Known once `admit` or `advance` has returned. */
-  place!: Place;
+  identity!: TransactionIdentity;
   readonly #lease: Lease;
   readonly #query: Query;
   readonly #circumstances: Circumstances;
@@ -183,8 +183,8 @@ export class Guard {
     const values = [scope, ...call.values];
     const certificate = isSet ? CERTIFICATE : `$${values.push(this.#certificate)}::text`;
     const text = `${call.name}_at_once(${certificate}, $1::text${call.rest})`;
-    const row = await this.#call(`${PLACE}, ${call.columns}`, text, values, this.#isSameTransaction());
-    if (row) this.place = { database: String(row[0]), transactionId: String(row[1]) };
+    const row = await this.#call(`${IDENTITY}, ${call.columns}`, text, values, this.#isSameTransaction());
+    if (row) this.identity = { database: String(row[0]), transactionId: String(row[1]) };
     return row?.slice(2);
   }
 
@@ -194,7 +194,7 @@ export class Guard {
    */
   async #whenReady<T>(scope: string, installed: Installed, call: (condition: string) => Promise<T>): Promise<T> {
     const { hasChallenges, hasIsVerified } = installed;
-    await this.#circumstances.beforeLock(this.place);
+    await this.#circumstances.beforeLock(this.identity);
     const isVerified = hasIsVerified ? `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)` : 'false';
     const challenge = hasChallenges ? `${this.#schema}.challenge(${CERTIFICATE}, $1::text)` : 'NULL';
     const needsBundles = `${this.#schema}.needs_bundles(${CERTIFICATE})`;
@@ -242,14 +242,14 @@ export class Guard {
   /** The same round trip tells what the guard has, and where the transaction runs. */
   async #setCertificate(condition = this.#isSameTransaction()): Promise<Installed> {
     const find = (signature: string) => `pg_catalog.to_regprocedure('${this.#schema}.${signature}')`;
-    const columns = `${PLACE}, ${find('challenge(text, text)')} IS NOT NULL,
+    const columns = `${IDENTITY}, ${find('challenge(text, text)')} IS NOT NULL,
       ${find('is_verified(text, text)')} IS NOT NULL,
       pg_catalog.has_function_privilege(${find('admit_at_once(text, text, text, bigint, bytea)')}, 'EXECUTE'),
       ${SET_CERTIFICATE}`;
     const row = await this.#select(columns, `WHERE ${condition}`, [this.#certificate]);
     if (!row) throw new EndedEarly();
     const [database, transactionId, hasChallenges, hasIsVerified, hasAtOnce] = row;
-    this.place = { database: String(database), transactionId: String(transactionId) };
+    this.identity = { database: String(database), transactionId: String(transactionId) };
     if (hasAtOnce === true) this.#schemasAtOnce.add(this.#schema);
     else this.#schemasAtOnce.delete(this.#schema);
     return { hasChallenges: hasChallenges === true, hasIsVerified: hasIsVerified === true };

@@ -11,7 +11,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, nowMs, pause } from '../clock.js';
 import { UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import type { Place } from './guard.js';
+import type { TransactionIdentity } from './guard.js';
 import type { Database } from './types.js';
 import type { Watch } from './watch.js';
 
@@ -27,7 +27,7 @@ const POLL_MS = 250;
 export interface Admitted {
   lease: Lease;
   watch: Watch;
-  place: Place;
+  identity: TransactionIdentity;
   /** What `grant.transaction` was given. */
   db?: Database;
 }
@@ -65,7 +65,7 @@ export class FenceWait {
   readonly #blocks = openBlocks();
   readonly #startedMs = nowMs();
   /** Undefined until the call has a connection. */
-  #place: Place | undefined;
+  #identity: TransactionIdentity | undefined;
   #stall: UsageError | undefined;
   #cancelTimer: (() => void) | undefined;
 
@@ -75,8 +75,8 @@ export class FenceWait {
   }
 
   /** Call it before the statement that locks the fence. */
-  arrive(place: Place): void {
-    this.#place = place;
+  arrive(identity: TransactionIdentity): void {
+    this.#identity = identity;
   }
 
   /** Rejects if the wait stalls. The statement cannot be recalled, so `pass` then throws too. */
@@ -117,7 +117,7 @@ export class FenceWait {
 
   #findStall(): UsageError | undefined {
     for (const holder of this.#holders()) {
-      const isSameDatabase = this.#place !== undefined || holder.db === this.#db;
+      const isSameDatabase = this.#identity !== undefined || holder.db === this.#db;
       const limitMs = isSameDatabase && this.#blocks.includes(holder) ? idleLimitsMs.inside : idleLimitsMs.beside;
       if (!this.#hasWaited(holder, limitMs)) continue;
       return new UsageError(
@@ -126,7 +126,7 @@ export class FenceWait {
           "so use that transaction's `tx`, or make the call after it",
       );
     }
-    if (this.#place || !this.#blocks.some((block) => this.#hasWaited(block, idleLimitsMs.beside))) return undefined;
+    if (this.#identity || !this.#blocks.some((block) => this.#hasWaited(block, idleLimitsMs.beside))) return undefined;
     return new UsageError(
       `this call got no connection in ${idleLimitsMs.beside} ms, and the transaction that it is inside may have the ` +
         "pool's last; call `await grant.admit(tx)` in that transaction, or make the call after it",
@@ -141,9 +141,11 @@ export class FenceWait {
 
   /** The grant's transactions that have the fence, or may have the connection, which this call needs. */
   #holders(): Admitted[] {
-    const own = this.#place;
+    const own = this.#identity;
     const open = [...(admitted.get(this.#lease)?.values() ?? [])];
     if (!own) return open;
-    return open.filter(({ place }) => own.database === place.database && own.transactionId !== place.transactionId);
+    return open.filter(
+      ({ identity }) => own.database === identity.database && own.transactionId !== identity.transactionId,
+    );
   }
 }

@@ -8,7 +8,7 @@ import { driverFor } from './drivers/index.js';
 import { Loan } from './drivers/loan.js';
 import { cannotLend } from './drivers/orm.js';
 import { isDisconnect, sqlState } from './failures.js';
-import { Guard, type Place } from './guard.js';
+import { Guard, type TransactionIdentity } from './guard.js';
 import { FenceWait, runInside } from './nesting.js';
 import type { Admission, Database, TransactionOf, TransactionOptions } from './types.js';
 import { Watch } from './watch.js';
@@ -36,13 +36,13 @@ export async function transaction<D extends Database, T>(
   let watch: Watch | undefined;
   const committed = inNewTransaction(lease, db, async (driver, wait) => {
     if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const [admission, place] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
+    const [admission, identity] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
     const block = (handle: object) => work(handle as TransactionOf<D>, admission);
     if (driver.isPool) throw unsupported('the pool');
     watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
     watch.isConfirmed = true;
-    const result = await runInside({ lease, db, place, watch }, () => driver.lend(loan, block));
-    await requireNotAborted(driver.query, place);
+    const result = await runInside({ lease, db, identity, watch }, () => driver.lend(loan, block));
+    await requireNotAborted(driver.query, identity);
     if (lease.abandonment) throw lease.abandonment;
     return result;
   });
@@ -85,12 +85,12 @@ async function callFirst<T>(
   query: Query,
   wait: FenceWait,
   call: (guard: Guard) => Promise<T>,
-): Promise<[T, Place]> {
-  const guard = new Guard(lease, query, { route: db, isEmpty: true, beforeLock: (place) => wait.arrive(place) });
+): Promise<[T, TransactionIdentity]> {
+  const guard = new Guard(lease, query, { route: db, isEmpty: true, beforeLock: (identity) => wait.arrive(identity) });
   try {
     const result = await call(guard);
     wait.pass();
-    return [result, guard.place];
+    return [result, guard.identity];
   } catch (error) {
     // No failure of the connection may hide the refusal.
     if (error instanceof EpochError) await guard.undo().catch(() => undefined);
@@ -99,7 +99,7 @@ async function callFirst<T>(
 }
 
 /** After a failed statement or a ROLLBACK, COMMIT stores nothing and reports no error. */
-async function requireNotAborted(query: Query, { transactionId }: Place): Promise<void> {
+async function requireNotAborted(query: Query, { transactionId }: TransactionIdentity): Promise<void> {
   const status = await query(`SELECT pg_catalog.txid_status(${transactionId})`).catch((error: unknown) => {
     if (sqlState(error) !== IN_FAILED_TRANSACTION) throw error;
     throw new UsageError(

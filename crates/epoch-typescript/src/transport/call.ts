@@ -4,17 +4,17 @@
 // than the attempt's time-out still serves the call.
 
 import { nowMs, pause } from '../clock.js';
-import { type Answer, attempt, type Failure, NO_NAME_SERVER, type Outcome, unavailable } from './attempt.js';
+import { type Answer, type Failure, NO_NAME_SERVER, type Outcome, tryOnce, unavailable } from './try.js';
 import type { Call, Pool } from './pool.js';
 import { isLookingUp } from './resolver.js';
 
-export const ATTEMPT_MS = 2000;
+export const TRY_MS = 2000;
 /**
  * A wait is sent again this often. So no proxy or `fetch` gives up on it, and if its node freezes, it
  * reaches another within the 10 s for which the cluster keeps its place.
  */
 const WAIT_REPEAT_MS = 4000;
-const OPEN_ATTEMPTS_MAX = 4;
+const OPEN_TRIES_MAX = 4;
 const OPEN_WAITS_MAX = 2;
 /** Pauses grow slowly, because an election takes under a second. Jitter at most doubles them. */
 const PAUSE_MS_MIN = 20;
@@ -29,7 +29,7 @@ export interface Limits {
   /** How long a node may hold the call. The deadline counts on top of it. */
   waitMs?: number;
   /** How long a node may take before the next is asked too: at first, and after a failure. */
-  attemptMs?: number;
+  tryMs?: number;
   retryMs?: number;
   signal?: AbortSignal;
 }
@@ -65,7 +65,7 @@ class RunningCall<T> {
   async run(): Promise<Answer<T>> {
     const { pool, limits } = this;
     let origin = pool.preferred;
-    let attemptMs = limits.attemptMs ?? ATTEMPT_MS;
+    let tryMs = limits.tryMs ?? TRY_MS;
     for (let count = 0; ; count++) {
       limits.signal?.throwIfAborted();
       const leftMs = Math.max(0, Math.ceil(this.#waitEndMs - nowMs()));
@@ -73,17 +73,17 @@ class RunningCall<T> {
       const latest = this.#start(origin, leftMs);
       // After an earlier attempt's refusal this one may still succeed, so its answer goes first.
       const isOver = () => !this.#open.has(latest) || (this.#final !== undefined && 'body' in this.#final);
-      await this.#until(isOver, Math.min(leftMs + attemptMs, WAIT_REPEAT_MS));
+      await this.#until(isOver, Math.min(leftMs + tryMs, WAIT_REPEAT_MS));
       const isOverdue = !isOver() && nowMs() > this.#waitEndMs;
       // A node that answers other calls is only busy. Faster retries through its followers would bury it.
-      const isBusy = isOverdue && pool.hasAnsweredSince(origin, nowMs() - attemptMs / 2);
+      const isBusy = isOverdue && pool.hasAnsweredSince(origin, nowMs() - tryMs / 2);
       if (isOverdue && !this.#failures.has(origin)) this.#failures.set(origin, { cause: 'no answer in time' });
       if (isOverdue && !isBusy) pool.failed(origin, false);
       const isBroken = latest.signal.aborted && !this.#failures.get(origin)?.reason;
       if (isBroken || (isOverdue && !isBusy)) pool.closeIdle(origin, startMs);
       // If those answers are quick, it is a load balancer, which may pick its frozen node again.
       const isSlow = isBusy && pool.latencyMs > (limits.retryMs ?? 0) / 2;
-      attemptMs = (isSlow ? limits.attemptMs : limits.retryMs) ?? ATTEMPT_MS;
+      tryMs = (isSlow ? limits.tryMs : limits.retryMs) ?? TRY_MS;
       const pauseMs = Math.min(PAUSE_MS_MIN * 1.05 ** count, PAUSE_MS_MAX) * (1 + Math.random());
       await this.#until(() => this.#final !== undefined, pauseMs + Math.min(pool.calls, CROWD_MS_MAX));
       if (this.#final && 'body' in this.#final) return this.#final;
@@ -108,11 +108,11 @@ class RunningCall<T> {
   #start(origin: string, waitMs: number): AbortController {
     const { pool, request } = this;
     const [oldest] = this.#open;
-    if (this.#open.size >= (waitMs > 0 ? OPEN_WAITS_MAX : OPEN_ATTEMPTS_MAX)) oldest?.abort();
+    if (this.#open.size >= (waitMs > 0 ? OPEN_WAITS_MAX : OPEN_TRIES_MAX)) oldest?.abort();
     const open = new AbortController();
     this.#open.add(open);
     const body = waitMs > 0 ? { ...request.body, wait: `${waitMs}ms` } : request.body;
-    void attempt<T>(pool, origin, { ...request, body }, open.signal).then((outcome) => {
+    void tryOnce<T>(pool, origin, { ...request, body }, open.signal).then((outcome) => {
       const isLatest = [...this.#open].pop() === open;
       this.#open.delete(open);
       if (open.signal.aborted) return;

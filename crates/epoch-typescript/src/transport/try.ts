@@ -24,7 +24,7 @@ export interface Failure {
 
 export type Outcome<T> = Answer<T> | { refusal: EpochError } | Failure;
 
-export async function attempt<T>(pool: Pool, origin: string, call: Call, signal: AbortSignal): Promise<Outcome<T>> {
+export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal: AbortSignal): Promise<Outcome<T>> {
   const sentMs = nowMs();
   try {
     const response = await pool.send(origin, call, signal);
