@@ -1,4 +1,4 @@
-// From the call of `grant()` until the grant is handed out.
+// Acquires a grant: the steps from the call of `grant()` until the caller gets the grant.
 
 import { pause } from './clock.js';
 import { findGrant } from './current.js';
@@ -9,14 +9,17 @@ import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
 import type { GrantOptions } from './options.js';
 import { advance, type Database } from './postgres/index.js';
 
-/** How long a call waits for a release that it only follows, or that follows its failure. */
+/** How long `acquire` waits for a release: that of an earlier block of this process, or its own after a failure. */
 const RELEASE_MS = 3000;
-/** An open without an answer is given back in the background. A healthy cluster has done that by then. */
+/**
+ * How long a failed `acquire` waits for the release of a scope that an unanswered open may have taken. A
+ * healthy cluster needs less. Otherwise the release continues in the background.
+ */
 const DOUBT_MS = 250;
-/** The end of a transaction may be reported a moment after its commit has returned. */
+/** How long to wait for an earlier block's transaction, whose end may be reported just after its commit returns. */
 const COMMIT_NOTICE_MS = 100;
 
-/** If it fails, it leaves neither a wait nor a grant. */
+/** Acquires the hold's scope and raises its barriers. After a failure, neither a wait nor a grant remains. */
 export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOptions): Promise<void> {
   let cancel = (): void => undefined;
   const cancelled = new Promise<void>((resolve) => (cancel = resolve));
@@ -35,7 +38,10 @@ export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOption
 
 const listening = new WeakMap<AbortSignal, { actions: Set<() => void>; listener: () => void }>();
 
-/** Waits share one listener, since Node.js warns of a leak at a signal's eleventh. */
+/**
+ * Calls `action` when `signal` aborts. All waits on a signal share one listener, because Node.js warns of a
+ * leak when a signal gets more than ten.
+ */
 function onAbort(signal: AbortSignal, action: () => void): () => void {
   const known = listening.get(signal);
   const actions = known?.actions ?? new Set<() => void>();
@@ -77,14 +83,14 @@ async function raiseBarriers(hold: Hold, barriers: readonly object[]): Promise<v
   }
 }
 
-/** The cluster's messages are about sessions and request ids, which callers never see. */
+/** Rewords an acquire's error. The cluster's messages name sessions and request ids, which callers never see. */
 function explained(hold: Hold, error: unknown): unknown {
   if (hold.state !== 'open') return new UsageError('the client was closed during the wait');
   if (!(error instanceof EpochError) || error instanceof AttemptReplaced) return error;
   const scope = JSON.stringify(hold.scope);
   const detail = { reason: error.reason, scope: hold.scope };
   if (error instanceof GrantLost || error.reason === 'SESSION_EXPIRED') {
-    // No work has begun, so nothing is lost.
+    // The caller's work has not begun, so this is a retryable error and not `GrantLost`.
     const cause = typeof error.detail.cause === 'string' ? error.detail.cause : 'its session or its epoch has ended';
     return new Unavailable(`the grant of ${scope} ended before it was handed out: ${cause}; try again`, detail);
   }

@@ -9,12 +9,12 @@ const CHECK_INTERVAL_MS = 5000;
 
 export interface Certified {
   readonly certificate: string;
-  /** When it was requested, on the lease clock. So a wrong wall clock does no harm. */
+  /** When the certificate was requested. The time is on the lease clock, so a wrong wall clock does no harm. */
   readonly certifiedMs: number;
   certify(): Promise<string>;
 }
 
-/** The header (0) or the claims (1) of an unverified JWT; empty if they are unreadable. */
+/** Decodes a JWT's header (0) or claims (1) without verifying it. Returns `{}` if the part is unreadable. */
 export function jwtPart(token: string, index: 0 | 1): Record<string, unknown> {
   try {
     return { ...(JSON.parse(Buffer.from(token.split('.')[index] ?? '', 'base64url').toString()) as object) };
@@ -23,7 +23,7 @@ export function jwtPart(token: string, index: 0 | 1): Record<string, unknown> {
   }
 }
 
-/** What decides a certificate's renewal. It is read once, since each round looks at every grant. */
+/** The fields that decide when a certificate is renewed. They are cached, because each round checks every grant. */
 interface Summary {
   certificate: string;
   lifetimeMs: number;
@@ -36,9 +36,9 @@ export function summaryOf(certificate: string): Summary {
   return { certificate, lifetimeMs: (Number(exp) - Number(iat)) * 1000, keys };
 }
 
-/** `trusted` are the ids of the keys in the newest bundle, if they are known. */
+/** `trusted` lists the key ids of the newest trust bundle, or is undefined if the bundle could not be fetched. */
 export function needsRenewal({ lifetimeMs, keys }: Summary, ageMs: number, trusted?: unknown[]): boolean {
-  // One other key spoils a certificate with several signatures.
+  // A certificate with several signatures needs renewal as soon as one of its keys is not trusted.
   return ageMs >= lifetimeMs * 0.75 || (trusted !== undefined && keys.some((key) => !trusted.includes(key)));
 }
 
@@ -57,7 +57,7 @@ export class CertificateWatch {
     this.#grants.delete(grant);
   }
 
-  /** What fails is left to the next round. */
+  /** Renews certificates in rounds until no grant is left. A failed renewal is retried in the next round. */
   async #run(): Promise<void> {
     this.#isRunning = true;
     for (;;) {

@@ -1,4 +1,4 @@
-// Connecting to a cluster, and asking it for scopes.
+// The client, which connects to a cluster and acquires scopes.
 
 import { acquire } from './acquire.js';
 import { ambientDelivery, deliveryOf, optionsFor, refuseLeftoverWork } from './attempts/ambient.js';
@@ -15,7 +15,7 @@ import { checkScope, isGenerator } from './values.js';
 
 type Work<T> = (grant: Grant) => T | PromiseLike<T>;
 
-/** Makes a client. It opens connections when it first needs them, and never keeps the process running. */
+/** Creates a client. The client opens connections when it first needs them, and never keeps the process running. */
 export function connect(options: ConnectOptions = {}): Client {
   return new Client(options);
 }
@@ -24,7 +24,7 @@ export function connect(options: ConnectOptions = {}): Client {
 export class Client {
   readonly #options: ConnectOptions;
   readonly #settings: Settings;
-  /** Its own, under `undefined`, and those to which tests have redirected it. */
+  /** The configured cluster, under the key `undefined`, and each test cluster that the client was redirected to. */
   readonly #clusters = new Map<readonly string[] | undefined, Cluster>();
   #redirect: readonly string[] | undefined;
   #isClosed = false;
@@ -35,14 +35,17 @@ export class Client {
   }
 
   /**
-   * Takes `scope`, for `await using` or until `release()`. If another block holds it, in any process,
-   * this one queues for at most `wait`, and then throws `ScopeHeld`.
+   * Acquires `scope` until the end of an `await using` block, or until `release()`. If another block in any
+   * process holds the scope, the call queues for at most `wait`, and then throws `ScopeHeld`.
    */
   async grant(scope: string, options: GrantOptions = {}): Promise<Grant> {
     return new Grant(await this.#take(scope, options));
   }
 
-  /** Holds `scope` while `work` runs, as its `currentGrant()`. Throws `GrantLost` if it was lost meanwhile. */
+  /**
+   * Holds `scope` while `work` runs, and makes the grant the `currentGrant()` of `work`. Throws `GrantLost`
+   * if the grant was lost in the meantime.
+   */
   withGrant<T>(scope: string, work: Work<T>): Promise<T>;
   withGrant<T>(scope: string, options: GrantOptions | undefined, work: Work<T>): Promise<T>;
   async withGrant<T>(scope: string, ...rest: [Work<T>] | [GrantOptions | undefined, Work<T>]): Promise<T> {
@@ -66,12 +69,17 @@ export class Client {
     return readRecord(this.#open(), checkScope(scope));
   }
 
-  /** All records whose scopes begin with `prefix`, in byte order and without their values. */
+  /** Lists the records whose scopes begin with `prefix`, in byte order and without their values. */
   async listRecords(prefix = ''): Promise<RecordInfo[]> {
     return listRecords(this.#open(), prefix);
   }
 
-  /** Ends this client's waits, and releases its scopes. Blocks that still run lose their grant. */
+  /**
+   * Cancels this client's waits, and releases its scopes. Blocks that are still running lose their grants.
+   *
+   * In an outage, an acquire without an answer can delay this call, and the end of the process, by three
+   * times the `deadline`: once each for the acquire, its repeat and the release.
+   */
   async close(): Promise<void> {
     this.#isClosed = true;
     const clusters = [...this.#clusters.values()];
@@ -99,14 +107,15 @@ export class Client {
     await acquire(hold, options);
     const current = ambient ? ambientDelivery() : delivery;
     if (!delivery || current?.state === 'running') return hold.handOut();
-    // The attempt did not wait for this grant. It is for the next job, or for work that was given up.
+    // The attempt or its block ended during the wait, so the caller is either the next job or abandoned work.
+    // Release the grant and start over, so that the checks above apply again.
     await hold.end('before it was handed out');
     return this.#take(scope, ambient ? options : { ...options, ...optionsFor(delivery) });
   }
 
   #open(): Cluster {
     if (this.#isClosed) throw new UsageError('the client is closed; call connect() again');
-    // It sticks, so that a job that outlives its test never reaches the real cluster.
+    // The client keeps its redirect after the test ends, so that a leftover job never reaches the real cluster.
     const redirect = (this.#redirect = testHooks.redirect ?? this.#redirect);
     let cluster = this.#clusters.get(redirect);
     cluster ??= redirect

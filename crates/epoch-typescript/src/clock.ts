@@ -1,5 +1,5 @@
-// The lease clock and the package's timers. Users' fake timers reach neither, even if they were
-// switched on before this module was loaded.
+// The lease clock and the package's timers. A user's fake timers affect neither of them, even if the fakes
+// were installed before this module was loaded.
 
 import os from 'node:os';
 import { performance } from 'node:perf_hooks';
@@ -10,25 +10,26 @@ import vm from 'node:vm';
 import { UsageError } from './errors.js';
 
 const { setTimeout, clearTimeout } = timers;
-/** The fake of Sinon, Jest and Vitest has a `clock`. That of node:test is a bound method. */
+/** The fake `setTimeout` of Sinon, Jest and Vitest has a `clock` property. node:test's fake is a bound function. */
 const areTimersFake = 'clock' in setTimeout || setTimeout.name.startsWith('bound ');
 const dateNow = Date.now;
 export const wallMs = String(dateNow).includes('[native code]')
   ? dateNow
   : (vm.runInNewContext('Date.now') as () => number);
 
-/** Fakes are set on the object, and leave the method of its class alone. */
+/** Returns the object that has the real `method`. A fake is set on the instance, and leaves the prototype alone. */
 function ownerOf<T extends object>(object: T, method: keyof T): T {
   const prototype = Object.getPrototypeOf(object) as T;
   return method in prototype ? prototype : object;
 }
 
-/** The wall clock may move this far against the monotonic one before the uptime is read. */
+/** The uptime is read only when the wall clock moves more than this against the monotonic clock. */
 const JUMP_MS_MIN = 20;
 
 /**
- * Monotonic milliseconds that count a suspend. A suspend shows as a jump of the wall clock. So does
- * a correction of that clock, but only a suspend moves the machine's uptime, which is slow to read.
+ * Makes a monotonic clock, in milliseconds, that includes the time during which the machine was suspended.
+ * Both a suspend and a clock correction make the wall clock jump, but only a suspend also moves the machine's
+ * uptime. The uptime is slow to read, so it is read only after a jump.
  */
 export function leaseClock(monotonic: () => number, wall: () => number, uptime: () => number): () => number {
   let suspendedMs = 0;
@@ -39,7 +40,7 @@ export function leaseClock(monotonic: () => number, wall: () => number, uptime: 
     if (Math.abs(jump) > JUMP_MS_MIN) {
       const up = uptime();
       const growth = up - monotonic() - uptimeGap;
-      // Some runtimes give whole seconds.
+      // Some runtimes report the uptime in whole seconds.
       const blur = JUMP_MS_MIN + (up % 1000 === 0 ? 1000 : 0);
       if (growth > blur) suspendedMs += Math.abs(jump - growth) <= blur ? jump : growth + blur;
       wallGap += jump;
@@ -53,15 +54,18 @@ function uptimeMs(): number {
   try {
     return os.uptime() * 1000;
   } catch {
-    // Without the permission, each jump ahead counts as a suspend.
+    // If the runtime forbids reading the uptime, every forward jump of the wall clock counts as a suspend.
     return wallMs();
   }
 }
 
-/** Each thread has its own zero. */
+/** The lease clock. Each thread's clock has its own origin, so times from two threads are not comparable. */
 export const nowMs = leaseClock(ownerOf(performance, 'now').now.bind(performance), wallMs, uptimeMs);
 
-/** Returns the function that cancels it. A timer in the background does not keep the process running. */
+/**
+ * Runs `action` after `ms`, and returns a function that cancels the timer. A background timer does not keep
+ * the process running.
+ */
 export function after(ms: number, action: () => void, isBackground = false): () => void {
   const delayMs = Math.max(0, Math.ceil(ms));
   if (areTimersFake) return afterByScheduler(delayMs, action, isBackground);
@@ -70,7 +74,7 @@ export function after(ms: number, action: () => void, isBackground = false): () 
   return () => clearTimeout(timer);
 }
 
-/** Each cancel makes an error with its stack, so this is only for tests. */
+/** A timer that works under fake timers. Cancelling it builds an error with a stack, so it is too slow otherwise. */
 function afterByScheduler(ms: number, action: () => void, isBackground: boolean): () => void {
   const { scheduler } = promised;
   const real = ownerOf(scheduler, 'wait');
@@ -83,9 +87,9 @@ function afterByScheduler(ms: number, action: () => void, isBackground: boolean)
   return () => cancelled.abort();
 }
 
-/** Node's own sockets and pipes stand still under a fake `process.nextTick`. */
+/** Throws if `process.nextTick` is faked, because Node's own sockets and pipes then make no progress. */
 export function requireRealTicks(): void {
-  // Jest fakes it only on a copy of `process`, which Node does not use.
+  // Jest fakes `nextTick` only on a copy of `process`, which Node itself does not use.
   const { nextTick } = process as { nextTick: object };
   if ('clock' in nextTick && vm.runInThisContext("'clock' in process.nextTick")) {
     throw new UsageError(
@@ -95,7 +99,7 @@ export function requireRealTicks(): void {
   }
 }
 
-/** Waits until `event` settles or `signal` aborts, at most for `ms`. It never rejects. */
+/** Waits for `ms`, or until `event` settles or `signal` aborts. The promise never rejects. */
 export function pause(
   ms: number,
   until: { event?: Promise<unknown>; signal?: AbortSignal; isBackground?: boolean } = {},

@@ -1,4 +1,4 @@
-// What a client and its grants share.
+// The state that a client shares with its grants: connections, the holder's name and certificate renewal.
 
 import { randomUUID } from 'node:crypto';
 import { CertificateWatch, jwtPart } from './certificates.js';
@@ -13,9 +13,9 @@ import { type Call, Pool } from './transport/pool.js';
 import type { Route } from './transport/route.js';
 
 const CALLS_IN_FLIGHT_MAX = 128;
-/** Even a call whose time is up gets one attempt of this length. */
+/** A call whose deadline has passed in the queue still gets one try of this length. */
 const LAST_CHANCE_MS = 100;
-/** A page has 32 bundles. */
+/** The most pages that `fetchChain` reads. A page has 32 trust bundles. */
 const CHAIN_PAGES_MAX = 1024;
 
 export class Cluster {
@@ -23,7 +23,7 @@ export class Cluster {
   readonly pool: Pool;
   readonly certificates: CertificateWatch;
   readonly holder: HolderName;
-  /** For nodes that cannot acquire within an open. */
+  /** Active after a node has refused to open a session and acquire a scope in one call. */
   readonly plainOpens = new Fallback();
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
   #servedMs = 0;
@@ -42,13 +42,13 @@ export class Cluster {
     const limitMs = Math.min(limits.deadlineMs ?? Infinity, this.settings.deadlineMs);
     const send = async () => {
       requireRealTicks();
-      // Time in the queue counts only while the cluster serves nothing.
+      // Time in the gate's queue counts against the deadline only since the cluster last answered a call.
       const deadlineMs = Math.max(Math.max(startMs, this.#servedMs) + limitMs - nowMs(), LAST_CHANCE_MS);
       const answer = await call<T>(this.pool, request, { ...limits, deadlineMs });
       this.#servedMs = nowMs();
       return answer;
     };
-    // Waits must not hold up the release that they wait for.
+    // A waiting acquire bypasses the gate. Otherwise waiters could fill it, and block the release that they wait for.
     return limits.waitMs ? send() : this.#gate.pass(send);
   }
 

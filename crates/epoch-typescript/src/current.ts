@@ -1,4 +1,4 @@
-// The grants whose blocks the caller is in.
+// Tracks the grants of the blocks that enclose the caller, in its async context.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { UsageError } from './errors.js';
@@ -7,12 +7,12 @@ import type { Lease } from './lease.js';
 import { enterBlock, hasRunningBlock, isContested, mayBeAnotherJob, warnOnce } from './overlap.js';
 
 interface Registry {
-  /** The innermost first. */
+  /** The grants of the enclosing blocks, innermost first. */
   blocks: AsyncLocalStorage<readonly Grant[]>;
   leases: WeakMap<Grant, Lease>;
 }
 
-/** All copies of the package in a process share it. Raise the number if `Lease` changes. */
+/** All copies of the package in a process share one registry. Raise the key's number if `Lease` changes. */
 const REGISTRY = Symbol.for('epochd.registry.1');
 const { blocks, leases } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] ??= {
   blocks: new AsyncLocalStorage(),
@@ -20,8 +20,12 @@ const { blocks, leases } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] 
 });
 
 /**
- * The grant of the innermost `withGrant` or `grant.run`, or the one for `scope`. Behind a shared queue
- * it can be another job's, so prefer to pass the grant.
+ * Returns the grant of the innermost `withGrant` or `grant.run`, or the enclosing grant of `scope`. Throws
+ * `UsageError` if there is none.
+ *
+ * Behind a shared queue, the result can be another job's grant, so prefer to pass the grant explicitly. This
+ * function and unbound clients warn once if the process has run jobs concurrently. With a `scope`, as in
+ * `FencedSaver`, the warning comes only if two jobs had that scope.
  */
 export function currentGrant(scope?: string): Grant {
   const grant = implicitGrant(scope, 'currentGrant()', 'the grant that your block was given');
@@ -33,7 +37,7 @@ export function currentGrant(scope?: string): Grant {
   );
 }
 
-/** As `findGrant`. If that could pick wrongly, it warns that the call `form` has a `replacement`. */
+/** Calls `findGrant`. If the result may be another job's grant, warns the user to replace `form` by `replacement`. */
 export function implicitGrant(scope: string | undefined, form: string, replacement: string): Grant | undefined {
   const grant = findGrant(scope);
   if (!grant) return undefined;
@@ -42,14 +46,14 @@ export function implicitGrant(scope: string | undefined, form: string, replaceme
   return grant;
 }
 
-/** As `currentLease`, with the warning of `implicitGrant`. */
+/** Calls `currentLease`, and warns as `implicitGrant` does. */
 export function implicitLease(scopePrefix: string, form: string, replacement: string): Lease | undefined {
   const lease = currentLease(scopePrefix);
   if (lease && mayBeAnotherJob(blocks.getStore() ?? [])) warnOnce(form, replacement);
   return lease;
 }
 
-/** As `currentGrant`, without the error or the warning. */
+/** Finds the grant that `currentGrant` would return, but never throws or warns. */
 export function findGrant(scope?: string): Grant | undefined {
   return blocks.getStore()?.find((grant) => scope === undefined || grant.scope === scope);
 }
@@ -71,7 +75,7 @@ export function register(grant: Grant, lease: Lease): void {
 }
 
 export async function runUnder<T>(grant: Grant, work: () => Promise<T>): Promise<T> {
-  // A job that schedules the next from within its block must not pile up grants.
+  // Drop grants that have ended. Otherwise they pile up when each job schedules the next from within its block.
   const isOver = (other: Grant) => other.lost && !hasRunningBlock(other);
   const outer = blocks.getStore()?.filter((other) => other.scope !== grant.scope && !isOver(other)) ?? [];
   const context = [grant, ...outer];

@@ -1,10 +1,10 @@
-// The error with which a block ends.
+// Chooses the error that a grant's block throws.
 
 import { CallInDoubt, GrantLost } from './errors.js';
 import type { Lease } from './lease.js';
 import { causeOf, isDisconnect } from './postgres/index.js';
 
-/** The block's own error comes first, unless it only wraps the loss or follows from it. */
+/** Returns the block's own `error`, unless that error only wraps the grant's loss or was caused by the loss. */
 export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
   const causes = new Set([error]);
   for (const found of causes) {
@@ -14,11 +14,11 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
     const { errors, detail } = Object(found) as Record<string, unknown>;
     for (const inner of [causeOf(found), errors, detail].flat()) causes.add(inner);
   }
-  // Some SDKs drop an error's cause, and a caller that misses the doubt would repeat the call.
+  // Some SDKs drop an error's cause. A caller that does not see `CallInDoubt` would repeat the call.
   const doubt = lease.callInDoubt;
   if (doubt) return new CallInDoubt(doubt.message, doubt.detail, { cause: error });
   if (isDisconnect(error)) {
-    // The database may have learned of a successor before this worker has.
+    // A successor may have ended the connection before this worker learned of its loss, so check with the cluster.
     if (!lease.loss()) await lease.certify().catch(() => undefined);
   } else if (!isAbort(error)) {
     return error;
@@ -35,7 +35,7 @@ function isAbout(lease: Lease, ending: GrantLost | CallInDoubt): boolean {
   );
 }
 
-/** Many libraries answer an aborted signal with an error of their own, without its reason. */
+/** Recognises the errors that libraries throw for an aborted signal in place of the signal's reason. */
 function isAbort(error: unknown): boolean {
   const { name, message } = Object(error) as Partial<Error>;
   return /^(Abort|Cancel)/.test(name ?? '') || /^(request was )?aborted\.?$/i.test(message ?? '');

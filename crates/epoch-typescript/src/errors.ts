@@ -3,14 +3,14 @@
 // The `_Name` members exist only as types. Without them the classes would have one shape, and
 // TypeScript would narrow an error to `never` after the first `instanceof` that fails.
 
-/** What the cluster or a guard said, under its own names, such as `scope` and `fence_epoch`. */
+/** The fields of a refusal, as the cluster or a guard named them, such as `scope` and `fence_epoch`. */
 export type Detail = Readonly<Record<string, unknown>>;
 
 const KINDS = Symbol.for('epochd.error.kinds');
 
-/** Anything that epochd reports. Its message says what happened and what to do next. */
+/** The base class of the package's errors. Each message says what happened and what to do next. */
 export class EpochError extends Error {
-  /** The class's name, which a minifier would change, then those of the classes that it counts as. */
+  /** The names of this class and of every class that it counts as. A minifier would change the real class names. */
   protected static readonly kinds: string[] = ['EpochError'];
   /** Whether the same call can succeed later. */
   readonly retryable: boolean = false;
@@ -27,7 +27,7 @@ export class EpochError extends Error {
     this.detail = detail;
   }
 
-  /** By name, since `Superseded` has two parents, and a process may have two copies of the package. */
+  /** Matches by name, because `Superseded` has two parents, and a process may have two copies of the package. */
   static override [Symbol.hasInstance](value: unknown): boolean {
     if (!Object.hasOwn(this, 'kinds')) return Function.prototype[Symbol.hasInstance].call(this, value);
     return kindsOf(value).includes(this.kinds[0]);
@@ -35,8 +35,9 @@ export class EpochError extends Error {
 }
 
 /**
- * If a loss makes an `await using` block throw, and the block's end throws the loss, the runtime wraps
- * both in a `SuppressedError`. A handler for `GrantLost` must still run, and find the loss's fields.
+ * Returns the class names that `value` counts as. If an `await using` block throws, and its disposal throws a
+ * loss too, the runtime wraps both in a `SuppressedError`. That wrapper gets the loss's kinds and fields, so
+ * that a handler for `GrantLost` still works.
  */
 function kindsOf(value: unknown): unknown[] {
   const found = Object(value) as { [KINDS]?: unknown[]; name?: unknown; error?: Error };
@@ -46,7 +47,7 @@ function kindsOf(value: unknown): unknown[] {
   return kinds;
 }
 
-/** An argument, or the state of a connection, does not fit the call. */
+/** The call was used wrongly: an argument is invalid, or a connection is in the wrong state. */
 export class UsageError extends EpochError {
   protected static override readonly kinds = ['UsageError', ...EpochError.kinds];
   declare readonly _UsageError: never;
@@ -66,7 +67,7 @@ export class ScopeHeld extends EpochError {
   override readonly retryable = true;
 }
 
-/** The cluster does not know this client, or does not allow it the scope. */
+/** The cluster cannot authenticate this client, or the client has no permission for the scope. */
 export class Denied extends EpochError {
   protected static override readonly kinds = ['Denied', ...EpochError.kinds];
   declare readonly _Denied: never;
@@ -84,7 +85,7 @@ export class GrantLost extends EpochError {
   declare readonly _GrantLost: never;
 }
 
-/** The guard refused. Nothing of the transaction is stored. */
+/** The guard refused the write. Nothing of the transaction is stored. */
 export class Refused extends EpochError {
   protected static override readonly kinds = ['Refused', ...EpochError.kinds];
   declare readonly _Refused: never;
@@ -95,16 +96,16 @@ export class Refused extends EpochError {
   payload: string | Uint8Array | undefined;
 }
 
-/** Also a `GrantLost`: a guard has seen a later holder. Save unwritten work elsewhere. */
+/** A guard has seen a later holder. Save unwritten work elsewhere. This error is also a `GrantLost`. */
 export class Superseded extends Refused {
   protected static override readonly kinds = ['Superseded', 'GrantLost', ...Refused.kinds];
   declare readonly _Superseded: never;
   declare readonly _GrantLost: never;
-  /** Whether this very write took effect earlier, so that it needs no saving. */
+  /** Whether the refused write's intent had already taken effect, in which case the write needs no saving. */
   readonly intentRecorded: boolean = Boolean(this.detail.intent_recorded);
 }
 
-/** Also a `GrantLost`: a higher attempt of the task has begun. Stop, and report nothing for the job. */
+/** A higher attempt of the task has begun. Stop, and report nothing for the job. This error is also a `GrantLost`. */
 export class AttemptReplaced extends Superseded {
   protected static override readonly kinds = ['AttemptReplaced', ...Superseded.kinds];
   declare readonly _AttemptReplaced: never;
@@ -112,14 +113,17 @@ export class AttemptReplaced extends Superseded {
   readonly replacedBy: number = Number(this.detail.replaced_by);
 }
 
-/** Also a `GrantLost`: the cluster was restored from a backup after it issued this grant. */
+/** The cluster was restored from a backup after it issued this grant. This error is also a `GrantLost`. */
 export class IncarnationVoid extends Refused {
   protected static override readonly kinds = ['IncarnationVoid', 'GrantLost', ...Refused.kinds];
   declare readonly _IncarnationVoid: never;
   declare readonly _GrantLost: never;
 }
 
-/** Also a `GrantLost`: two grants carry one epoch, as disks were rolled back. Call an operator. */
+/**
+ * Two grants have the same epoch, because the cluster's disks were rolled back. Call an operator. This error
+ * is also a `GrantLost`.
+ */
 export class EpochForked extends Refused {
   protected static override readonly kinds = ['EpochForked', 'GrantLost', ...Refused.kinds];
   declare readonly _EpochForked: never;
@@ -144,18 +148,18 @@ export class RevisionMismatch extends Refused {
   declare readonly _RevisionMismatch: never;
 }
 
-/** The gateway waits for a call with the same intent, or for one of an earlier holder. */
+/** The gateway is still waiting for an earlier call: one with the same intent, or one from an earlier holder. */
 export class CallInFlight extends Refused {
   protected static override readonly kinds = ['CallInFlight', ...Refused.kinds];
   declare readonly _CallInFlight: never;
   override readonly retryable = true;
 }
 
-/** This call, or one that blocks it, may have taken effect. Do not repeat it another way. */
+/** This call, or an earlier call that blocks it, may have taken effect. Do not repeat the action by other means. */
 export class CallInDoubt extends EpochError {
   protected static override readonly kinds = ['CallInDoubt', ...EpochError.kinds];
   declare readonly _CallInDoubt: never;
-  /** The id for `epoch-gateway resolve`. */
+  /** The call's id, to pass to `epoch-gateway resolve`. */
   readonly call = this.detail.call as string | undefined;
 }
 
@@ -194,7 +198,7 @@ const BY_REASON = new Map<unknown, typeof EpochError>([
   ['WRONG_CLUSTER', Unavailable],
 ]);
 
-/** The error for a refusal with `reason`, `message` and `next_step`, as the PostgreSQL guard gives. */
+/** Builds the error for a refusal that has the PostgreSQL guard's fields: `reason`, `message` and `next_step`. */
 export function fromDetail(detail: Detail): EpochError {
   const Kind = BY_REASON.get(detail.reason) ?? EpochError;
   let message = String(detail.message);
@@ -210,7 +214,7 @@ export function fromDetail(detail: Detail): EpochError {
   return new Kind(isRefusal ? `${String(detail.reason)}: ${message}` : message, detail);
 }
 
-/** The error for a gateway's refusal. Only these have `gateway` in their detail. */
+/** Builds the error for a gateway's refusal. No other error has `gateway` in its `detail`. */
 export function fromGateway(gateway: string, reason: string, message: string, detail: Detail = {}): EpochError {
   const Kind = BY_REASON.get(reason) ?? EpochError;
   return new Kind(`${reason}: ${message}`, { ...detail, reason, gateway });

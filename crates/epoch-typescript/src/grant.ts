@@ -1,4 +1,4 @@
-// One scope that is held, and the writes made under it.
+// The public `Grant` class: a held scope, and the writes that are made under it.
 
 import { runBlock } from './attempts/ambient.js';
 import { taskIntent } from './attempts/task.js';
@@ -14,7 +14,7 @@ import { bytes } from './values.js';
 
 type Work<D extends Database, T> = (tx: TransactionOf<D>, admission: Admission) => T | Promise<T>;
 
-/** A scope that this worker holds. The types `Database` and `Transaction` say what its database methods take. */
+/** A scope that this worker holds. The types `Database` and `Transaction` list what the database methods accept. */
 export class Grant {
   readonly scope: string;
   /** The fencing token: higher than that of every earlier grant of the scope. */
@@ -27,7 +27,7 @@ export class Grant {
   readonly task: string | undefined;
   readonly attempt: number | undefined;
   readonly #hold: Hold;
-  /** After `release`: the loss that the grant had suffered by then. */
+  /** Set by `release`. It records whether the grant had already been lost at that moment. */
   #released: { loss: GrantLost | undefined } | undefined;
 
   /** @internal */
@@ -42,12 +42,12 @@ export class Grant {
     register(this, hold);
   }
 
-  /** The signed proof of this grant. It is renewed in the background: read it for each use. */
+  /** The signed proof of this grant. It is renewed in the background, so read this property for each use. */
   get certificate(): string {
     return this.#hold.certificate();
   }
 
-  /** Aborts with a `GrantLost` when the grant is lost or released. Pass it to your work. */
+  /** A signal that aborts with a `GrantLost` when the grant is lost or released. Pass it to your work. */
   get signal(): AbortSignal {
     return this.#hold.signal;
   }
@@ -68,7 +68,7 @@ export class Grant {
     this.#hold.progress();
   }
 
-  /** An intent id that all attempts of the task share. Give each of a job's effects its own `step`. */
+  /** Returns an intent id that all attempts of the task share. Give each of a job's effects its own `step`. */
   taskIntent(step = ''): string {
     if (this.task !== undefined) return taskIntent(this.task, step);
     throw new UsageError(
@@ -77,11 +77,13 @@ export class Grant {
     );
   }
 
-  /** Runs `work` with this as the `currentGrant()`. Throws if the grant is lost when `work` ends. */
+  /**
+   * Runs `work` with this grant as the `currentGrant()`. Throws `GrantLost` if the grant is lost when `work` ends.
+   */
   async run<T>(work: (grant: Grant) => T | PromiseLike<T>): Promise<T> {
     let result: T;
     try {
-      // A query builder starts only when it is awaited, so that must happen under the grant too.
+      // A query builder runs only when it is awaited, so the `await` must be inside the grant's context too.
       result = await runUnder(this, () => runBlock(async () => await work(this)));
     } catch (error) {
       this.#throw(await this.#hold.explain(await endingOf(this.#hold, error)));
@@ -91,16 +93,25 @@ export class Grant {
   }
 
   /**
-   * Has the guard admit a write in your transaction. Admit before you read. The scope is kept until
-   * the transaction ends. Throws a `Refused` or `GrantLost`; nothing of the transaction is then stored.
+   * Asks the guard to admit a write in your own transaction. Call it before you read, and await it. The scope
+   * stays held until the transaction ends: until then, not even a second block in that transaction can
+   * acquire it.
+   *
+   * Throws `Refused` or `GrantLost`, and nothing of the transaction is then stored. Throws `UsageError` for a
+   * pool, or for a connection without `BEGIN`.
+   *
+   * The package wraps the connection's query method until the transaction ends.
    */
   admit(tx: Transaction, options?: postgres.WriteOptions): Promise<Admission> {
-    // Not `#watch`: the result must notice whether the caller awaits it.
+    // Return the promise without `#watch`, because the promise must detect whether the caller itself awaits it.
     this.#hold.hasThrown ||= this.lost;
     return postgres.admit(this.#hold, tx, options);
   }
 
-  /** Begins a transaction, calls `admit`, runs `work`, and commits or rolls back. `tx` ends with `work`. */
+  /**
+   * Begins a transaction, calls `admit`, runs `work`, and commits or rolls back. Once `work` has ended, `tx`
+   * refuses statements with a `UsageError`, which Drizzle passes on as its own error's `cause`.
+   */
   transaction<D extends Database, T>(db: D, work: Work<D, T>): Promise<T>;
   transaction<D extends Database, T>(db: D, options: TransactionOptions, work: Work<D, T>): Promise<T>;
   transaction<D extends Database, T>(db: D, ...rest: [Work<D, T>] | [TransactionOptions, Work<D, T>]): Promise<T> {
@@ -108,12 +119,12 @@ export class Grant {
     return this.#watch(postgres.transaction(this.#hold, db, options, work));
   }
 
-  /** Stores what a replay of `intent` returns. Call it in the transaction that admitted it. */
+  /** Stores the `outcome` that a replay of `intent` returns. Call it in the transaction that admitted the intent. */
   finish(tx: Transaction, intent: string, outcome: string | Uint8Array): Promise<void> {
     return postgres.finish(this.#hold, tx, intent, outcome);
   }
 
-  /** The barrier: no earlier holder writes to `db` after this. Returns whether the fence rose. */
+  /** Raises the barrier: after this call, no earlier holder can write to `db`. Returns whether the fence rose. */
   advance(db: Database): Promise<boolean> {
     return this.#watch(postgres.advance(this.#hold, db));
   }
@@ -128,18 +139,18 @@ export class Grant {
     return this.#watch(changeRecord(this.#hold, options, bytes('value', value)));
   }
 
-  /** `deleted` says whether there was a value. */
+  /** Deletes the scope's record. In the result, `deleted` says whether the record had a value. */
   deleteRecord(options: RecordOptions = {}): Promise<RecordChange & { deleted: boolean }> {
     return this.#watch(changeRecord(this.#hold, options));
   }
 
-  /** Gives the scope back, once its admitted transactions have ended. It never throws. */
+  /** Releases the scope, or schedules that for the end of the grant's admitted transactions. It never throws. */
   release(): Promise<void> {
     this.#released ??= { loss: this.#hold.loss() };
     return this.#hold.end('at the end of its block, or by release()');
   }
 
-  /** Releases the scope, and throws a loss that no method has thrown yet. */
+  /** Releases the scope. If the grant was lost and no method has thrown that loss yet, throws it. */
   get [Symbol.asyncDispose](): () => Promise<void> {
     // `await using` reads this property where the block begins.
     if (#hold in this) this.#hold.keepProcessRunning();
@@ -150,7 +161,7 @@ export class Grant {
     };
   }
 
-  /** @internal `console.log` can be told to call getters, and would then show the certificate. */
+  /** @internal Hides the certificate, which `console.log` would show if it were configured to call getters. */
   [Symbol.for('nodejs.util.inspect.custom')](): string {
     return `Grant { scope: ${JSON.stringify(this.scope)}, epoch: ${this.epoch}, holder: ${JSON.stringify(this.holder)} }`;
   }

@@ -1,4 +1,5 @@
-// A block's hold on a session. The session outlasts the block while an admitted transaction is open.
+// A `Hold` ties one grant's block to its session. The session outlasts the block while an admitted
+// transaction is open.
 
 import type { Delivery } from './attempts/delivery.js';
 import type { TaskAttempt } from './attempts/task.js';
@@ -11,7 +12,7 @@ import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
 import { warn } from './warn.js';
 
-/** A transaction that outlasts its block for so long was probably forgotten. */
+/** A transaction that stays open this long after its block was probably forgotten, and gets a warning. */
 const KEPT_WARNING_MS = 60_000;
 const DAY_MS = 86_400_000;
 const SETTLED = Promise.resolve();
@@ -23,7 +24,9 @@ export class Hold implements Lease {
   callInDoubt: CallInDoubt | undefined;
   isUnaware = false;
   abandonment: GrantLost | undefined;
-  /** Whether a call has thrown what the block's end would. Throwing it twice gives a `SuppressedError`. */
+  /**
+   * Whether a method has already thrown the loss. If disposal threw it again, the user would get a `SuppressedError`.
+   */
   hasThrown = false;
   /** Settles when the scope is free, or is left to its TTL. */
   closed: Promise<void>;
@@ -67,7 +70,7 @@ export class Hold implements Lease {
     return this.#session.incarnation;
   }
 
-  /** Whether a write may still be on its way if the process ends now. */
+  /** Whether a write may still be in flight if the process exits now. The session is then left to expire. */
   get needsExpiry(): boolean {
     return this.#transactions > 0 || this.#session.request.lockDelayMs > 0;
   }
@@ -102,25 +105,27 @@ export class Hold implements Lease {
 
   lose(cause: GrantLost): void {
     if (cause !== this.#release) this.#refusal ??= cause;
-    // An SDK may swallow a gateway's refusal.
+    // A gateway's refusal does not count as thrown, because an SDK may swallow it.
     this.hasThrown ||= !('gateway' in cause.detail);
     this.#review();
   }
 
-  /** From now on, the attempt's end is a loss. */
+  /** Registers the hold with its attempt, so that the grant is lost when the attempt ends. */
   handOut(): this {
     this.#delivery?.holds.add(this);
     return this;
   }
 
-  /** The scope stays held until the block ends, since its work still runs. */
+  /**
+   * Marks the grant as lost because its attempt has ended. The scope stays held while the block's work still runs.
+   */
   abandon(): void {
     const message = `the grant of ${JSON.stringify(this.scope)} has outlived its attempt; await its work in the job`;
     this.abandonment = this.realLoss() ?? new GrantLost(message, { scope: this.scope, epoch: this.epoch });
     this.#review();
   }
 
-  /** Gives `AttemptReplaced` for a loss that a higher attempt explains, and any other error as it is. */
+  /** Returns `AttemptReplaced` if `error` is a loss and a higher attempt has begun. Otherwise returns `error`. */
   explain(error: unknown): Promise<unknown> {
     return this.#delivery?.explain(this.#session.cluster, error) ?? Promise.resolve(error);
   }
@@ -138,14 +143,14 @@ export class Hold implements Lease {
     ended.then(count, count);
   }
 
-  /** A block may wait for nothing but the loss, so it keeps the process running. */
+  /** Keeps the process running until the grant ends, because a block may be waiting only for the grant's loss. */
   keepProcessRunning(): void {
     if (this.loss()) return;
     this.#cancelTimer?.();
     this.#cancelTimer = after(DAY_MS, () => this.keepProcessRunning());
   }
 
-  /** Returns when the scope is free, or is kept for a transaction. */
+  /** Ends the block. Resolves when the scope is released, or at once if an open transaction keeps the scope held. */
   async end(when: string): Promise<void> {
     const scope = JSON.stringify(this.scope);
     this.#delivery?.holds.delete(this);
@@ -160,7 +165,7 @@ export class Hold implements Lease {
   #review(): void {
     const loss = this.loss();
     if (!loss) return;
-    // Work must stop before the cluster can grant the scope to another.
+    // Abort the signal first: the work must stop before the cluster can grant the scope to another holder.
     this.#lost.abort(loss);
     this.#cancelTimer?.();
     if (!this.#release || this.state === 'closing') return;
@@ -176,7 +181,7 @@ export class Hold implements Lease {
     void this.#session.close(loss).then(() => {
       removeHold(this);
       this.#markClosed?.();
-      // Promises and timers keep the async context that made them, and so the grant of the job before.
+      // Drop these references. Promises and timers retain their async context, and with it the previous job's grant.
       this.closed = SETTLED;
       this.#markClosed = undefined;
       this.#cancelTimer = undefined;
@@ -184,7 +189,7 @@ export class Hold implements Lease {
   }
 }
 
-/** Makes a signal poll before it answers, so that it is right in code that has not yielded since the loss. */
+/** Makes `signal` call `poll` on every read, so that it shows a loss even to code that has not yielded since. */
 function polling(signal: AbortSignal, poll: () => unknown): AbortSignal {
   for (const name of ['aborted', 'reason', 'throwIfAborted']) {
     const get = (): unknown => {

@@ -12,7 +12,7 @@ export class HolderKey {
     publicKeyEncoding: { type: 'spki', format: 'der' },
     privateKeyEncoding: { type: 'pkcs8', format: 'pem' },
   });
-  /** In the order that RFC 7638 hashes. */
+  /** The public key, with its members in the order that RFC 7638 requires for the thumbprint. */
   readonly #jwk = { crv: 'Ed25519', kty: 'OKP', x: this.#pair.publicKey.subarray(-32).toString('base64url') };
   readonly thumbprint: string = hash(JSON.stringify(this.#jwk));
 

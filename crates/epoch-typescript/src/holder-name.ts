@@ -6,12 +6,12 @@ import type { Cluster } from './cluster.js';
 import { EpochError, Unavailable } from './errors.js';
 
 /**
- * A cluster with permissions accepts only holders that begin with the caller's principal. A default
- * name gets that prefix; one that the user gave is never changed.
+ * A cluster with permissions accepts only holder names that begin with the caller's principal. The default
+ * name gets that prefix. A name that the user gave is never changed.
  */
 export class HolderName {
   readonly #plain: string;
-  /** Undefined until the cluster has named the principal. */
+  /** The name to use. It is undefined while the principal still has to be fetched from the cluster. */
   #known: string | undefined;
 
   constructor(private readonly cluster: Cluster) {
@@ -20,7 +20,7 @@ export class HolderName {
     this.#known = (pool.route.token ?? pool.route.cert) ? settings.holder : this.#plain;
   }
 
-  /** Returns the name that `open` has succeeded with. */
+  /** Calls `open` with the holder's name, and returns the name with which `open` succeeded. */
   async use(open: (holder: string) => Promise<void>): Promise<string> {
     const known = this.#known;
     if (known) {
@@ -28,7 +28,8 @@ export class HolderName {
         await open(known);
         return known;
       } catch (error) {
-        // Permissions were switched on, the principal has changed, or a proxy adds the credential.
+        // A default name can be denied because permissions were switched on, the principal changed, or a
+        // proxy adds the credential. In those cases, fetch the principal and try again.
         const isDenied = error instanceof EpochError && error.reason === 'PERMISSION_DENIED';
         if (!isDenied || this.cluster.settings.holder) throw error;
       }
@@ -45,7 +46,7 @@ export class HolderName {
       return body.principal && !body.open ? `${body.principal}/${this.#plain}` : this.#plain;
     } catch (error) {
       if (error instanceof Unavailable) throw error;
-      // An older node lacks the call. The open reports any other refusal.
+      // The node may lack `/v1/whoami`. If the refusal has another cause, opening the session will report it.
       return this.#plain;
     }
   }

@@ -1,4 +1,4 @@
-// The holds of this process that are not closed yet. Its end gives them back.
+// The holds of this process that are not closed yet. They are released when the process ends.
 
 import process from 'node:process';
 import { nowMs } from './clock.js';
@@ -32,6 +32,6 @@ function releaseAtExit(): void {
   const holds = allHolds().filter((hold) => !hold.needsExpiry);
   const sessions = holds.map((hold) => hold.session).filter((each) => each.isOpen && each.cluster.settings.wantsThread);
   closeAtExit(sessions.filter((each) => !each.wasLost).map((each) => each.address));
-  // A later exit handler must not take its grant for held.
+  // Mark the grants as lost, so that a later exit handler does not believe that it still holds them.
   for (const hold of holds) hold.session.cell.lose('expired', nowMs());
 }

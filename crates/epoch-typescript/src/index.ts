@@ -4,22 +4,23 @@
 //
 // | Subject | Files |
 // | --- | --- |
-// | Connecting | The client (`client.ts`), and what it shares with its grants (`cluster.ts`). |
+// | Connecting | The client (`client.ts`), and the state that it shares with its grants (`cluster.ts`). |
 // | Settings | Options (`options.ts`), and their checks (`settings.ts`, `values.ts`). |
-// | The holder | Its name (`holder-name.ts`), and its proofs of possession (`holder-key.ts`). |
+// | The holder | The holder's name (`holder-name.ts`), and its proofs of possession (`holder-key.ts`). |
 // | Calls | `transport/` picks nodes (`transport/pool.ts`) and retries (`transport/call.ts`). |
 // | Host names | `transport/resolver.ts` keeps a slow name server from delaying new connections. |
 // | Keepalives | `keepalive/` is the thread, which is built into a string. `clock.ts` is the lease clock. |
-// | Many sessions | They share their keepalives (`keepalive/link.ts`) and streams (`keepalive/losses.ts`). |
-// | A lease's end | `keepalive/cell.ts` keeps it in shared memory, so a check needs no event loop. |
-// | Taking a grant | `acquire.ts` opens a session (`session.ts`), on which a block has a hold (`hold.ts`). |
-// | The open | `opening.ts` opens and acquires in one call, and knows if that is in doubt. |
-// | Using a grant | For users (`grant.ts`) and for drivers (`lease.ts`). Records (`records.ts`), and the order of their writes (`record-order.ts`). |
-// | Certificates | `certificates.ts` replaces them before they expire, and when their key is retired. |
-// | Ending | A block's error (`ending.ts`), and the holds that the process gives back (`holds.ts`). |
+// | Many sessions | Sessions share keepalives (`keepalive/link.ts`) and loss streams (`keepalive/losses.ts`). |
+// | A lease's end | `keepalive/cell.ts` keeps the end time in shared memory, so a check needs no event loop. |
+// | Taking a grant | `acquire.ts` opens a session (`session.ts`), and `hold.ts` ties it to the caller's block. |
+// | The open | `opening.ts` opens and acquires in one call, and tracks whether the outcome is unknown. |
+// | Using a grant | The interface for users (`grant.ts`), and the interface for drivers (`lease.ts`). |
+// | Records | Reads and writes (`records.ts`), and the order of the writes (`record-order.ts`). |
+// | Certificates | `certificates.ts` replaces certificates before they expire, and when their key is retired. |
+// | Ending | A block's error (`ending.ts`), and the release of grants when the process exits (`holds.ts`). |
 // | Async context | The caller's grants (`current.ts`), and a warning if they may be another job's (`overlap.ts`). |
-// | Attempts | `attempts/` has names (`attempts/task.ts`), and the context's attempt (`attempts/ambient.ts`). |
-// | A replaced attempt | `attempts/delivery.ts` remembers what `attempts/replacement.ts` finds out. |
+// | Attempts | `attempts/` has task names (`attempts/task.ts`), and the context's attempt (`attempts/ambient.ts`). |
+// | A replaced attempt | `attempts/replacement.ts` detects a higher attempt, and `attempts/delivery.ts` remembers it. |
 // | Job systems | `bullmq/` and `temporal/` take the attempt from a job. |
 // | Scope templates | `scope.ts` |
 // | Guarded writes | `postgres/`, with one file or more for each driver in `postgres/drivers/`. |

@@ -1,48 +1,51 @@
-// What the database drivers and the gateway's helpers see of a grant. Users do not.
+// The internal view of a grant, which the database drivers and the gateway helpers use.
 
 import type { TaskAttempt } from './attempts/task.js';
 import type { CallInDoubt, GrantLost } from './errors.js';
 
-/** One object for each grant. It may come from another copy of the package. */
+/** There is one `Lease` for each grant. It may come from another copy of the package. */
 export interface Lease {
   readonly scope: string;
   readonly epoch: number;
   readonly incarnation: string;
   readonly holder: string;
-  /** One object for all grants of a job's function. Older copies of the package have none. */
+  /**
+   * The grant's attempt. All grants of one run of a job's function share this object. A lease from an older
+   * copy of the package may lack the field.
+   */
   readonly attempt?: TaskAttempt | undefined;
   /** The schema of the PostgreSQL guard: lower-case letters, digits and `_`, without quotes. */
   readonly guardSchema: string;
-  /** Aborts when `loss` is first defined. */
+  /** A signal that aborts as soon as `loss()` returns an error. */
   readonly signal: AbortSignal;
-  /** The call to a gateway that has ended this block's writes. The block's end throws it. */
+  /** A gateway call with an unknown outcome, which stops this block's writes. The block's end throws this error. */
   callInDoubt: CallInDoubt | undefined;
-  /** For tests of a late writer: only a guard's refusal and the block's end count as a loss. */
+  /** Set by tests that simulate a late writer. Only a guard's refusal or the block's end then counts as a loss. */
   isUnaware: boolean;
-  /** The loss of a grant that has outlived its attempt. Even an admitted transaction must not commit then. */
+  /** Set if the grant has outlived its attempt. Even an admitted transaction must not commit after that. */
   readonly abandonment?: GrantLost | undefined;
 
-  /** The newest certificate, also after a loss. */
+  /** Returns the newest certificate, even after a loss. */
   certificate(): string;
   /** A new proof of possession, if the grant has a key. */
   proof(method: string, url: string, certificate: string): string | undefined;
   /** Gets a fresh certificate, and keeps it. Throws `GrantLost` if the grant is not current. */
   certify(): Promise<string>;
-  /** As `certify`, but the certificate answers a guard's challenge, and is not kept. */
+  /** Gets a certificate that answers a guard's challenge. Unlike `certify`, it does not keep the certificate. */
   answer(challenge: string): Promise<string>;
   /** The trust bundles as JSON, as `epochctl key bundle` prints them. */
   fetchChain(): Promise<string>;
 
-  /** Why the grant is lost, by the clock at this moment. The block's end counts as a loss. */
+  /** Reads the clock, and returns the loss if the grant is lost. The block's end counts as a loss. */
   loss(): GrantLost | undefined;
-  /** As `loss`, but the block's end does not count. */
+  /** Returns the loss as `loss` does, except that the block's end does not count. */
   realLoss(): GrantLost | undefined;
-  /** Reports a guard's refusal, which then explains the loss. */
+  /** Marks the grant as lost, with a guard's refusal as the cause. */
   lose(cause: GrantLost): void;
   progress(): void;
-  /** Keeps the scope after the block's end until `ended` settles. The end does not wait for that. */
+  /** Keeps the scope held until `ended` settles, even after the block's end. `end` does not wait for `ended`. */
   keepFor(ended: Promise<unknown>): void;
-  /** Ends the block. `when` completes "the grant was released". It never rejects. */
+  /** Ends the block, and never rejects. `when` completes the message "the grant was released ...". */
   end(when: string): Promise<void>;
 }
 

@@ -1,4 +1,4 @@
-// The call that opens a session, and acquires its scope if that is free.
+// The call that opens a session, and also acquires the scope if the scope is free.
 
 import { randomUUID } from 'node:crypto';
 import { replacementOf } from './attempts/replacement.js';
@@ -8,7 +8,10 @@ import { EpochError, Unavailable } from './errors.js';
 import type { GrantRequest } from './settings.js';
 import type { Answer } from './transport/try.js';
 
-/** An acquire that follows an open without a grant must repeat it: the cluster may have made the grant. */
+/**
+ * The request id of the acquire within an open. If the open returns no grant, the next acquire must reuse
+ * this id, because the cluster may have made the grant anyway.
+ */
 export const FIRST_REQUEST_ID = 1;
 
 export interface Granted {
@@ -24,16 +27,16 @@ export interface Opened {
   grant?: Granted | null;
 }
 
-/** The fields that an acquire has by itself, and within an open. */
+/** Returns the fields that a separate acquire and an acquire within an open have in common. */
 export function acquireFields({ scope, lockDelayMs, metadata, audience, signatures }: GrantRequest, id: number) {
   return { scope, request_id: id, lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
 }
 
-/** One open. However often it is sent, it makes one session at a time, and at most one grant. */
+/** One request to open a session. However often it is sent, it has one session at a time, and at most one grant. */
 export class Opening {
   readonly #body: { acquire: object | undefined };
   #doubts = { count: 0 };
-  /** Whether the attempts in doubt may have carried the acquire. */
+  /** Whether an unanswered try may have included the acquire. */
   #mayAcquire = false;
 
   constructor(
@@ -47,12 +50,12 @@ export class Opening {
     this.#body = { ...holder, ...terms, ...attempt, acquire: cluster.plainOpens.isActive ? undefined : acquire };
   }
 
-  /** Whether the cluster may have made a grant, in a session whose id no answer has brought. */
+  /** Whether the cluster may have made a grant in a session whose id this client has not received. */
   get isInDoubt(): boolean {
     return this.#mayAcquire && this.#doubts.count > 0;
   }
 
-  /** A repeat renews the session, and returns the same grant. */
+  /** Sends the request. Sending it again renews the session, and returns the same grant. */
   async send(deadlineMs?: number): Promise<Answer<Opened>> {
     const { cluster } = this;
     const { attempt } = this.request;
@@ -61,7 +64,7 @@ export class Opening {
     try {
       const request = { method: 'POST', path: '/v1/sessions', body: this.#body, doubts: this.#doubts } as const;
       const answer = await cluster.call<Opened>(request, { deadlineMs });
-      // Attempts that are still under way belong to this session.
+      // Start a new count. Tries that are still in flight belong to the session that this answer names.
       this.#doubts = { count: 0 };
       if (typeof answer.body.session_id === 'string') return answer;
     } catch (error) {
@@ -79,8 +82,9 @@ export class Opening {
   }
 
   /**
-   * The caller wants the scope no longer. An acquire in doubt stays in each repeat, because the cluster
-   * tries it only once: so a late copy cannot take the scope after the close.
+   * Removes the acquire from later repeats, because the caller has given up. An acquire that is in doubt
+   * stays: the cluster runs it only once, so repeating it keeps a delayed copy from taking the scope after
+   * the close.
    */
   giveUp(): void {
     if (!this.isInDoubt) this.#body.acquire = undefined;

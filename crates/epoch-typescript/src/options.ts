@@ -1,4 +1,4 @@
-// What `connect` and `grant` take.
+// The options of `connect` and `grant`.
 
 import type { Duration } from './values.js';
 
@@ -8,46 +8,69 @@ export type Fetch = (
   init: { method: string; headers: Record<string, string>; body?: string; signal: AbortSignal },
 ) => Promise<{ status: number; headers: { get(name: string): string | null }; body: unknown }>;
 
-/** The variables and the files are first read at the client's first call. */
+/** The options of `connect`. Environment variables and files are first read at the client's first call. */
 export interface ConnectOptions {
-  /** A list, or text with commas. Default: `EPOCHCTL_ENDPOINTS`, else those of `epochd dev`. */
+  /**
+   * The nodes' addresses, as a list or separated by commas. Default: `EPOCHCTL_ENDPOINTS`, or else the
+   * addresses of `epochd dev`.
+   */
   endpoints?: string | readonly string[] | undefined;
-  /** This worker's name. Default: `host:pid`. With permissions: `principal/host:pid`. */
+  /**
+   * This worker's name. Default: `host:pid`, or `principal/host:pid` if the cluster has permissions.
+   *
+   * With a token or a certificate and no `holder`, the client's first grant takes one more call, to get the
+   * principal.
+   */
   holder?: string | undefined;
   /** How long a grant outlives a worker that has died. Default: 10 s. */
   ttl?: Duration | undefined;
-  /** With `attempt`, for a process that runs one job: the default for grants outside `withAttempt`. */
+  /**
+   * `task` and `attempt` are the defaults for grants outside `withAttempt`. Use them in a process that runs one job.
+   */
   task?: string | undefined;
   attempt?: number | undefined;
   /** How long one call may take, retries included. Default: 10 s. */
   deadline?: Duration | undefined;
   token?: string | undefined;
-  /** It is read again for each call. Default: `EPOCHCTL_TOKEN_FILE`. */
+  /** The path of a file with the token. The file is read again for each call. Default: `EPOCHCTL_TOKEN_FILE`. */
   tokenFile?: string | undefined;
-  /** The path of the CAs' PEM file. It can be renewed, like `cert` and `key`. Default: `EPOCHCTL_CA`. */
+  /**
+   * The path of the CAs' PEM file. The files of `ca`, `cert` and `key` can be replaced while the client runs.
+   * Default: `EPOCHCTL_CA`.
+   */
   ca?: string | undefined;
   /** The path of the client certificate. Default: `EPOCHCTL_CERT`. */
   cert?: string | undefined;
-  /** The path of its key. Default: `EPOCHCTL_KEY`. */
+  /** The path of the client certificate's key. Default: `EPOCHCTL_KEY`. */
   key?: string | undefined;
   /** The schema of the PostgreSQL guard. Default: `epoch_guard`. */
   guardSchema?: string | undefined;
-  /** Sends every request. No other thread can call it, so `keepalive` then defaults to `timers`. */
+  /**
+   * Your own function for sending requests. It is called only for the `endpoints`, and does its own TLS.
+   * Another thread cannot call it, so `keepalive` then defaults to `'timers'`.
+   */
   fetch?: Fetch | undefined;
-  /** A `thread` keeps grants while the event loop is blocked. It connects directly, never by `fetch`. */
+  /**
+   * Where keepalives are sent from. A `'thread'` keeps grants alive while the event loop is blocked, and
+   * connects directly, never through `fetch`. With `'timers'`, the event loop sends them. Default:
+   * `'thread'`.
+   */
   keepalive?: 'thread' | 'timers' | undefined;
 }
 
 export interface GrantOptions {
   /** How long to queue before `ScopeHeld` is thrown. Default: 0. */
   wait?: Duration | undefined;
-  /** Cancels the wait, and leaves no grant. It has no effect once the grant is handed out. */
+  /** Aborting this signal cancels the wait, and leaves no grant. It has no effect once the grant is returned. */
   signal?: AbortSignal | undefined;
-  /** Default: the client's. */
+  /** How long the grant outlives a worker that has died. Default: the client's `ttl`. */
   ttl?: Duration | undefined;
-  /** The job that this is an attempt of. Default: that of the enclosing `withAttempt`, job or activity. */
+  /** The name of the job that the grant belongs to. Default: that of the enclosing `withAttempt`, job or activity. */
   task?: string | undefined;
-  /** From 1. It ends the grants of the task's lower attempts, and throws `AttemptReplaced` after a higher one. */
+  /**
+   * The attempt's number, from 1. Acquiring the grant ends the grants of the task's lower attempts, and
+   * throws `AttemptReplaced` if a higher attempt has begun.
+   */
   attempt?: number | undefined;
   /** The grant is kept only while `progress()` is called at least this often. */
   stallLimit?: Duration | undefined;
@@ -55,12 +78,12 @@ export interface GrantOptions {
   lockDelay?: Duration | undefined;
   /** Text that `epochctl get` shows. */
   metadata?: string | undefined;
-  /** For a guard that demands an audience of a certificate. */
+  /** The certificate's audience, for a guard that requires one. */
   audience?: string | readonly string[] | undefined;
-  /** For a guard that demands the signatures of several nodes. */
+  /** How many nodes sign the certificate, for a guard that requires several signatures. Default: 1. */
   signatures?: number | undefined;
-  /** Signs each call to a gateway with a key of the grant's own. */
+  /** Whether each call to a gateway is signed with a key that only this grant has. Default: false. */
   proof?: boolean | undefined;
-  /** Databases and gateways. The grant is handed out when the barrier is committed in each. */
+  /** Databases and gateways in which to raise a barrier. The grant is returned once every barrier is committed. */
   barriers?: readonly object[] | undefined;
 }

@@ -1,20 +1,20 @@
-// Warns where the async context may name another job's grant.
+// Warns when the grant in the async context may belong to another job.
 //
-// A shared queue, pool or limiter often starts a task in the context of the task before it. That
-// cannot be seen from within the task. What can be seen is that there is another job to confuse.
+// A shared queue, pool or limiter often starts a task in the context of the previous task. The task cannot
+// detect that. So this module detects the precondition: the process runs several jobs at once.
 
 import type { Grant } from './grant.js';
 import { warn } from './warn.js';
 
-/** The blocks that are running. A grant can have several. */
+/** The blocks that are running. One grant can have several blocks. */
 const running = new Set<{ grant: Grant }>();
-/** Grants whose block ran beside that of another grant of the same scope. */
+/** Grants whose block ran at the same time as the block of another grant of the same scope. */
 const contested = new WeakSet<Grant>();
 const warned = new Set<string>();
-/** It stays set, since a job's task can stay in a queue after the job's block. */
+/** This flag is never cleared, because a job's task can remain in a queue after the job's block has ended. */
 let haveJobsOverlapped = false;
 
-/** `context` has the grants that the block sees. Returns what to call at the block's end. */
+/** Records the start of a block, which sees the grants in `context`. Returns a function to call at its end. */
 export function enterBlock(grant: Grant, context: readonly Grant[]): () => void {
   haveJobsOverlapped = mayBeAnotherJob(context);
   for (const { grant: other } of running) {

@@ -1,7 +1,8 @@
 // The request ids that order a grant's record writes, so that a late copy of one changes nothing.
 //
-// An id is the time in microseconds, so processes that share a grant need not know of each other. If one has written
-// with a higher id, the cluster refuses the write for good. It gets a new id only if the old one has never taken effect.
+// An id is the current time in microseconds, so processes that share a grant need no coordination. If another
+// process has written with a higher id, the cluster permanently refuses the write under its lower id. The
+// write is resent with a new id only if it is certain that it never took effect.
 
 import { nowMs, wallMs } from './clock.js';
 import { EpochError, Unavailable } from './errors.js';
@@ -15,11 +16,11 @@ export class RecordOrder {
 
   constructor(private readonly session: Session) {}
 
-  /** Writes take turns, so they take effect in the order of their calls, and none overtakes another's retry. */
+  /** Sends one write at a time, so writes take effect in call order, and none overtakes another's retry. */
   write<T>(call: Call): Promise<T> {
     const calledMs = nowMs();
     const { deadlineMs } = this.session.cluster.settings;
-    // The deadline includes the wait, but counts anew while the earlier writes are answered.
+    // The deadline includes the wait for earlier writes, but restarts whenever one of them is answered.
     const written = this.#turn.then(() => this.#send<T>(call, Math.max(calledMs, this.#answeredMs) + deadlineMs));
     const noteAnswer = (error?: unknown) => {
       if (!(error instanceof Unavailable)) this.#answeredMs = nowMs();
@@ -41,16 +42,17 @@ export class RecordOrder {
         return await send({ ...call, body: { ...call.body, request_id: this.#lastId }, doubts });
       } catch (error) {
         if (!(error instanceof EpochError)) throw error;
-        // A cluster with such a node is below format 5. The next write tries again, since that may change.
+        // A node that rejects `request_id` means that the cluster is below format 5, so send the write
+        // without an id. The next write has an id again, because the cluster may have been upgraded.
         if (error.message.includes('unknown field `request_id`')) return send(call);
         this.#follow(error, doubts.count > 0, endMs);
       }
-      // Without a growing lead, a busy writer that is nearer to the leader would always win.
+      // Put the next id further ahead of the clock. Otherwise a busy writer nearer to the leader would always win.
       leadMs = triedMs;
     }
   }
 
-  /** Goes on from the id that has overtaken a write. Throws if the write must not be sent again. */
+  /** Adopts the higher id that overtook a write. Throws if the write must not be sent again. */
   #follow(error: EpochError, isInDoubt: boolean, endMs: number): void {
     const { reason, highest, forgotten } = error.detail;
     if (typeof highest !== 'number' || typeof forgotten !== 'number') throw error;

@@ -9,21 +9,21 @@ import { RecordOrder } from './record-order.js';
 import { checkIntent, checkOptions, type Duration, durationMs, text, whole } from './values.js';
 
 const TTL_DAYS_MAX = 365;
-/** Marks an intent that serves only one call's retries, so that a deleted record need not stay for it. */
+/** Marks an intent that only deduplicates one call's retries. The cluster need not keep a deleted record for it. */
 const CALL_ID_PREFIX = 'epochd-call:';
 
 const orders = new WeakMap<Hold, RecordOrder>();
 
-/** It outlives the grant that wrote it: the next holder reads it. */
+/** A scope's record. It outlives the grant that wrote it, so the next holder can read it. */
 export interface ScopeRecord {
   value: Uint8Array | undefined;
   /** The value, read as UTF-8. */
   text: string | undefined;
-  /** That of the value or of its deletion; 0 if there is no record. */
+  /** The revision of the last write or deletion, or 0 if there is no record. */
   revision: number;
-  /** That of the grant that wrote or deleted it. */
+  /** The epoch of the grant that wrote or deleted the record. */
   epoch: number | undefined;
-  /** The end of its `ttl`, if it has one. */
+  /** When the record expires, if it was written with a `ttl`. */
   expires?: Date;
 }
 
@@ -36,7 +36,7 @@ export interface RecordInfo {
   size: number;
   written: Date;
   expires?: Date;
-  /** The principal against whose limit it counts. */
+  /** The principal whose record limit this record counts against. */
   principal?: string;
 }
 
@@ -48,13 +48,16 @@ export interface RecordOptions {
 }
 
 export interface PutRecordOptions extends RecordOptions {
-  /** The record expires this long after the write, but not under a grant that is held then. Default: never. */
+  /**
+   * The record expires this long after the write, but not while a grant that is held at that time lasts.
+   * Default: never.
+   */
   ttl?: Duration | undefined;
 }
 
 export interface RecordChange {
   revision: number;
-  /** The intent had taken effect before, with this revision. */
+  /** True if the intent had already taken effect. `revision` is then the revision of that earlier change. */
   replayed: boolean;
 }
 
@@ -96,11 +99,11 @@ export async function listRecords(cluster: Cluster, prefix: string): Promise<Rec
   }
 }
 
-/** @internal Without a value, it deletes the record. */
+/** @internal Writes `value` to the record, or deletes the record if there is no `value`. */
 export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, value?: Uint8Array): Promise<T> {
   if (value) checkOptions('putRecord()', options, ['expectedRevision', 'intent', 'ttl']);
   else checkOptions('deleteRecord()', options, ['expectedRevision', 'intent']);
-  // With an intent, the retries of this call count once.
+  // Every change gets an intent, so that the retries of this call take effect only once.
   const { expectedRevision, intent = CALL_ID_PREFIX + randomUUID(), ttl } = options;
   const body = {
     value: value && Buffer.from(value).toString('base64url'),

@@ -1,4 +1,4 @@
-// Scope templates. A value is spelled as the PostgreSQL guard spells the same value of a column.
+// Scope templates. Each value is formatted as the PostgreSQL guard formats the same value from a column.
 
 import { UsageError } from './errors.js';
 import { checkScope, kindOf, text } from './values.js';
@@ -6,8 +6,9 @@ import { checkScope, kindOf, text } from './values.js';
 export type ScopeValue = string | number | bigint | boolean;
 
 /**
- * Fills a template: `scope('tenants/{tenant}/{id}', { tenant: 'acme', id: 7 })`. `{{` and `}}` are braces.
- * Throws `UsageError` if two different values could give one scope, or one value two scopes.
+ * Fills a template: `scope('tenants/{tenant}/{id}', { tenant: 'acme', id: 7
+ * })`. Write `{{` and `}}` for literal braces. Throws `UsageError` if two different values could give the
+ * same scope, or one value two scopes.
  */
 export function scope(template: string, values: Readonly<Record<string, ScopeValue>>): string {
   const { prefix, placeholders } = parse(text('the template', template));
@@ -16,7 +17,7 @@ export function scope(template: string, values: Readonly<Record<string, ScopeVal
     const where = `{${name}} in the scope ${JSON.stringify(template)}`;
     const value = (Object(values) as Record<string, unknown>)[name];
     const spelled = spell(where, value);
-    // A number's sign is no separator.
+    // The minus sign of a number cannot be mistaken for a separator.
     const unsigned = typeof value === 'string' ? spelled : spelled.replace('-', '');
     if (index < placeholders.length - 1) requireClearEnd(where, unsigned, separator);
     filled += spelled + separator;
@@ -46,7 +47,7 @@ function spell(where: string, value: unknown): string {
   throw new UsageError(`${where} is ${shown}, which has several spellings; pass text, a safe integer or a bigint`);
 }
 
-/** Otherwise (acme, eu/1) and (acme/eu, 1) would share a scope. */
+/** Throws unless it is clear where a value ends. Otherwise (acme, eu/1) and (acme/eu, 1) would share a scope. */
 function requireClearEnd(where: string, spelled: string, separator: string): void {
   const risk = 'so different values could share a scope';
   if (!separator) {

@@ -1,7 +1,7 @@
 // One grant in a session of its own, from the open to the close.
 //
-// With a session each, two blocks of one process queue for a scope as two processes do. Closing the
-// session undoes a wait and a grant alike, wherever the caller was interrupted.
+// Because each grant has its own session, two blocks of one process queue for a scope just as two processes
+// do. Closing the session cancels a wait or releases a grant, at whatever point the caller was interrupted.
 
 import { setMaxListeners } from 'node:events';
 import type { Certified } from './certificates.js';
@@ -26,9 +26,9 @@ const CAUSES: Record<Loss, string> = {
   denied: 'its keepalives were denied for its TTL: the token has expired, was removed, or has no permission',
   superseded: 'it was revoked, or followed by a higher epoch',
 };
-/** An open whose answer is read late is repeated, which renews the session. */
+/** How often an open is sent at most. If its answer is read late, the open is repeated to renew the session. */
 const OPENS_MAX = 3;
-/** With less of its wait left, a waiter that has lost its place does not queue again. */
+/** A waiter that the cluster has dropped from the queue queues again only if this much of its wait is left. */
 const REQUEUE_MS_MIN = 1000;
 
 export class Session implements Certified {
@@ -62,7 +62,10 @@ export class Session implements Certified {
     return this.#id !== '';
   }
 
-  /** Whether an open without an answer may have taken the scope, or did so after the caller had given up. */
+  /**
+   * Whether the session may hold the scope although the caller never got the grant: an open went unanswered,
+   * or its answer came after the caller had given up.
+   */
   get mayHoldUnseen(): boolean {
     return this.epoch === 0 && (this.#firstGrant !== undefined || this.#opening?.isInDoubt === true);
   }
@@ -99,14 +102,17 @@ export class Session implements Certified {
     if (loss) throw loss;
   }
 
-  /** Why the grant was lost before its close. It reads the clock, so it is right at once after a SIGSTOP. */
+  /**
+   * Returns the loss, if the grant was lost before its close. It reads the clock, so the result is correct
+   * even right after a SIGSTOP.
+   */
   loss(): GrantLost | undefined {
     const cause = this.#keepalives && this.cell.loss(nowMs());
     if (cause) this.#lose(cause);
     return this.#loss;
   }
 
-  /** A call that the cluster serves only while the grant is current. */
+  /** Makes a call that the cluster serves only while the grant is current. */
   async callAsHolder<T>(call: Call, deadlineMs?: number): Promise<T> {
     const request = { ...call, body: { ...call.body, epoch: this.epoch, session_id: this.#id } };
     try {
@@ -132,28 +138,28 @@ export class Session implements Certified {
     return (await this.callAsHolder<Certified>({ method: 'POST', path: '/v1/certify', body })).certificate;
   }
 
-  /** Calls under way fail with `cause`. It tries no longer than the session could last anyway. */
+  /** Closes the session, and fails its calls in flight with `cause`. Retries stop when the session would expire. */
   async close(cause: GrantLost): Promise<void> {
     const wasHeld = !this.loss() && this.epoch > 0;
     this.#stop(cause);
     this.#opening?.giveUp();
     try {
-      // Only an answer to the open has the session's id.
+      // Wait for the open, because only its answer has the session's id.
       await this.#opened?.catch(() => undefined);
       if (this.#opening?.isInDoubt) {
         await this.#sendOpen(this.#opening, this.request.ttlMs).catch((error: unknown) => {
-          // An earlier answer may have named the session, which may hold the scope.
+          // If an earlier answer gave a session id, still close that session, because it may hold the scope.
           if (!this.#id) throw error;
         });
       }
-      // A call whose answer was lost may just have renewed the session.
+      // Unless the grant is lost, retry for a whole TTL: an unanswered call may just have renewed the session.
       const deadlineMs = this.wasLost ? this.cell.endMs - nowMs() : this.request.ttlMs;
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
       const scope = JSON.stringify(this.request.scope);
       if (wasHeld) warn(`${scope} may stay held until its TTL ends: ${String(error)}`);
     }
-    // The promise keeps the caller's async context.
+    // Drop the promise, because it retains the caller's async context.
     this.#opened = undefined;
   }
 
@@ -164,7 +170,7 @@ export class Session implements Certified {
     this.#opening = opening;
     for (let count = 0; count < OPENS_MAX && this.cell.endMs - nowMs() < ttlMs / 2; count++) {
       const body = await this.#sendOpen(opening);
-      // An older node drops fields that it does not know.
+      // A node without support for attempts ignores `task` and `attempt`, and does not echo them.
       if (attempt && (body.task !== attempt.task || body.attempt !== attempt.attempt)) throw withoutAttempts();
     }
   }
@@ -177,7 +183,7 @@ export class Session implements Certified {
     return body;
   }
 
-  /** The cluster ends a wait early if no repeat of its call arrives for 10 s. */
+  /** Waits for the scope. Queues again if the cluster ends the wait early, as it does after 10 s without a repeat. */
   async #queue(requestId: number, waitMs: number): Promise<Answer<Granted>> {
     const { signal } = this.#over;
     const body = { session_id: this.#id, ...acquireFields(this.request, requestId) };
@@ -194,7 +200,7 @@ export class Session implements Certified {
   #accept({ body, sentMs }: Answer<Granted>): Held {
     ({ epoch: this.epoch, incarnation: this.incarnation, certificate: this.certificate } = body);
     this.certifiedMs = sentMs;
-    // The stall limit counts from the grant.
+    // Report progress, so that the stall limit counts from the moment of the grant.
     this.cell.advance();
     return { scope: this.request.scope, epoch: this.epoch };
   }

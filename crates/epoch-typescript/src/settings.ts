@@ -1,4 +1,4 @@
-// Options and environment variables, checked.
+// Reads and validates options and environment variables.
 
 import { homedir } from 'node:os';
 import { resolve } from 'node:path';
@@ -16,9 +16,9 @@ const CONNECT_OPTIONS =
   'endpoints holder ttl task attempt deadline token tokenFile ca cert key guardSchema fetch keepalive';
 const GRANT_OPTIONS = 'wait signal ttl task attempt stallLimit lockDelay metadata audience signatures proof barriers';
 const FILE_VARIABLES = { tokenFile: 'TOKEN_FILE', ca: 'CA', cert: 'CERT', key: 'KEY' };
-/** A cluster has no more voters than this. */
+/** The most signatures that a certificate can have, since a cluster has at most this many voters. */
 const SIGNATURES_MAX = 9;
-/** A shorter deadline or lock delay is of no use: its number was meant as seconds. */
+/** A shorter deadline or lock delay is refused, because the user most likely meant the number as seconds. */
 const DEADLINE_MS_MIN = 100;
 const LOCK_DELAY_MS_MIN = 100;
 
@@ -113,7 +113,7 @@ function checkIdentity(cert?: Credential, key?: Credential): void {
 function file(name: keyof typeof FILE_VARIABLES, options: ConnectOptions): Credential | undefined {
   const given = options[name] ?? variable(FILE_VARIABLES[name]);
   if (given === undefined) return undefined;
-  // Absolute, since the file is read again, also after a chdir.
+  // The path is made absolute, because the file is read again later, possibly after a chdir.
   const path = resolve(text(`the path ${name}`, given).replace(/^~(?=\/)/, () => homedir()));
   let cause = 'it is not PEM';
   try {

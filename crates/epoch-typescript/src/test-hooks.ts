@@ -1,11 +1,11 @@
-// What `epochd/testing` sees and controls, in all copies of the package in a process.
+// The hooks through which `epochd/testing` sees and controls every copy of the package in a process.
 
 import type { Lease } from './lease.js';
 
 interface TestHooks {
   /** While set, every client uses these endpoints for new calls, without its credentials or `fetch`. */
   redirect?: readonly string[];
-  /** Those that are not closed yet. One that still waits has the epoch 0. */
+  /** The leases that are not closed yet. A lease that is still waiting for its scope has epoch 0. */
   readonly leases: Set<Lease>;
 }
 

@@ -1,4 +1,4 @@
-// Checks of arguments. JavaScript callers have no compiler, so each takes anything.
+// Argument checks. They accept any type, because no compiler checks the calls of JavaScript programs.
 
 import { Buffer } from 'node:buffer';
 import { UsageError } from './errors.js';
@@ -30,7 +30,7 @@ export function durationMs(name: string, value: unknown, leastMs = 0, daysMax = 
   return Math.ceil(ms);
 }
 
-/** Text without a unit is refused: epochctl and Python would read it as seconds. */
+/** Returns NaN for invalid text. A unit is required, because epochctl and Python read a bare number as seconds. */
 function parseDuration(value: string): number {
   if (value === '0') return 0;
   let ms = 0;
@@ -47,7 +47,7 @@ export function text(name: string, value: unknown): string {
   return value;
 }
 
-/** One text or several, as a list. */
+/** Checks a string or an array of strings, and returns an array. */
 export function texts(name: string, value: unknown): string[] {
   return (Array.isArray(value) ? value : [value]).map((item) => text(name, item));
 }
@@ -58,7 +58,7 @@ export function whole(name: string, value: unknown, least = 0, most = Number.MAX
   throw new UsageError(`${name} must be a whole number from ${least} to ${most}, not ${shown}`);
 }
 
-/** Bytes as they are, and text as UTF-8. */
+/** Returns bytes unchanged, and encodes a string as UTF-8. */
 export function bytes(name: string, value: unknown): Uint8Array {
   if (typeof value === 'string') return Buffer.from(text(name, value));
   if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
@@ -78,7 +78,7 @@ export function checkName(name: string, value: unknown, bytesMax: number): strin
   return checked;
 }
 
-/** A misspelt option would silently switch a protection off. */
+/** Refuses unknown options, because a misspelt option would silently switch a protection off. */
 export function checkOptions(call: string, options: unknown, known: readonly string[]): void {
   if (typeof options !== 'object' || options === null) {
     throw new UsageError(`the options of ${call} must be an object, not ${kindOf(options)}`);

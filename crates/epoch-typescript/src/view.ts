@@ -1,6 +1,6 @@
 /**
- * An object that shares all state with `shared`, except the members of `own`. Methods run with the
- * view as `this`, so they use those members too. Other users of `shared` never see them.
+ * Returns a proxy of `shared` in which the members of `own` take precedence. Methods run with the proxy as
+ * `this`, so they see the members of `own` too. Code that uses `shared` directly is not affected.
  */
 export function viewOf<T extends object>(shared: T, own: object): T {
   return new Proxy(shared, {

@@ -1,6 +1,6 @@
 import process from 'node:process';
 
-/** For a failure that no caller waits for. */
+/** Emits a process warning, for a failure that cannot be thrown to any caller. */
 export function warn(message: string): void {
   process.emitWarning(message, 'EpochdWarning');
 }

@@ -1,7 +1,7 @@
-// The attempt of the async context.
+// Tracks which job attempt the current async context belongs to.
 //
-// A context lives on in each timer and promise that was made in it, also in those of the next job.
-// So the attempt applies only until its function, or the block that started the work, has returned.
+// Every timer and promise inherits the context in which it was made, even if it goes on to run the next job.
+// An attempt therefore applies only until its function, or the block that started the work, has returned.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { UsageError } from '../errors.js';
@@ -10,17 +10,17 @@ import { describeAttempt, type TaskAttempt } from './task.js';
 
 interface Frame {
   delivery: Delivery;
-  /** Of the innermost grant's block within the attempt. */
+  /** Set once the innermost grant block within the attempt has returned. */
   hasBlockReturned?: true;
 }
 
 interface Registry {
   frames: AsyncLocalStorage<Frame | undefined>;
-  /** By `describeAttempt`. */
+  /** The attempts whose functions are running, keyed by `describeAttempt`. */
   running: Map<string, Delivery>;
 }
 
-/** All copies of the package in a process share it. Raise the number if `Delivery` changes. */
+/** All copies of the package in a process share one registry. Raise the key's number if `Delivery` changes. */
 const REGISTRY = Symbol.for('epochd.attempts.1');
 const ORIGIN = Symbol.for('epochd.attempts.1.origin');
 const { frames, running } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] ??= {
@@ -28,7 +28,10 @@ const { frames, running } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY]
   running: new Map<string, Delivery>(),
 });
 
-/** Runs the job's function. It never rejects. After an error that `goesOn` accepts, the attempt has not ended. */
+/**
+ * Runs the job's function, ends the attempt, and returns the outcome without ever rejecting. If `goesOn`
+ * returns true for the function's error, the attempt is not ended.
+ */
 export async function runAttempt<T>(
   delivery: Delivery,
   work: () => T | PromiseLike<T>,
@@ -37,7 +40,7 @@ export async function runAttempt<T>(
   const key = describeAttempt(delivery.attempt);
   if (!running.has(key)) running.set(key, delivery);
   try {
-    // A query builder starts only when it is awaited, so that must happen in the context too.
+    // A query builder runs only when it is awaited, so the `await` must be inside the attempt's context too.
     const value = await frames.run({ delivery }, async () => await work());
     delivery.end('returned');
     return { status: 'fulfilled', value };
@@ -53,7 +56,7 @@ export function runWithoutAttempt<T>(work: () => T | PromiseLike<T>): Promise<T>
   return frames.run(undefined, async () => await work());
 }
 
-/** Runs a grant's block. What it leaves running when it returns is no part of the attempt. */
+/** Runs a grant's block. Work that is still running when the block returns does not belong to the attempt. */
 export async function runBlock<T>(work: () => Promise<T>): Promise<T> {
   const delivery = ambientDelivery();
   if (!delivery) return work();
@@ -63,19 +66,22 @@ export async function runBlock<T>(work: () => Promise<T>): Promise<T> {
   return result;
 }
 
-/** A failed attempt stays in its context, so that its late grants are refused. */
+/** Returns the attempt of the async context. A failed attempt is returned too, so its late grants are refused. */
 export function ambientDelivery(): Delivery | undefined {
   const frame = frames.getStore();
   if (!frame || frame.delivery.state === 'failed') return frame?.delivery;
   return frame.delivery.state === 'returned' || frame.hasBlockReturned ? undefined : frame.delivery;
 }
 
-/** The attempt as options that still lead to it in another context, and after its end. */
+/** Returns the attempt as grant options. They still refer to `delivery` in another context, or after it ends. */
 export function optionsFor(delivery: Delivery): TaskAttempt {
   return Object.freeze({ ...delivery.attempt, [ORIGIN]: () => delivery });
 }
 
-/** For an attempt that `options` name. The grant counts for its function, if that runs here or has started the work. */
+/**
+ * Finds the `Delivery` of an attempt that `options` name explicitly. If that attempt's function is running in
+ * this process, or started the calling work, the grant belongs to that function's `Delivery`.
+ */
 export function deliveryOf(attempt: TaskAttempt, options: object): Delivery {
   const key = describeAttempt(attempt);
   const origins = [(options as { [ORIGIN]?: () => Delivery })[ORIGIN]?.(), frames.getStore()?.delivery];
@@ -84,8 +90,8 @@ export function deliveryOf(attempt: TaskAttempt, options: object): Delivery {
 }
 
 /**
- * Work that an attempt has left running may have been given up, and with a grant it could overwrite a
- * later result. Or it is another job, and must not share the intents.
+ * Throws if the caller has outlived its attempt. If the job abandoned that work, a grant would let it
+ * overwrite a later result. If the work is another job, it must not share the attempt's intents.
  */
 export function refuseLeftoverWork(ended = frames.getStore()?.delivery): void {
   if (!ended) return;

@@ -6,18 +6,20 @@ import { highestAttempt, replacementOf } from './replacement.js';
 import { describeAttempt, type TaskAttempt } from './task.js';
 
 export class Delivery {
-  /** That of the job's function. An attempt that is only given in options has none, and stays `running`. */
+  /**
+   * The state of the job's function. An attempt that is only named in options has no function, and stays `running`.
+   */
   state: 'running' | 'returned' | 'failed' = 'running';
-  /** The higher attempt that one of the grants has met, even if the job has swallowed the error. */
+  /** The number of a higher attempt that a grant has discovered. It is kept even if the job swallows the error. */
   #replacedBy: number | undefined;
-  /** Those that were asked for a grant. */
+  /** The clusters from which this attempt has requested a grant. */
   readonly #clusters = new Set<Cluster>();
   /** The grants that were handed out, and whose blocks have not ended. */
   readonly holds = new Set<{ abandon(): void }>();
 
   constructor(readonly attempt: TaskAttempt) {}
 
-  /** The job system is about to get an outcome, which a later write would contradict. */
+  /** Ends the attempt and abandons its grants, so that no later write contradicts the job's reported outcome. */
   end(state: 'returned' | 'failed'): void {
     this.state = state;
     for (const hold of this.holds) hold.abandon();
@@ -28,8 +30,9 @@ export class Delivery {
   }
 
   /**
-   * The error for a grant after the attempt has failed. A time-out by `Promise.race` leaves the work
-   * running. A grant for that work could follow the retry's, and overwrite its result.
+   * Returns the error for a grant that is requested after the attempt has failed. A time-out by
+   * `Promise.race` leaves the work running, and that work could acquire the scope after the retry and
+   * overwrite its result.
    */
   refusal(cluster: Cluster): Promise<unknown> {
     const message =
@@ -38,7 +41,10 @@ export class Delivery {
     return this.explain(cluster, new GrantLost(message, { ...this.attempt }));
   }
 
-  /** Turns a loss into `AttemptReplaced`, if there is a higher attempt. Without an answer, it stays as it is. */
+  /**
+   * Turns a loss into `AttemptReplaced` if there is a higher attempt. If the cluster does not answer, the
+   * error is returned unchanged.
+   */
   async explain(cluster: Cluster, error: unknown): Promise<unknown> {
     if (!(error instanceof EpochError)) return error;
     if (error instanceof AttemptReplaced) {
@@ -46,27 +52,33 @@ export class Delivery {
       return error;
     }
     const isLoss = error.reason === 'SESSION_EXPIRED' || error instanceof GrantLost;
-    // These two need an operator, whatever has become of the attempt.
+    // A fork or a void incarnation needs an operator, so `AttemptReplaced` must not hide it.
     if (!isLoss || error.reason === 'EPOCH_FORKED' || error.reason === 'INCARNATION_VOID') return error;
     await this.#ask(cluster).catch(() => undefined);
     return this.knownReplacement(error) ?? error;
   }
 
-  /** Asks each cluster that the attempt has used. Throws if none knows a higher attempt, and one does not answer. */
+  /**
+   * Checks every cluster that the attempt has used for a higher attempt. Throws if no higher attempt was
+   * found and a cluster did not answer.
+   */
   async refresh(): Promise<void> {
     const answers = await Promise.allSettled([...this.#clusters].map((cluster) => this.#ask(cluster)));
     const failure = answers.find((answer) => answer.status === 'rejected');
     if (failure && this.#replacedBy === undefined) throw failure.reason;
   }
 
-  /** It makes no call. `cause` is the error that the work has ended with. */
+  /**
+   * Returns `AttemptReplaced` if a higher attempt is already known, without calling the cluster. `cause` is
+   * the error with which the work ended.
+   */
   knownReplacement(cause?: unknown): AttemptReplaced | undefined {
     if (this.#replacedBy === undefined) return undefined;
     if (cause instanceof AttemptReplaced && this.#isOwn(cause)) return cause;
     return replacementOf(this.attempt, this.#replacedBy, cause);
   }
 
-  /** The result of the job's function, unless the attempt is known to be replaced. */
+  /** Returns the job's result or throws its error. If a higher attempt is known, throws `AttemptReplaced` instead. */
   conclude<T>(outcome: PromiseSettledResult<T>): T {
     if (outcome.status === 'rejected') throw this.knownReplacement(outcome.reason) ?? outcome.reason;
     const replacement = this.knownReplacement();

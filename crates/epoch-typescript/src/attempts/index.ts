@@ -1,4 +1,4 @@
-// Attempts, for a job system that has no integration.
+// The public API for attempts, for job systems that this package has no adapter for.
 
 import { UsageError } from '../errors.js';
 import { checkOptions, isGenerator } from '../values.js';
@@ -7,10 +7,12 @@ import { Delivery } from './delivery.js';
 import { checkAttempt, type TaskAttempt } from './task.js';
 
 /**
- * Each grant that `work` takes belongs to this attempt; with `undefined`, to none.
+ * Runs `work`, and assigns every grant that it acquires to `attempt`. With `undefined`, the grants belong to
+ * no attempt.
  *
- * If `work` has asked for a grant, this asks the cluster at the end. For a replaced attempt it throws
- * `AttemptReplaced`, whatever `work` has returned or thrown. Without an answer it never returns the result.
+ * If `work` requested a grant, `withAttempt` checks with the cluster at the end. If the attempt was replaced,
+ * it throws `AttemptReplaced`, whatever `work` returned or threw. If the cluster does not answer, it throws
+ * the error of `work`, or `Unavailable` in place of the result.
  */
 export async function withAttempt<T>(attempt: TaskAttempt | undefined, work: () => T | PromiseLike<T>): Promise<T> {
   if (typeof work !== 'function') throw new UsageError('the last argument of withAttempt() must be a function');
@@ -30,7 +32,7 @@ export async function withAttempt<T>(attempt: TaskAttempt | undefined, work: () 
   return delivery.conclude(outcome);
 }
 
-/** The attempt of the enclosing `withAttempt`, job or activity. It can be spread into a grant's options. */
+/** Returns the attempt of the enclosing `withAttempt`, job or activity. You can spread it into a grant's options. */
 export function currentAttempt(): TaskAttempt | undefined {
   const delivery = ambientDelivery();
   return delivery && optionsFor(delivery);

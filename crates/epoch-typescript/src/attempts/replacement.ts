@@ -1,20 +1,20 @@
-// Finds out whether a higher attempt has begun. To its holder, a replaced session just looks expired.
+// Finds out whether a higher attempt has begun. The holder of a replaced session sees only that it has expired.
 
 import type { Cluster } from '../cluster.js';
 import { AttemptReplaced, EpochError, Refused } from '../errors.js';
 import { describeAttempt, type TaskAttempt } from './task.js';
 
-/** It outlasts a leader election. In an outage, the caller's result or error waits this long. */
+/** The look-up's deadline, which outlasts a leader election. An outage delays the job's outcome by this long. */
 const ASK_MS = 3000;
 
-/** 0 if the cluster knows none. The read is linearizable. */
+/** Returns the task's highest attempt, or 0 if the cluster knows none. The read is linearizable. */
 export async function highestAttempt(cluster: Cluster, task: string): Promise<number> {
   const request = { method: 'GET', path: `/v1/task?task=${encodeURIComponent(task)}` } as const;
   const { body } = await cluster.call<{ attempt: number }>(request, { deadlineMs: ASK_MS });
   return body.attempt;
 }
 
-/** It keeps what `cause` says of a refused write, which a handler needs to save the work. */
+/** Builds an `AttemptReplaced`. It keeps the refused write's details from `cause`, so a handler can save the work. */
 export function replacementOf(own: TaskAttempt, replacedBy: number, cause?: unknown): AttemptReplaced {
   const message = `${describeAttempt(own)} was replaced by attempt ${replacedBy}; stop, and leave the job to that one`;
   const known = cause instanceof EpochError ? cause.detail : {};

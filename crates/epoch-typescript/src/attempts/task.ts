@@ -6,16 +6,16 @@ import { UsageError } from '../errors.js';
 import { checkName, whole } from '../values.js';
 
 const TASK_BYTES_MAX = 1024;
-/** What an intent id has left after the task's digest. */
+/** The bytes that remain for a step in an intent id, after the task's digest. */
 const STEP_BYTES_MAX = 218;
-/** Three such parts fit in a task's name. */
+/** The longest part of a task's name that is not hashed. Three parts of this length fit in a name. */
 const PART_BYTES_MAX = 256;
 
-/** One delivery of a job. Its first grant ends all grants of the task's lower attempts. */
+/** One delivery of a job. The attempt's first grant ends all grants of the task's lower attempts. */
 export interface TaskAttempt {
-  /** The same in all attempts of the job, and in no other job. */
+  /** The task's name. All attempts of a job have the same name, and no other job may have it. */
   readonly task: string;
-  /** From 1, and higher with each delivery. */
+  /** The attempt's number. It starts at 1, and must be higher for each delivery. */
   readonly attempt: number;
 }
 
@@ -35,13 +35,18 @@ export function describeAttempt({ task, attempt }: TaskAttempt): string {
   return `attempt ${attempt} of ${JSON.stringify(task)}`;
 }
 
-/** Guards store it, and the other libraries compute it too, so it never changes. */
+/**
+ * Returns a task's intent id. Guards store it and the other libraries compute it too, so its form must not change.
+ */
 export function taskIntent(task: string, step: string): string {
   const intent = `task:${digest(task)}`;
   return step === '' ? intent : `${intent}:${checkName('step', step, STEP_BYTES_MAX)}`;
 }
 
-/** Joins a job system's ids. Those that do not fit in a name are hashed, so that no job is refused for its id. */
+/**
+ * Joins a job system's ids into a task name. An id that is too long or has invalid characters is hashed, so
+ * that no job is refused for its id.
+ */
 export function taskName(...parts: string[]): string {
   const fits = (part: string) => Buffer.byteLength(part) <= PART_BYTES_MAX && !/[\p{Cc}\p{Surrogate}]/u.test(part);
   return parts.map((part) => (fits(part) ? part : `sha256-${digest(part)}`)).join('/');

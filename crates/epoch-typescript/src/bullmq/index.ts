@@ -1,4 +1,5 @@
-// Makes each delivery of a BullMQ job an attempt. It reads public fields of the job, and imports nothing of BullMQ.
+// Makes each delivery of a BullMQ job an attempt. The module reads only public fields of the job, and does
+// not import BullMQ.
 
 import { runAttempt } from '../attempts/ambient.js';
 import { Delivery } from '../attempts/delivery.js';
@@ -7,7 +8,10 @@ import { AttemptReplaced, UsageError } from '../errors.js';
 import { keepThreadReady } from '../keepalive/index.js';
 import { kindOf } from '../values.js';
 
-/** BullMQ stores the error only of the newest delivery. If that is refused, its count was reset. */
+/**
+ * Advice that is appended to `AttemptReplaced`. BullMQ stores only the newest delivery's error, and the
+ * newest delivery is refused only if the job's attempt count was reset.
+ */
 const AFTER_A_RESET =
   '. If the job was retried with resetAttemptsStarted, run `epochctl task clear` for this task, and retry it again';
 
@@ -18,13 +22,15 @@ export interface DeliveredJob {
   readonly timestamp: number;
   readonly attemptsStarted: number;
   readonly stalledCounter?: number | undefined;
-  /** One entry for each failure. A sandboxed job has it as JSON. */
+  /** One entry for each failure. In a sandboxed job, the list is a JSON string. */
   readonly stacktrace?: readonly string[] | string | null | undefined;
 }
 
 /**
- * Wraps a processor, so that the grants of a job's newest delivery replace those of earlier ones:
- * `new Worker('reports', fenceJobs(processor))`. In a sandbox, export the result from the processor's file.
+ * Wraps a processor, so that the grants of a job's newest delivery replace those of earlier deliveries:
+ * `new Worker('reports', fenceJobs(processor))`. For a sandboxed processor, export the result from its file.
+ *
+ * BullMQ's lock token refuses the outcome of a stalled delivery, so also pass `token` to `moveToDelayed`.
  */
 export function fenceJobs<Job extends DeliveredJob, Result>(
   processor: (job: Job, token?: string, signal?: AbortSignal) => Result | PromiseLike<Result>,
@@ -41,7 +47,7 @@ export function fenceJobs<Job extends DeliveredJob, Result>(
     const delivery = new Delivery(attemptOf(job));
     const outcome = await runAttempt(delivery, () => processor(job, token, signal));
     try {
-      // The cluster need not be asked: BullMQ accepts a result or a failure only with the newest delivery's token.
+      // No call to the cluster is needed: BullMQ accepts an outcome only with the newest delivery's token.
       return delivery.conclude(outcome);
     } catch (error) {
       if (error instanceof AttemptReplaced) error.message += AFTER_A_RESET;
@@ -59,12 +65,15 @@ function attemptOf(job: DeliveredJob): TaskAttempt {
         'upgrade BullMQ, and let a Worker call the processor',
     );
   }
-  // An id is free again once its job is removed. The timestamp tells such jobs apart.
+  // A job's id can be reused once the job is removed. The timestamp distinguishes jobs with the same id.
   const task = taskName('bullmq', queueQualifiedName, id, String(timestamp));
   return checkAttempt({ task, attempt: Math.max(attemptsStarted, failedDeliveries(job) + 1) });
 }
 
-/** These survive `resetAttemptsStarted`, after which the rightful delivery would otherwise be refused. */
+/**
+ * Counts the job's failures and stalls. This count survives `resetAttemptsStarted`, which would otherwise get
+ * the newest delivery refused.
+ */
 function failedDeliveries({ stacktrace, stalledCounter = 0 }: DeliveredJob): number {
   const failures: unknown = typeof stacktrace === 'string' ? JSON.parse(stacktrace) : stacktrace;
   return stalledCounter + (Array.isArray(failures) ? failures.length : 0);

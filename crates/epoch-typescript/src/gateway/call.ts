@@ -1,18 +1,20 @@
-// What a call to a gateway carries and what its refusal means, over HTTP and MCP alike.
+// The parts of a gateway call that HTTP and MCP share: its credentials, its refusals and the barrier.
 
 import { after, nowMs, pause } from '../clock.js';
 import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { type Duration, durationMs, text } from '../values.js';
 
-/** How long an earlier call is waited for: a route's default `timeout`, and time to record it. */
+/**
+ * How long to wait for an earlier call: a route's default `timeout`, plus time for the gateway to record the call.
+ */
 export const WAIT_MS = 65_000;
 export const PAUSE_MS = 250;
-/** The last attempt at a barrier still outlasts the gateway's default `wait`. */
+/** The shortest time-out of one try at a barrier. It is longer than the gateway's default `wait`. */
 const TRY_MS_MIN = 5000;
 
 export interface FenceOptions {
-  /** A call that is not bound to a grant carries the innermost grant whose scope begins with this. */
+  /** A call that is not bound to a grant uses the innermost grant whose scope begins with this prefix. */
   scopePrefix?: string;
   /** How long a barrier is repeated while a call is in flight or the gateway cannot serve. Default: 65 s. */
   barrierWait?: Duration;
@@ -27,20 +29,21 @@ export function settingsOf({ scopePrefix = '', barrierWait = WAIT_MS }: FenceOpt
   return { scopePrefix: text('scopePrefix', scopePrefix), barrierWaitMs: durationMs('barrierWait', barrierWait) };
 }
 
-/** The values of one attempt, by their names after `Epoch-` or `epochd/`. */
+/** Returns the credentials for one try. The caller prefixes each name with `Epoch-` or `epochd/`. */
 export function credentials(lease: Lease | undefined, method: string, url: string): [string, string | number][] {
   if (!lease) return [];
   const certificate = lease.certificate();
   const values: [string, string | number][] = [['certificate', certificate]];
   const proof = lease.proof(method, url, certificate);
   if (proof) values.push(['proof', proof]);
-  // Only the gateway knows whether this is a write, and whether its intent took effect. But until it
-  // has seen the successor, it would forward the write. A revision that no scope reaches makes it refuse.
+  // Even a lost grant's call is sent, because only the gateway knows whether it is a write, and whether its
+  // intent took effect. But the gateway would forward the write until it has seen the successor. An expected
+  // revision that no scope can reach makes the gateway refuse the write.
   if (lease.loss() ?? lease.callInDoubt) values.push(['expected-revision', Number.MAX_SAFE_INTEGER]);
   return values;
 }
 
-/** What to throw. A lost grant explains other refusals, but must not hide a doubt. */
+/** Chooses the error to throw for a refusal. A lost grant replaces other refusals, but never a `CallInDoubt`. */
 export function refused(lease: Lease | undefined, refusal: EpochError): EpochError {
   if (!lease) {
     if (!(refusal instanceof CertificateInvalid)) return refusal;
@@ -60,21 +63,21 @@ export function refused(lease: Lease | undefined, refusal: EpochError): EpochErr
   return new Kind(loss.message, { ...loss.detail, gateway: refusal.detail.gateway });
 }
 
-/** The refusal of a barrier that got no answer. `gateway` is an origin, or `mcp`. */
+/** Builds the error for a barrier that got no answer. `gateway` is an origin, or `mcp`. */
 export function unreachable(gateway: string, cause: unknown): EpochError {
   const where = gateway === 'mcp' ? 'over MCP' : `at ${gateway}`;
   const message = `the barrier ${where} failed: ${String(cause)}; check that the gateway runs`;
   return fromGateway(gateway, 'NOT_FORWARDED', message);
 }
 
-/** Repeats a barrier. `attempt` returns its refusal, if there is one. */
+/** Retries a barrier for up to `waitMs`. `tryOnce` returns the gateway's refusal, or undefined on success. */
 export async function repeatBarrier(
   lease: Lease,
   waitMs: number,
   tryOnce: (timeoutMs: number) => Promise<EpochError | undefined>,
 ): Promise<void> {
   const deadline = nowMs() + waitMs;
-  // Waiting for the predecessor's call is not stalling.
+  // Report progress, so that the wait for the predecessor's call does not count against the stall limit.
   let stopProgress = after(PAUSE_MS, function report() {
     lease.progress();
     stopProgress = after(PAUSE_MS, report);
@@ -92,7 +95,7 @@ export async function repeatBarrier(
   }
 }
 
-/** The members of an object, and none of any other value. */
+/** Returns `value` if it is an object, and `{}` otherwise. */
 export function membersOf(value: unknown): Record<string, unknown> {
   return typeof value === 'object' && value !== null ? (value as Record<string, unknown>) : {};
 }

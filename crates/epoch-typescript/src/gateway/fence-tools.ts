@@ -1,4 +1,4 @@
-// Chooses the grant of an MCP client's calls: a given one, or that of the async context.
+// Chooses the grant for an MCP client's calls: either an explicit grant, or the grant of the async context.
 
 import { implicitLease, leaseOf } from '../current.js';
 import { UsageError } from '../errors.js';
@@ -9,7 +9,7 @@ import { type FenceOptions, type FenceSettings, settingsOf } from './call.js';
 import { ToolFence } from './mcp.js';
 import { clientView, type McpClient, type SdkClient, sdkOf } from './sdks.js';
 
-// All copies of the package know these.
+// These symbols are registered, so that every copy of the package recognises a fenced client.
 const SETTINGS = Symbol.for('epochd.fenceTools');
 const FENCE = Symbol.for('epochd.toolFence.1');
 
@@ -23,17 +23,17 @@ export interface FenceToolsOptions extends FenceOptions {
 /**
  * Fences the client of one MCP server that is behind `epoch-gateway`.
  *
- * With `grant`, it returns a view that shares the client's connection. Calls through the client or
- * other views stay as they were. Without, it changes and returns the client, whose calls then carry
- * the grant of the async context. Once it is connected, either result can be one of `barriers`.
+ * With `grant`, the result is a view that shares the client's connection, and the client and its other views
+ * are unchanged. Without `grant`, the client itself is changed and returned, and its calls carry the grant of
+ * the async context. Once the client is connected, either result can be listed in `barriers`.
  *
- * A tool call throws `GrantLost` and `CallInDoubt`; the model reads other refusals as the tool's error.
+ * A tool call throws `GrantLost` or `CallInDoubt`. Other refusals reach the model as the tool's error.
  */
 export function fenceTools<C extends McpClient>(client: C, options: FenceToolsOptions = {}): C & BarrierTarget {
   checkOptions('fenceTools', options, ['grant', 'scopePrefix', 'barrierWait']);
   const settings = settingsOf(options);
   const sdk = sdkOf(client);
-  // A grant that is undefined by mistake must not select the implicit form.
+  // Test for the key: a `grant` that is undefined by mistake must throw, and not fall back to the async context.
   const fenced = 'grant' in options ? bound(sdk, leaseOf(options.grant), settings) : implicit(sdk, settings);
   return fenced as unknown as C & BarrierTarget;
 }

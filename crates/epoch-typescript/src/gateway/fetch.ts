@@ -1,7 +1,8 @@
 // One request to a gateway, with its repetitions and redirects.
 //
-// `fetch` copies unknown headers into a redirect, also to another origin. So redirects are followed
-// here, by the rules of the Fetch standard, and each hop gets credentials of its own or none.
+// `fetch` copies unknown headers into a redirect, even to another origin. So this module follows redirects
+// itself, by the rules of the Fetch standard. Each hop gets fresh credentials, or none if it leaves the
+// gateway.
 
 import { nowMs, pause } from '../clock.js';
 import { CallInFlight } from '../errors.js';
@@ -23,14 +24,14 @@ export async function fetchUnder(
   init: RequestInit | undefined,
 ): Promise<Response> {
   const request = new Request(input, init);
-  // Not the copy's signal, which stops following the caller's once the copy is collected.
+  // Use the caller's own signal. `request.signal` stops following it once `request` is garbage-collected.
   const signal = init?.signal === undefined && input instanceof Request ? input.signal : init?.signal;
   let url = new URL(request.url);
   const { origin } = url;
   const headers = Object.fromEntries(request.headers);
   let hop: Hop = { ...init, method: request.method, headers, body: await bodyOf(request, signal), signal };
   for (let count = 0; count <= REDIRECTS_MAX; count++) {
-    // From here on `send` follows, so no other site can lead back to the gateway under the grant.
+    // Once a redirect leaves the gateway, `send` follows the rest, so no other site can lead back under the grant.
     if (url.origin !== origin) return redirected(await send(url.href, without(ORIGIN_HEADER, hop)));
     const response = withLocation(await sendWithIntent(lease, url, hop, (keyed) => sendHop(lease, send, url, keyed)));
     warnIfReplayed(lease, `a ${hop.method} to ${origin}`, response);
@@ -51,11 +52,11 @@ export async function fetchUnder(
   throw new TypeError(`${origin} redirects more than ${REDIRECTS_MAX} times`);
 }
 
-/** The whole body, so that it can be sent again. The gateway waits for all of it anyway. */
+/** Buffers the whole body, so that it can be sent again. The gateway waits for the whole body anyway. */
 async function bodyOf(request: Request, signal: AbortSignal | null | undefined): Promise<Blob | undefined> {
   if (!request.body) return undefined;
   const body = signal ? request.body.pipeThrough(new TransformStream(), { signal }) : request.body;
-  // Node 20's `fetch` cannot follow a redirect with plain bytes.
+  // Return a Blob, because Node 20's `fetch` cannot follow a redirect with a body of plain bytes.
   return new Response(body).blob();
 }
 
@@ -69,7 +70,7 @@ async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, h
     const refusal = await refusalOf(url.origin, response);
     if (!refusal) return response;
     const error = refused(lease, refusal);
-    // An SDK does not know our error, and would give up a retry that is safe.
+    // Retry `CallInFlight` here. An SDK does not know that error, and would give up although a retry is safe.
     if (!(error instanceof CallInFlight) || nowMs() >= deadline) throw error;
     await pause(PAUSE_MS);
   }
@@ -77,7 +78,7 @@ async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, h
 
 function warnIfReplayed(lease: Lease | undefined, call: string, { headers }: Response): void {
   if (!headers.has('idempotent-replayed')) return;
-  // Not `epoch-outcome`, which is also on an error that the API itself has replayed.
+  // Test `epoch-detail`, because `epoch-outcome` is also set on an error that the upstream API itself replayed.
   if (headers.has('epoch-detail')) warnOfFailure(lease, call, headers.get('epoch-detail'));
   else if (headers.has('epoch-guessed')) warnOfGuess(lease, call);
 }
@@ -86,7 +87,7 @@ function without(names: RegExp, hop: Hop): Hop {
   return { ...hop, headers: Object.fromEntries(Object.entries(hop.headers).filter(([name]) => !names.test(name))) };
 }
 
-/** Undoes `Epoch-Redirect: manual`. */
+/** Restores the `Location` header, which the gateway renames for a request with `Epoch-Redirect: manual`. */
 function withLocation(response: Response): Response {
   const location = response.headers.get('epoch-location');
   if (location === null) return response;

@@ -1,4 +1,4 @@
-// A gateway that serves HTTP, and its barrier.
+// The client of a gateway that serves HTTP, including its barrier.
 
 import { after } from '../clock.js';
 import { implicitLease, leaseOf } from '../current.js';
@@ -23,14 +23,14 @@ export interface BoundGateway {
   /** The URL without a final slash, for an SDK's base URL. */
   readonly url: string;
   /**
-   * As the global `fetch`. A request to the gateway carries the grant, and its refusal is thrown as
-   * this package's error. A path such as `/mail` is appended to `url`. Requests to other origins
-   * stay as they are.
+   * Works like the global `fetch`. A request to the gateway carries the grant, and a refusal is thrown as one
+   * of this package's errors. A path such as `/mail` is appended to `url`. Requests to other origins are
+   * unchanged.
    */
   readonly fetch: (input: string | URL | Request, init?: RequestInit) => Promise<Response>;
 }
 
-/** An `epoch-gateway` that serves HTTP. It gives each grant a fenced `fetch`, and can be one of `barriers`. */
+/** An `epoch-gateway` that serves HTTP. It gives each grant a fenced `fetch`, and can be listed in `barriers`. */
 export class Gateway implements BarrierTarget {
   /** The URL without a final slash, for an SDK's base URL. */
   readonly url: string;
@@ -48,18 +48,21 @@ export class Gateway implements BarrierTarget {
     }
     this.#origin = origin;
     this.#settings = settingsOf(options);
-    // Taken now, so that a program can replace the global one with `this.fetch`.
+    // Capture the global `fetch` here, so that a program can later replace it with `this.fetch`.
     this.#send = options.fetch ?? fetch;
     if (typeof this.#send !== 'function') throw new UsageError('the option fetch must be a function, as the global is');
   }
 
-  /** Its requests carry `grant`, wherever they are made. Once the grant has ended, only reads pass. */
+  /** Returns a view whose requests carry `grant`, wherever they are made. After the grant ends, only reads pass. */
   bind(grant: Grant): BoundGateway {
     const lease = leaseOf(grant);
     return { url: this.url, fetch: this.#fetchWith(() => lease) };
   }
 
-  /** As `bind(grant).fetch`, for the grant of the async context. Behind a shared queue, that can be another job's. */
+  /**
+   * Works like `bind(grant).fetch`, but with the grant of the async context. Behind a shared queue, that can
+   * be another job's grant.
+   */
   readonly fetch = this.#fetchWith(() =>
     implicitLease(this.#settings.scopePrefix, 'gateway.fetch', 'gateway.bind(grant).fetch'),
   );
@@ -81,7 +84,7 @@ export class Gateway implements BarrierTarget {
   async #sendBarrier(lease: Lease, timeoutMs: number): Promise<EpochError | undefined> {
     const send = this.#send;
     const url = new URL(this.url);
-    // Under the URL's path, since a proxy may serve another gateway at its root.
+    // Append to the URL's path, because a proxy may serve a different gateway at its root.
     url.pathname = url.pathname.replace(/\/*$/, '/.epoch/barrier');
     const headers = headersFor(lease, 'POST', url);
     let response, receipt;

@@ -1,44 +1,45 @@
-// The intent ids of calls for which the caller gives none. Python's `_guesses.py` is the same.
+// Guesses the intent id of a call for which the caller gives none. Python's `_guesses.py` has the same algorithm.
 //
-// A model repeats a call that timed out, and says nothing of that. With the first call's intent id,
-// the tool runs only once. But after another write, the same call is a new action: a replay of
+// A model repeats a call that timed out, without marking it as a retry. If the repeat gets the first call's
+// intent id, the tool runs only once. But after another write, an equal call is a new action: a replay of
 // scale(3) after scale(0) would report 3 and leave 0.
 //
-// The retry of a whole task repeats calls too. So under a task, the n-th equal call has the same id in
-// each attempt. No id may be skipped, or the task's retry would run the call under it. If it is
-// unknown whether a call has used its id, the next equal call borrows it. A replay shows that it was
-// used, and that call is then sent again with the next id.
+// The retry of a whole task repeats calls too. So within a task, the n-th equal call has the same id in each
+// attempt. No id may be skipped, or the next attempt would run the call again under the skipped id. If it is
+// unknown whether a call has used up its id, the next equal call borrows that id. If the gateway answers with
+// a replay, the id was used up, and the borrowing call is sent again with the next id.
 //
-// `tests/guesses.txt` has the cases.
+// The test cases are in `tests/guesses.txt`.
 
 import { randomUUID } from 'node:crypto';
 import { taskIntent } from '../attempts/task.js';
 import type { Lease } from '../lease.js';
 
 export type Outcome =
-  // The call has used its id.
+  // These two outcomes mean that the call has used up its id.
   | 'written'
   | 'replayed'
-  // It has not. Unlike a read, a refusal or a call that was not done, a failed one may have acted.
+  // These two leave the id unused. `no_effect` is a read, a refusal, or a call that was not done. A `failed`
+  // call may have had an effect.
   | 'no_effect'
   | 'failed'
-  // An error without the gateway's mark, which has used the id if it is stored as done. After
-  // `error` the upstream may have acted, unlike after `rejected`.
+  // These two are errors that the gateway has not marked. They have used up the id if the gateway stored the
+  // call as done. After `error` the upstream may have acted, and after `rejected` it has not.
   | 'error'
   | 'rejected'
-  // The call has started an MCP task, and the caller sees to its result.
+  // The call has started an MCP task, and the caller fetches the task's result.
   | 'delegated'
   | 'unanswered';
 
-/** One sending of a call. Its times are ticks of its `Guesses`. */
+/** One transmission of a call. Its times are values of the logical clock in `Guesses`. */
 export interface Sending {
-  /** The server and the digest, unless the call needs no id. */
+  /** Identifies equal calls by server and digest. It is undefined if the call needs no guessed id. */
   readonly call: string | undefined;
   readonly intent: string;
   readonly begunAt: number;
-  /** For a retry, when the first sending went unanswered. */
+  /** If this sending is a retry: when the first sending ended without an answer. */
   readonly unansweredAt?: number | undefined;
-  /** The replays that answer an earlier call, whose id this one has borrowed. */
+  /** Which replays belong to an earlier call whose id this sending has borrowed. */
   readonly foreign: 'none' | 'errors' | 'all';
 }
 
@@ -46,21 +47,21 @@ export function ownsReplay({ foreign }: Sending, { isError }: { isError: boolean
   return foreign === 'none' || (foreign === 'errors' && !isError);
 }
 
-/** The tool calls or the HTTP requests of one block, or of one attempt in one scope. */
+/** Guesses the ids for the tool calls, or the HTTP requests, of one block or of one attempt in one scope. */
 export class Guesses {
   #ticks = 0;
-  /** The task's ids that are used, or may be. */
+  /** The task's ids that are used up, or may be. */
   readonly #taken = new Set<string>();
-  /** For each call, the sendings that may have used their id, by that id. */
+  /** The sendings that may or may not have used up their id, keyed by call and then by id. */
   readonly #unclear = new Map<string | undefined, Map<string, Sending>>();
-  /** When the new calls began that are still running. Each may turn out to be a write. */
+  /** The start times of the running calls, other than retries. Each of them may turn out to be a write. */
   readonly #running = new Set<number>();
-  /** When the latest call began that has written, or that may have. */
+  /** The start time of the latest call that has written, or may have written. */
   #writtenAt = -1;
 
   constructor(private readonly taskPrefix?: string) {}
 
-  /** Ids do not cover `server`, because a server has no name that workers share. */
+  /** Picks a call's id. The id does not depend on `server`, because workers have no common name for a server. */
   begin(server: string, digest: string | undefined): Sending {
     const begunAt = this.#ticks++;
     const call = digest === undefined ? undefined : `${server} ${digest}`;
@@ -85,7 +86,7 @@ export class Guesses {
     }
   }
 
-  /** A call that has started an MCP task can end twice. The later outcome counts. */
+  /** Records a sending's outcome. A call that started an MCP task can end twice, and the later outcome counts. */
   end(sending: Sending, outcome: Outcome): void {
     const { call, intent, begunAt, unansweredAt, foreign } = sending;
     const isRetry = unansweredAt !== undefined;
@@ -96,7 +97,7 @@ export class Guesses {
     if (call === undefined || outcome === 'written' || outcome === 'replayed') return;
     let left: Sending;
     if (outcome === 'unanswered') {
-      // A replayed error may now be its own.
+      // From here on, a replayed error may be this sending's own.
       left = { ...sending, unansweredAt: unansweredAt ?? this.#ticks++, foreign: foreign === 'all' ? 'all' : 'none' };
     } else if (outcome === 'delegated') {
       left = { ...sending, unansweredAt: undefined, foreign: 'all' };
@@ -106,7 +107,8 @@ export class Guesses {
       // This outcome says nothing about the earlier sending with this id.
       left = sending;
     } else {
-      // The call must not count, since another attempt of the task may not make it.
+      // Free the id, because another attempt of the task may not make this call, and would then number its
+      // calls differently.
       this.#taken.delete(intent);
       return;
     }
@@ -121,7 +123,10 @@ export class Guesses {
 
 const byOwner = new WeakMap<object, Map<string, Guesses>>();
 
-/** For all clients together, since two of them can reach one server. An attempt's grants of a scope share them. */
+/**
+ * Returns the `Guesses` of a grant. All clients share them, because two clients can reach the same server. An
+ * attempt's grants of one scope share them too.
+ */
 export function guessesOf(lease: Lease, kind: 'tool' | 'post'): Guesses {
   const { attempt, scope } = lease;
   const owner = attempt ?? lease;

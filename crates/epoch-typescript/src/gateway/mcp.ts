@@ -1,7 +1,8 @@
 // Tool calls and the barrier in an MCP client.
 //
-// A request gets its grant and its intent once. The transport adds the credentials, since one request
-// can take several rounds: each needs a proof of its own, and the grant may be lost in between.
+// A request's grant and intent are chosen once. The transport adds the credentials, because one request can
+// take several round trips. Each round trip needs its own proof, and the grant may be lost between two of
+// them.
 
 import { createHash, randomUUID } from 'node:crypto';
 import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
@@ -16,17 +17,17 @@ import type { Message, SdkClient, Send } from './sdks.js';
 /** A tool call has no URL of its own, so its proof names this one. */
 const PROOF_URL = 'https://mcp.invalid/';
 
-/** One for each client. All its views share it. */
+/** Fences the tool calls of one MCP client. All views of that client share one `ToolFence`. */
 export class ToolFence {
   readonly client: SdkClient;
   readonly #request: Send;
   readonly #makeTools: SdkClient['toolsFromDefinitions'];
-  /** The lease of each open request, by the ticket that stands in for its certificate. */
+  /** The lease of each open request, keyed by the ticket that the request carries in place of its certificate. */
   readonly #open = new Map<unknown, Lease>();
   readonly #hooked = new WeakSet<object>();
-  /** Tells this server from others. */
+  /** Distinguishes this client's server from other servers in `Guesses`. */
   readonly #id = randomUUID();
-  /** The calls that have started an MCP task, by its id, until its result is fetched. */
+  /** The calls that have started an MCP task, keyed by task id. An entry stays until the task's result is fetched. */
   readonly #tasks = new WeakMap<object, Map<unknown, Sending>>();
 
   constructor(client: SdkClient) {
@@ -35,7 +36,7 @@ export class ToolFence {
     this.#makeTools = client.toolsFromDefinitions;
   }
 
-  /** The methods of a client whose tool calls carry the grant that `choose` gives. */
+  /** Returns the methods that make a client's tool calls carry the grant that `choose` returns. */
   methods(choose: () => Lease | undefined): object {
     return methodsFor(async (message, ...rest) => {
       if (message.method === 'tools/call') return this.#callTool(choose(), message, rest);
@@ -47,7 +48,7 @@ export class ToolFence {
   }
 
   async #callTool(lease: Lease | undefined, message: Message, rest: unknown[]): Promise<unknown> {
-    // A framework has swallowed the error. The model would repeat the call in other words.
+    // If a framework swallowed `CallInDoubt`, throw it again. Otherwise the model would rephrase and repeat the call.
     if (lease?.callInDoubt) throw lease.callInDoubt;
     if (membersOf(rest[1]).task) rest[0] = orRefusal(rest[0]);
     const call = `a call of the tool ${JSON.stringify(message.params?.name)}`;
@@ -60,7 +61,7 @@ export class ToolFence {
     }
     const refusal = refusalOf(result);
     const error = refusal && refused(lease, refusal);
-    // No model can mend a call that the program makes outside of its grant.
+    // A call without a grant is the program's bug, which the model cannot fix, so it is thrown.
     const lacksGrant = !lease && error instanceof CertificateInvalid;
     if (lacksGrant || error instanceof GrantLost || error instanceof CallInDoubt) throw error;
     if (outcomeOf(result) !== 'replayed') return result;
@@ -110,7 +111,9 @@ export class ToolFence {
     return this.#sendWithIntent(lease, message, rest);
   }
 
-  /** Until the task's result is fetched, the call that began it has no answer. */
+  /**
+   * Records that a call has started an MCP task. The call counts as unanswered until the task's result is fetched.
+   */
   #beginTask(lease: Lease, taskId: unknown, sending: Sending): void {
     const guesses = guessesOf(lease, 'tool');
     guesses.end({ ...sending, unansweredAt: undefined, foreign: 'none' }, 'unanswered');
@@ -155,7 +158,7 @@ function withMeta(message: Message, values: [string, unknown][]): Message {
   return { ...message, params: { ...message.params, _meta: { ...message.params?._meta, ...added } } };
 }
 
-/** Ledgers store it in intent ids, so it never changes. */
+/** Hashes a tool call. Gateways' ledgers store the digest in intent ids, so the algorithm must not change. */
 function digestOf(tool: string, args: unknown): string {
   return createHash('sha256').update(JSON.stringify([tool, args ?? {}], sortKeys)).digest('hex');
 }
@@ -195,7 +198,7 @@ function refusalOf(result: unknown): EpochError | undefined {
   return fromGateway('mcp', reason, message, { call, intent_recorded: meta['epochd/intent-recorded'] });
 }
 
-/** Where version 1 expects a task, its schema would discard a refusal. */
+/** Makes a result schema accept refusals. When version 1 of the SDK expects a task, its schema would reject them. */
 function orRefusal(schema: unknown): unknown {
   const own = schema as typeof ANY_RESULT;
   return { safeParse: (data: unknown) => (refusalOf(data) ? ANY_RESULT : own).safeParse(data) };

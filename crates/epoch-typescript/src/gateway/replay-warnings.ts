@@ -1,4 +1,4 @@
-// The warnings for replays that may cost the job an action. SDKs hide the gateway's marks.
+// Warns of replays that may have suppressed an action of the job. SDKs hide the gateway's replay marks from users.
 
 import type { Lease } from '../lease.js';
 import { warn } from '../warn.js';
@@ -17,7 +17,7 @@ export function warnOfFailure(lease: Lease | undefined, call: string, detail?: u
   warnOfReplay(lease, call, `the gateway replayed an earlier call's error; ${wayOut}`);
 }
 
-/** `call` must not have a URL's path or query, or a tool's arguments: they can hold secrets. */
+/** `call` must not contain a URL's path or query, or a tool's arguments, because those can hold secrets. */
 function warnOfReplay(lease: Lease | undefined, call: string, cause: string): void {
   const scope = lease ? ` in ${JSON.stringify(lease.scope)}` : '';
   warn(`${call}${scope} was not sent: ${cause}`.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, ' '));

@@ -1,5 +1,5 @@
-// The gateway says in a result's `content` that it is a replay. For a tool with an `outputSchema`,
-// Vercel's SDK drops `content`, so the notice is added to what the model reads instead.
+// The gateway marks a replay with a notice in the result's `content`. For a tool with an `outputSchema`,
+// Vercel's SDK drops `content`, so this module adds the notice to the output that the model reads.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
@@ -22,18 +22,18 @@ export function isReplayedError(error: unknown): boolean {
   return error instanceof Error && error.message.endsWith(NOTICE);
 }
 
-/** Tells the tool whose `execute` made this request. */
+/** Notifies the Vercel tool whose `execute` made the current request that the answer was a replay. */
 export function reportReplay(): void {
   onReplay.getStore()?.();
 }
 
-/** Changes the tool. The program still gets an output that fits the schema. */
+/** Changes `tool` so that the model sees the replay notice. The program's output still fits the schema. */
 export function announceReplays(tool: VercelTool): void {
   if (!tool.outputSchema) return;
   const { execute, toModelOutput } = tool;
   const replayed = new Set<string | undefined>();
   tool.execute = (input, call) => {
-    // Some models use an id again.
+    // Clear any old mark, because some models reuse a tool call's id.
     replayed.delete(call?.toolCallId);
     return onReplay.run(() => replayed.add(call?.toolCallId), execute, input, call);
   };

@@ -1,6 +1,6 @@
-// The `Idempotency-Key` of a POST under a task, so that the task's retry does not repeat it.
+// Gives an `Idempotency-Key` to each POST within a task, so that the task's retry does not repeat the request.
 //
-// PUT, PATCH and DELETE get none. They usually set a state, which a replay would not set again.
+// PUT, PATCH and DELETE get no key. They usually set a state, and a replay would not set that state again.
 
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
@@ -9,9 +9,9 @@ import { guessesOf, type Outcome, ownsReplay } from './guesses.js';
 import { startOfBody } from './wire.js';
 
 const READS = ['GET', 'HEAD', 'OPTIONS'];
-/** These redirects can point to a write's result. The others ask for the request again. */
+/** These redirects can point to the result of a write. Other redirects ask the client to send the request again. */
 const SEE_RESULT = [302, 303];
-/** The gateway knows a guess by the form of its id. */
+/** The digest's length in an id. The gateway recognises a guessed id by its form, so the length must not change. */
 const DIGEST_DIGITS = 16;
 
 export type Hop = Omit<RequestInit, 'headers'> & { method: string; headers: Record<string, string> };
@@ -38,7 +38,7 @@ export async function sendWithIntent(
   return sendWithIntent(lease, url, hop, send);
 }
 
-/** Ledgers store it, so it never changes. */
+/** Hashes a request. Gateways' ledgers store the digest in intent ids, so the algorithm must not change. */
 async function digestOf(scope: string, url: URL, { body }: Hop): Promise<string> {
   const hash = createHash('sha256').update(`${scope}\n${url.pathname}\n${url.search.slice(1)}\n`);
   hash.update(new Uint8Array(await new Response(body).arrayBuffer()));

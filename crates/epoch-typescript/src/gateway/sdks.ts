@@ -1,6 +1,6 @@
 // What differs between MCP clients: the official SDK's versions 1 and 2, and Vercel's `@ai-sdk/mcp`.
 //
-// `request` and `transport` are public in the official SDK. Vercel's are private, so their shape is checked.
+// `request` and `transport` are public in the official SDK. In Vercel's they are private, so their shape is checked.
 
 import { UsageError } from '../errors.js';
 import { viewOf } from '../view.js';
@@ -9,12 +9,12 @@ import { announceReplays, type VercelTool } from './replays.js';
 
 const SUPPORTED = 'a client of @modelcontextprotocol/client 2, @modelcontextprotocol/sdk 1, or @ai-sdk/mcp 1 or 2';
 
-/** The codes of version 1's own errors: a closed connection, and a time-out or an abort. */
+/** The codes of errors that version 1 of the SDK raises locally: a closed connection, and a time-out or an abort. */
 const LOCAL_CODES = [-32000, -32001];
-/** The codes of a connection that has failed in Bun, and of each version's time-out. */
+/** Matches the error codes of a failed connection in Bun, and of a time-out in either version of the SDK. */
 const OUTAGE_CODE = /^(Connection|ECONN|-32001$|REQUEST_TIMEOUT$)/;
 
-/** A result schema that accepts anything, in the forms of all clients. */
+/** A result schema that accepts anything. It implements the schema interface of each supported client. */
 export const ANY_RESULT = {
   parse: (data: unknown) => data,
   safeParse: (data: unknown) => ({ success: true, data }),
@@ -37,9 +37,9 @@ export interface SdkClient {
   request(...args: unknown[]): Promise<unknown>;
   transport: { send: Send } | undefined;
   isClosed?: boolean;
-  /** Only Vercel's. */
+  /** Only Vercel's client has this method. */
   toolsFromDefinitions?: (...args: unknown[]) => Record<string, VercelTool>;
-  /** Only version 1's. */
+  /** Only version 1 of the official SDK has this member. */
   experimental?: { tasks?: object };
 }
 
@@ -54,14 +54,16 @@ export function sdkOf(client: unknown): SdkClient {
   throw new UsageError(`this cannot be fenced; give ${wanted}`);
 }
 
-/** The client's `request` as it is now, with the official SDK's arguments. */
+/** Captures the client's current `request` method, adapted to the official SDK's arguments. */
 export function requestOf(client: SdkClient): Send {
   const original = client.request.bind(client);
   if (!isVercel(client)) return original;
   return (request, resultSchema, options) => original({ request, resultSchema, options });
 }
 
-/** The methods that make a client send its requests to `send`. `makeTools` is its `toolsFromDefinitions`. */
+/**
+ * Returns the methods that route a client's requests to `send`. `makeTools` is the client's `toolsFromDefinitions`.
+ */
 export function methodsFor(send: Send, makeTools: SdkClient['toolsFromDefinitions']): object {
   if (!makeTools) return { request: send };
   return {
@@ -77,19 +79,19 @@ export function methodsFor(send: Send, makeTools: SdkClient['toolsFromDefinition
   };
 }
 
-/** A view whose tool calls all pass the `request` of `members`, and never the client's own. */
+/** Returns a view of `client` whose tool calls all go through `members.request`, never the client's own `request`. */
 export function clientView(client: SdkClient, members: object): SdkClient {
-  // A wrapper on the object may call the client itself, which would send another grant or none.
+  // Refuse a client whose methods are wrapped. A wrapper may call the client directly, with another grant or none.
   const ofClass = membersOf(Object.getPrototypeOf(client));
   const replaced = ['callTool', 'tools'].find((name) => membersOf(client)[name] !== ofClass[name]);
   if (replaced) {
     throw new UsageError(`this client cannot be bound, since its ${replaced} is replaced; give ${SUPPORTED} as it is`);
   }
   const own: Record<string, unknown> = { ...members };
-  // A wrapper that one job puts on its view must not reach the other jobs.
+  // Give the view its own methods, so that a wrapper which one job sets on its view does not affect other jobs.
   for (const name of ['callTool', 'tools']) if (name in ofClass) own[name] = ofClass[name];
   const view = viewOf(client, own);
-  // The client makes this object once, for whoever asks first.
+  // The client caches `experimental.tasks`, bound to the object that first reads it, so each view needs its own.
   const Tasks = client.experimental?.tasks?.constructor as (new (client: SdkClient) => object) | undefined;
   if (Tasks) own.experimental = { tasks: new Tasks(view) };
   return view;
@@ -106,7 +108,7 @@ export function isAnswer(error: unknown): boolean {
   return name === 'ProtocolError' || (name === 'McpError' && !LOCAL_CODES.includes(Number(code)));
 }
 
-/** Why the server cannot be reached, if that is what this error means. */
+/** If `error` means that the server is unreachable, returns the cause. Otherwise returns undefined. */
 export function outageOf(error: unknown): string | undefined {
   const { name, code, statusCode, data, cause } = membersOf(error);
   const status = Number(statusCode ?? membersOf(data).status ?? code);

@@ -5,12 +5,13 @@ import { type EpochError, fromGateway } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { credentials, membersOf } from './call.js';
 
-/** Far more than a receipt or a refusal takes. */
+/** The most bytes that are read of a receipt or a refusal. Both are far shorter. */
 const ANSWER_BYTES_MAX = 64 * 1024;
 
 /**
- * Marks the options of a request whose grant is chosen. The `fetch` that sends it may be another
- * `Gateway`'s, such as a replaced global one, and must not put the context's grant in its place.
+ * Marks the options of a request whose grant is already chosen. The `fetch` that sends the request may belong
+ * to another `Gateway`, for example if it replaced the global `fetch`. That gateway must not substitute the
+ * async context's grant.
  */
 export const HAS_GRANT = Symbol.for('epochd.hasGrant');
 
@@ -21,18 +22,18 @@ export function parseUrl(url: string, base?: URL): URL | undefined {
 
 export function headersFor(lease: Lease | undefined, method: string, url: URL): Record<string, string> {
   const values = credentials(lease, method, url.origin + url.pathname);
-  // Even a `fetch` that ignores the option `redirect` then takes the certificate nowhere else.
+  // Make the gateway hide redirects, so that a `fetch` which ignores `redirect` cannot leak the certificate.
   values.push(['redirect', 'manual']);
   return Object.fromEntries(values.map(([name, value]) => [`epoch-${name}`, String(value)]));
 }
 
-/** The error for an answer with `Epoch-Reason`. After a 5xx, the body is the upstream's. */
+/** Returns the error for a response that has `Epoch-Reason`. After a 5xx, the body can be the upstream's own. */
 export async function refusalOf(origin: string, response: Response): Promise<EpochError | undefined> {
   const { status, headers } = response;
   const reason = headers.get('epoch-reason');
   if (reason === null) return undefined;
   const call = headers.get('epoch-call') ?? undefined;
-  // A body that breaks off must not turn a doubt into an error that callers retry.
+  // Ignore a truncated body. Its read error must not replace `CallInDoubt` with an error that callers retry.
   const body = await startOfBody(response).catch(() => '');
   let problem = jsonObject(body);
   if (problem.reason !== reason) {

@@ -1,4 +1,4 @@
-// A lease's state in shared memory, so that a check is right without a turn of the event loop.
+// A lease's state, kept in shared memory so that a check is correct even while the event loop is blocked.
 
 const LOSSES = ['lapsed', 'stalled', 'denied', 'expired', 'superseded'] as const;
 export type Loss = (typeof LOSSES)[number];
@@ -6,7 +6,7 @@ export type Loss = (typeof LOSSES)[number];
 const [END_MS, CAUSE, PROGRESS] = [0, 1, 2];
 const BYTES = 3 * 8;
 
-/** Its times are on the clock of the thread that holds the grant. */
+/** All times in a cell are on the clock of the thread that holds the grant. */
 export class LeaseCell {
   readonly #slots: BigInt64Array;
 
@@ -31,8 +31,9 @@ export class LeaseCell {
   }
 
   /**
-   * The lease counts from when the acknowledged message was sent. The cluster counts from its arrival,
-   * so the holder learns of a loss first. The margin covers clock drift and the time to act.
+   * Extends the lease, counting from when the acknowledged message was sent. The cluster counts from the
+   * message's arrival, so the holder sees the lease end first. The margin covers clock drift and the holder's
+   * time to react.
    */
   renew(sentMs: number, ttlMs: number): void {
     const marginMs = Math.min(Math.max(ttlMs / 50, 20), 500);
@@ -40,12 +41,12 @@ export class LeaseCell {
     this.blame('lapsed');
   }
 
-  /** Names the cause, should the lease run out. */
+  /** Sets the cause that `loss` reports if the lease runs out. */
   blame(cause: Loss): void {
     this.#store(CAUSE, LOSSES.indexOf(cause));
   }
 
-  /** Ends the lease for good. One that has already run out keeps its cause. */
+  /** Ends the lease permanently. A lease that has already run out keeps its earlier cause. */
   lose(cause: Loss, nowMs: number): void {
     this.blame(this.loss(nowMs) ?? cause);
     this.#store(END_MS, 0);

@@ -1,4 +1,4 @@
-// Hands sessions to the one keepalive thread, or to timers where there is none.
+// Hands sessions to the process's keepalive thread, or to timers on the event loop if there is no thread.
 
 import process from 'node:process';
 import threads from 'node:worker_threads';
@@ -8,9 +8,9 @@ import { warn } from '../warn.js';
 import { type Address, EXIT_MS, Keeper, type Order } from './keeper.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
-/** A thread that is later than this still gets its orders. */
+/** How long a grant waits for the thread to start. A thread that starts later still receives its orders. */
 const START_MS = 10_000;
-/** A thread without sessions ends, to free its memory. */
+/** The thread ends after this long without sessions, to free its memory. */
 const IDLE_MS = 60_000;
 
 const tracked = new Map<string, Keepalives>();
@@ -21,7 +21,7 @@ let hasFailed = false;
 let staysReady = false;
 let cancelIdleEnd: (() => void) | undefined;
 
-/** Await it before a session is opened: a thread may need the event loop to start. */
+/** Starts the keepalive thread. Await this before opening a session: the start may need a free event loop. */
 export async function startThread(): Promise<void> {
   if (hasFailed) return;
   try {
@@ -33,7 +33,10 @@ export async function startThread(): Promise<void> {
   }
 }
 
-/** For a job system's worker. A retry tends to reach an idle process, and should not wait for a thread to start. */
+/**
+ * Starts the keepalive thread and keeps it running. A job's retry often reaches an idle worker process, and
+ * should not have to wait for the thread to start.
+ */
 export function keepThreadReady(): void {
   staysReady = true;
   void startThread();
@@ -43,7 +46,7 @@ function spawn() {
   if (typeof SharedArrayBuffer !== 'function') throw new Error('there is no SharedArrayBuffer');
   // The application's loaders and preloaded modules must not run a second time.
   const options = { eval: true, execArgv: [], env: { ...process.env, NODE_OPTIONS: '' }, name: 'epochd' };
-  // Bundlers take the argument of `new Worker` for a file's name.
+  // Avoid `new Worker(...)`, because bundlers treat its argument as a file name.
   const worker = Reflect.construct(threads.Worker, [THREAD_SOURCE, options]) as threads.Worker;
   const event = new Promise<void>((settle) => {
     const ended = (cause: unknown) => {
@@ -76,7 +79,7 @@ function fallBack(cause: unknown): void {
   for (const keepalives of tracked.values()) keepalives.moveToTimers();
 }
 
-/** For the process's `exit` event, after which only another thread can make calls. */
+/** Closes sessions during the process's `exit` event, when only the keepalive thread can still make calls. */
 export function closeAtExit(sessions: Address[]): void {
   if (!thread || sessions.length === 0) return;
   const done = new Int32Array(new SharedArrayBuffer(4));

@@ -9,16 +9,19 @@ import type { Route } from '../transport/route.js';
 import { Link } from './link.js';
 import { type Held, Renewal, type Schedule, type Terms } from './renewal.js';
 
-/** Timers stop in a suspend and leases do not: after a resume, a lapse is noticed within this time. */
+/**
+ * The longest time between ticks. Timers pause during a suspend and leases do not, so this bounds how late a
+ * lapse is noticed after a resume.
+ */
 const TICK_MS_MAX = 250;
-/** A tick with work looks at every session of a link. This is below the lease's margin. */
+/** The shortest time between ticks, since a tick may scan all sessions of a link. It is below the lease's margin. */
 const TICK_MS_MIN = 15;
 /** How long the process's exit waits for its sessions to be closed. */
 export const EXIT_MS = 3000;
-/** For each client. */
+/** How many sessions of one client are closed concurrently when the process exits. */
 const CLOSES_IN_FLIGHT_MAX = 128;
 
-/** A session, and the way to its cluster. */
+/** A session's id, and how to reach its cluster. */
 export interface Address {
   id: string;
   client: string;
@@ -40,7 +43,11 @@ export class Keeper implements Schedule {
 
   constructor(private readonly onLoss: (id: string) => void) {}
 
-  /** `sentMs` is on the sender's clock. The order's delay only makes leases end sooner. */
+  /**
+   * Carries out an order. `sentMs` is on the sender's clock, and is used to align the two threads' clocks. If
+   * the order was delayed, the keeper underestimates the offset, and renews leases for too short a time,
+   * which is safe.
+   */
   obey(order: Order, sentMs: number, fetch?: Fetch): void {
     this.offsetMs = Math.max(sentMs - nowMs(), this.#renewals.size > 0 ? this.offsetMs : -Infinity);
     if (order.kind === 'track') this.#track(order, fetch);
@@ -74,7 +81,7 @@ export class Keeper implements Schedule {
   }
 
   #track(order: Order & { kind: 'track' }, fetch?: Fetch): void {
-    // By TTL too, so that a short lease never queues behind the patient calls of long ones.
+    // The key includes the TTL, so that a short lease never queues behind the longer time-outs of long leases.
     const key = [order.client, order.route.home, order.ttlMs].join();
     const link = this.#links.get(key) ?? new Link(poolFor(order, fetch), order.ttlMs, this);
     this.#links.set(key, link);

@@ -11,10 +11,10 @@ import type { Renewal, Reply, Schedule } from './renewal.js';
 
 const KEEPALIVES_IN_FLIGHT_MAX = 128;
 const KEEPALIVES_PER_TTL = 4;
-/** After a failure they follow faster: a load balancer may pick a frozen node several times. */
+/** After a failure, keepalives are sent more often, because a load balancer may pick a frozen node several times. */
 const RETRIES_PER_TTL = 16;
 const RETRY_MS_MIN = 250;
-/** A request for many sessions is overdue after this, or after a period. */
+/** A batched keepalive request is overdue after this time or after one period, whichever is shorter. */
 const OVERDUE_MS_MAX = 5000;
 
 export class Link {
@@ -25,7 +25,7 @@ export class Link {
   readonly retryMs: number;
   readonly #limits: Limits;
   readonly #singles = new Fallback();
-  /** Before this, no lease ends and no keepalive is due. */
+  /** The earliest time at which a lease ends or a keepalive is due. */
   #wakeMs = Infinity;
 
   constructor(
@@ -44,7 +44,7 @@ export class Link {
     this.schedule.wakeAt(this.#wakeMs);
   }
 
-  /** Does what is due, and asks to be woken for what comes next. */
+  /** Sends the keepalives that are due, reports expired leases, and schedules the next tick. */
   tick(nowMs: number): void {
     if (nowMs >= this.#wakeMs) {
       this.#sendDue(nowMs);
@@ -56,7 +56,7 @@ export class Link {
 
   #sendDue(nowMs: number): void {
     const isShared = !this.#singles.isActive;
-    // Keepalives that are half due go along with one that is, so all sessions soon fall into step.
+    // When one keepalive is due, those due within half a period join its batch, so sessions soon share a schedule.
     const earlyMs = isShared ? this.periodMs / 2 : 0;
     const ready: Renewal[] = [];
     for (const renewal of this.renewals) {
@@ -89,7 +89,7 @@ export class Link {
     const over = new AbortController();
     const { signal } = over;
     const body = {
-      // Each attempt reads it anew, so that none prolongs a session that was lost or closed meanwhile.
+      // A getter, so that each try leaves out the sessions that were lost or closed since the previous try.
       get keepalives() {
         const live = renewals.filter(({ isStopped }) => !isStopped);
         return live.map((renewal) => ({ session_id: renewal.id, ...renewal.keepalive() }));
@@ -120,8 +120,9 @@ export class Link {
   }
 
   /**
-   * A proxy may swallow only the request for many sessions. To tell that from a slow cluster or an
-   * election, this reads one session. If that is answered and the request still is not, it ends the request.
+   * Aborts an overdue batched request if a proxy seems to drop only that route. To rule out a slow cluster or
+   * an election, this method first reads one session. If that read is answered and the batch still is not, it
+   * aborts.
    */
   async #endIfSwallowed(path: string, over: AbortController): Promise<void> {
     const { signal } = over;

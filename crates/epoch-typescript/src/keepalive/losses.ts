@@ -1,7 +1,8 @@
-// The streams of losses. They only make a loss known sooner: keepalives find each one too.
+// The streams on which nodes report lost grants. They only speed up detection: keepalives find every loss too.
 //
-// A stream's sessions are fixed when it connects. So new sessions get a new stream, which takes over
-// the streams that are no larger. Then there are few streams, and a session seldom moves.
+// A stream's set of sessions is fixed when it connects. New sessions therefore get a new stream, which
+// absorbs the existing streams that are no larger than itself. That keeps the streams few, and a session
+// seldom moves.
 
 import { after, nowMs, pause } from '../clock.js';
 import { lacksRoute } from '../transport/try.js';
@@ -11,17 +12,17 @@ import { Gate } from '../transport/gate.js';
 import { BODY_LENGTH_MAX, type HttpResponse, readJson } from '../transport/http.js';
 import type { Call, Pool } from '../transport/pool.js';
 
-/** A node's limit for one stream, and for one request of keepalives. */
+/** The most sessions that a node accepts in one stream, or in one batched keepalive request. */
 export const SESSIONS_MAX = 400;
 const OPENING_MAX = 16;
-/** A node sends a line every 5 s. */
+/** A stream counts as broken after this much silence. A node sends a line every 5 s. */
 const SILENCE_MS = 15_000;
-/** A grant gets its stream between these ages, so a short block needs none. */
+/** A grant joins a stream when its age is between these two values, so a short block needs no stream. */
 const AGE_MS_MIN = 50;
 const AGE_MS_MAX = 75;
 const PAUSE_MS_MIN = 50;
 const PAUSE_MS_MAX = 2000;
-/** For nodes that are too old for the stream, or at their limit. */
+/** The longest pause before reconnecting to a node that lacks the stream's route, or is at its limit of streams. */
 const REFUSED_PAUSE_MS_MAX = 30_000;
 
 export interface Notice {
@@ -32,12 +33,12 @@ export interface Notice {
 
 export interface Listener {
   readonly id: string;
-  /** A stream reports each loss from now on, but none from before. */
+  /** Called when a stream starts to cover the session. The stream does not report earlier losses. */
   subscribed(): void;
   notified(notice: Notice): void;
 }
 
-/** It connects again and again, until it has no session left. */
+/** A stream reconnects until it has no session left. */
 interface Stream {
   readonly ids: Set<string>;
   readonly emptied: AbortController;
@@ -45,7 +46,7 @@ interface Stream {
 
 /** One connection of a stream, and what has become of it. */
 interface Connection {
-  /** Its stream's sessions, and those that it takes over. */
+  /** The sessions of this connection's stream, and of the smaller streams that it absorbs. */
   ids: string[];
   ending: 'no answer' | 'no route' | 'at its limit' | 'refused' | 'served';
 }
@@ -114,7 +115,7 @@ export class LossStreams {
     let pauseMs = PAUSE_MS_MIN;
     for (let origin = this.pool.preferred; !signal.aborted; origin = this.pool.next(origin)) {
       const { ids, ending } = await this.#connect(stream, origin);
-      // A proxy may swallow only the request for many sessions.
+      // If the batched route stays unanswered, a proxy may be dropping that route only.
       const isSwallowed = ending === 'no answer' && pauseMs === PAUSE_MS_MAX && stream.ids.size > 0;
       if (ids.length > 1 && (ending === 'no route' || isSwallowed)) {
         this.#singles.activate();
@@ -136,7 +137,8 @@ export class LossStreams {
     let cancelTimeout: (() => void) | undefined;
     try {
       const response = await this.#opening.pass(async () => {
-        // After a failover all streams open again. Leases depend on keepalives, so those that are queued go first.
+        // After a failover, all streams reconnect at once. Let queued keepalives go first, because leases
+        // depend on them.
         await this.keepalives.pass(() => Promise.resolve());
         open.signal.throwIfAborted();
         cancelTimeout = after(2 * TRY_MS, stop, true);
@@ -160,7 +162,7 @@ export class LossStreams {
         }
       });
     } catch {
-      // Whatever has ended the stream, the next node gets its turn.
+      // Whatever ended the stream, `#follow` reconnects to the next node.
     } finally {
       cancelTimeout?.();
       stream.emptied.signal.removeEventListener('abort', stop);
@@ -179,7 +181,7 @@ export class LossStreams {
     return ids;
   }
 
-  /** A session leaves its previous stream only now, so that it is never without one. */
+  /** Moves sessions to a stream that has connected. They leave their old streams only here, so there is no gap. */
   #subscribed(stream: Stream, connection: Connection): void {
     connection.ending = 'served';
     for (const id of connection.ids) {
@@ -189,7 +191,7 @@ export class LossStreams {
     }
   }
 
-  /** After an upgrade of the cluster, the streams of single sessions come together. */
+  /** Whether a single-session stream should reconnect to merge with another, as after the cluster was upgraded. */
   #mayJoinAnother(stream: Stream): boolean {
     return !this.#singles.isActive && [...this.#streams].some((other) => other !== stream && other.ids.size === 1);
   }

@@ -15,7 +15,9 @@ export interface Terms {
   id: string;
   ttlMs: number;
   cell: ArrayBufferLike;
-  /** Waiting for the scope is not stalling, until this time. */
+  /**
+   * Until this time, a session that waits for its scope reports progress, so that waiting is not taken for a stall.
+   */
   waitEndMs: number;
   /** The grant, if it came with the session. */
   held: Held | undefined;
@@ -26,7 +28,7 @@ export interface Held {
   epoch: number;
 }
 
-/** The answer to one session's keepalive. Only one with `ttl` renews. */
+/** The answer to one session's keepalive. The session was renewed only if the answer has a `ttl`. */
 export interface Reply {
   session_id?: string;
   ttl?: string;
@@ -35,7 +37,7 @@ export interface Reply {
 }
 
 export interface Schedule {
-  /** The clock of the thread that holds the grants, minus this thread's. Never too high. */
+  /** The clock of the thread that holds the grants, minus this thread's clock. The estimate is never too high. */
   readonly offsetMs: number;
   nowMs(): number;
   wakeAt(ms: number): void;
@@ -45,11 +47,11 @@ export interface Schedule {
 export class Renewal implements Listener {
   readonly #stop = new AbortController();
   readonly stopped: AbortSignal = this.#stop.signal;
-  /** As `stopped.aborted`, which is slow to read for thousands of sessions. */
+  /** A copy of `stopped.aborted`, which is too slow to read for thousands of sessions. */
   isStopped = false;
   readonly id: string;
   readonly path: string;
-  /** From when a keepalive is queued until it is `answered` or has `failed`. */
+  /** True from the moment a keepalive is queued until `answered` or `failed` has handled it. */
   isSending = false;
   readonly #cell: LeaseCell;
   #held: Held | undefined;
@@ -69,7 +71,7 @@ export class Renewal implements Listener {
     if (terms.held) this.hold(terms.held);
   }
 
-  /** When the lease ends, or the next keepalive is due. */
+  /** When the lease ends or the next keepalive is due, whichever comes first. */
   get wakeMs(): number {
     return Math.min(this.#cell.endMs, this.isSending ? Infinity : this.#dueMs);
   }
@@ -79,7 +81,7 @@ export class Renewal implements Listener {
     this.link.losses.add(this);
   }
 
-  /** Reports the loss if the lease has run out. Returns whether it lasts. */
+  /** Reports the loss if the lease has run out. Returns whether the session is still being renewed. */
   checkLease(nowMs: number): boolean {
     const loss = this.#cell.loss(nowMs);
     if (loss) this.#lose(loss);
@@ -90,9 +92,9 @@ export class Renewal implements Listener {
     return !this.isSending && this.#dueMs <= byMs;
   }
 
-  /** Call it before a keepalive's first attempt. `onStop` runs if the session is stopped, also at once. */
+  /** Call this before a keepalive's first try. `onStop` runs when the session stops, or at once if it has stopped. */
   begin(onStop?: () => void): void {
-    // A stream that opens from here on needs a later keepalive than this one.
+    // Clear the due time. A stream that connects after this point sets it again, since it needs a later keepalive.
     this.#dueMs = Infinity;
     this.#onStop = onStop;
     if (this.isStopped) onStop?.();
@@ -104,7 +106,7 @@ export class Renewal implements Listener {
     return { grants: this.#digest, progress: this.#cell.progress };
   }
 
-  /** `sentMs` is when the answered attempt was sent, on this thread's clock. */
+  /** Handles a keepalive's answer. `sentMs` is when the answered try was sent, on this thread's clock. */
   async answered({ ttl, reason, grants_differ }: Reply, sentMs: number): Promise<void> {
     if (!ttl || this.isStopped) {
       this.failed(reason);
@@ -155,7 +157,10 @@ export class Renewal implements Listener {
     if (!this.isStopped) this.link.wakeAt(this.wakeMs);
   }
 
-  /** The digest also differs after somebody has transferred another scope to the session. */
+  /**
+   * Checks whether the session still has its grant. A differing digest does not prove a loss: it also differs
+   * after another scope was transferred to the session.
+   */
   async #compareGrants(): Promise<void> {
     const limits = { deadlineMs: this.link.periodMs, signal: this.stopped };
     const request = { method: 'GET', path: this.path } as const;
@@ -167,7 +172,7 @@ export class Renewal implements Listener {
     return grants.some(({ scope, epoch }) => scope === this.#held?.scope && epoch === this.#held.epoch);
   }
 
-  /** With jitter, so that single keepalives spread out again after a failover. */
+  /** Returns when the next keepalive is due. Jitter spreads unbatched keepalives out again after a failover. */
   #nextAfter(sentMs: number): number {
     const dueMs = sentMs + this.link.periodMs * (1 - Math.random() / 10);
     return dueMs - (dueMs % SLOT_MS);

@@ -1,4 +1,4 @@
-// The keepalive thread's program. It posts an empty text when it is ready, then each lost session's id.
+// The keepalive thread's program. It posts an empty string when it is ready, and then the id of each lost session.
 
 import { parentPort } from 'node:worker_threads';
 import { Keeper, type Order } from './keeper.js';

@@ -1,7 +1,7 @@
 // A LangGraph checkpointer for PostgreSQL that refuses the writes of a replaced worker.
 //
-// Each write opens a transaction, has the guard admit the thread's scope, and lets LangGraph's own
-// saver write in that transaction. Its tables and its format are unchanged.
+// Each write opens a transaction, asks the guard to admit the thread's scope, and lets LangGraph's own saver
+// write in that transaction. LangGraph's tables and format are unchanged.
 
 import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
 import pg from 'pg';
@@ -14,7 +14,7 @@ import { viewOf } from '../view.js';
 import { type GrantFor, ThreadScopes, withAdvice } from './scopes.js';
 
 const TABLES = ['checkpoints', 'checkpoint_blobs', 'checkpoint_writes'];
-/** At prune's isolation level, an admission fails if another write has just committed. */
+/** How often `prune` is tried. At its isolation level, an admission fails if another write has just committed. */
 const PRUNE_TRIES = 10;
 
 type Config = Parameters<PostgresSaver['getTuple']>[0];
@@ -24,19 +24,19 @@ export interface FencedSaverOptions {
   schema?: string;
   /** The template of a thread's scope. The default is `threads/{thread_id}`. */
   scope?: string;
-  /** Finds the grant of a scope. The default is that of an enclosing `withGrant` or `grant.run`. */
+  /** Finds the grant of a scope. By default, the saver uses the grant of an enclosing `withGrant` or `grant.run`. */
   grantFor?: GrantFor;
 }
 
 /**
  * A `PostgresSaver` that changes a thread only under a grant of the thread's scope.
  *
- * A write throws `Superseded` or `GrantLost` if the grant has ended, and `UsageError` if there is
- * none. It then stores nothing. A read needs no grant. Under one, it first raises the fence, so
- * that no earlier worker can add to what it returns.
+ * A write stores nothing and throws `Superseded` or `GrantLost` if the grant has ended, or `UsageError` if
+ * there is no grant. A read needs no grant. Under a grant, a read first raises the fence, so that no earlier
+ * worker can add to what the read returns.
  */
 export class FencedSaver extends PostgresSaver {
-  // Not #private: such fields cannot be read through a Proxy that wraps the saver.
+  // These fields are not #private, because #private fields cannot be read through a Proxy that wraps the saver.
   private readonly database: pg.Pool;
   private readonly schema: string;
   private readonly scopes: ThreadScopes;
@@ -58,12 +58,12 @@ export class FencedSaver extends PostgresSaver {
 
   /** A saver with a pool of its own, which `end` closes. */
   static override fromConnString(connectionString: string, options?: FencedSaverOptions): FencedSaver {
-    // The pool drops an idle connection that fails. Without a listener, it would end the process.
+    // The pool drops an idle connection that fails. Without a listener, its `error` event would end the process.
     const pool = new pg.Pool({ connectionString }).on('error', () => undefined);
     return new this(pool, undefined, options);
   }
 
-  /** A saver on the same pool that writes only under `grant`, wherever it is called. This one stays as it is. */
+  /** Returns a saver on the same pool that writes only under `grant`, wherever it is called. `this` is unchanged. */
   bind(grant: Grant): this {
     return viewOf(this, { scopes: this.scopes.boundTo(grant) });
   }
@@ -73,13 +73,13 @@ export class FencedSaver extends PostgresSaver {
     return this.scopes.scopeOf(threadId);
   }
 
-  /** Makes the database refuse plain savers. The tables' owner calls it after `setup`. */
+  /** Makes the database refuse writes from unfenced savers. Call it as the tables' owner, after `setup`. */
   async protect(guardSchema = 'epoch_guard'): Promise<void> {
     const guard = text('guardSchema', guardSchema).trim().toLowerCase();
     const sql = `SELECT ${pg.escapeIdentifier(guard)}.protect(format('%I.%I', $1::text, name)::regclass, $2)
       FROM unnest($3::text[]) name`;
     await this.database.query(sql, [this.schema, this.scopes.template, TABLES]).catch((error: unknown) => {
-      // A missing privilege is the table owner's here, and not a writer's.
+      // Do not translate 42501: here the table's owner lacks a privilege, so the advice for writers would be wrong.
       throw sqlState(error) === '42501' ? error : translated(error, guard);
     });
   }
@@ -115,13 +115,13 @@ export class FencedSaver extends PostgresSaver {
     return this.admitted([threadId], (plain) => plain.deleteThread(threadId));
   }
 
-  /** Prunes all the threads or none. It needs the grant of each. */
+  /** Prunes the threads in one transaction. The caller must hold the grant of every thread. */
   override async prune(...values: Parameters<PostgresSaver['prune']>): Promise<void> {
     const [threadIds] = values;
     if (!Array.isArray(threadIds)) throw new UsageError('prune takes an array of thread ids');
     for (let tries = 1; ; tries++) {
       try {
-        // LangGraph asks for this level, which a transaction cannot change after its admission.
+        // LangGraph's `prune` needs this isolation level, which cannot be set after the transaction's admission.
         await this.admitted(threadIds, (plain) => plain.prune(...values), 'repeatable read');
         return;
       } catch (error) {
@@ -137,9 +137,11 @@ export class FencedSaver extends PostgresSaver {
   }
 
   /**
-   * `write` starts at once, so that it serialises the state before a later node can change it. Its
-   * statements wait for the admission. The level is explicit because parallel nodes write at once,
-   * and above READ COMMITTED all but one would fail at the fence.
+   * Runs `write` in an admitted transaction. `write` starts at once, so that it serialises the state before a
+   * later graph node can change it, but its statements wait for the admission.
+   *
+   * The isolation level is explicit, because parallel graph nodes write concurrently. Above READ COMMITTED,
+   * all but one of them would fail at the fence.
    */
   private async admitted<T>(
     threadIds: unknown[],
@@ -149,7 +151,7 @@ export class FencedSaver extends PostgresSaver {
     let open: (client: pg.PoolClient) => void;
     const pool = poolWithin(new Promise((resolve) => (open = resolve)));
     const written = write(new PostgresSaver(pool, this.serde, { schema: this.schema }));
-    // It is awaited below, unless the admission fails.
+    // Avoid an unhandled rejection: if the admission fails, `written` is never awaited.
     written.catch(() => undefined);
     const [first, ...others] = await this.scopes.required(threadIds);
     if (!first) return written;

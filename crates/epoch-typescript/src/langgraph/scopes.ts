@@ -13,7 +13,7 @@ export interface Held {
   lease: Lease;
 }
 
-/** As the PostgreSQL guard reads a template: doubled braces stand for one. */
+/** Matches `{thread_id}` and doubled braces. As in the PostgreSQL guard, a doubled brace is a literal brace. */
 const BRACES = /\{\{|\}\}|\{\s*thread_id\s*\}/g;
 
 const fromContext: GrantFor = (scope) => implicitGrant(scope, 'FencedSaver', 'saver.bind(grant)');
@@ -21,7 +21,7 @@ const fromContext: GrantFor = (scope) => implicitGrant(scope, 'FencedSaver', 'sa
 export class ThreadScopes {
   readonly template: string;
   readonly #grantFor: GrantFor;
-  /** The leases that are known to be a thread's. */
+  /** The leases that this saver has used for a thread. */
   readonly #used = new WeakSet<Lease>();
   #bound: Lease | undefined;
 
@@ -56,7 +56,7 @@ export class ThreadScopes {
     return { scope, lease };
   }
 
-  /** Throws if the bound grant, or that of the thread whose block the caller is in, has ended. */
+  /** Throws if the thread's grant has ended. That is the bound grant, or else the grant of the enclosing block. */
   checkCurrent(): void {
     const prefix = this.template.replace(/[{}].*/s, '');
     const lease = this.#grantFor === fromContext ? currentLease(prefix) : this.#bound;
@@ -64,14 +64,14 @@ export class ThreadScopes {
     if (loss) throw withAdvice(loss);
   }
 
-  /** The scopes are sorted, so that two writers cannot deadlock. */
+  /** Finds each thread's grant, or throws. The scopes are sorted, so that two writers cannot deadlock. */
   required(threadIds: unknown[]): Promise<Held[]> {
     const scopes = [...new Set(threadIds.map((id) => this.scopeOf(id)))].sort();
     return Promise.all(scopes.map(async (scope) => (await this.held(scope)) ?? notHeld(JSON.stringify(scope))));
   }
 }
 
-/** A loss without a reason is a release, so the graph has outlived its block. */
+/** Adds advice to a `GrantLost` without a reason. That grant was released, so the graph has outlived its block. */
 export function withAdvice(error: unknown): unknown {
   if (!(error instanceof GrantLost) || error.reason) return error;
   const advice = 'await the graph, or read its stream to the end, inside the block';

@@ -39,7 +39,7 @@ export function finish(lease: Lease, tx: Transaction, intent: string, outcome: s
   });
 }
 
-/** From the moment of this call until the guard has agreed, the transaction cannot commit. */
+/** Runs `call` in the caller's transaction. From this function's call until `call` succeeds, a commit fails. */
 async function guarded<T>(
   lease: Lease,
   tx: Transaction,
@@ -64,10 +64,12 @@ async function guarded<T>(
   const beforeLock = async (identity: TransactionIdentity) => {
     const wait = new FenceWait(lease);
     wait.arrive(identity);
-    // Otherwise two transactions that wait for each other would each take the other for idle.
+    // Count as busy while waiting. Otherwise two transactions that wait for each other would each see the
+    // other as idle.
     let markIdle = watch.busy();
     const mayDeadlock = async () => {
-      // PostgreSQL cannot see who waits in this process for an earlier admission of this transaction.
+      // If this transaction was admitted earlier, another call may be waiting for it inside this process,
+      // where PostgreSQL cannot see the wait.
       const isAwaitedByOthers = watch.isConfirmed || (await query(BLOCKS_OTHERS)) === 'true';
       markIdle = watch.busy();
       return isAwaitedByOthers;
@@ -79,7 +81,7 @@ async function guarded<T>(
     try {
       const result = await call(guard, watch);
       watch.isConfirmed = true;
-      // A successor that got the scope before the commit could read what is about to change.
+      // Keep the scope until the transaction ends. Otherwise a successor could read rows that the commit will change.
       lease.keepFor(watch.ended);
       await query(`CLOSE ${cursor}`);
       return result;
@@ -89,7 +91,8 @@ async function guarded<T>(
       } else if (error instanceof EpochError) {
         await watch.fail(error, async () => {
           await guard.undo();
-          // A caller that catches the error and commits would believe that its work is stored.
+          // Make the commit fail. Otherwise a caller that catches the error and commits would believe its
+          // work is stored.
           await query(failAtCommit(cursor, REFUSED));
         });
       }
@@ -98,12 +101,15 @@ async function guarded<T>(
   });
 }
 
-/** A commit runs the query of each held cursor. This one fails, with the text in its message. */
+/**
+ * Returns a statement that makes a later commit fail with `text` in its message. A commit runs the query of
+ * each `WITH HOLD` cursor, and this cursor's query reads a setting that does not exist.
+ */
 function failAtCommit(cursor: string, text: string): string {
   return `DECLARE ${cursor} CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('${text}')`;
 }
 
-/** A promise that knows whether anybody waits for it: `await` calls the `then` of a subclass. */
+/** A promise that records whether it is awaited. That works because `await` calls the `then` method of a subclass. */
 class Noticed<T> extends Promise<T> {
   #isAwaited = false;
 

@@ -1,21 +1,21 @@
-// Reads the errors of all drivers.
+// Classifies the errors of all supported drivers.
 
 import { type Detail, fromDetail, NotReady } from '../errors.js';
 
 type Fields = Record<string, unknown>;
 
-/** By SQLSTATE, by the codes of postgres.js, and by those of sockets. */
+/** The codes of a lost connection: SQLSTATEs, the codes of postgres.js, and socket errors. */
 const DISCONNECT_CODES = /^(08...|57P0[125]|25P0[34]|CONNECTION_(CLOSED|DESTROYED)|ECONNRESET|EPIPE)$/;
-/** These have no code. */
+/** The messages of lost-connection errors that have no code. */
 const DISCONNECT_MESSAGES = [
-  // Of pg. Knex puts the statement in front.
+  // pg's messages. Knex prefixes them with the statement.
   /(^| - )Connection terminated|is not queryable$/,
-  // Of Kysely. The second is a failed rollback over postgres.js.
+  // Kysely's messages. The second comes from a failed rollback over postgres.js.
   /connection has been discarded$|_MARK_FOR_DISCARD_/,
   // TypeORM releases a query runner whose connection fails.
   /^Query runner already released|provided by a query runner was already released/,
 ];
-/** Causes can form a loop. */
+/** How many nested causes are examined. The limit is needed because causes can form a loop. */
 const CAUSES_MAX = 8;
 
 export function sqlState(error: unknown): string {
@@ -23,7 +23,7 @@ export function sqlState(error: unknown): string {
   return typeof code === 'string' ? code : '';
 }
 
-/** The error that this one wraps. TypeORM and Sequelize have their own names for it. */
+/** Returns the error that `error` wraps. TypeORM and Sequelize do not call that property `cause`. */
 export function causeOf(error: unknown): unknown {
   const { cause, driverError, original } = Object(error) as Fields;
   return cause ?? driverError ?? original;
@@ -39,7 +39,7 @@ export function isDisconnect(error: unknown): boolean {
   return false;
 }
 
-/** The package's error for a failed call to the guard, if it has one. */
+/** Turns the error of a call to the guard into one of the package's errors. Other errors are returned unchanged. */
 export function translated(error: unknown, schema: string): unknown {
   const state = sqlState(error);
   const { detail } = Object(error) as Fields;
@@ -53,7 +53,7 @@ export function translated(error: unknown, schema: string): unknown {
   return message ? new NotReady(message, { reason: 'NOT_READY' }, { cause: error }) : error;
 }
 
-/** Changes the error itself, since postgres.js keeps it and throws it again at the commit. */
+/** Removes the certificate from `error` in place, because postgres.js throws the same object again at the commit. */
 export function redact(error: unknown, certificate: string): void {
   const fields = Object(error) as Fields;
   for (const name of Object.getOwnPropertyNames(fields)) {

@@ -9,18 +9,23 @@ import { redact, translated } from './failures.js';
 import type { Admission } from './types.js';
 import type { Write } from './write.js';
 
-/** The guard's step that these calls need. What later steps add is used only where it is installed. */
+/** The guard's schema version that these calls need. Functions of later versions are used only if installed. */
 const VERSION = 6;
-/** An import, a fresh certificate, and three answers: a challenge can change before it is answered. */
+/**
+ * Allows one import of trust bundles, one fresh certificate, and three answers to challenges, since a
+ * challenge can change before it is answered.
+ */
 const REMEDIES_MAX = 5;
 /**
- * Drivers and the server show the parameters of a statement that fails or is slow. So the
- * certificate goes ahead in a statement that is neither, and lasts until the transaction ends.
- * A call of an `_at_once` function is such a statement too.
+ * Reads the certificate from a setting that lasts until the transaction ends.
+ *
+ * Drivers and the server log the parameters of a statement that fails or is slow. So the client first stores
+ * the certificate with a separate statement, which is quick and does not fail. Calls of the `_at_once`
+ * functions have the same properties, and may take the certificate as a parameter.
  */
 const CERTIFICATE = "pg_catalog.current_setting('epochd.certificate')";
 const SET_CERTIFICATE = "pg_catalog.set_config('epochd.certificate', $1::text, true) = ''";
-/** Two servers do not start in the same microsecond. */
+/** Identifies a database by its name and its server's start time. No two servers start in the same microsecond. */
 const DATABASE =
   "pg_catalog.current_database() || ' ' || (EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1e6)::bigint";
 const IDENTITY = `${DATABASE}, pg_catalog.txid_current()::text`;
@@ -31,36 +36,36 @@ type Values = (string | null)[];
 interface Call {
   name: 'admit' | 'advance';
   columns: string;
-  /** The further arguments, each after a comma. Their values begin at `$2`. */
+  /** The remaining arguments as SQL, each preceded by a comma. Their placeholders begin at `$2`. */
   rest: string;
   values: Values;
 }
 
-/** Which functions of later steps the guard has. */
+/** Which optional functions, from schema versions after `VERSION`, the guard has. */
 interface Installed {
   hasChallenges: boolean;
   hasIsVerified: boolean;
 }
 
-/** For each route, the schemas whose guard has `admit_at_once`. */
+/** For each pool or connection, the schemas whose guard has `admit_at_once`. */
 const schemasAtOnce = new WeakMap<object, Set<string>>();
-/** The grants that have made their first call. */
+/** The grants that have already called a guard. */
 const presented = new WeakSet<Lease>();
 
-/** Where a call runs, whichever pool, driver or address has led there. */
+/** Identifies a transaction, regardless of the pool, driver or address through which it was reached. */
 export interface TransactionIdentity {
   database: string;
   transactionId: string;
 }
 
 export interface Circumstances {
-  /** A pool or a connection, which always leads to the same database. */
+  /** The pool or connection of the call. It always leads to the same database, so it serves as a cache key. */
   route: object;
-  /** The transaction has done nothing yet, so it may commit and begin again. */
+  /** True if the transaction has done nothing yet, so that the guard may commit it and begin another. */
   isEmpty?: boolean;
   /** A cursor that exists only in the transaction that the call is meant for. */
   cursor?: string;
-  /** Runs before a call can wait for the fence's lock. */
+  /** Runs before any statement that may wait for the fence's lock. */
   beforeLock: (identity: TransactionIdentity) => void | Promise<void>;
 }
 
@@ -71,9 +76,9 @@ export class EndedEarly extends UsageError {
   }
 }
 
-/** One call of one grant, in an open transaction. After an `EpochError`, call `undo`. */
+/** One grant's call to the guard, in an open transaction. If a method throws an `EpochError`, call `undo`. */
 export class Guard {
-  /** Known once `admit` or `advance` has returned. */
+  /** The transaction that the call ran in. It is set once `admit` or `advance` has returned. */
   identity!: TransactionIdentity;
   readonly #lease: Lease;
   readonly #query: Query;
@@ -84,7 +89,7 @@ export class Guard {
   /** The trust bundles, if this call has imported them. */
   #chain: string | undefined;
   #hasRenewed = false;
-  /** This database's refusal. The lease's loss can be another guard's. */
+  /** This database's refusal. It can differ from the lease's loss, which another guard may have caused. */
   #refusal: Refused | undefined;
   /** Why the cluster did not answer the guard's challenge. */
   #unanswered: EpochError | undefined;
@@ -132,7 +137,7 @@ export class Guard {
     try {
       await this.#query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE');
       await this.#setCertificate('true');
-      // The import may have been rolled back too.
+      // Import the trust bundles again, because the rollback may have undone the import.
       if (this.#chain) await this.#import(this.#chain);
       await this.#call('', `record_refusal($1::text::jsonb, ${CERTIFICATE})`, [JSON.stringify(error.detail)]);
       await this.#query('COMMIT AND CHAIN');
@@ -144,15 +149,15 @@ export class Guard {
   }
 
   /**
-   * The database is asked even if the grant is known to be lost: only its refusal says whether the
-   * intent took effect, and leaves a record of the late write.
+   * Runs `call`, even if the grant is known to be lost. Only the database's refusal says whether the intent
+   * took effect, and only that refusal leaves a record of the late write.
    */
   async #decide(write: Write, call: Call): Promise<unknown[] | undefined> {
     let row;
     try {
       row = await this.#present(write.scope, call);
     } catch (error) {
-      // After a restore, the route may lead to an older guard.
+      // Forget what the guard has installed: after a restore, the database may have an older version of the guard.
       if (error instanceof NotReady) this.#schemasAtOnce.delete(this.#schema);
       if (this.#refusal) Object.assign(this.#refusal, { intent: write.intent, payload: write.payload });
       if (error instanceof GrantLost) this.#lease.lose(error);
@@ -178,7 +183,10 @@ export class Guard {
     return this.#whenReady(scope, installed, (ready) => this.#call(call.columns, text, [scope, ...call.values], ready));
   }
 
-  /** A grant's first call. Undefined if it needs a remedy or a wait, or would be refused. */
+  /**
+   * Makes a grant's first call in a single statement. Returns undefined if the call needs a remedy or must
+   * wait for a lock, or if the guard would refuse it.
+   */
   async #callAtOnce(scope: string, call: Call, isSet: boolean): Promise<unknown[] | undefined> {
     const values = [scope, ...call.values];
     const certificate = isSet ? CERTIFICATE : `$${values.push(this.#certificate)}::text`;
@@ -189,8 +197,9 @@ export class Guard {
   }
 
   /**
-   * A refusal would abort the caller's transaction. So while a remedy is left, the function runs
-   * only if the guard knows the certificate's key and has no challenge for it.
+   * Runs `call`, after applying the remedies that the guard needs. A refusal would abort the caller's
+   * transaction. So while a remedy is left, the SQL function runs only if the guard knows the certificate's
+   * key and has no challenge for the certificate.
    */
   async #whenReady<T>(scope: string, installed: Installed, call: (condition: string) => Promise<T>): Promise<T> {
     const { hasChallenges, hasIsVerified } = installed;
@@ -210,7 +219,7 @@ export class Guard {
     return row;
   }
 
-  /** Returns whether another try may help. */
+  /** Answers a challenge, imports trust bundles or renews the certificate. Returns whether another try may help. */
   async #remedy(needsBundles: boolean, challenge: string | null): Promise<boolean> {
     if (challenge !== null && !this.#unanswered) {
       try {
@@ -222,10 +231,11 @@ export class Guard {
       }
     } else if (needsBundles && !this.#chain) {
       await this.#import(await this.#lease.fetchChain());
-      // Other importers wait until this commits.
+      // Commit the import at once if possible, because other importers are blocked until it commits.
       if (this.#circumstances.isEmpty) await this.#query('COMMIT AND CHAIN');
     } else if (needsBundles && !this.#hasRenewed) {
-      // The key was retired. Without a fresh certificate, the guard refuses the old one.
+      // The import did not help, so the certificate's key was retired. If no fresh certificate can be
+      // fetched, the guard refuses the old one.
       this.#hasRenewed = true;
       this.#certificate = await this.#lease.certify().catch(() => this.#certificate);
     } else {
@@ -239,7 +249,10 @@ export class Guard {
     this.#chain = chain;
   }
 
-  /** The same round trip tells what the guard has, and where the transaction runs. */
+  /**
+   * Stores the certificate in the transaction. The same statement reads the transaction's identity, and which
+   * functions the guard has.
+   */
   async #setCertificate(condition = this.#isSameTransaction()): Promise<Installed> {
     const find = (signature: string) => `pg_catalog.to_regprocedure('${this.#schema}.${signature}')`;
     const columns = `${IDENTITY}, ${find('challenge(text, text)')} IS NOT NULL,
@@ -277,7 +290,7 @@ export class Guard {
     }
   }
 
-  /** An open challenge is no fault of the database: the cause is why it has no answer. */
+  /** If the guard refused because of an unanswered challenge, returns an error that says why there was no answer. */
   #explained(error: unknown): unknown {
     if (!(error instanceof EpochError) || error instanceof GrantLost || !error.detail.challenge) return error;
     if (this.#unanswered?.retryable === false) return this.#unanswered;

@@ -1,11 +1,11 @@
-// Keeps a call from waiting for good for a transaction that awaits it.
+// Keeps a call from waiting forever for a transaction that is itself awaiting the call.
 //
-// An admitted transaction locks its fence. If it awaits a second admission on another connection,
-// PostgreSQL sees no deadlock, and keepalives hold the scope for good. The only sign is that the
-// transaction sends nothing while the call waits.
+// An admitted transaction locks its fence. If it awaits a second admission on another connection, PostgreSQL
+// sees no deadlock, and keepalives hold the scope forever. The only symptom is that the transaction sends
+// nothing while the call waits.
 //
-// The async context proves nothing: a block need not await a call that it starts, and a queue runs
-// a call in another's context. So the context only shortens the wait.
+// The async context cannot prove such a deadlock: a block need not await a call that it starts, and a queue
+// can run a call in another caller's context. So the context is used only to shorten the wait.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, nowMs, pause } from '../clock.js';
@@ -17,9 +17,12 @@ import type { Watch } from './watch.js';
 
 /** How long a call waits for an idle transaction. Tests shorten these. */
 export const idleLimitsMs = {
-  /** Longer than the guard's default patience, after which a successor takes a transaction for stalled. */
+  /**
+   * The limit for a call from inside the transaction's block. It exceeds the guard's default `patience`,
+   * after which a successor treats a transaction as stalled.
+   */
   inside: 5000,
-  /** Without a sign that the call is inside, it more likely just runs beside the transaction. */
+  /** The limit for any other call, which more likely just runs concurrently with the transaction. */
   beside: 30_000,
 };
 const POLL_MS = 250;
@@ -28,7 +31,7 @@ export interface Admitted {
   lease: Lease;
   watch: Watch;
   identity: TransactionIdentity;
-  /** What `grant.transaction` was given. */
+  /** The pool or connection that was passed to `grant.transaction`. */
   db?: Database;
 }
 
@@ -58,13 +61,13 @@ function openBlocks(): Admitted[] {
   return enclosing.getStore()?.filter(isOpen) ?? [];
 }
 
-/** One call's wait for a connection and for the fence. Make it in the caller's async context. */
+/** One call's wait for a connection and for the fence's lock. Construct it in the caller's async context. */
 export class FenceWait {
   readonly #lease: Lease;
   readonly #db: Database | undefined;
   readonly #blocks = openBlocks();
   readonly #startedMs = nowMs();
-  /** Undefined until the call has a connection. */
+  /** The call's own transaction. It is undefined until the call has a connection. */
   #identity: TransactionIdentity | undefined;
   #stall: UsageError | undefined;
   #cancelTimer: (() => void) | undefined;
@@ -74,12 +77,12 @@ export class FenceWait {
     this.#db = db;
   }
 
-  /** Call it before the statement that locks the fence. */
+  /** Records the call's transaction. Call this before the statement that locks the fence. */
   arrive(identity: TransactionIdentity): void {
     this.#identity = identity;
   }
 
-  /** Rejects if the wait stalls. The statement cannot be recalled, so `pass` then throws too. */
+  /** Rejects if the wait stalls. The waiting statement cannot be cancelled, so `pass` throws the same error later. */
   stalled(): Promise<never> {
     return new Promise((_, reject) => {
       const check = () => {
@@ -91,7 +94,7 @@ export class FenceWait {
     });
   }
 
-  /** Call it when the fence is locked. A call that was reported as failed must not go on. */
+  /** Call this once the fence is locked. Throws if `stalled` has already rejected, so that the failed call stops. */
   pass(): void {
     this.stop();
     if (this.#stall) throw this.#stall;
@@ -102,8 +105,11 @@ export class FenceWait {
   }
 
   /**
-   * For a transaction of the caller's, whose ROLLBACK would queue behind a waiting statement. If the
-   * holder is busy and `mayDeadlock`, the wait must go on in PostgreSQL, which can then find that.
+   * Waits in this process until the transaction that holds the fence ends. `grant.admit` uses this, because
+   * the caller's ROLLBACK would queue behind a statement that waits in PostgreSQL.
+   *
+   * If the holder is busy and `mayDeadlock` returns true, this method returns early. The wait then continues
+   * in PostgreSQL, which can detect the deadlock.
    */
   async untilHolderEnds(mayDeadlock: () => Promise<boolean>): Promise<void> {
     const [holder] = this.#holders();
@@ -133,13 +139,13 @@ export class FenceWait {
     );
   }
 
-  /** Whether this call has waited that long, and the transaction was idle all the while. */
+  /** Whether this call has waited for `limitMs`, and the given transaction was idle for all of that time. */
   #hasWaited({ watch }: Admitted, limitMs: number): boolean {
     const sinceMs = nowMs() - limitMs;
     return this.#startedMs <= sinceMs && watch.isIdleSince(sinceMs);
   }
 
-  /** The grant's transactions that have the fence, or may have the connection, which this call needs. */
+  /** Returns the grant's transactions that hold the fence, or may hold the connection, that this call needs. */
   #holders(): Admitted[] {
     const own = this.#identity;
     const open = [...(admitted.get(this.#lease)?.values() ?? [])];

@@ -50,10 +50,10 @@ export async function transaction<D extends Database, T>(
   return loan.during(() => committed).finally(() => watch?.end());
 }
 
-/** The barrier. It resolves once it is committed, to whether the fence rose. */
+/** Raises the barrier. Resolves after the commit, to whether the fence rose. */
 export function advance(lease: Lease, db: Database, scope = lease.scope): Promise<boolean> {
   return inNewTransaction(lease, db, async ({ query }, wait) => {
-    // At a higher default level, the barrier would fail when the predecessor that it waits for commits.
+    // At a higher isolation level, the barrier would fail if it had waited for a predecessor's commit.
     await query('SET TRANSACTION ISOLATION LEVEL read committed');
     const [hasRisen] = await callFirst(lease, db, query, wait, (guard) => guard.advance(scope));
     return hasRisen;
@@ -72,7 +72,8 @@ async function inNewTransaction<T>(
     return await Promise.race([committed, wait.stalled()]).finally(() => wait.stop());
   } catch (error) {
     if (!isDisconnect(error)) throw error;
-    // A successor ends a stalled holder's connection, perhaps before the holder knows of its loss.
+    // A successor ends a stalled holder's connection, perhaps before the holder knows of its loss. So check
+    // with the cluster.
     if (!lease.loss()) await lease.certify().catch(() => undefined);
     const loss = lease.realLoss();
     throw loss ? new GrantLost(loss.message, loss.detail, { cause: error }) : error;
@@ -92,13 +93,13 @@ async function callFirst<T>(
     wait.pass();
     return [result, guard.identity];
   } catch (error) {
-    // No failure of the connection may hide the refusal.
+    // Ignore errors of `undo`, so that a failed connection does not hide the refusal.
     if (error instanceof EpochError) await guard.undo().catch(() => undefined);
     throw error;
   }
 }
 
-/** After a failed statement or a ROLLBACK, COMMIT stores nothing and reports no error. */
+/** Throws if the transaction was aborted. After a failed statement or a ROLLBACK, COMMIT silently stores nothing. */
 async function requireNotAborted(query: Query, { transactionId }: TransactionIdentity): Promise<void> {
   const status = await query(`SELECT pg_catalog.txid_status(${transactionId})`).catch((error: unknown) => {
     if (sqlState(error) !== IN_FAILED_TRANSACTION) throw error;

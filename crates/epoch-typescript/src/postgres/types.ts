@@ -1,4 +1,4 @@
-// What callers pass and get. The drivers' types are matched by shape, so none has to be installed.
+// The public types of guarded writes. The drivers' types are matched by shape, so no driver has to be installed.
 
 /** The guard's answer to a write that it did not refuse. */
 export interface Admission {
@@ -13,16 +13,18 @@ export interface Admission {
 export interface WriteOptions {
   /** Names the action, so that a retry is a replay and has no second effect. */
   intent?: string | undefined;
-  /** What the action writes. Only its hash is sent. */
+  /**
+   * The content that the action writes. Only its hash is sent, to detect an intent that is reused for other content.
+   */
   payload?: string | Uint8Array | undefined;
-  /** The revision that the change is based on. */
+  /** The revision that the change is based on. If the scope has another revision, the guard refuses the write. */
   expectedRevision?: number | undefined;
-  /** The resource's own scope, if the caller derives it from the data. */
+  /** The scope that the guard checks, if you derive it from the data that you write. Default: the grant's scope. */
   scope?: string | undefined;
 }
 
 export interface TransactionOptions extends WriteOptions {
-  /** The default is the connection's. */
+  /** The default is the connection's isolation level. Above `'read committed'`, retry after the SQLSTATE `40001`. */
   isolationLevel?: 'read committed' | 'repeatable read' | 'serializable' | undefined;
 }
 
@@ -30,8 +32,12 @@ type Method = (...values: never[]) => unknown;
 type With<Names extends string> = Record<Names, Method>;
 
 /**
- * A pg client after `BEGIN`, or a transaction of postgres.js, Kysely, Drizzle or Knex. Of TypeORM, a transaction's
- * entity manager or query runner. Of Sequelize, `{ sequelize, transaction }`. Not a pool.
+ * An open transaction: a pg client after `BEGIN`, or a transaction of postgres.js, Kysely, Drizzle or Knex.
+ * With TypeORM, pass a transaction's entity manager or query runner. With Sequelize, pass
+ * `{ sequelize, transaction }`.
+ *
+ * Make a Kysely instance with `kyselyDialect`. Passing a transaction of any other Kysely instance is
+ * deprecated.
  */
 export type Transaction =
   | With<'query' | 'escapeLiteral'>
@@ -45,12 +51,14 @@ export type Transaction =
   | { readonly sequelize: With<'getDialect'>; readonly transaction: With<'afterCommit'> };
 
 /**
- * A pool or a connection of pg or postgres.js, or a database of Kysely or Drizzle. For a barrier, also an instance
- * of Knex or Sequelize, or a data source of TypeORM.
+ * A pool or a connection of pg or postgres.js, or a database of Kysely or Drizzle. A barrier also accepts an
+ * instance of Knex or Sequelize, or a data source of TypeORM.
+ *
+ * Make a Kysely instance with `kyselyDialect`. Passing any other Kysely instance is deprecated.
  */
 export type Database = With<'query' | 'connect'> | With<'unsafe'> | With<'transaction'>;
 
-/** What the driver of `D` gives to the code in a transaction. */
+/** The type of the `tx` that `grant.transaction` passes to its callback, for a database of type `D`. */
 export type TransactionOf<D> = D extends {
   totalCount: number;
   connect(): Promise<infer Client>;

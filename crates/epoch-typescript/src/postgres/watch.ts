@@ -14,16 +14,16 @@ const watches = new WeakMap<object, Watch>();
 export class Watch implements Observer {
   /** Resolves when the transaction has committed or rolled back, or its connection is closed. */
   readonly ended: Promise<void>;
-  /** Whether a call to the guard has succeeded, which proves that the end is still to come. */
+  /** Whether a call to the guard has succeeded. That proves that the watch began before the transaction ended. */
   isConfirmed = false;
   readonly #identity: object;
   readonly #stopObserving: () => void;
   #resolveEnded!: () => void;
-  /** After the statement that ends the transaction, the connection may be somebody else's. */
+  /** False once the statement that ends the transaction is sent. The connection may then serve another caller. */
   #isOpen = true;
   #lastCall: Promise<unknown> = Promise.resolve();
   #failure: { error: Error; undone: Promise<unknown> } | undefined;
-  /** The connection answers in order, so it is idle when its last statement has ended. */
+  /** When the latest statement ended. A connection answers in order, so it has been idle since then. */
   #lastUse = { endedMs: nowMs() };
 
   static of(connection: Connection): Watch {
@@ -37,17 +37,20 @@ export class Watch implements Observer {
     watches.set(this.#identity, this);
   }
 
-  /** The guard's statements: they pass after a refusal, but not after the transaction's end. */
+  /**
+   * Wraps `query` for the guard's own statements. They are sent after a refusal, but not after the transaction ends.
+   */
   own(query: Query): Query {
     return async (sql, values) => {
       if (!this.#isOpen) throw new EndedEarly();
-      // postgres.js 3 never answers what is queued behind the end. A driver's own error comes first.
+      // postgres.js 3 never answers a statement that is queued behind the transaction's end, so fail it here.
+      // The pause lets a driver's own error win the race.
       const dropped = this.ended.then(() => pause(0)).then(() => Promise.reject(new EndedEarly()));
       return Promise.race([query(OWN + sql, values), dropped]);
     };
   }
 
-  /** Calls run one after another, since a transaction has one setting for the certificate. */
+  /** Runs calls to the guard one after another, because a transaction has only one setting for the certificate. */
   inTurn<T>(call: () => Promise<T>): Promise<T> {
     const result = this.#lastCall.then(() => (this.#failure ? Promise.reject(this.#failure.error) : call()));
     this.#lastCall = result.catch(() => undefined);
@@ -55,8 +58,8 @@ export class Watch implements Observer {
   }
 
   /**
-   * From here on the caller's statements fail with `error`. Otherwise one of a concurrent task
-   * could be committed with the record of the refusal. No failure of `undo` hides the error.
+   * Runs `undo`, and makes the caller's later statements fail with `error`. Otherwise a concurrent task's
+   * statement could be committed together with the record of the refusal. Errors of `undo` are ignored.
    */
   async fail(error: Error, undo: () => Promise<void>): Promise<void> {
     this.#failure = { error, undone: undo().catch(() => undefined) };
@@ -81,7 +84,8 @@ export class Watch implements Observer {
   async #filter<T>(sql: string, send: () => Promise<T>): Promise<T | undefined> {
     if (!this.#isOpen || sql.startsWith(OWN)) return send();
     const command = sql.replace(LEADING_COMMENTS, '');
-    // The savepoints went with the rollback. An error for each would hide the refusal.
+    // After a refusal, skip savepoint commands: the rollback removed the savepoints, and errors would hide
+    // the refusal.
     if (SAVEPOINT.test(command)) return this.#failure ? undefined : send();
     if (!ENDING.test(command)) return this.#failure ? Promise.reject(this.#failure.error) : send();
     if (this.#failure) await this.#failure.undone;

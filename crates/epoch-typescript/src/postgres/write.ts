@@ -1,4 +1,4 @@
-// One guarded write as the caller states it.
+// Validates the options of one guarded write.
 
 import { createHash } from 'node:crypto';
 import { UsageError } from '../errors.js';

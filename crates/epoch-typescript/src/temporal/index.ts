@@ -1,7 +1,8 @@
 // Makes each attempt of a Temporal activity an attempt in epochd.
 //
-// After an activity's reset, Temporal can accept the report of an attempt from before it. So a
-// replaced attempt reports nothing, which is what `CompleteAsyncError` tells the worker.
+// After an activity is reset, Temporal can still accept the report of an attempt from before the reset. A
+// replaced attempt must therefore report nothing. Throwing `CompleteAsyncError` makes the worker skip the
+// report.
 
 import { CompleteAsyncError, type Context, type Info } from '@temporalio/activity';
 import { runAttempt, runWithoutAttempt } from '../attempts/ambient.js';
@@ -11,15 +12,16 @@ import { nowMs, wallMs } from '../clock.js';
 import { Unavailable, UsageError } from '../errors.js';
 import { keepThreadReady } from '../keepalive/index.js';
 
-/** A number's last three digits are Temporal's own count. */
+/** The last three digits of an attempt's number in epochd are Temporal's own attempt count. */
 const COUNTS = 1000;
-/** An earlier time is a back-off that Temporal has added to 1970. */
+/** A scheduled time before this is invalid: Temporal has added the retry's back-off to the start of 1970. */
 const SCHEDULED_MS_MIN = Date.UTC(2000, 0);
 
-// The worker first calls the interceptor when an activity has arrived, which is too late for this.
+// Start the keepalive thread on import. The worker calls the interceptor only once an activity has arrived,
+// and that activity would have to wait for the thread.
 keepThreadReady();
 
-/** What differs between the versions of Temporal's SDK. */
+/** The fields of `Info` that only some versions of Temporal's SDK have. */
 interface OlderInfo {
   namespace?: string;
   workflowNamespace?: string;
@@ -31,8 +33,11 @@ export interface ActivityFence {
 }
 
 /**
- * The grants of an activity's newest attempt replace those of earlier ones. List it first:
- * `Worker.create({ interceptors: { activity: [fenceActivities] }, ... })`.
+ * An interceptor that makes the grants of an activity's newest attempt replace those of earlier attempts.
+ * List it first: `Worker.create({ interceptors: { activity: [fenceActivities] }, ... })`.
+ *
+ * After your own `CompleteAsyncError`, work in the background keeps the attempt, and its report is not
+ * checked.
  */
 export function fenceActivities(context: Context): ActivityFence {
   if (!('info' in Object(context))) {
@@ -46,7 +51,7 @@ async function execute({ info, log }: Context, activity: () => Promise<unknown>)
   if (info.isLocal) return runWithoutAttempt(activity);
   const startMs = nowMs();
   const delivery = new Delivery(attemptOf(info));
-  // Such an activity goes on in the background, and reports its outcome by itself.
+  // An activity that throws `CompleteAsyncError` continues in the background, and reports its outcome itself.
   const goesOn = (error: unknown) => error instanceof CompleteAsyncError;
   const outcome = await runAttempt(delivery, activity, goesOn);
   if (outcome.status === 'rejected' && goesOn(outcome.reason)) throw outcome.reason;
@@ -55,7 +60,8 @@ async function execute({ info, log }: Context, activity: () => Promise<unknown>)
     await delivery.refresh();
     objection = delivery.knownReplacement()?.message;
   } catch (error) {
-    // If it was not replaced, silence costs a time-out and a retry, which replays its intents.
+    // If the attempt was not replaced after all, withholding the report only costs a time-out and a retry,
+    // which replays the attempt's intents.
     if (mayHaveTimedOut(info, startMs)) objection = `it may have been replaced, and ${String(error)}`;
   }
   if (objection === undefined) return delivery.conclude(outcome);
@@ -64,7 +70,7 @@ async function execute({ info, log }: Context, activity: () => Promise<unknown>)
   throw new CompleteAsyncError();
 }
 
-/** The Python package has the same rule, since workers of both can serve one task queue. */
+/** Derives the task and the attempt's number. The Python package must match, as both can serve one task queue. */
 function attemptOf(info: Info): TaskAttempt {
   const older: OlderInfo = info;
   const { namespace = older.workflowNamespace, currentAttemptScheduledTimestampMs: attemptMs } = older;
@@ -74,7 +80,8 @@ function attemptOf(info: Info): TaskAttempt {
       "the activity's info lacks its namespace, its run id or its attempt's time; upgrade @temporalio/worker",
     );
   }
-  // Python uses the server's start time instead. This SDK hides that, and the worker's clock could outrank a retry.
+  // For such an attempt, the Python package uses the server's start time. This SDK does not expose that time,
+  // and a number from the worker's clock could be higher than the next retry's.
   if (attemptMs < SCHEDULED_MS_MIN) {
     throw new Unavailable(
       'Temporal has dated this attempt to 1970, so it cannot be ordered and was not run; the next retry will run. ' +
@@ -83,7 +90,7 @@ function attemptOf(info: Info): TaskAttempt {
   }
   const firstMs = info.scheduledTimestampMs;
   return checkAttempt({
-    // A run can use an activity id again. The time tells such activities apart.
+    // A workflow run can reuse an activity id. The scheduled time distinguishes activities with the same id.
     task: taskName('temporal', namespace, runId, info.activityId, String(firstMs)),
     // A reset returns Temporal's count to 1, but each attempt is scheduled later than the one before.
     attempt: Math.max(attemptMs - firstMs, 0) * COUNTS + Math.min(info.attempt, COUNTS - 1),
@@ -92,7 +99,7 @@ function attemptOf(info: Info): TaskAttempt {
 
 /** Temporal starts the next attempt only after a report or a time-out. */
 function mayHaveTimedOut(info: Info, startMs: number): boolean {
-  // The wall clock also counts a pause of the worker before the activity began.
+  // The age by the wall clock also includes any pause of the worker before the activity began.
   const ageMs = Math.max(nowMs() - startMs, wallMs() - info.currentAttemptScheduledTimestampMs);
   return [info.startToCloseTimeoutMs, info.heartbeatTimeoutMs ?? 0].some((limitMs) => limitMs > 0 && ageMs >= limitMs);
 }

@@ -12,26 +12,27 @@ import { addRedirect, applyRedirect, removeRedirect } from './redirect.js';
 import { until } from './waiting.js';
 
 export interface ClusterOptions {
-  /** Default: 1. */
+  /** The number of nodes, from 1 to 9. Default: 1. */
   nodes?: number;
   /**
-   * Whether every client of this process uses the cluster, whatever endpoints and credentials it was
-   * given, and child processes inherit `env` in place of the developer's variables. Default: true.
+   * Whether every client of this process uses the test cluster, whatever endpoints and credentials it was
+   * given. Child processes then inherit the cluster's `env` in place of the developer's variables. Default:
+   * true.
    */
   redirect?: boolean;
 }
 
 export interface FaultOptions {
-  /** The holder goes on as if it still held the scope, until a guard or a gateway refuses it. */
+  /** If true, the holder continues as if it still held the scope, until a guard or a gateway refuses its write. */
   unaware?: boolean;
 }
 
 export interface GuardOptions {
-  /** The roles that may admit writes, besides the URL's. */
+  /** The roles that may admit writes, in addition to the role in the URL. */
   writers?: string | string[];
-  /** Default: `epoch_guard`. */
+  /** The guard's schema. Default: `epoch_guard`. */
   schema?: string;
-  /** A pin that may be replaced, although it is not a test cluster's. */
+  /** The guard's current pin, to allow replacing it even though it does not belong to a test cluster. */
   replacePin?: string;
 }
 
@@ -51,7 +52,7 @@ export async function startCluster(options: ClusterOptions = {}): Promise<TestCl
 export class TestCluster {
   /** The nodes' client addresses, each as `host:port`. */
   readonly endpoints: string[];
-  /** What a guard or a gateway needs to trust this cluster. */
+  /** The pin with which a guard or a gateway trusts this cluster. */
   readonly pin: string;
   /** The variables that point a client, `epochctl` or `epoch-gateway` at this cluster. */
   readonly env: Record<string, string>;
@@ -80,14 +81,14 @@ export class TestCluster {
   }
 
   /**
-   * Ends the holder's session, as if its TTL had run out. Its `lockDelay` applies. When this resolves,
-   * a holder in this process knows of its loss, unless it is kept `unaware`.
+   * Ends the holder's session as if its TTL had run out, so the grant's `lockDelay` applies. When the promise
+   * resolves, a holder in this process knows of its loss, unless `unaware` is set.
    */
   expire(scope: string, options: FaultOptions = {}): Promise<void> {
     return this.#endGrant(scope, options, (epoch) => this.#dev.ask({ expire: { scope, epoch } }));
   }
 
-  /** Ends the scope's grant as an operator does. Otherwise as `expire`. */
+  /** Revokes the scope's grant, as an operator would. The holder learns of the loss as it does after `expire`. */
   revoke(scope: string, options: FaultOptions = {}): Promise<void> {
     return this.#endGrant(scope, options, (epoch) => this.epochctl('revoke', `--epoch=${epoch}`, '--', scope));
   }
@@ -101,8 +102,9 @@ export class TestCluster {
   }
 
   /**
-   * Installs the guard in a PostgreSQL database, and makes it trust this cluster. A guard that an earlier
-   * test run has pinned is pinned anew, and forgets that run's writes. Any other pin throws `UsageError`.
+   * Installs the guard in a PostgreSQL database, and makes it trust this cluster. If an earlier test run
+   * pinned the guard, the pin is replaced, and the guard forgets that run's writes. Any other pin causes a
+   * `UsageError`.
    */
   async installGuard(url: string, options: GuardOptions = {}): Promise<void> {
     this.#requireRunning();
@@ -149,7 +151,7 @@ export class TestCluster {
     await this.#endHolds('when the test cluster stopped');
     await this.#dev.stop();
     if (this.#redirects) removeRedirect(this);
-    // It is still there if the process was killed.
+    // `epochd dev` removes the folder itself, unless it was killed.
     rmSync(this.#folder, { recursive: true, force: true });
   }
 
@@ -166,7 +168,10 @@ export class TestCluster {
     await Promise.all(this.#holds().map((hold) => hold.end(when)));
   }
 
-  /** The current epoch or 0, once no answer to an acquire is on its way to this process. */
+  /**
+   * Returns the scope's current epoch, or 0 if it is free. It first waits until this process has received the
+   * answers to its acquires of the scope.
+   */
   async #epochOf(scope: string): Promise<number> {
     let state: { held?: boolean; epoch?: number; waiting?: number } = {};
     await until(async () => {

@@ -1,7 +1,7 @@
 // The PostgreSQL guard in a test database.
 //
-// A comment on the guard's schema names the test cluster that pinned it. Only a guard whose pin is
-// the one in that comment is ever pinned anew or emptied. The Python package writes the same comment.
+// A comment on the guard's schema names the test cluster that pinned the guard. A guard is repinned or
+// emptied only if its pin matches that comment, or `replacePin`. The Python package writes the same comment.
 
 import { existsSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -13,7 +13,7 @@ import { EpochError, UsageError } from '../errors.js';
 import { text } from '../values.js';
 
 const MARK = 'epochd test cluster ';
-/** What a test's writes leave in the guard. */
+/** The guard's tables in which a test's writes leave rows. */
 const TABLES = ['call', 'intent', 'proof', 'refusal', 'fence'];
 
 export interface Mark {
@@ -35,12 +35,14 @@ export class GuardedDatabase {
   constructor(url: string, schema: string, mark: Mark) {
     this.url = text('url', url).trim();
     if (!/^postgres(ql)?:\/\//.test(this.url)) throw new UsageError("the database's URL must begin with postgresql://");
-    // As epochctl reads it: it must not pin another schema than the one that is checked here.
+    // Normalise the schema's name as epochctl does, so that epochctl pins the same schema that this class checks.
     this.#schema = `"${text('schema', schema).trim().toLowerCase().replaceAll('"', '""')}"`;
     this.#mark = mark;
   }
 
-  /** `install` installs and pins the guard. It runs only if that harms nobody. */
+  /**
+   * Calls `install`, which installs and pins the guard, unless a real cluster or another running test uses the guard.
+   */
   async claim(replacePin: string | undefined, install: (flags: string[]) => Promise<unknown>): Promise<void> {
     const db = await connect(this.url);
     try {
@@ -50,7 +52,7 @@ export class GuardedDatabase {
       try {
         await install(pin ? ['--replace-pin'] : []);
       } finally {
-        // Also if the installation failed after it had pinned.
+        // Write the comment even if the installation failed after it had pinned the guard.
         if ((await this.#currentPin(db)) === this.#mark.pin) {
           await db.rows(`COMMENT ON SCHEMA ${this.#schema} IS ${literal(MARK + JSON.stringify(this.#mark))}`);
         }
@@ -61,7 +63,7 @@ export class GuardedDatabase {
     }
   }
 
-  /** Returns false if the database, its server or its guard is gone. */
+  /** Empties the guard's tables. Returns false if the database, its server or its guard is gone. */
   async reset(): Promise<boolean> {
     const db = await connect(this.url).catch(() => undefined);
     try {
@@ -107,7 +109,7 @@ export class GuardedDatabase {
   }
 }
 
-/** The value as text, which is empty for NULL. */
+/** Evaluates `expression` as text. NULL becomes the empty string. */
 async function select(db: Connection, expression: string): Promise<string> {
   return (await db.rows(`SELECT CAST(${expression} AS text) AS value`))[0]?.value ?? '';
 }
@@ -124,7 +126,10 @@ function isRunning(pid: number): boolean {
   }
 }
 
-/** A package of the user's project, or one beside this package. Jest cannot compile `import.meta` to CommonJS. */
+/**
+ * Loads a package from the user's project, or else from beside this package. It avoids `import.meta`, which
+ * Jest cannot compile to CommonJS.
+ */
 async function load(name: string): Promise<unknown> {
   const beside = async () => ((await import(name)) as { default: unknown }).default;
   for (const find of [createRequire(resolve('package.json')), beside]) {

@@ -16,7 +16,7 @@ const DEV = ['dev', '--ephemeral', '--port=0', '--output=json', '--test-control'
 export function find(name: string): string {
   const variable = `${name.toUpperCase()}_BIN`;
   const given = process.env[variable]?.trim() ?? '';
-  // The programs come with pip, into an environment that may not be activated.
+  // pip installs the programs, possibly into a virtual environment that is not activated.
   const folders = [join(process.env.VIRTUAL_ENV ?? '.venv', 'bin'), ...(process.env.PATH?.split(delimiter) ?? [])];
   const found = (given.includes('/') ? [given] : folders.map((it) => join(it, given || name))).find(isProgram);
   if (found) return resolve(found);
@@ -35,7 +35,7 @@ function isProgram(path: string): boolean {
   }
 }
 
-/** Without the settings of the developer's own cluster, or of a collector of traces. */
+/** Returns the environment without the settings for the developer's own cluster or for a trace collector. */
 function environment(): NodeJS.ProcessEnv {
   return Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(EPOCH|OTEL_)/.test(name)));
 }
@@ -56,7 +56,7 @@ export async function runJson(program: string, args: string[], variables: Record
   }
 }
 
-/** `epochd dev`. It removes its folder and ends when this process does, however that ends. */
+/** A running `epochd dev`. It removes its folder and exits when this process ends, for whatever reason. */
 export class DevProcess {
   readonly pid: number;
   readonly #child: ChildProcessWithoutNullStreams;
@@ -66,7 +66,7 @@ export class DevProcess {
 
   constructor(nodes: number) {
     requireRealTicks();
-    // Detached, it survives Ctrl-C, and can clean up after a kill of the runner's process group.
+    // The child is detached, so that it survives Ctrl-C or a kill of the runner's process group, and can clean up.
     const child = spawn(find('epochd'), [...DEV, `--nodes=${nodes}`], { env: environment(), detached: true });
     const log = (text: unknown) => (this.#log = (this.#log + String(text)).slice(-LOG_CHARACTERS_KEPT));
     child.on('error', log);
@@ -76,7 +76,7 @@ export class DevProcess {
     this.pid = child.pid ?? 0;
     this.#lines = createInterface(child.stdout)[Symbol.asyncIterator]();
     this.#closed = new Promise((done) => child.once('close', done));
-    // A suite that forgets `stop` still ends.
+    // Unref the handles, so that a test suite that forgets `stop` still exits.
     for (const handle of [child, child.stdin, child.stdout, child.stderr]) (handle as Partial<Socket>).unref?.();
   }
 
@@ -90,7 +90,7 @@ export class DevProcess {
     );
   }
 
-  /** See `epochd/src/dev/test_control.rs`. */
+  /** Sends a test-control request, and returns its answer. `epochd/src/dev/test_control.rs` has the protocol. */
   async ask(request: object): Promise<Record<string, unknown>> {
     requireRealTicks();
     this.#child.stdin.write(`${JSON.stringify(request)}\n`);

@@ -1,4 +1,4 @@
-// Pointing this process, and those that it starts, at a test cluster.
+// Points this process and its child processes at a test cluster.
 
 import process from 'node:process';
 import { testHooks } from '../test-hooks.js';
@@ -12,7 +12,7 @@ interface Target {
   readonly env: Readonly<Record<string, string | undefined>>;
 }
 
-/** The developer's own settings, then each cluster that redirects. The last is in force. */
+/** The developer's own settings, followed by those of each redirecting cluster. The last entry is in force. */
 let layers: Target[] = [];
 
 export function addRedirect(target: Target): void {
@@ -21,7 +21,7 @@ export function addRedirect(target: Target): void {
   applyRedirect();
 }
 
-/** Clusters may stop in any order. */
+/** Removes a cluster's layer. That need not be the last layer, because clusters may stop in any order. */
 export function removeRedirect(target: Target): void {
   layers = layers.filter((it) => it !== target);
   applyRedirect();

@@ -2,11 +2,11 @@
 
 import { after, nowMs, pause } from '../clock.js';
 
-/** Far more than any step takes on a loaded machine: what has not happened by then has hung. */
+/** A step that takes longer than this has hung. No step comes near it, even on a loaded machine. */
 export const PATIENCE_MS = 60_000;
 const POLL_MS = 10;
 
-/** The step's result, or undefined if it hangs. Meanwhile the timer keeps the process alive. */
+/** Returns the step's result, or undefined if the step hangs. The timer keeps the process alive until then. */
 export async function patiently<T>(step: Promise<T>): Promise<T | undefined> {
   let cancel: (() => void) | undefined;
   try {

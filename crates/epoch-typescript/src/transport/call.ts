@@ -1,7 +1,7 @@
-// One call: attempts on one node after another, with the same ids, within one deadline.
+// One call: tries on one node after another, with the same ids, within one deadline.
 //
-// An attempt that has timed out stays open, and its answer still counts. So a cluster that is slower
-// than the attempt's time-out still serves the call.
+// A try that has timed out stays open, and its answer is still accepted. So the call succeeds even if the
+// cluster is slower than the time-out of one try.
 
 import { nowMs, pause } from '../clock.js';
 import { type Answer, type Failure, NO_NAME_SERVER, type Outcome, tryOnce, unavailable } from './try.js';
@@ -10,25 +10,27 @@ import { isLookingUp } from './resolver.js';
 
 export const TRY_MS = 2000;
 /**
- * A wait is sent again this often. So no proxy or `fetch` gives up on it, and if its node freezes, it
- * reaches another within the 10 s for which the cluster keeps its place.
+ * A waiting acquire is resent this often, so that no proxy or `fetch` times it out. If its node freezes, the
+ * request reaches another node within the 10 s for which the cluster keeps its position in the queue.
  */
 const WAIT_REPEAT_MS = 4000;
 const OPEN_TRIES_MAX = 4;
 const OPEN_WAITS_MAX = 2;
-/** Pauses grow slowly, because an election takes under a second. Jitter at most doubles them. */
+/** The pause between tries grows slowly, because an election takes under a second. Jitter at most doubles it. */
 const PAUSE_MS_MIN = 20;
 const PAUSE_MS_MAX = 100;
-/** Each other call adds a millisecond, up to this, which spares a cluster without a leader. */
+/** Each concurrent call adds 1 ms to the pause, up to this limit, to reduce the load on a leaderless cluster. */
 const CROWD_MS_MAX = 250;
-/** A timer that is this late was held up by the event loop, which is no fault of the cluster. */
+/**
+ * If a timer fires more than this late, the event loop was blocked. That time does not count against the deadline.
+ */
 const BLOCKED_MS = 250;
 
 export interface Limits {
   deadlineMs: number;
-  /** How long a node may hold the call. The deadline counts on top of it. */
+  /** How long a node may keep the call waiting for a scope. The deadline is added to this time. */
   waitMs?: number;
-  /** How long a node may take before the next is asked too: at first, and after a failure. */
+  /** How long the first try may take before the next node is tried too. `retryMs` is that time for later tries. */
   tryMs?: number;
   retryMs?: number;
   signal?: AbortSignal;
@@ -71,17 +73,17 @@ class RunningCall<T> {
       const leftMs = Math.max(0, Math.ceil(this.#waitEndMs - nowMs()));
       const startMs = nowMs();
       const latest = this.#start(origin, leftMs);
-      // After an earlier attempt's refusal this one may still succeed, so its answer goes first.
+      // Even if an earlier try was refused, the latest try may still succeed, so wait for its answer.
       const isOver = () => !this.#open.has(latest) || (this.#final !== undefined && 'body' in this.#final);
       await this.#until(isOver, Math.min(leftMs + tryMs, WAIT_REPEAT_MS));
       const isOverdue = !isOver() && nowMs() > this.#waitEndMs;
-      // A node that answers other calls is only busy. Faster retries through its followers would bury it.
+      // A node that answers other calls is only busy. Faster retries through its followers would overload it.
       const isBusy = isOverdue && pool.hasAnsweredSince(origin, nowMs() - tryMs / 2);
       if (isOverdue && !this.#failures.has(origin)) this.#failures.set(origin, { cause: 'no answer in time' });
       if (isOverdue && !isBusy) pool.failed(origin, false);
       const isBroken = latest.signal.aborted && !this.#failures.get(origin)?.reason;
       if (isBroken || (isOverdue && !isBusy)) pool.closeIdle(origin, startMs);
-      // If those answers are quick, it is a load balancer, which may pick its frozen node again.
+      // If the busy address answers other calls quickly, it is a load balancer with a frozen node, so retry sooner.
       const isSlow = isBusy && pool.latencyMs > (limits.retryMs ?? 0) / 2;
       tryMs = (isSlow ? limits.tryMs : limits.retryMs) ?? TRY_MS;
       const pauseMs = Math.min(PAUSE_MS_MIN * 1.05 ** count, PAUSE_MS_MAX) * (1 + Math.random());
@@ -134,7 +136,7 @@ class RunningCall<T> {
     const dueMs = Math.min(nowMs() + ms, this.#endMs);
     while (!isDone() && nowMs() < dueMs) {
       const event = new Promise<void>((wake) => (this.#wake = wake));
-      // While the deadline runs, short sleeps show how long the loop was blocked.
+      // Once the deadline is running, sleep in short steps, to measure how long the event loop is blocked.
       const wakeMs = Math.min(dueMs, Math.max(nowMs(), this.#waitEndMs) + BLOCKED_MS);
       await pause(wakeMs - nowMs(), { event, signal, isBackground: this.pool.isBackground });
       signal?.throwIfAborted();

@@ -1,9 +1,9 @@
 import { nowMs } from '../clock.js';
 
-/** Then the newer call is tried again, since the cluster may have been upgraded. */
+/** After this time the newer call is tried again, because the cluster may have been upgraded. */
 const FALLBACK_MS = 60_000;
 
-/** Remembers that a node or a proxy lacks a newer call, so that the older ones are used at once. */
+/** Remembers that a node or a proxy lacks a newer call, so that callers go straight to the older calls. */
 export class Fallback {
   #endMs = -Infinity;
 

@@ -3,7 +3,7 @@
 import { readFileSync, statSync } from 'node:fs';
 
 export interface Credential {
-  /** Absent for a value that cannot be read again. */
+  /** The file's path. It is absent if the value cannot be read again. */
   path?: string;
   /** The last usable content. */
   text: string;
@@ -12,7 +12,7 @@ export interface Credential {
 export const isToken = (text: string): boolean => /^[!-~]{1,8192}$/.test(text);
 export const isPem = (text: string): boolean => /-----END [A-Z0-9 ]+-----/.test(text);
 
-/** UTF-8, or the UTF-16 that Windows PowerShell writes. */
+/** Reads a text file in UTF-8, or in the UTF-16 that Windows PowerShell writes. */
 function readText(path: string): string {
   const bytes = readFileSync(path);
   if (bytes[0] === 0xfe || bytes[0] === 0) bytes.swap16();
@@ -21,7 +21,7 @@ function readText(path: string): string {
 
 export function readCredential(path: string): Credential {
   const text = readText(path);
-  // A pipe has been read to its end, and opening it again could block.
+  // Keep the path only for a regular file. A pipe has been read to its end, and reopening it could block.
   return statSync(path).isFile() ? { path, text } : { text };
 }
 
@@ -30,7 +30,7 @@ export function reread(credential: Credential, isUsable: (text: string) => boole
     const text = credential.path === undefined ? '' : readText(credential.path);
     if (isUsable(text)) credential.text = text;
   } catch {
-    // The file is being replaced.
+    // The file is probably being replaced, so keep its last content.
   }
   return credential.text;
 }

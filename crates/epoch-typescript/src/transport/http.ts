@@ -8,9 +8,9 @@ import { lookupOption } from './resolver.js';
 import type { Route } from './route.js';
 import { checkAltNames, TlsFiles } from './tls.js';
 
-/** Nodes close an idle connection after 10 s if it has shown no permission. */
+/** How long an idle connection is kept. A node closes it after 10 s if the connection has shown no permission. */
 export const IDLE_MS = 8000;
-/** More than any answer of a node has. */
+/** The longest response body that is read. No answer of a node is that long. */
 export const BODY_LENGTH_MAX = 4 << 20;
 
 export interface HttpRequest {
@@ -23,18 +23,21 @@ export interface HttpRequest {
 export interface HttpResponse {
   status: number;
   header(name: string): string | undefined;
-  /** Call it at once. It passes the body's pieces on, and returns at the body's end. */
+  /** Passes each piece of the body to `take`, and resolves at the body's end. Call it as soon as `send` resolves. */
   read(take: (text: string) => void): Promise<void>;
 }
 
 export interface Http {
   send(url: string, request: HttpRequest): Promise<HttpResponse>;
-  /** Closes the connections that have been idle since that time. */
+  /** Closes the connections to `origin` that have been idle since `sinceMs`. */
   closeIdle?(origin: string, sinceMs: number): void;
   close(): void;
 }
 
-/** The global `fetch` takes no CA or client certificate, and frameworks replace it by one that caches. */
+/**
+ * HTTP over Node's own sockets. The global `fetch` is avoided, because it accepts no CA or client
+ * certificate, and frameworks replace it with a version that caches.
+ */
 export class Sockets implements Http {
   readonly #agents = new Map<string, http.Agent>();
   readonly #answeredMs = new WeakMap<object, number>();
@@ -138,7 +141,7 @@ export function overFetch(fetch: Fetch): Http {
   };
 }
 
-/** The body, if it is a JSON object. */
+/** Reads the body. Returns undefined unless it is a JSON object. */
 export async function readJson(response: HttpResponse): Promise<Record<string, unknown> | undefined> {
   let text = '';
   await response.read((piece) => {

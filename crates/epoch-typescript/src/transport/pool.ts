@@ -1,4 +1,4 @@
-// The nodes of one cluster: which to call, and whether an address leads to that cluster at all.
+// The nodes of one cluster. The pool picks the node to call, and checks that an address leads to that cluster.
 
 import { after, nowMs } from '../clock.js';
 import { Unavailable } from '../errors.js';
@@ -18,9 +18,9 @@ export interface Call {
   method: 'GET' | 'POST' | 'PUT' | 'DELETE';
   path: string;
   body?: object;
-  /** The caller has another way, so the call is not repeated if a proxy refuses it. */
+  /** Set if the caller has a fallback. The call is then not retried when a proxy refuses it. */
   isOptional?: boolean;
-  /** Counts the attempts that were sent and not refused. Each may have taken effect. */
+  /** Counts the tries that were sent and not refused. Each of them may have taken effect. */
   doubts?: { count: number };
 }
 
@@ -32,11 +32,11 @@ export class Pool {
   /** How long the last answer took. */
   latencyMs = 0;
   readonly #http: Http;
-  /** When each address last answered for the home cluster. */
+  /** When each address last answered as a member of the cluster in `route.home`. */
   readonly #answeredMs = new Map<string, number>();
   #probed = { origin: '', atMs: 0 };
 
-  /** Nothing of a pool in the background keeps the process running. */
+  /** With `isBackground`, the pool's sockets and timers do not keep the process running. */
   constructor(
     readonly route: Route,
     readonly fetch?: Fetch,
@@ -51,7 +51,10 @@ export class Pool {
     return origins[(origins.indexOf(origin) + 1) % origins.length] ?? origin;
   }
 
-  /** A node gets a call, and with it the token, only after it has named its cluster. */
+  /**
+   * Sends one request. An address that has not answered recently is first checked with `/livez`, so that the
+   * token is not sent to another cluster.
+   */
   async send(origin: string, { method, path, body, doubts }: Call, signal: AbortSignal): Promise<HttpResponse> {
     if (LOSSES_PATH.test(path)) reserveStream(signal);
     if (!this.#isKnown(origin)) await this.#greet(origin, signal);
@@ -75,18 +78,25 @@ export class Pool {
     return (this.#answeredMs.get(origin) ?? -Infinity) > ms;
   }
 
-  /** A firewall that has forgotten one connection has forgotten the idle ones too. Each would cost an attempt. */
+  /**
+   * Closes idle connections after a failure. A firewall that has dropped one connection has probably dropped
+   * the idle ones too, and each of them would waste a try.
+   */
   closeIdle(origin: string, sinceMs: number): void {
     this.#http.closeIdle?.(origin, sinceMs);
   }
 
-  /** A sole endpoint may be a load balancer, where a new greeting is one more chance to pick a frozen node. */
+  /**
+   * Records a failed try, so that the address is checked with `/livez` again. A sole endpoint that is only
+   * slow is exempt: it may be a load balancer, where the extra request is one more chance to reach a frozen
+   * node.
+   */
   failed(origin: string, isBroken: boolean): void {
     if (isBroken || this.next(origin) !== origin) this.#answeredMs.delete(origin);
     if (this.preferred === origin) this.preferred = this.next(origin);
   }
 
-  /** Errors of a `fetch`, a proxy or a node may quote the request. */
+  /** Removes session ids, tokens and certificates from an error's text, which may quote the request. */
   withoutSecrets(text: string): string {
     return text.replace(/[\da-f-]{36}\.\d+\.\d+|(?<=Bearer )\S{16,}|eyJ[\w.-]{40,}/g, '…');
   }
@@ -105,12 +115,16 @@ export class Pool {
     this.#admit(origin, response);
   }
 
-  /** Only an endpoint can choose the cluster, or move the client on to a restore of it. */
+  /**
+   * Throws if the response comes from another cluster. Only a configured endpoint, not a leader hint, may set
+   * the client's cluster, or move the client to a restored incarnation of that cluster.
+   */
   #admit(origin: string, response: HttpResponse): void {
     const name = response.header(CLUSTER_HEADER);
     const { home, origins } = this.route;
     const isEndpoint = origins.includes(origin);
-    // A proxy may answer by itself. A node behind it checks the call's header.
+    // A proxy's own answer has no cluster header. Accept it, since a node behind the proxy checks the
+    // request's header.
     if (name === undefined && isEndpoint) return;
     const continues = !home || (name !== undefined && name.split('/')[0] === home.split('/')[0] && name > home);
     if (name === undefined || (name !== home && !(isEndpoint && continues))) {
@@ -121,7 +135,10 @@ export class Pool {
     this.#answeredMs.set(origin, nowMs());
   }
 
-  /** No call waits for the leader's address: it may be behind a firewall, or lead to another cluster. */
+  /**
+   * Follows a leader hint. A new address is probed in the background before any call uses it, because it may
+   * be behind a firewall or lead to another cluster.
+   */
   #follow(from: string, hint: string | undefined): void {
     const origin = hint && !hint.includes('/') && parseOrigin(hint, from.startsWith('https:'));
     if (!origin || origin === this.preferred || (this.route.token && !mayCarryToken(origin))) return;

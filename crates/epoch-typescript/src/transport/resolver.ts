@@ -1,7 +1,8 @@
-// Name lookups that a slow name server delays only once.
+// Resolves host names so that a slow name server delays only the first connection.
 //
-// If a host's first name server is silent, each lookup takes 5 s, and Node.js runs only two at a time. That is
-// longer than many leases. So connections share a lookup, and while it is slow, they use the previous answer.
+// If a host's first name server is silent, each lookup takes 5 s, and Node.js runs only two at a time. Such a
+// delay is longer than many leases. So connections share one lookup, and use the previous answer if it is
+// slow.
 
 import dns from 'node:dns';
 import { isIP, type LookupFunction } from 'node:net';
@@ -9,9 +10,9 @@ import process from 'node:process';
 import { nowMs, pause } from '../clock.js';
 import type { HostAddress, KnownHost, Route } from './route.js';
 
-/** A lookup that takes longer is slow. It is well below the shortest lease. */
+/** After this time, a connection stops waiting and uses the previous answer. It is well below the shortest lease. */
 const SLOW_MS = 100;
-/** As `net.connect` asks. */
+/** The lookup hints that `net.connect` uses by default. */
 const HINTS = process.platform === 'win32' ? 0 : dns.ADDRCONFIG;
 
 /** The lookups that are under way in this thread, by host. */
@@ -25,7 +26,7 @@ export function lookupOption(route: Route): { lookup?: LookupFunction } {
       (found) => (all ? done(null, found) : done(null, found[0]?.address ?? '', found[0]?.family)),
       (error: unknown) => done(error as Error, ''),
     );
-    // A failover must not wait for a name server.
+    // Resolve the other endpoints in advance, so that a failover does not wait for a name server.
     for (const other of route.origins.map(hostOf)) {
       if (!isIP(other) && !route.hosts?.has(other)) resolve(route, other).catch(() => undefined);
     }
@@ -46,12 +47,12 @@ function hostOf(origin: string): string {
 async function resolve(route: Route, host: string): Promise<HostAddress[]> {
   const hosts = (route.hosts ??= new Map<string, KnownHost>());
   const previous = hosts.get(host);
-  // A lookup delays the application's own, and the end of the process. So a slow one is not repeated at once.
+  // Do not repeat a slow lookup at once: it delays the application's own lookups, and the exit of the process.
   if (previous && Math.abs(Date.now() - previous.atUnixMs) < previous.tookMs) return previous.addresses;
   const { begunMs, answer } = running.get(host) ?? begin(host);
   const event = answer.then(
     (addresses) => void hosts.set(host, { addresses, atUnixMs: Date.now(), tookMs: nowMs() - begunMs }),
-    // The name may be gone, and its addresses another host's.
+    // Forget the old addresses: the name may have been removed, and its addresses given to another host.
     () => void hosts.delete(host),
   );
   if (previous) await pause(Math.max(0, begunMs + SLOW_MS - nowMs()), { event, isBackground: true });

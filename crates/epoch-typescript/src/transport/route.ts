@@ -3,7 +3,7 @@
 import type { Credential } from './files.js';
 
 export interface Route {
-  /** Each is `scheme://host:port`. */
+  /** The endpoints, each as `scheme://host:port`. */
   origins: string[];
   token?: Credential;
   ca?: Credential;
@@ -11,7 +11,7 @@ export interface Route {
   key?: Credential;
   /** The `CLUSTER_ID/INCARNATION` that the client stays with, once it has reached one. */
   home?: string;
-  /** The last answer for each host's name. */
+  /** The last lookup's result for each host name. */
   hosts?: Map<string, KnownHost>;
 }
 
@@ -22,12 +22,12 @@ export interface HostAddress {
 
 export interface KnownHost {
   addresses: HostAddress[];
-  /** By the wall clock, which all threads share. */
+  /** When the lookup ended, by the wall clock, which all threads share. */
   atUnixMs: number;
   tookMs: number;
 }
 
-/** `host:port`, or a URL without a path. */
+/** Parses `host:port`, or a URL without a path. Returns undefined for anything else. */
 export function parseOrigin(endpoint: string, isTls: boolean): string | undefined {
   const [, scheme, host, port] = /^(https?:\/\/)?([\w.-]+|\[[\da-f:.]+\])(:\d+)?\/?$/i.exec(endpoint) ?? [];
   if (!host || !(scheme ?? port) || port === ':0') return undefined;
@@ -35,7 +35,7 @@ export function parseOrigin(endpoint: string, isTls: boolean): string | undefine
   return URL.canParse(url) ? new URL(url).origin : undefined;
 }
 
-/** A token travels in plaintext only within this host. */
+/** Whether a token may be sent to `origin`. Plain HTTP is allowed only to the loopback interface. */
 export function mayCarryToken(origin: string): boolean {
   return /^https:|^http:\/\/(localhost|127(\.\d+){3}|\[::1\])(:\d+)?$/.test(origin);
 }

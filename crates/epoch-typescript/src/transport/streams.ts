@@ -1,9 +1,9 @@
-// Each stream of losses takes a socket. They must leave files for keepalives and for the application.
+// Limits the loss streams. Each needs a socket, and keepalives and the application need file descriptors too.
 
 import { readFileSync } from 'node:fs';
 import { warn } from '../warn.js';
 
-/** Up to this many, the limit is not looked up: in Deno that needs a permission. */
+/** Below this many streams, the limit on open files is not read, because Deno needs a permission for that. */
 const STREAMS_MIN = 32;
 const FILES_PER_STREAM = 4;
 
@@ -26,7 +26,7 @@ export function reserveStream(ended: AbortSignal): void {
   ended.addEventListener('abort', () => streams--);
 }
 
-/** Only Linux shows the limit in a file. */
+/** Reads the limit on open files from /proc. On systems other than Linux, it returns Infinity. */
 function readFilesMax(): number {
   try {
     return Number(/^Max open files +(\d+)/m.exec(readFileSync('/proc/self/limits', 'utf8'))?.[1] ?? Infinity);

@@ -7,7 +7,7 @@ import type { Route } from './route.js';
 
 const REREAD_MS = 250;
 
-/** An agent keeps connections apart by these values, so renewed files get new ones. */
+/** An HTTPS agent pools its connections by these values, so renewed files lead to new connections. */
 interface Pems {
   ca?: string;
   cert?: string;
@@ -15,11 +15,11 @@ interface Pems {
 }
 
 interface TlsOptions extends Pems {
-  /** Without it each connection parses the CAs. With a system's bundle, that starves the keepalives. */
+  /** The parsed files. Parsing a system's CA bundle for each connection would take so long that keepalives starve. */
   secureContext: SecureContext;
 }
 
-/** Shared, since a pool may last for only one grant. */
+/** The most recently parsed files. All pools share them, because a pool may last for only one grant. */
 let latest: TlsOptions | undefined;
 
 export class TlsFiles {
@@ -59,7 +59,7 @@ export class TlsFiles {
   }
 }
 
-/** Node.js would also accept the host's name as the CN of a certificate without DNS names. */
+/** Checks the host against the certificate's subjectAltName only. Node.js would fall back to the CN. */
 export function checkAltNames(host: string, certificate: PeerCertificate): Error | undefined {
   return checkServerIdentity(host, { ...certificate, subject: { ...certificate.subject, CN: '' } });
 }

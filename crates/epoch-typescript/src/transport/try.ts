@@ -1,18 +1,18 @@
-// One attempt at a call, and what its failure means.
+// One try of a call, and the classification of its failure.
 
 import { nowMs } from '../clock.js';
 import { EpochError, fromDetail, Unavailable } from '../errors.js';
 import { readJson } from './http.js';
 import type { Call, Pool } from './pool.js';
 
-/** Beside these, a refusal with the status 503 is transient, unless it is `CLOCK_POISONED`. */
+/** The reasons that are always retried. A refusal with status 503 is retried too, unless it is `CLOCK_POISONED`. */
 const TRANSIENT = ['OVERLOADED', 'RATE_LIMITED', 'WRONG_CLUSTER'];
 
 export const NO_NAME_SERVER = 'no name server answered';
 
 export interface Answer<T> {
   body: T;
-  /** No later than when the answered attempt was sent. */
+  /** A time no later than when the answered try was sent. */
   sentMs: number;
 }
 
@@ -35,7 +35,7 @@ export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal:
     const { reason, detail, field, scope, epoch, highest, forgotten } = body;
     const message = pool.withoutSecrets(String(detail));
     if (TRANSIENT.includes(reason) || (status === 503 && reason !== 'CLOCK_POISONED')) {
-      // The node's advice is to retry.
+      // Cut off the message's last clause, which only advises a retry.
       return { cause: message.replace(/; [^;]*$/, ''), reason };
     }
     const members = { reason, message, field, scope, epoch, attempt: body.attempt, highest, forgotten };
@@ -47,7 +47,7 @@ export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal:
   }
 }
 
-/** Whether a proxy that answers so would refuse the same request again. */
+/** Whether a proxy that answers with `status` would refuse the same request again. */
 export function lacksRoute(status: number): boolean {
   return status === 501 || (status < 500 && status !== 408 && status !== 429);
 }
@@ -60,14 +60,17 @@ function withoutReason(origin: string, status: number, { isOptional }: Call): Ou
   return { refusal: fromDetail({ reason, message: `${origin}: ${cause}; check the credentials that it needs` }) };
 }
 
-/** `fetch` only says "fetch failed", and a name with two addresses fails without a message. */
+/**
+ * Describes why a request failed. `fetch` itself says only "fetch failed". If a host has several addresses,
+ * the error has an empty message, so its code is used.
+ */
 function rootCause(error: unknown): string {
   const { cause = error } = Object(error) as { cause?: unknown };
   const { message, code } = Object(cause) as { message?: string; code?: string };
   return (message === '' ? code : message?.trim()) ?? String(cause);
 }
 
-/** The error of a call that no node has served. A node's own refusal explains the most. */
+/** Builds the error for a call that no node served. Its advice follows a node's own refusal, if there was one. */
 export function unavailable(failures: Map<string, Failure>): Unavailable {
   const reasons = [...failures.values()].flatMap(({ reason }) => reason ?? []);
   const reason = reasons.find((each) => each !== 'WRONG_CLUSTER') ?? reasons[0];

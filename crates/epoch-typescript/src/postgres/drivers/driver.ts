@@ -1,4 +1,4 @@
-// What the guard needs of a driver.
+// The interface that the guard needs from each database driver, and helpers for implementing it.
 
 import { UsageError } from '../../errors.js';
 import type { Loan } from './loan.js';
@@ -8,40 +8,40 @@ export const SUPPORTED =
   'or Knex 3, TypeORM 0.3 or 1, or Sequelize 6 over pg';
 
 /**
- * Runs a statement, and gives the first column of its first row. That column and all values are
- * text, so the caller's type parsers and name transforms change nothing.
+ * Runs a statement, and returns the first column of its first row. That column and all parameters are text,
+ * so the caller's type parsers and name transforms have no effect.
  */
 export type Query = (sql: string, values?: (string | null)[]) => Promise<string | undefined>;
 
-/** One object of the caller's: a pool, a connection or a transaction. */
+/** Adapts one object that the caller passed: a pool, a connection or a transaction. */
 export interface Driver {
   /** Whether two statements may run on different connections. */
   readonly isPool: boolean;
-  /** Set if `grant.transaction` does not take this driver: what its users write instead. */
+  /** Set if `grant.transaction` does not support this driver. The text shows how to call `grant.admit` instead. */
   readonly admitExample?: string;
   /** Queues the statement at once, ahead of the caller's next one. */
   readonly query: Query;
   /** The connection that `query` has used, unless this version of the driver hides it. */
   connection(): Connection | undefined;
-  /** Runs `work` in a new outermost transaction. If that returns, it sends COMMIT. */
+  /** Runs `work` in a new outermost transaction, and commits if `work` returns. */
   transaction<T>(work: (tx: unknown) => Promise<T>): Promise<T>;
-  /** Runs `block` with a handle of this transaction, which sends nothing once this call has ended. */
+  /** Runs `block` with a handle of this transaction. The handle refuses statements once `lend` has ended. */
   lend<T>(loan: Loan, block: (handle: object) => T | Promise<T>): Promise<T>;
 }
 
 export interface Connection {
-  /** The same object for all handles of one transaction. */
+  /** An object that is the same for all handles of one transaction. */
   readonly identity: object;
   /** Passes each statement to the observer, until the returned function is called. */
   observe(observer: Observer): () => void;
 }
 
 export interface Observer {
-  /** Gives what `send` gives, or undefined for a statement that is skipped. */
+  /** Reports a statement. Returns the result of `send`, or undefined if the observer skips the statement. */
   statement<T>(sql: string, send: () => Promise<T>): Promise<T | undefined>;
-  /** A cursor or a stream uses the connection, until the returned function is called. */
+  /** Marks the connection as busy with a cursor or a stream, until the returned function is called. */
   busy(): () => void;
-  /** The connection is closed or idle. */
+  /** Reports that the connection has closed, or has left the transaction. */
   end: () => void;
 }
 
@@ -50,7 +50,7 @@ export function replaceMethod<O extends object, K extends keyof O>(object: O, na
   const original = Object.getOwnPropertyDescriptor(object, name);
   object[name] = method;
   return () => {
-    // Somebody has wrapped it since, and keeps calling it.
+    // If other code has wrapped the method in the meantime, leave its wrapper in place.
     if (object[name] !== method) return;
     if (original) Object.defineProperty(object, name, original);
     else Reflect.deleteProperty(object, name);
@@ -65,12 +65,15 @@ export function firstColumn(rows: readonly object[]): string | undefined {
   return rows[0] && String(Object.values(rows[0])[0]);
 }
 
-/** For a driver whose private parts are not as expected. Going on without them could let a late write pass. */
+/** The error for a driver whose private parts are not as expected. Continuing could let a late write pass. */
 export function unsupported(driver: string): UsageError {
   return new UsageError(`epochd cannot follow a transaction of this version of ${driver}; use ${SUPPORTED}`);
 }
 
-/** For when `connection` has given nothing: postgres.js 3 does not name it while its pipeline is full. */
+/**
+ * Finds the connection after `driver.connection()` returned undefined. postgres.js 3 does not reveal the
+ * connection while its pipeline is full.
+ */
 export async function findConnection(driver: Driver): Promise<Connection> {
   await driver.query('SELECT 1');
   const connection = driver.connection();
@@ -93,7 +96,10 @@ export function inTransactionAlready(): UsageError {
 
 const inUse = new WeakSet<object>();
 
-/** PostgreSQL only warns of a second BEGIN, and the inner COMMIT would end the outer transaction. */
+/**
+ * Runs `work`, or throws if the connection is in a transaction. PostgreSQL only warns of a second BEGIN, and
+ * the inner COMMIT would end the outer transaction.
+ */
 export async function whileIdle<T>(connection: object, query: Query, work: () => Promise<T>): Promise<T> {
   if (inUse.has(connection)) throw inTransactionAlready();
   inUse.add(connection);
@@ -106,7 +112,7 @@ export async function whileIdle<T>(connection: object, query: Query, work: () =>
   }
 }
 
-/** A transaction on one idle connection. `discard` is called if it may still be open. */
+/** Runs `work` in a transaction on an idle connection. Calls `discard` if the transaction may still be open after. */
 export async function plainTransaction<T>(query: Query, work: () => Promise<T>, discard?: () => void): Promise<T> {
   try {
     await query('BEGIN');

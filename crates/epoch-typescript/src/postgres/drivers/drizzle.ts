@@ -1,13 +1,14 @@
-// Drizzle. Its errors and its log show parameters, so statements go to the driver below it.
+// The adapter for Drizzle. Drizzle's errors and log show parameters, so the guard uses the underlying driver
+// directly.
 
 import { viewOf } from '../../view.js';
 import { type Driver, inTransactionAlready, unsupported, whileIdle } from './driver.js';
 
 export interface Drizzle extends Pick<Driver, 'transaction'> {
-  /** Private. Each statement goes through its `client`. */
+  /** A private member of Drizzle. Every statement goes through `session.client`. */
   session?: { client?: object };
   _: object;
-  /** The builders of relational queries, by table. Each keeps the session. */
+  /** The builders of relational queries, by table. Each builder has its own reference to the session. */
   query: Record<string, object>;
 }
 
@@ -23,7 +24,7 @@ export function drizzle(db: Drizzle, driverFor: (client: object) => Driver): Dri
       const run = () => db.transaction(work);
       return below.isPool ? run() : whileIdle(client, below.query, run);
     },
-    // Drizzle commits through `db`, so that must keep its own session.
+    // The block gets a view of `db`. Drizzle commits through `db` itself, so `db` must keep its original session.
     lend: (loan, block) => below.lend(loan, (lent) => block(withSession(db, viewOf(session, { client: lent })))),
   };
 }

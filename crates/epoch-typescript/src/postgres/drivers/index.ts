@@ -1,4 +1,4 @@
-// Recognises a driver's objects by their shape, which survives a bundler. None is imported.
+// Recognises a driver's objects by their shape, which a bundler does not change. No driver is imported.
 
 import { UsageError } from '../../errors.js';
 import { kindOf } from '../../values.js';

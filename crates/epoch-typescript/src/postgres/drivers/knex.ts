@@ -1,11 +1,11 @@
-// Knex, over pg.
+// The adapter for Knex over pg.
 
 import { type Driver, replaceMethod } from './driver.js';
 import { hasEnded, type Orm, ormPool, ormTransaction, requireDialect } from './orm.js';
 
 export interface Knex extends Pick<Driver, 'transaction'> {
   isTransaction?: boolean;
-  /** A transaction's client always gives that transaction's connection, and takes none from the pool. */
+  /** In a transaction, `acquireConnection` returns that transaction's connection, and takes none from the pool. */
   client: { driverName?: string; acquireConnection(): Promise<unknown> };
 }
 
@@ -23,7 +23,7 @@ export function knex(db: Knex): Driver {
   return ormTransaction(KNEX, async (send) => {
     if (trx.isCompleted()) throw hasEnded(KNEX);
     const connection = trx.client.acquireConnection();
-    // `commit` sends at once, so it would overtake an admission that the caller does not await.
+    // Delay `commit`. Knex sends it at once, so it would overtake an admission that the caller does not await.
     const { commit } = trx;
     const restore = replaceMethod(trx, 'commit', (value) => connection.then(() => commit.call(trx, value)));
     return connection.then(send).finally(restore);

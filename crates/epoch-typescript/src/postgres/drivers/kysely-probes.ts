@@ -11,7 +11,7 @@ import { type KyselyConnection, rawQuery } from './kysely-connection.js';
 import { shield, type Statement3 } from './postgres-js-3.js';
 
 const seen = new WeakSet<object>();
-/** Connections whose driver was looked for, and was not found as expected. */
+/** The Kysely connections whose underlying driver did not respond to the probe as expected. */
 const unreached = new WeakSet<object>();
 const ignore = () => undefined;
 
@@ -20,25 +20,26 @@ export function surviveDisconnect(connection: KyselyConnection): void {
   if (!executeQuery || seen.has(connection)) return;
   seen.add(connection);
   const send = (sql: unknown) => void executeQuery.call(connection, rawQuery(sql as string)).catch(ignore);
-  // A minifier renames the dialect's class, but not the driver's properties that it uses.
+  // Recognise the driver by the method's source text. A minifier renames the dialect's class, but not the
+  // driver's properties that the method uses.
   const source = String(executeQuery);
   if (source.includes('.unsafe(')) overPostgresJs(connection, () => send(''));
   else if (source.includes('rowCount')) send(pgProbe(connection));
 }
 
-/** Call it when a statement that followed `surviveDisconnect` has been answered. */
+/** Throws if the probe did not reach the driver. Call this once a statement after the probe has been answered. */
 export function requireReached(connection: KyselyConnection): void {
   if (unreached.has(connection)) throw unsupported("Kysely's dialect or its driver");
 }
 
-/** pg gives its connection to a query object. It sends nothing if `submit` returns an error. */
+/** Returns a fake query object. pg passes its connection to `submit`, and sends nothing if that returns an error. */
 function pgProbe(above: KyselyConnection) {
   unreached.add(above);
   return {
     text: '',
-    // pg replaces it, to cancel its `query_timeout`.
+    // pg replaces `callback` with a function that cancels its `query_timeout`.
     callback: ignore,
-    // pg-native reads these two.
+    // pg-native reads `state` and `once`.
     state: 'end',
     once: ignore,
     submit(connection: EventEmitter) {
@@ -46,7 +47,7 @@ function pgProbe(above: KyselyConnection) {
       catchUnheardErrors(connection);
       return new Error('nothing to send');
     },
-    // In pipeline mode, pg calls only this.
+    // In pipeline mode, pg calls `handleError` without calling `submit`.
     handleError(_: Error, connection?: EventEmitter) {
       unreached.delete(above);
       if (connection) catchUnheardErrors(connection);
@@ -56,8 +57,9 @@ function pgProbe(above: KyselyConnection) {
 }
 
 /**
- * On these events, the client fails its statements and then emits `error`. Without a listener, that
- * throws through the connection's `emit`.
+ * Keeps a lost connection from ending the process. On the connection's `end` and error events, pg's client
+ * fails its statements and emits `error`. If the client has no listener, that throws through the connection's
+ * `emit`.
  */
 function catchUnheardErrors(connection: EventEmitter): void {
   if (seen.has(connection)) return;
@@ -77,7 +79,7 @@ function catchUnheardErrors(connection: EventEmitter): void {
 function overPostgresJs(connection: KyselyConnection, send: () => void): void {
   const statement = promisesMadeBy(send).find((made): made is Statement3 => 'handler' in made && 'options' in made);
   if (!statement) {
-    // There the dialect also takes Bun's own driver, of which no private part is used.
+    // In Bun, the dialect may run on Bun's own SQL driver, which needs no shield.
     if (!('Bun' in globalThis)) unreached.add(connection);
     return;
   }
@@ -86,7 +88,8 @@ function overPostgresJs(connection: KyselyConnection, send: () => void): void {
   connection.executeQuery = (...values) => (lost ? Promise.reject(lost) : execute(...values));
   const onLoss = (error: Error) => {
     lost = error;
-    // The pool has taken the connection back. The dialect's method has a name in version 2, and a symbol in 3.
+    // The pool has taken the connection back, so disable the dialect's release method. That method's key is a
+    // string in version 2 of the dialect, and a symbol in version 3.
     for (const key of Reflect.ownKeys(Object.getPrototypeOf(connection) as object)) {
       if (String(key).includes('release')) Reflect.set(connection, key, ignore);
     }
@@ -97,14 +100,14 @@ function overPostgresJs(connection: KyselyConnection, send: () => void): void {
   };
 }
 
-/** A statement of postgres.js is a promise. The hook lasts for this one synchronous call. */
+/** Returns the promises that `call` creates synchronously. A statement of postgres.js is a promise. */
 function promisesMadeBy(call: () => void): object[] {
   const made: object[] = [];
   let stop;
   try {
     stop = v8.promiseHooks.onInit((promise) => made.push(promise)) as () => void;
   } catch {
-    // Bun has no such hooks. A statement's constructor sets its `handler`.
+    // Bun has no promise hooks. Instead, intercept the assignment to `handler` in a statement's constructor.
     Reflect.defineProperty(Promise.prototype, 'handler', {
       configurable: true,
       set(this: object, value: unknown) {

@@ -1,4 +1,4 @@
-// Kysely, over any dialect for PostgreSQL.
+// The adapter for Kysely.
 
 import { firstColumn, inTransactionAlready, replaceMethod } from './driver.js';
 import type { Driver, Observer } from './driver.js';
@@ -49,7 +49,10 @@ export function kysely(db: Kysely): Driver {
   };
 }
 
-/** Only recent versions of Kysely refuse a statement after the transaction's end. */
+/**
+ * Returns a handle that refuses statements after the loan ends. Only recent versions of Kysely refuse them
+ * after the transaction's end.
+ */
 function handleOf(tx: Kysely, loan: Loan): Kysely {
   const handle = tx.withPlugin({
     transformQuery: loan.limit(({ node }: { node: unknown }) => node),
@@ -57,7 +60,7 @@ function handleOf(tx: Kysely, loan: Loan): Kysely {
   });
   const original = loan.limit(() => tx);
   return Object.assign(handle, {
-    // These two pass no plugin.
+    // These two methods would bypass the plugin.
     executeQuery: async (...values: unknown[]) => original().executeQuery(...values),
     withoutPlugins: () => handleOf(tx.withoutPlugins(), loan),
     [ORIGINAL]: original,

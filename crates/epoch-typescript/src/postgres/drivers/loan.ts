@@ -1,17 +1,17 @@
-// A block's use of a transaction's handle.
+// A `Loan` limits the use of a transaction's handle to the block of `grant.transaction`.
 //
 // A task can outlive the block that started it, as in a `Promise.all` that has failed. By then the
 // pool may have given the connection to a successor, whose admission would cover the task's write.
 
 import { UsageError } from '../../errors.js';
 
-/** A lent handle's method that gives the driver's own handle. All copies of the package know it. */
+/** The key of the method that returns the driver's own handle from a lent one. All copies of the package share it. */
 export const ORIGINAL = Symbol.for('epochd.originalHandle');
 
 export class Loan {
   isOpen = true;
 
-  /** Why no statement may be sent, once the block has ended. */
+  /** Returns the error for a statement after the block's end, or undefined while the block runs. */
   refusal(): UsageError | undefined {
     if (this.isOpen) return undefined;
     return new UsageError(
@@ -20,7 +20,7 @@ export class Loan {
     );
   }
 
-  /** `call`, but it throws once the block has ended. */
+  /** Wraps `call`, so that it throws once the block has ended. */
   limit<A extends unknown[], T>(call: (...values: A) => T): (...values: A) => T {
     return (...values) => {
       const refusal = this.refusal();

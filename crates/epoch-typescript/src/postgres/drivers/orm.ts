@@ -1,7 +1,7 @@
-// What Knex, TypeORM and Sequelize share. Only parts that their own types declare public are used.
+// The code that the adapters for Knex, TypeORM and Sequelize share. They use only the ORMs' public interfaces.
 //
-// Their logs, hooks and errors show parameters, and their mappers change rows. So the guard's
-// statements go to the pg client below, which is also where a transaction's end can be seen.
+// An ORM's logs, hooks and errors show parameters, and its mappers change rows. So the guard's statements go
+// directly to the underlying pg client. The guard also watches that client for the transaction's end.
 
 import { UsageError } from '../../errors.js';
 import { type Driver, inTransactionAlready, notATransaction, type Query, unsupported } from './driver.js';
@@ -9,13 +9,13 @@ import { isPgClient, pgClient } from './pg.js';
 
 export interface Orm {
   name: string;
-  /** How its users admit a write. */
+  /** Example code for error messages, which shows how to admit a write with this ORM. */
   example: string;
 }
 
 /**
- * Calls `send` with the transaction's pg client, ahead of the caller's next statement. It fails if
- * the transaction has ended, since the client may be in another's transaction by then.
+ * Calls `send` with the transaction's pg client, ahead of the caller's next statement. Fails if the
+ * transaction has ended, because the client may be in another caller's transaction by then.
  */
 export type Reach = (send: (client: unknown) => ReturnType<Query>) => ReturnType<Query>;
 
@@ -47,7 +47,10 @@ export function ormPool({ example }: Orm, transaction: Driver['transaction']): D
   };
 }
 
-/** None of them has a public way to end a handle ahead of its transaction, as a `Loan` must. */
+/**
+ * The error for `grant.transaction` with an ORM. No ORM has a public way to disable a handle before its
+ * transaction ends, which a `Loan` requires.
+ */
 export function cannotLend(example: string): UsageError {
   return new UsageError(`grant.transaction() does not take Knex, TypeORM or Sequelize; use ${example}`);
 }

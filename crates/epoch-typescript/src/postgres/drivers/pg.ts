@@ -1,4 +1,4 @@
-// pg, also called node-postgres.
+// The adapter for pg, also called node-postgres.
 
 import type { EventEmitter } from 'node:events';
 import { viewOf } from '../../view.js';
@@ -8,7 +8,7 @@ import { type Loan, ORIGINAL, refuseRelease } from './loan.js';
 
 export interface PgClient extends EventEmitter {
   query: (...values: unknown[]) => unknown;
-  /** pg-native has none. */
+  /** The protocol connection. A client of pg-native has none. */
   connection?: EventEmitter;
 }
 
@@ -43,7 +43,7 @@ export function pgPool(pool: PgPool): Driver {
     isPool: true,
     query: queryOn(pool),
     connection: () => undefined,
-    // Only Drizzle can take a pool for a transaction, if it does not know the pool's class.
+    // `lend` is called on a pool only if Drizzle did not recognise the pool's class, and used it as one connection.
     lend: () => Promise.reject(unsupported('the pool')),
     async transaction(work) {
       const client = await pool.connect();
@@ -70,7 +70,7 @@ function handleOf(client: PgClient, loan: Loan): PgClient {
     const refusal = loan.refusal();
     if (!refusal) return client.query(...values);
     const { submit, callback } = Object(values[0]) as Exclude<Config, string | undefined>;
-    // A cursor or a stream has no public way to be failed.
+    // pg has no public way to fail a cursor or a stream, so throw.
     if (submit) throw refusal;
     const done = typeof values.at(-1) === 'function' ? (values.at(-1) as Callback) : callback;
     if (!done) return Promise.reject(refusal);
@@ -82,11 +82,11 @@ function handleOf(client: PgClient, loan: Loan): PgClient {
 }
 
 /**
- * A successor ends a stalled holder's connection. pg then emits `error`, which ends the process if
- * nobody listens. The next statement fails too, and that is where the caller can handle it.
+ * Adds an `error` listener. When a successor ends a stalled holder's connection, pg emits `error`, which ends
+ * the process if there is no listener. The next statement fails too, and the caller can handle that failure.
  */
 export function catchErrorEvents(client: PgClient): void {
-  // It stays, since the event can come after the transaction's last statement has failed.
+  // The listener is never removed, because the event can come after the transaction's last statement has failed.
   if (!client.listeners('error').includes(ignore)) client.on('error', ignore);
 }
 
@@ -95,7 +95,7 @@ function observe(client: PgClient, observer: Observer): () => void {
   const restore = replaceMethod(client, 'query', (...values) => {
     const config = values[0] as Config;
     const { text = '', submit, callback } = typeof config === 'string' ? { text: config } : (config ?? {});
-    // A cursor or a stream has no promise to stand in for.
+    // A cursor, a stream or a query object with a callback returns no promise, so only mark the connection as busy.
     if (submit ?? callback) {
       client.once('drain', observer.busy());
       return original(...values);
@@ -108,7 +108,7 @@ function observe(client: PgClient, observer: Observer): () => void {
     void result.then((sent) => done(null, sent), done);
     return undefined;
   });
-  // For a COMMIT that is not the first statement of its text. Without this event, the scope stays held.
+  // Detects a COMMIT that is not the first statement of its query text. If it were missed, the scope would stay held.
   const onReady = ({ status }: { status: string }) => {
     if (status === 'I') observer.end();
   };

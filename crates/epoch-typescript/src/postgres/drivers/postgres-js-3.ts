@@ -1,30 +1,30 @@
-// postgres.js 3 goes on using a connection that has closed in a transaction. The next statement
-// writes to a socket that is gone, which ends the process. After a reconnect, it runs in somebody
-// else's session instead.
+// Works around a bug of postgres.js 3: it keeps using a connection that has closed during a transaction. The
+// next statement writes to a socket that is gone, which ends the process. After a reconnect, the statement
+// runs in another caller's session instead.
 
 import { sqlState } from '../failures.js';
 import { hasMethods, replaceMethod } from './driver.js';
 
 export interface Statement3 {
-  /** Sends a statement. The pool, each transaction and each savepoint have their own. */
+  /** Sends a statement. The pool, each transaction and each savepoint have their own handler. */
   handler: (statement: Statement3) => void;
   options: { onexecute?: (connection: Connection3) => boolean };
-  /** One object for all statements of a connection. Each new session sets `pid`. */
+  /** The connection's state, which all its statements share. Each new session sets `pid`. */
   state: { pid: number | null };
   reject: (error: Error) => void;
-  /** Only on the stand-in with which `sql.reserve()` waits. */
+  /** Set only on the pseudo-statement that `sql.reserve()` queues while it waits for a connection. */
   reserve?: (connection: Connection3) => void;
 }
 
 export interface Connection3<S = Statement3> {
-  /** Returns whether the connection takes another statement now. */
+  /** Sends a statement, and returns whether the connection can accept another one immediately. */
   execute: (statement: S) => unknown;
-  /** Sends the transaction's next queued statement. Without one, it changes `queue`. */
+  /** Sends the transaction's next queued statement. If there is none, it moves the connection to another `queue`. */
   reserved: (() => void) | null;
-  /** The pool's list of the connections in this state. */
+  /** The pool's list that holds this connection. The pool has one list for each connection state. */
   queue: Record<'push' | 'remove', (connection: object) => void>;
   onclose: ((error: Error) => void) | null;
-  /** In 3.4.5, `sql.reserve()` gives no statement. */
+  /** In version 3.4.5, `sql.reserve()` calls `connect` without a statement. */
   connect: (first?: Statement3) => unknown;
   end: () => unknown;
 }
@@ -33,7 +33,7 @@ export interface Connection3<S = Statement3> {
 interface Use {
   sendNext: () => void;
   onclose: Connection3['onclose'];
-  /** By handler, what to call when the connection is lost. */
+  /** For each of the transaction's handlers, the function to call when the connection is lost. */
   handlers: Map<object, ((error: Error) => void) | undefined>;
 }
 
@@ -41,8 +41,9 @@ const NO_SESSION = -1;
 const shields = new WeakMap<object, Shield>();
 
 /**
- * Call it from the statement's `onexecute`. `onLoss` must keep the connection from being released.
- * Returns false, and changes nothing, if the driver's private parts are not as expected.
+ * Makes a transaction's statements fail once `connection` is lost. Call this from the statement's
+ * `onexecute`. `onLoss` must keep the connection from being released. Returns false, and changes nothing, if
+ * the driver's private parts are not as expected.
  */
 export function shield(connection: Connection3, statement: Statement3, onLoss: (error: Error) => void): boolean {
   const isKnown = hasMethods(connection, 'execute', 'connect', 'end') && hasMethods(connection.queue, 'push', 'remove');
@@ -89,7 +90,8 @@ class Shield {
     const { handler, reject } = statement;
     if (!use.handlers.has(handler)) use.handlers.set(handler, undefined);
     statement.reject = (error) => {
-      // A ROLLBACK between a socket's error and its close would stay buffered, and block each reconnect.
+      // Treat a socket error as the loss. A ROLLBACK that is sent between that error and the socket's close
+      // would stay buffered, and block every reconnect.
       if (this.#use === use && ['EPIPE', 'ECONNRESET'].includes(sqlState(error))) this.#lose(use, error);
       reject(error);
     };
@@ -97,7 +99,7 @@ class Shield {
 
   #lose(use: Use, error: Error): void {
     this.#error = error;
-    // A proxy that has sent no pid will send none for the next session.
+    // Leave a null pid alone: a proxy that sent no pid will not send one for the next session either.
     if (this.session.pid !== null) this.session.pid = NO_SESSION;
     for (const [handler, onLoss] of use.handlers) {
       this.#lostHandlers.add(handler);
@@ -116,7 +118,7 @@ class Shield {
   };
 }
 
-/** The driver would never answer these. */
+/** Fails the lost transaction's queued statements, which the driver would never answer. */
 function failQueued(connection: Connection3, use: Use): void {
   const closed = connection.queue;
   while (connection.queue === closed) use.sendNext();
@@ -125,24 +127,28 @@ function failQueued(connection: Connection3, use: Use): void {
   closed.push(connection);
 }
 
-/** The driver keeps the interrupted statement and its error until the next session is ready. */
+/**
+ * Prepares a lost connection for reuse. The driver keeps the interrupted statement and its error until the
+ * next session is ready.
+ */
 function prepareReconnect(connection: Connection3, session: Statement3['state']): void {
   let isClosing = true;
   void Promise.resolve().then(() => (isClosing = false));
-  // `sql.end()` would wait for that statement.
+  // Disable `end` until the reconnect, or `sql.end()` would wait for the interrupted statement.
   const restoreEnd = replaceMethod(connection, 'end', () => undefined);
   const restoreConnect = replaceMethod(connection, 'connect', (first) => {
     restoreEnd();
     restoreConnect();
     if (!first) return connection.connect();
     const { reject, reserve } = first;
-    // The pool has taken this waiter off its list, and would forget it.
+    // The pool has already removed this `sql.reserve()` call from its queue, so hand it the connection from here.
     if (reserve && isClosing) connection.reserved = Object.assign(() => reserve(connection), { release: true });
-    // 3.4.5 would take the waiter for a statement.
+    // Version 3.4.5 would mistake a waiting `sql.reserve()` call for a statement.
     if (!Object.hasOwn(first, 'reject')) return connection.connect();
     first.reject = (error) => {
       first.reject = reject;
-      // The server's error, after a login, for a statement that has no state because it was never sent.
+      // A server error belongs to the previous session if it arrives after the new login, for a statement
+      // that was never sent and so has no `state`.
       const isOfLastSession = !(first as Partial<Statement3>).state && session.pid !== NO_SESSION && 'severity' in error;
       if (!isOfLastSession) reject(error);
       else if (!reserve) first.handler(first);

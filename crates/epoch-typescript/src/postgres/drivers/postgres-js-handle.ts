@@ -1,4 +1,4 @@
-// The handle that a block gets from postgres.js.
+// The `tx` that the block of `grant.transaction` gets with postgres.js.
 
 import { viewOf } from '../../view.js';
 import { type Loan, ORIGINAL, refuseRelease } from './loan.js';
@@ -12,7 +12,8 @@ export async function lendSql<T>(sql: object, loan: Loan, block: (handle: object
   try {
     return await loan.during(async () => {
       const result = block(handles.of(sql as Call));
-      // As in `sql.begin`. Nobody else would start these statements, and the commit would store nothing.
+      // Await an array of statements, as `sql.begin` does. Otherwise they would never start, and nothing
+      // would be stored.
       if (Array.isArray(result)) await Promise.all(result);
       return result;
     });
@@ -23,7 +24,10 @@ export async function lendSql<T>(sql: object, loan: Loan, block: (handle: object
 
 /** The handles of one transaction and its savepoints. */
 class Handles {
-  /** The driver sends these when it has read their files, which must be before the transaction ends. */
+  /**
+   * The statements of `sql.file`. The driver sends each after reading its file, so the transaction must wait
+   * for them.
+   */
   readonly files: Statement[] = [];
 
   constructor(private readonly loan: Loan) {}
@@ -46,7 +50,9 @@ class Handles {
     return viewOf(tag, { ...present, [ORIGINAL]: this.loan.limit(() => sql) });
   }
 
-  /** A statement starts when it is awaited, which can be long after it was made. So the check is there. */
+  /**
+   * Makes a statement check the loan when it starts. It starts when it is awaited, possibly long after it was built.
+   */
   #checked(made: unknown, started?: Statement[]): unknown {
     // Identifiers and lists of values are never sent by themselves.
     if (!('handler' in Object(made))) return made;
@@ -73,8 +79,8 @@ class Handles {
       return await (Array.isArray(result) ? Promise.all(result) : result);
     };
     return new Promise((resolve, reject) => {
-      // Version 3 would send ROLLBACK TO into the connection's next transaction. So once the block
-      // has ended, only the caller learns that the savepoint's work is over.
+      // If the block has ended, reject the caller's promise, but never settle the promise that the driver
+      // awaits. Otherwise postgres.js 3 would send ROLLBACK TO into the connection's next transaction.
       const holdBack = () => {
         const refusal = this.loan.refusal();
         return refusal && new Promise(() => reject(refusal));

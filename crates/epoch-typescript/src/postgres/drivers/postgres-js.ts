@@ -1,4 +1,4 @@
-// postgres.js 3 and 4. Neither has a hook for a transaction's end, so `observe` uses their internals.
+// The adapter for postgres.js 3 and 4. Neither has a hook for a transaction's end, so `observe` uses their internals.
 
 import {
   type Connection,
@@ -39,12 +39,13 @@ export function postgresJs(sql: Sql): Driver {
   let connection: Connection | undefined;
   let isKnown = true;
   const onLoss = (error: Error) => {
-    // The pool has taken the connection back.
+    // The pool has taken the lost connection back, so the handle must not release or use it again.
     if ('release' in sql) sql.release = () => undefined;
     if ('savepoint' in sql) sql.savepoint = () => Promise.reject(error);
   };
   const query: Query = async (text, values = []) => {
-    // Version 3 names its connection only to a statement without parameters. Both go in one round trip.
+    // Version 3 reveals its connection only to a statement without parameters, so send an empty statement
+    // first. The two statements share one round trip.
     if (!connection && values.length > 0) query('').catch(() => undefined);
     const onexecute = (used: Connection3) => {
       isKnown = shield(used, statement, onLoss);
@@ -83,7 +84,7 @@ function observe3(connection: Connection3<Statement>, observer: Observer): () =>
     const sent: unknown[] = [];
     pass(statement, observer, () => sent.push(execute(statement)));
     if (sent.length > 0) return sent[0];
-    // No answer of the server will make it go on.
+    // The statement was not sent, so no answer will trigger the next queued statement. Trigger it here.
     connection.reserved?.();
     return true;
   });

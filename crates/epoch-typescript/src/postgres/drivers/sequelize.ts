@@ -1,4 +1,5 @@
-// Sequelize 6, over pg. A transaction has no public way to run a statement, so the caller gives the instance too.
+// The adapter for Sequelize 6 over pg. A Sequelize transaction has no public way to run a statement, so the
+// caller also passes the instance.
 
 import { randomUUID } from 'node:crypto';
 import { UsageError } from '../../errors.js';
@@ -18,7 +19,7 @@ const SEQUELIZE: Orm = {
   name: 'Sequelize',
   example: 'sequelize.transaction(async (transaction) => { await grant.admit({ sequelize, transaction }); ... })',
 };
-/** Sequelize has neither a class nor a code for this error. */
+/** Matches the error for a finished transaction, for which Sequelize has neither a class nor a code. */
 const FINISHED = /(commit|rollback) has been called on this transaction/;
 
 export function isSequelize(value: unknown): value is Sequelize {
@@ -48,12 +49,15 @@ export function sequelizeTransaction(sequelize: unknown, transaction: unknown): 
 }
 
 function requireSupported(sequelize: Sequelize): void {
-  // Version 7 joins an enclosing transaction by default, so a barrier would return before it is committed.
+  // Refuse version 7. By default it joins an enclosing transaction, so a barrier would return before its commit.
   if (hasMethods(sequelize, 'startUnmanagedTransaction')) throw unsupported('Sequelize');
   requireDialect(SEQUELIZE, sequelize.getDialect(), 'postgres');
 }
 
-/** Only a query's hook gets the connection. Sequelize checks before and after it that the transaction is open. */
+/**
+ * Reaches the pg client through a `beforeQuery` hook, the only public place that gets the connection.
+ * Sequelize checks that the transaction is open both before and after the hook.
+ */
 function throughHook(sequelize: Sequelize, transaction: unknown): Reach {
   return async (send) => {
     const name = `epochd-${randomUUID()}`;

@@ -1,4 +1,4 @@
-// TypeORM, over pg.
+// The adapter for TypeORM over pg.
 
 import { type Driver, notATransaction } from './driver.js';
 import { hasEnded, type Orm, ormPool, ormTransaction, requireDialect } from './orm.js';
@@ -11,15 +11,15 @@ interface DataSource {
 interface QueryRunner {
   isReleased: boolean;
   isTransactionActive: boolean;
-  /** Gives the runner's connection. The first call takes it from the pool. */
+  /** Returns the runner's connection. The first call takes the connection from the pool. */
   connect(): Promise<PgClient>;
 }
 
 export interface EntityManager {
   dataSource?: DataSource;
-  /** The name of `dataSource` before version 1. */
+  /** TypeORM 0.3's name for `dataSource`. */
   connection?: DataSource;
-  /** The manager of a whole data source has none. */
+  /** Undefined in the manager of a whole data source. */
   queryRunner?: QueryRunner;
   transaction<T>(isolationLevel: string, work: (manager: unknown) => Promise<T>): Promise<T>;
 }
@@ -32,7 +32,7 @@ const TYPEORM: Orm = {
 export function typeorm(manager: EntityManager): Driver {
   requireDialect(TYPEORM, (manager.dataSource ?? manager.connection)?.options.type, 'postgres');
   const runner = manager.queryRunner;
-  // The barrier needs this level, and cannot set it once a subscriber has run a query.
+  // Pass the barrier's isolation level to TypeORM. The barrier cannot set it once a subscriber has run a query.
   if (!runner) return ormPool(TYPEORM, (work) => manager.transaction('READ COMMITTED', work));
   if (runner.isReleased) throw hasEnded(TYPEORM);
   if (runner.isTransactionActive) return ormTransaction(TYPEORM, (send) => runner.connect().then(send));
