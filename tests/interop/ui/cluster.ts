@@ -33,7 +33,7 @@ export async function until<T>(probe: () => Promise<T>): Promise<T> {
  * the highest port that browsers and `fetch` refuse.
  */
 async function freeAddresses(count: number): Promise<string[]> {
-  for (let attempt = 1; ; attempt++) {
+  for (let tries = 1; ; tries++) {
     const first = 10_100 + 20 * randomInt(1090);
     const ports = Array.from({ length: count }, (_, index) => first + index);
     const claim = createSocket('udp4').unref();
@@ -47,7 +47,7 @@ async function freeAddresses(count: number): Promise<string[]> {
       return ports.map((port) => `127.0.0.1:${port}`);
     } catch (error) {
       claim.close();
-      if (attempt === 200) throw error;
+      if (tries === 200) throw error;
     }
   }
 }

@@ -80,7 +80,7 @@ describe('a client', { concurrency: true }, () => {
     await behind.close();
   });
 
-  test('takes an answer that comes after the time-out of its attempt', async (t) => {
+  test('takes an answer that comes after the time-out of its try', async (t) => {
     const { proxy, behind } = await proxied(t);
     await behind.getRecord('slow');
     proxy.delayMs = 2500;
@@ -95,8 +95,8 @@ describe('a client', { concurrency: true }, () => {
       proxy.rule = () => (dead.has(proxy.requests.at(-1)?.socket) ? action : 'pass');
       await behind.getRecord('after');
       // If the first calls were slow, a retry of theirs may have reached the proxy after they ended.
-      const attempts = proxy.requests.filter(({ url }) => !url?.endsWith('=before'));
-      assert.ok(attempts.filter(({ socket }) => dead.has(socket)).length <= 1);
+      const tries = proxy.requests.filter(({ url }) => !url?.endsWith('=before'));
+      assert.ok(tries.filter(({ socket }) => dead.has(socket)).length <= 1);
     });
   }
 

@@ -54,14 +54,14 @@ async function overtake(url: string, body: string | undefined, writes: number): 
 
 test('a late copy of a write or a delete changes nothing, after any number of later ones', async () => {
   const copies: (() => Promise<Response>)[] = [];
-  const holdsFirstAttempts: Fetch = (url, init) => {
+  const holdsFirstTries: Fetch = (url, init) => {
     if (!isWrite(url, init) || copies.length === 2 || (copies.length === 1 && init.method === 'PUT')) {
       return fetch(url, init);
     }
     copies.push(() => fetch(url, { ...init, signal: null }));
     return Promise.resolve(new Response('', { status: 504 }));
   };
-  await using g = await connect({ endpoints, fetch: holdsFirstAttempts }).grant('late copies');
+  await using g = await connect({ endpoints, fetch: holdsFirstTries }).grant('late copies');
   await g.putRecord('page 1');
   await g.deleteRecord();
   for (let page = 2; page < 20; page++) await g.putRecord(`page ${page}`);

@@ -180,7 +180,7 @@ test("a Request, a form and a stream arrive whole, and the caller's objects get 
   assert.ok(!request.headers.has('epoch-certificate'));
 });
 
-test('a retry with a key waits for its first attempt', async () => {
+test('a retry with a key waits for its first try', async () => {
   const gateway = afterRefusal(proofUrl);
   await client.withGrant(job, { proof: true }, async () => {
     await leaveInFlight(gateway);

@@ -42,7 +42,7 @@ export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable
  * the highest port that browsers and `fetch` refuse.
  */
 export async function freeAddresses(count: number): Promise<string[]> {
-  for (let attempt = 1; ; attempt++) {
+  for (let tries = 1; ; tries++) {
     const first = 10_100 + 20 * randomInt(1090);
     const ports = Array.from({ length: count }, (_, index) => first + index);
     const claim = createSocket('udp4').unref();
@@ -56,7 +56,7 @@ export async function freeAddresses(count: number): Promise<string[]> {
       return ports.map((port) => `127.0.0.1:${port}`);
     } catch (error) {
       claim.close();
-      if (attempt === 200) throw error;
+      if (tries === 200) throw error;
     }
   }
 }
