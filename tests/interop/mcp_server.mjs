@@ -23,7 +23,7 @@ async function elicit(call, properties, message = 'Fill this in.') {
 
 async function notifyThrice(call, method, paramsAt) {
   for (const percent of [0, 50, 100]) await call.sendNotification({ method, params: paramsAt(percent) });
-  // The answer proves that the client has read the notifications while the call was open.
+  // Ping the client. Its answer proves that it has read the notifications while the call was open.
   await call.sendRequest({ method: 'ping' }, mcp.EmptyResultSchema);
   return result(text('done'));
 }
@@ -69,7 +69,7 @@ const TOOLS = {
       titledMulti: { type: 'array', items: { anyOf: TITLED } },
     }),
   test_reconnection: (call) => {
-    // The SDK offers this only if the client's revision can resume a stream.
+    // The SDK offers `closeSSEStream` only if the client's protocol revision can resume a stream.
     call.closeSSEStream?.();
     return result(text('resumed'));
   },
@@ -144,7 +144,7 @@ async function newSession() {
   return transport;
 }
 
-// This application refuses a foreign Host.
+// The SDK's Express application refuses requests with a foreign Host header.
 const app = createMcpExpressApp();
 app.all('/mcp', async (request, response) => {
   const transport = sessions.get(request.get('mcp-session-id')) ?? (await newSession());

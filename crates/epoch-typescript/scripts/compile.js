@@ -17,7 +17,7 @@ export function compileFolder(esbuild, folder, outdir, sourcemap = false) {
 
 export function compileSources(esbuild, outdir, sourcemap = false) {
   compileFolder(esbuild, 'src', outdir, sourcemap);
-  // Bundlers lose a worker's file, and rewrite a function's text. They leave a string alone.
+  // Embed the keepalive thread as a string. Bundlers would lose a separate file, or rewrite a function's source.
   const thread = { entryPoints: ['src/keepalive/thread.ts'], bundle: true, write: false };
   const [{ text }] = esbuild.buildSync({ ...SETTINGS, ...thread, format: 'cjs' }).outputFiles;
   const source = `export const THREAD_SOURCE = ${JSON.stringify(text)};\n`;

@@ -5,7 +5,7 @@ import { copyFileSync, existsSync, rmSync } from 'node:fs';
 import process from 'node:process';
 import { compileSources, PACKAGE } from './compile.js';
 
-// Standard output is for npm, which prints the file's name there.
+// Send the tools' output to stderr, because npm prints the packed file's name on stdout.
 const run = (program, ...args) => execFileSync(program, args, { stdio: ['ignore', 2, 2] });
 
 process.chdir(PACKAGE);

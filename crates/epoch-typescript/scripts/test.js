@@ -1,9 +1,10 @@
-// Runs the tests whose paths begin with an argument, or all. Options go to `node --test`:
+// Runs the tests whose paths begin with one of the arguments, or all tests. Options go to `node --test`:
 //   node scripts/test.js test/core/grants --test-name-pattern=revoke
-// Each run compiles into a temporary folder, so several can run at once. It needs
-// `scripts/tools node`, and the programs of `cargo build` or of EPOCHD_BIN and so on.
+// Each run compiles into a temporary folder, so several can run at once. The tests need
+// `scripts/tools node`, and the programs from `cargo build`. EPOCHD_BIN, EPOCHCTL_BIN, EPOCH_GATEWAY_BIN
+// and LAUNCH_POSTGRES_BIN override the programs' paths.
 // test/jobs also needs `temporal` and `valkey-server` on the PATH.
-// With EPOCHD_TEST_PACKED, the absolute path of a file from `npm pack`, it tests that instead of the sources.
+// To test a file from `npm pack` instead of the sources, put its absolute path in EPOCHD_TEST_PACKED.
 
 import { execFileSync, spawnSync } from 'node:child_process';
 import { cpSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';

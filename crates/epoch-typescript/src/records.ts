@@ -49,8 +49,8 @@ export interface RecordOptions {
 
 export interface PutRecordOptions extends RecordOptions {
   /**
-   * The record expires this long after the write, but not while a grant that is held at that time lasts.
-   * Default: never.
+   * The record expires this long after the write. A grant that is held at that time keeps the record until
+   * the grant ends. Default: never.
    */
   ttl?: Duration | undefined;
 }

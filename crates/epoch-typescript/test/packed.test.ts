@@ -1,4 +1,4 @@
-// The packed file in an empty folder, as a new user has it.
+// Tests the result of `npm pack` in an empty folder, as a new user would install it.
 
 import assert from 'node:assert/strict';
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
@@ -32,7 +32,7 @@ test('ten lines of TypeScript make a guarded write', async () => {
   await tsc('--skipLibCheck --types node --module nodenext --target es2022 --lib es2022 report.mts');
 
   await admin('ALTER TABLE report ADD PRIMARY KEY (id)');
-  // The other runtimes run TypeScript and `await using` as they are.
+  // Bun and Deno run TypeScript and `await using` without compilation.
   const other = process.env.EPOCHD_TEST_RUNTIME?.split(' ').concat('report.mts');
   const [command = '', ...args] = other ?? [process.execPath, 'report.mjs'];
   const { stdout } = await run(command, args, { cwd, env, timeout: 60_000 });

@@ -1,6 +1,6 @@
 // The bench's worker for the npm package. `src/packages.rs` describes its argument and its output.
 //
-// Its types are in comments, so that Node.js 20 runs it as it is.
+// The types are in JSDoc comments, so that Node.js 20 runs this file without compilation.
 
 import { Buffer } from 'node:buffer';
 import { randomUUID } from 'node:crypto';
@@ -25,7 +25,7 @@ import pg from 'pg';
  * @property {number} spread_s
  */
 
-/** @typedef {(id: string) => Promise<number>} Job Returns when it had the scope, by `performance.now`. */
+/** @typedef {(id: string) => Promise<number>} Job Resolves to the `performance.now()` at which it got the scope. */
 
 /** @type {(text: string) => unknown} */
 const parse = JSON.parse;

@@ -1,6 +1,6 @@
-// Keeps the page current. The node sends the page's HTML once a second, and this patches it in.
+// Keeps the page current. The node sends the page's HTML once a second, and this script patches it into the DOM.
 
-/** Without an event for this long, the node counts as gone: a paused one closes no connection. */
+/** After this long without an event, the node counts as gone. A paused node does not close its connections. */
 const SILENCE_MS = 4000;
 const RETRY_MS = 2000;
 
@@ -78,12 +78,12 @@ function expectEvent() {
   timer = window.setTimeout(retry, SILENCE_MS, 'this node does not answer');
 }
 
-/** An EventSource does not tell why it was refused, so this asks again. */
+/** An EventSource does not expose why it was refused, so this function repeats the request to get the status. */
 async function explainRefusal() {
   const refused = source;
   const reply = await fetch(url, { method: 'HEAD' }).catch(() => undefined);
   if (source !== refused || isPaused) return;
-  // The page itself then shows the sign-in form.
+  // After a 401 or 403, reloading shows the sign-in form.
   if (reply?.status === 401 || reply?.status === 403) location.reload();
   else if (reply?.status === 429) retry('too many pages are open, or your rate limit is reached');
   else retry('this node does not answer');
@@ -91,7 +91,7 @@ async function explainRefusal() {
 
 function connect() {
   disconnect();
-  // A hidden tab gives its stream back.
+  // A paused page or a hidden tab keeps no stream open.
   if (isPaused || document.hidden) return;
   const opened = new EventSource(url);
   source = opened;
@@ -122,7 +122,7 @@ pause.addEventListener('click', () => {
   connect();
 });
 document.addEventListener('visibilitychange', () => {
-  // Otherwise the tab's title would keep an old verdict.
+  // Reset a hidden tab's title. It gets no updates, so it would keep showing an outdated verdict.
   if (document.hidden) document.title = title;
   connect();
 });

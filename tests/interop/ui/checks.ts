@@ -16,7 +16,7 @@ interface TraceEvent {
 export interface Tasks {
   count: number;
   longestMs: number;
-  /** Far below `longestMs` if the machine was busy with something else. */
+  /** The longest task's CPU time. It is far below `longestMs` if the machine was busy with something else. */
   longestCpuMs: number;
 }
 
@@ -42,7 +42,7 @@ export function pageBytes(page: Page): Promise<number> {
   });
 }
 
-/** All that axe-core finds, however minor, and whether the page is wider than its window. */
+/** Lists every finding of axe-core, however minor, and reports if the page is wider than its window. */
 export async function flaws(page: Page): Promise<string[]> {
   await page.evaluate(axe.source);
   return page.evaluate(async () => {

@@ -14,7 +14,7 @@ export function setting(name: string): string {
   return value;
 }
 
-/** Polls until `probe` succeeds. A minute means a hang. */
+/** Polls until `probe` succeeds. It gives up after a minute. */
 export async function until<T>(probe: () => Promise<T>): Promise<T> {
   const end = performance.now() + 60_000;
   for (;;) {
@@ -28,8 +28,8 @@ export async function until<T>(probe: () => Promise<T>): Promise<T> {
 }
 
 /**
- * Claims a block of 20 ports until the process ends, as `Ports` of epoch-launcher does. They are below those
- * that the kernel hands out, so no other socket takes one before its server listens. They are above 10080,
+ * Claims a block of 20 ports until the process ends, as `Ports` in epoch-launcher does. The ports are below
+ * the kernel's ephemeral range, so no other socket takes one before its server listens. They are above 10080,
  * the highest port that browsers and `fetch` refuse.
  */
 async function freeAddresses(count: number): Promise<string[]> {
@@ -56,7 +56,7 @@ export class Cluster {
   readonly token: string;
   private readonly processes: ChildProcess[];
 
-  /** Each node's addresses are client, peer and admin. */
+  /** `addresses` has each node's client, peer and admin address, in that order. */
   private constructor(private readonly addresses: string[][]) {
     const epochd = setting('EPOCHD_BIN');
     const nodes = addresses.map((own, index) => `--node=${index + 1}=${own.join()}`);
@@ -101,7 +101,10 @@ export class Cluster {
     return fetch(`http://${this.addresses[0][0]}${path}`, request);
   }
 
-  /** Waits for a scope until the process ends. An election ends each call, and so does `fetch` after 5 minutes. */
+  /**
+   * Waits for a scope until the process ends. It repeats the call, which an election or `fetch`'s 5-minute
+   * limit ends.
+   */
   async keepWaiting(request: object): Promise<never> {
     for (;;) {
       await this.post('/v1/acquire', request)
@@ -111,7 +114,7 @@ export class Cluster {
     }
   }
 
-  /** A call as the operator, repeated until it succeeds. */
+  /** Makes a call as the operator, and repeats it until it succeeds. */
   call<T>(path: string, body: object): Promise<T> {
     return until(async () => {
       const reply = await this.post(path, body);

@@ -7,7 +7,7 @@ export default defineConfig(js.configs.recommended, {
   extends: [ts.configs.strictTypeChecked],
   languageOptions: { parserOptions: { projectService: true } },
   rules: {
-    // tsc knows the browser's names.
+    // tsc already reports undefined names, and unlike this rule it knows the browser's globals.
     'no-undef': 'off',
     '@typescript-eslint/restrict-template-expressions': ['error', { allowNumber: true }],
   },

@@ -1,4 +1,4 @@
-// What the page shows during the test: held scopes, queues, refusals and steady changes.
+// Creates the state that the page shows during the test: held scopes, queues, refusals and steady changes.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -6,7 +6,7 @@ import type { Cluster } from './cluster.js';
 
 export const SCOPES = 10_000;
 export const EVENTS_PER_SECOND = process.env.UI_MEASURE ? 100 : 10;
-/** Markup, and nothing to break a line at. */
+/** A scope that contains HTML markup, and a long run of characters without a place to break the line. */
 export const HOSTILE_SCOPE = `x/<img src=x onerror=alert(1)><script>alert(2)</script>${'w'.repeat(457)}`;
 export const ODD_SCOPES = ['..', 'x/../ a+b?c=%2F&page=#d ', 'שלום/עולם-1', HOSTILE_SCOPE];
 
@@ -25,7 +25,7 @@ export async function fill(cluster: Cluster): Promise<void> {
   cluster.epochctl('permission', 'grant', 'ops', '--all', '--verbs=operate,read,acquire,revoke');
   const sessions: string[] = [];
   for (let n = 1; n <= 8; n++) sessions.push(await open(cluster, `biller-${n}`));
-  // Interleaved, so that neighbours have different holders.
+  // Interleave the scopes across the calls, so that adjacent rows have different holders.
   const CALLS = 200;
   for (let call = 0; call < CALLS; call++) {
     const scopes = Array.from({ length: SCOPES / CALLS }, (_, n) => invoice(n * CALLS + call));
@@ -60,7 +60,7 @@ export class Churn {
 
   private async work(worker: number): Promise<void> {
     const session_id = await open(this.cluster, `agent-${worker}`);
-    // A little faster than needed, so that the measured rate is not just below it.
+    // Run 5 % faster than the target, so that the measured rate does not fall just below the target.
     const periodMs = (0.95 * 1000 * WORKERS) / EVENTS_PER_SECOND;
     let due = performance.now() + (worker / WORKERS) * 2 * periodMs;
     const event = async <T>(path: string, body: object) => {

@@ -16,7 +16,7 @@ const PAGE_BYTES_MAX = 200_000;
 const MEASURED_UPDATES = 30;
 const DESKTOP = { width: 1280, height: 800 };
 const PHONE = { width: 360, height: 740 };
-/** The last two have each size and each colour scheme once. Only the tier `soak` takes all. */
+/** The last two views cover each size and each colour scheme once. Only a run with EPOCHD_LONG=1 uses all views. */
 const VIEWS = [
   ['phone', PHONE, 'light'],
   ['dark', DESKTOP, 'dark'],
@@ -24,7 +24,7 @@ const VIEWS = [
   ['desktop', DESKTOP, 'light'],
 ] as const;
 
-// The handler for `exit` stops the nodes, and a signal would bypass it.
+// Turn signals into an exit, because only the `exit` handler stops the nodes.
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
 const cluster = await Cluster.start();
 const browser = await chromium.launch({ executablePath: setting('CHROMIUM') });
@@ -103,11 +103,11 @@ await step(`with ${SCOPES} scopes, it is small`, async () => {
   assert((await pageBytes(page)) < PAGE_BYTES_MAX, 'the page is too large');
 });
 
-/** Times say little on a busy machine, so only `scripts/bench --of page` measures them. */
+/** Measures the page's speed. Only `scripts/bench --of page` runs this, since times on a busy machine mean little. */
 async function measure(): Promise<void> {
   const [start, before] = [performance.now(), churn.events];
-  // While a browser navigates, its other processes take the cores, whatever the page. An empty one
-  // shows how much. So a load is judged by CPU time, and the updates by elapsed time.
+  // During a navigation, the browser's other processes compete for the cores, whatever the page contains. An
+  // empty page shows by how much. So a page load is judged by CPU time, and updates by elapsed time.
   const empty = await visit();
   await empty.route('**/ui', (route) => route.fulfill({ contentType: 'text/html', body: '' }));
   const emptyLoad = await tasksDuring(browser, empty, () => empty.reload());
@@ -158,7 +158,7 @@ await step("a free scope's page follows its holders, and says why each lost it",
   const ofLeader = await signIn(await visit({}, `${cluster.pageUrl(1)}?scope=${STORY_SCOPE}`));
   await lookUp(page, STORY_SCOPE);
   await inspect(page, 'scope-free');
-  // Only the leader knows of a stall, and the load may have caused an election.
+  // Make node 1 the leader again. Only the leader knows of a stall, and the load may have caused an election.
   await cluster.call('/v1/leader/transfer', { node: 1 });
   await playStory(cluster, () => ofLeader.locator('#verdict.stalled').waitFor());
   await ofLeader.close();
@@ -244,7 +244,7 @@ await step('a frozen node is noticed, and the page recovers', async () => {
 });
 
 await step('the verdict and the order on a phone follow the loss of nodes', async () => {
-  // The verdict of a node that has just woken can change more than once.
+  // Retry, because the verdict of a node that has just resumed can change more than once.
   await until(async () => {
     await page.locator('#verdict.healthy').waitFor();
     assert.equal(await orderOnPhone(page), 'verdict queues handovers scopes refusals nodes clock');

@@ -1,4 +1,4 @@
-// One scope, whose holders lose it in different ways.
+// Creates a history for one scope, whose holders each lose it in a different way.
 
 import assert from 'node:assert/strict';
 

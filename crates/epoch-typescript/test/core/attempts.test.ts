@@ -24,13 +24,13 @@ beforeEach(() => {
 const first = <T>(work: () => T) => withAttempt({ task, attempt: 1 }, work);
 const replace = () => client.withGrant(scope, { task: currentAttempt()?.task ?? task, attempt: 3 }, () => undefined);
 const taskOfNewGrant = () => client.withGrant(randomUUID(), (g) => g.task);
-/** A client whose question about a task never gets an answer. */
+/** A client whose look-ups of a task's highest attempt always fail. */
 const cannotAsk = connect({
   endpoints,
   fetch: async (url, init) => (url.includes('/v1/task') ? new Response('', { status: 403 }) : fetch(url, init)),
 });
 
-/** What an attempt may do with its replacement. */
+/** The ways in which an attempt's function can end after the attempt was replaced. */
 const ENDINGS = {
   'passes the error on': () => client.withGrant(scope, (g) => replace().then(() => lossOf(g))),
   'swallows the error': () => replace().then(() => taskOfNewGrant().catch(() => 'fine')),
@@ -170,7 +170,7 @@ describe('withAttempt', () => {
       });
       await Promise.all([job.catch(() => undefined), waiting]);
       await assert.rejects(inContext({ task, attempt: 1 }), refusal);
-      // A shared queue runs it in another context.
+      // A shared queue would run the work in another async context, as this call does.
       await assert.rejects(take(passed), refusal);
       assert.equal(await inContext({ ...passed, task: scope }), scope);
     });
@@ -263,7 +263,7 @@ for (const way of IS_LONG ? ['timer plain', 'timer attempt', 'call plain', 'call
   test(`a job that starts the next one is not kept: ${way}`, async () => {
     const args = ['--expose-gc', program('chain'), ...way.split(' '), '40'];
     const { stdout } = await run(process.execPath, args, { env: nodes.env });
-    // Open connections and timers keep the context of a few.
+    // Open connections and timers retain the async contexts of a few jobs, so some ended grants remain.
     assert.ok((JSON.parse(stdout) as { left: number }).left < 20, stdout);
   });
 }

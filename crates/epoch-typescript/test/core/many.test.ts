@@ -1,4 +1,4 @@
-// Grants that share their keepalives and their streams of losses.
+// Tests grants that share their keepalive requests and their loss streams.
 
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
@@ -15,7 +15,7 @@ async function learnsOfRevoke(g: Grant | undefined): Promise<void> {
   assert.equal((await lossOf(g)).reason, 'EPOCH_SUPERSEDED');
 }
 
-/** A client that notes which sessions each of its keepalives names. `before` may fail a request. */
+/** Makes a client that records the sessions in each of its keepalives. `before` can throw to fail a request. */
 function recording(before: (ids: string[]) => void = () => undefined) {
   const sent: string[][] = [];
   const recorder: Fetch = (url, init) => {
@@ -50,7 +50,7 @@ describe('grants of one client', { concurrency: true }, () => {
     }
     await until(() => proxy.streams.length === 1);
     await learnsOfRevoke(grants.shift());
-    // The next one happens between two streams.
+    // The next revoke happens while no loss stream is connected.
     proxy.rule = () => 503;
     proxy.cut();
     const missed = grants.pop();

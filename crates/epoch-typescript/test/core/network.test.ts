@@ -62,7 +62,7 @@ describe('a client', { concurrency: true }, () => {
 
   test('keeps a grant when a load balancer picks a frozen node for it four times in a row', async (t) => {
     const { proxy, behind } = await proxied(t, { ttl: '10s' });
-    // So each grant has keepalives of its own.
+    // Act as a node without batched keepalives, so that each grant sends its own.
     proxy.isOlder = true;
     const g = await behind.grant('unlucky');
     await until(() => proxy.count('/keepalive'));
@@ -101,7 +101,7 @@ describe('a client', { concurrency: true }, () => {
   }
 
   test('holds more grants than it may open files', { skip: !IS_LONG || process.platform !== 'linux' }, async (t) => {
-    // Only with an older node does each grant need a connection.
+    // Each grant needs its own connection only if the node lacks the batched routes.
     const { proxy } = await proxied(t);
     proxy.isOlder = true;
     const source = `
@@ -130,7 +130,7 @@ describe('a client', { concurrency: true }, () => {
       const renewing = connect({ ...options, cert: path('operator'), key: path('operator-key') });
       const held = await renewing.grant('renewing');
       copyFileSync(path('peer-ca-key'), path('operator-key'));
-      // This outlasts the interval at which the files are read.
+      // This wait outlasts the interval at which the client rereads its credential files.
       await assert.rejects(renewing.grant('renewing', { wait: 300 }), { name: 'ScopeHeld' });
       await held.release();
       const g = await renewing.grant('renewing');

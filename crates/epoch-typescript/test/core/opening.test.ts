@@ -1,4 +1,4 @@
-// The call that opens a session and acquires its scope.
+// Tests the call that opens a session and acquires its scope.
 
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
@@ -9,10 +9,10 @@ import { until } from '../support/cluster.js';
 import type { Proxy } from '../support/proxy.js';
 import { client, endpoints, nodes, proxied, sessionsOf, stateOf } from './stage.js';
 
-/** The calls that the proxy has seen since the last look, without those in the background. */
+/** Returns the calls that the proxy has seen since this function last ran, except background calls. */
 function callsOf(proxy: Proxy): string[] {
   const requests = proxy.requests.splice(0).filter(({ url = '' }) => !/livez|losses|keepalive|jwks/.test(url));
-  // A slow machine repeats a call.
+  // Remove duplicates, because on a slow machine the client may retry a call.
   return [...new Set(requests.map(({ method = '', url = '' }) => `${method} ${url.replace(/[\da-f.-]{38,}/, 'ID')}`))];
 }
 
@@ -68,7 +68,7 @@ describe('an open', { concurrency: true }, () => {
       await assert.rejects(other.grant(ending, { signal: cancel.signal }), { name: ending });
       assert.equal((await stateOf(ending)).held, true);
       isCutOff = false;
-      // The next grant does not fail on the one that nobody knows.
+      // The next acquire must succeed, although the unanswered open left a grant that the client never received.
       await other.withGrant(ending, () => undefined);
       await until(async () => (await sessionsOf(ending)).length === 0);
       assert.ok((await fetch(`http://${endpoints.join()}/v1/sessions`, copy)).ok);
@@ -88,7 +88,7 @@ describe('an open', { concurrency: true }, () => {
       const failing: Fetch = async (url, init) => {
         const isOpen = url.endsWith('/v1/sessions');
         if (isOpen && isInDoubt && ending === 'refused') return new Response(null, { status: 401 });
-        // More failures than a call without time left would outlast.
+        // Fail the close six times, which is more than a call whose deadline has passed would retry.
         if (init.method === 'DELETE' && ++closes <= 6) return new Response(null, { status: 502 });
         const isFirst = isOpen && ++opens === 1;
         const isRepeat = hasNamed;

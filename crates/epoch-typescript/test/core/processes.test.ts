@@ -1,4 +1,4 @@
-// Workers that block, pause, are bundled, and end. EPOCHD_TEST_RUNTIME runs them in Bun or Deno.
+// Tests worker processes that block, pause, are bundled, and exit. Set EPOCHD_TEST_RUNTIME to use Bun or Deno.
 
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
@@ -15,7 +15,7 @@ import { client, endpoints, launch, lossOf, nodes, program, RUNTIME, stateOf } f
 
 const TTL_MS = 5000;
 const BLOCK_MS = IS_LONG ? 30_000 : 6500;
-/** A dozen runtimes that start at once would starve the node. */
+/** Limits concurrent starts, because a dozen runtimes that start at once would starve the node of CPU. */
 const starting = new Gate(2);
 const HELD = { code: 0, lines: ['blocked', 'held'], errors: '' };
 const LOST = { code: 0, lines: ['blocked', 'lost', 'GrantLost'], errors: '' };

@@ -43,7 +43,7 @@ test('a node that refuses or drops the lifetime is named as too old', async () =
 
 const isWrite = (url: string, { method }: { method: string }) => url.includes('/v1/record?') && method !== 'GET';
 
-/** Writes as another process under the same grant, with a clock that is an hour ahead. */
+/** Writes the record as a second process would under the same grant, with a clock that is an hour ahead. */
 async function overtake(url: string, body: string | undefined, writes: number): Promise<void> {
   const { epoch, session_id, request_id } = JSON.parse(body ?? '') as Record<string, number>;
   for (let count = 1; count <= writes; count++) {

@@ -1,4 +1,4 @@
-// One node for a test file, and programs that use it.
+// Starts one node for a test file, and runs test programs against it.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

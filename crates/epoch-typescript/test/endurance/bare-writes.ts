@@ -1,9 +1,9 @@
-// Writes with nothing but a certificate. The package holds a write back once it knows of the loss,
-// and a replayed intent writes nothing. Either would hide a guard that admits a late write.
+// Writes with only a certificate, bypassing the package. The package holds a write back once it knows of the
+// loss, and a replayed intent writes nothing. Either behaviour would hide a guard that admits a late write.
 
 import pg from 'pg';
 
-/** `reason` is `ADMITTED`, or why the guard has refused. */
+/** A guard's answer. `reason` is `ADMITTED`, or the reason for the refusal. */
 export interface Answer {
   reason: string;
   message: string;

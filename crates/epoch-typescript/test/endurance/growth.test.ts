@@ -14,7 +14,10 @@ import { LONG_RUN, Site, wholeSetting } from './site.js';
 
 const SCOPE = 'jobs/late';
 const NODES = [1, 2, 3];
-/** A gateway asks the cluster about certificates from this soon after its start. That answer would hide the floor's. */
+/**
+ * A gateway checks with the cluster any certificate that was issued this soon after the gateway's start. The
+ * test waits this long, because the cluster's refusal would hide whether the guard's floor refuses.
+ */
 const CLUSTER_ASKED_MS = 31_000;
 const periodSeconds = wholeSetting('EPOCHD_PERIOD_SECONDS', 24);
 const jobsPerSecond = wholeSetting('EPOCHD_JOBS_PER_SECOND', 20);
@@ -64,7 +67,9 @@ test('one-time jobs through ten retention periods', LONG_RUN, async (t) => {
   });
 });
 
-/** The session outlasts the test without a keepalive. */
+/**
+ * Acquires the scope, and writes through each guard. The session's TTL outlasts the test, so it needs no keepalive.
+ */
 async function takeAndWrite(nodes: Nodes, guards: Guard[]) {
   type Answer = Record<'session_id' | 'certificate' | 'epoch', string>;
   const call = async (...args: string[]) => JSON.parse(await nodes.epochctl(...args, '--output=json')) as Answer;
@@ -88,7 +93,10 @@ async function copyDisks(nodes: Nodes, from: string, to: string): Promise<void> 
   await until(() => nodes.epochctl('revoke', '--free', 'ready'));
 }
 
-/** It must be the floor that refuses: neither a fence, nor the certificate's times, nor the cluster. */
+/**
+ * Requires that each guard refuses the certificate because of its floor, and not because of a fence, the
+ * certificate's times or the cluster's answer.
+ */
 async function requireRefused(guards: Guard[], certificate: string): Promise<void> {
   for (const guard of guards) {
     assert.equal(await guard.store.hasFence(SCOPE), false, `${guard.name}: the scope is not forgotten`);

@@ -1,4 +1,5 @@
-// Each planted bug fails a short run, at the check that is there for it. This needs the test build of the programs.
+// Shows that each planted bug fails a short run, at the check that is meant to catch it. The tests need the
+// test build of the programs.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,4 @@
-// What a long run takes place on: three nodes, PostgreSQL, and gateways before an upstream that cannot fence.
+// The servers of a long run: three nodes, PostgreSQL, and gateways in front of an upstream that cannot fence.
 
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -20,7 +20,7 @@ export function wholeSetting(name: string, fallback: number): number {
 /** Further environment variables. */
 interface Variables {
   nodes?: Record<string, string>;
-  /** For PostgreSQL and the gateways. */
+  /** The variables for PostgreSQL and the gateways. */
   guards?: Record<string, string>;
 }
 
@@ -34,9 +34,9 @@ export class Site {
     readonly variables: Variables,
   ) {}
 
-  /** Everything stops when the test ends. */
+  /** Starts the servers, and stops them when the test ends. */
   static async start(t: TestContext, variables: Variables = {}): Promise<Site> {
-    // The run keeps every core busy, which must not cause elections.
+    // Use a long election time-out, because the run keeps every core busy, and that must not cause elections.
     const nodes = await Nodes.start(3, [], { EPOCHD_ELECTION_MS: '2000', ...variables.nodes });
     const pin = await nodes.epochctl('key', 'pin', `--root=${nodes.folder}/root-key.json`);
     const site = new Site(nodes, await Server.start(undefined, variables.guards), pin.trim(), variables);
@@ -49,7 +49,7 @@ export class Site {
     return site;
   }
 
-  /** What was started last stops first. */
+  /** Registers `stop` to run when the test ends. The functions run in reverse order of registration. */
   atEnd(stop: () => unknown): void {
     this.#stops.push(stop);
   }

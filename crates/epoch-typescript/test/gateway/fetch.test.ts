@@ -34,7 +34,7 @@ const post = (body: string, key?: string): RequestInit => ({
   headers: key ? { 'Idempotency-Key': key } : {},
 });
 
-/** A gateway whose upstream answers `/hang` once a request has been refused. */
+/** Makes a `Gateway` that lets the upstream answer `/hang` once a request has been refused. */
 const afterRefusal = (at: string) =>
   new Gateway(at, {
     async fetch(...args) {
@@ -62,7 +62,7 @@ test('the example mails once', async () => {
   assert.deepEqual(lines(), ['POST /mail Hello, Ada']);
 });
 
-// It comes before any test in which jobs overlap.
+// This test must run before any test in which jobs overlap, because the package remembers an overlap.
 test('the implicit form warns once, and only when there is another job', async () => {
   const send = () => mail.fetch('/mail', post('a'));
   await client.withGrant(job, () => client.withGrant(newJob(), send).then(send));
@@ -72,7 +72,7 @@ test('the implicit form warns once, and only when there is another job', async (
 });
 
 test('behind a shared queue, each bound fetch sends its own grant', async () => {
-  // The second is what a program has that replaces the global `fetch`.
+  // The second gateway models a program that has replaced the global `fetch` with a gateway's `fetch`.
   for (const gateway of [mail, new Gateway(url, { fetch: mail.fetch })]) {
     seen = [];
     const endings = await runQueued(gateway, (g, name) => () => gateway.bind(g).fetch('/mail', post(name, 'key')));
@@ -149,7 +149,7 @@ test('redirects behave as in the global fetch, with a proof for each hop', async
       async (it) => [it.status, it.redirected, new URL(it.url).pathname, it.headers.has('location'), await it.text()],
       (error: unknown) => error instanceof TypeError,
     );
-    // Bun follows more redirects than the standard's 20.
+    // Compare only the first 21 requests, because Bun follows more redirects than the standard's 20.
     return [result, lines().slice(0, 21), seen.at(-1)?.headers['content-type']];
   };
   const paths = [...[301, 302, 303, 307, 308].map((status) => `/${status}?/mail`), '/307?data:,a', '/loop'];

@@ -1,4 +1,4 @@
-// Makes the calls of `tests/guesses.txt`, as `tests/system/gateway/guesses.rs` has read them. That test judges them.
+// Makes the calls of `tests/guesses.txt`. `tests/system/gateway/guesses.rs` parses that file and checks the results.
 
 import { readFileSync, writeFileSync } from 'node:fs';
 import { test } from 'node:test';

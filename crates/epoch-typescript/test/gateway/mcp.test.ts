@@ -35,7 +35,7 @@ interface Call {
   params?: { arguments?: { to?: string }; inputResponses?: object; task?: object; taskId?: string };
 }
 
-/** A mail server. The recipient says how it behaves. */
+/** A mock mail server. Its behaviour depends on the call's recipient. */
 async function resultOf({ method, params = {} }: Call): Promise<object> {
   const capabilities = { tools: {}, tasks: { requests: { tools: { call: {} } } } };
   const to = params.arguments?.to ?? '';
@@ -113,7 +113,7 @@ async function vercelClient(t: TestContext, at = url) {
   return { mail, send, bind };
 }
 
-/** Gives up on a call to `slow` while the server runs it, and then lets it end. */
+/** Aborts a call to `slow` while the server is running it, and then lets the server finish the call. */
 async function abandon(call: (signal: AbortSignal) => unknown): Promise<void> {
   const abort = new AbortController();
   const failed = assert.rejects(async () => await call(abort.signal));
@@ -123,7 +123,7 @@ async function abandon(call: (signal: AbortSignal) => unknown): Promise<void> {
   mayAnswer = true;
 }
 
-/** What the model reads of the first call that is not refused as in flight. */
+/** Repeats a call until it is not refused as in flight, and returns what the model would read. */
 const onceAnswered = (call: () => Promise<unknown>) =>
   until(async () => {
     const text = JSON.stringify(await call());

@@ -1,10 +1,13 @@
-// The guess among calls that overlap. `tests/guesses.txt` has those that follow each other.
+// Tests the guessed intents of overlapping calls. `tests/guesses.txt` covers sequential calls.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Guesses, type Outcome, type Sending } from '../../src/gateway/guesses.js';
 
-/** `b` begins a call of the tool b, and `b:failed` ends it. The value says whether a further `a` retries the first. */
+/**
+ * In each key, `b` begins a call of tool b, and `b:failed` ends it. The value says whether another call of
+ * `a` counts as a retry of the first.
+ */
 const STORIES = {
   'a a:unanswered b': false,
   'a a:unanswered b b:no_effect': true,

@@ -1,11 +1,11 @@
-// Jobs that share a p-queue, which starts each task in the async context of the one before it.
+// Jobs that share a p-queue, which starts each task in the async context of the previous task.
 
 import type { Grant } from 'epochd';
 import PQueue from 'p-queue';
 import { until } from '../support/cluster.js';
 import { client, cluster, newJob } from './stage.js';
 
-/** Runs four jobs, of which the third is replaced while it queues. Gives how each block has ended. */
+/** Runs four jobs, and replaces the third while it is queued. Returns how each job's block ended. */
 export async function runQueued(barrier: object, taskOf: (g: Grant, name: string) => () => Promise<unknown>) {
   const queue = new PQueue({ concurrency: 1 });
   const endings: Promise<string>[] = [];

@@ -1,4 +1,4 @@
-// Valkey, and BullMQ as a job system for the stories.
+// Starts Valkey, and adapts BullMQ to the scenarios in `stories.ts`.
 
 import { type Job, Queue } from 'bullmq';
 import { nodes } from '../postgres/stage.js';
@@ -31,7 +31,7 @@ export async function bullmq(REDELIVERY: 'stall' | 'time-out'): Promise<JobSyste
   const submit = async (id: string) => {
     const queue = openQueue(id);
     const job = await queue.add('report', id, REDELIVERY === 'stall' ? {} : { attempts: 2 });
-    // A stall needs no order: B finds that A's lock has expired.
+    // Only a time-out needs this order. In a stall, worker B finds by itself that A's lock has expired.
     return { redeliver: () => Promise.resolve(workers.a.order('time out')), result: () => outcomeOf(queue, job) };
   };
   return { ...workers, secondCount: 2, submit };

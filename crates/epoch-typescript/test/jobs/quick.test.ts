@@ -1,4 +1,4 @@
-// One story for each job system. `slow/` has the others.
+// Runs one scenario of `stories.ts` for each job system. The tests in `slow/` run the other scenarios.
 
 import { test } from 'node:test';
 import { bullmq } from './bullmq.js';

@@ -6,7 +6,7 @@ import { after } from 'node:test';
 import { serve, startGatewayWith } from '../gateway/servers.js';
 import { env, nodes, pin } from '../postgres/stage.js';
 
-/** What has reached the gateway's upstream. */
+/** The requests that have reached the gateway's upstream. */
 export const mails: { path: string | undefined; body: string }[] = [];
 const upstream = await serve((request, body, response) => {
   mails.push({ path: request.url, body });
@@ -25,7 +25,7 @@ after(async () => {
   killAll();
 });
 
-/** For a client that must be closed while its server still runs. */
+/** Registers `stop` to run before the servers stop, for a client that must be closed while its server still runs. */
 export function beforeServersStop(stop: () => unknown): void {
   stops.push(stop);
 }

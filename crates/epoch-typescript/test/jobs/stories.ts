@@ -1,4 +1,4 @@
-// A job goes to worker A, and then to worker B while A lives. The stories are the same for each job system.
+// Scenarios in which a job goes to worker A, and then to worker B while A is alive. Every job system runs them all.
 
 import assert from 'node:assert/strict';
 import type { ChildProcess } from 'node:child_process';
@@ -40,7 +40,7 @@ export class WorkerProcess {
 export interface JobSystem {
   a: WorkerProcess;
   b: WorkerProcess;
-  /** The system's own number for B's delivery. */
+  /** The attempt number that the job system itself gives to B's delivery. */
   secondCount: number;
   /** Adds a job to a new queue, which is named `id`. */
   submit(id: string): Promise<{ redeliver(): Promise<unknown>; result(): Promise<unknown> }>;
@@ -49,7 +49,7 @@ export interface JobSystem {
 type Fault = () => Promise<void>;
 type Row = ReturnType<typeof subject>;
 
-/** A hangs in its block, and renews. It writes and returns while B still runs. */
+/** Worker A hangs in its block, and keeps renewing its lease. A then writes and returns while B is still running. */
 export async function stuckAttempt(t: TestContext, system: JobSystem, fault?: Fault): Promise<void> {
   const { a, b } = system;
   const row = subject();
@@ -70,7 +70,7 @@ export async function stuckAttempt(t: TestContext, system: JobSystem, fault?: Fa
   await onlyBHasWritten(row, await job.result());
 }
 
-/** A hangs before it asks for the scope, until B has finished the job. */
+/** Worker A hangs before it requests the scope, until B has finished the job. */
 export async function olderAttemptLast(t: TestContext, system: JobSystem, fault?: Fault): Promise<void> {
   const { a, b } = system;
   const row = subject();
@@ -87,7 +87,7 @@ export async function olderAttemptLast(t: TestContext, system: JobSystem, fault?
   await onlyBHasWritten(row, await job.result());
 }
 
-/** The node returns after the test. */
+/** Returns a fault that kills the leader. The node is restarted after the test. */
 export function leaderKill(t: TestContext, { awaitsElection = false } = {}): Fault {
   const serves = (node: number) => until(() => nodes.get('/v1/scope?scope=a', node));
   return async () => {
@@ -101,7 +101,7 @@ export function leaderKill(t: TestContext, { awaitsElection = false } = {}): Fau
   };
 }
 
-/** A worker that has stopped has sent its outcome to the job system, if it sends one at all. */
+/** Checks a worker's outcome, and stops the worker. By then it has sent any report to the job system. */
 async function ends(worker: WorkerProcess, outcome: string): Promise<void> {
   assert.equal(await worker.reported('ended'), outcome);
   await worker.order('stop').reported('idle');

@@ -1,4 +1,4 @@
-// Temporal's development server, as a job system for the stories.
+// Adapts Temporal's development server to the scenarios in `stories.ts`.
 //
 // The workflow only schedules one activity. The test sends that command itself, since a workflow
 // worker would spend seconds in webpack.
@@ -13,7 +13,7 @@ import { type JobSystem, WorkerProcess } from './stories.js';
 
 const HOUR_S = 3600;
 const SCHEDULE_ACTIVITY = 1;
-/** After a change of options, attempt 2 fails before its activity runs. */
+/** Temporal's number for B's attempt. After a change of options it is 3: attempt 2 fails before its activity runs. */
 const SECOND_COUNTS = { reset: 1, 'time-out': 2, 'change of options': 3 };
 const namespace = 'default';
 const seconds = (count: number) => ({ seconds: Long.fromNumber(count) });
@@ -57,7 +57,8 @@ export async function temporal(redelivery: keyof typeof SECOND_COUNTS): Promise<
   const workers = await WorkerProcess.pair('temporal', { TEMPORAL_ADDRESS: address });
   const resets = redelivery === 'reset';
   const submit = async (id: string) => {
-    // Only a reset during the back-off gives a second attempt 1.
+    // A reset needs a long back-off, because only a reset during the back-off produces a second attempt with
+    // number 1.
     const { pending, result } = await scheduleReport(id, id, { timeoutS: 1, backOffS: resets ? HOUR_S : 1 });
     const target = { namespace, execution: { workflowId: id }, id: '1' };
     const redeliver = async () => {

@@ -48,7 +48,7 @@ test('a graph ends with AttemptReplaced once the retry has taken its thread', as
         return graph.invoke({}, { ...config, durability: 'sync' });
       }),
     );
-  // Within the node's context, LangGraph would take the retry for a subgraph.
+  // Run the retry outside the graph node's async context, where LangGraph would treat it as a subgraph.
   const retry = AsyncResource.bind(() => attempt(2, () => Promise.resolve()));
   await assert.rejects(attempt(1, retry), { name: 'AttemptReplaced', replacedBy: 2 });
   assert.deepEqual((await saver.get(config))?.channel_values.steps, ['by 2']);

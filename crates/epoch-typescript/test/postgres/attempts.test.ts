@@ -1,4 +1,4 @@
-// Work that a job has given up, as after a time-out by `Promise.race`.
+// Tests work that a job has abandoned, as after a time-out by `Promise.race`.
 
 import assert from 'node:assert/strict';
 import { EventEmitter, once } from 'node:events';

@@ -1,4 +1,4 @@
-// What outlives the block of `g.transaction`, and what is nested in it.
+// Tests work that outlives the block of `g.transaction`, and calls that are nested in that block.
 
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
@@ -16,14 +16,14 @@ import { idleLimitsMs } from '../../src/postgres/nesting.js';
 import { IS_LONG, run, until } from '../support/cluster.js';
 import { DRIVERS } from './drivers.js';
 import { admin, client, env, nodes, opened, pin, server, subject } from './stage.js';
-// It shares this file's servers, which take seconds to start.
+// These tests are imported to share this file's servers, which take seconds to start.
 import './situations.js';
 
 Object.assign(idleLimitsMs, { inside: 1000, beside: 3000 });
 
 const LIMIT = { timeout: 120_000 };
 const ignore = () => undefined;
-/** Drizzle wraps the error. */
+/** Searches the whole chain of causes, because Drizzle wraps the error. */
 const hasEnded = (error: unknown) => /UsageError.*has ended/.test(inspect(error));
 
 for (const driver of DRIVERS.filter((name) => IS_LONG || !name.includes('/postgres'))) {
@@ -158,7 +158,7 @@ test('no call waits for good for the transaction that it is in', LIMIT, async (t
     await db.begin(async (tx) => {
       await g.admit(tx);
       waiting = g.transaction(other.root, ignore);
-      // Longer than an idle transaction is waited for.
+      // Stay busy for longer than the limit on waiting for an idle transaction.
       await db.run(tx, 'SELECT pg_sleep(3.5)');
     });
     await waiting;

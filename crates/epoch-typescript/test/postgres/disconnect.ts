@@ -1,4 +1,4 @@
-// The server ends a transaction's connection. A driver's uncaught exception fails the test.
+// Tests in which the server ends a transaction's connection. An uncaught exception in a driver fails the test.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -12,7 +12,8 @@ import { admin, client, opened, server, subject } from './stage.js';
 type Work = (tx: Transaction) => Promise<unknown>;
 
 const LIMIT = { timeout: 120_000 };
-// Waits until they have ended, which `pg_terminate_backend` itself can do only from PostgreSQL 14 on.
+// Terminates the backends that are idle in a transaction, and waits until they are gone.
+// `pg_terminate_backend` itself can wait only from PostgreSQL 14 on.
 const TERMINATE = `DO $$
   DECLARE idle int[] := ARRAY(SELECT pid FROM pg_stat_activity WHERE state LIKE 'idle in%');
   BEGIN
@@ -34,7 +35,7 @@ const MOMENTS: Record<string, (db: Db, tx: Transaction) => unknown> = {
   'while idle': () => admin(TERMINATE),
   'in a statement': (db, tx) => db.run(tx, TERMINATE_SELF),
   'while the event loop is blocked': () => server.runBlocking(TERMINATE),
-  // Drivers then get an error of the socket before its close.
+  // With two writes, the driver gets a socket error before it sees the socket close.
   'before two writes': (db, tx) => {
     server.runBlocking(TERMINATE);
     return Promise.all([1, 2].map(() => db.run(tx, 'SELECT'.padEnd(2000))));
@@ -47,7 +48,8 @@ for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : QUICK) {
   for (const [way, begin] of Object.entries(WAYS).slice(0, IS_LONG ? undefined : 1)) {
     if (way === 'transaction' && ORMS.includes(driver)) continue;
     for (const [moment, end] of Object.entries(MOMENTS).slice(0, IS_LONG ? undefined : 1)) {
-      // If its COMMIT gets the server's last message, Knex hands the connection on before it has seen it close.
+      // Skip this case. If the server's final error answers Knex's COMMIT, Knex reuses the connection before
+      // it closes.
       if (driver === 'Knex' && moment === 'while the event loop is blocked') continue;
       test(`${driver}, ${way}: a disconnect ${moment} is an error, and the pool goes on`, LIMIT, async (t) => {
         const db = await opened(t, driver);

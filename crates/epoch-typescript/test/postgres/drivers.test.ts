@@ -1,4 +1,4 @@
-// What every driver must do alike.
+// Tests the behaviour that must be the same with every driver.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -9,7 +9,7 @@ import { type Db, DRIVERS, logged, ORMS } from './drivers.js';
 import { admin, client, opened, replacedGrant, server, subject } from './stage.js';
 
 const pooler = await server.pgbouncer();
-// For this role, the one statement that carries the certificate fails.
+// The role `limited` may not call `set_config`, so the statement that carries the certificate fails for it.
 await admin(`CREATE ROLE limited ROLE app; GRANT USAGE ON SCHEMA epoch_guard TO limited;
   REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC; GRANT EXECUTE ON FUNCTION set_config TO app, keeper`);
 const ignore = () => undefined;
@@ -162,5 +162,5 @@ alsoOnOrms('no error or log shows the certificate', async (db, row) => {
   assert.ok(!shown.includes(g.certificate.slice(-40)));
 });
 
-// These share this file's servers, which take seconds to start.
+// These tests are imported to share this file's servers, which take seconds to start.
 await Promise.all([import('./disconnect.js'), import('./orm-cases.js')]);

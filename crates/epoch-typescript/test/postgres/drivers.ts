@@ -1,4 +1,4 @@
-// Each driver behind one interface: with one connection, and with settings that change its rows.
+// Puts each driver behind one interface. Each pool has one connection, and settings that transform result rows.
 
 import { type Database, kyselyDialect, type Transaction } from 'epochd';
 import type { Dialect } from 'kysely';
@@ -10,14 +10,14 @@ import type { Sql, TransactionSql } from 'postgres';
 export const DRIVERS = ['', 'kysely/', 'bare-kysely/', 'drizzle/'].flatMap((top) =>
   ['pg', 'postgres', 'postgres3'].map((low) => top + low),
 );
-/** `grant.transaction` does not take these. */
+/** The ORMs, which `grant.transaction` does not support. */
 export const ORMS = ['Knex', 'TypeORM', 'Sequelize'];
 
 type Work = (tx: Transaction) => Promise<unknown>;
 
 export interface Db {
   root: Database;
-  /** A transaction and a savepoint, as the driver's users write them. */
+  /** `begin` runs a transaction and `nested` a savepoint, each in the way that the driver's users write it. */
   begin(work: Work): Promise<unknown>;
   nested(tx: unknown, work: Work): Promise<unknown>;
   run(tx: unknown, sql: string): Promise<unknown>;

@@ -1,4 +1,4 @@
-// What does not depend on the driver, and the ways to use one that only some have.
+// Tests the behaviour that does not depend on the driver, and the features that only some drivers have.
 
 import assert from 'node:assert/strict';
 import { AsyncResource } from 'node:async_hooks';
@@ -135,7 +135,7 @@ test('a guard of step 6 in another schema says what it lacks, and is given its b
   await admin(await nodes.epochctl('guard', 'sql', '--to=6', '--schema=order'));
   await assert.rejects(g.advance(db.root), { name: 'NotReady', message: /--writer/ });
   await admin(`SELECT "order".allow('app'), "order".pin($1)`, pin);
-  // The import is committed before the caller's work, so that no other writer waits for that.
+  // The import of trust bundles is committed before the caller's work, so that it blocks no other writer.
   const keys = () => admin(`SELECT keys <> '{}' FROM "order".config FOR UPDATE NOWAIT`);
   assert.deepEqual(await g.transaction(db.root, keys), [true]);
 });
@@ -150,7 +150,7 @@ test("a grant's first call is one statement, and two in a guard of step 14", asy
     ['released', ['--to=14'], ['set_config', 'admit']],
   ] as const) {
     await admin(await nodes.epochctl('guard', 'sql', ...step, `--schema=${schema}`));
-    // Within `skew` of the server's start, there is a challenge.
+    // Set `skew` to 0, because the guard challenges certificates from within `skew` of the server's start.
     await admin(`SELECT ${schema}.allow('app'), ${schema}.pin($1), ${schema}.configure('skew', '0')`, pin);
     await using other = connect({ endpoints: nodes.endpoints, guardSchema: schema });
     const job = () => other.withGrant(subject().scope, (g) => g.transaction(db, (_, { revision }) => revision));
@@ -172,7 +172,7 @@ test('after a failover holders write on, former ones do not, and without the clu
   await using holder = connect({ endpoints: nodes.endpoints, ttl: '2m', deadline: '5s', fetch: flaky });
   for (const driver of ['kysely/pg', 'drizzle/postgres']) {
     const [db, row] = [await opened(t, driver, promoted.url()), subject()];
-    // The fence that would refuse it is lost with the old primary.
+    // The fence that would refuse the old grant is raised only on the old primary, so the promoted server lacks it.
     const old = await replacedGrant(row.scope, await opened(t, driver));
     await assert.rejects(old.advance(db.root), { name: 'GrantLost' });
     await using g = await holder.grant(row.scope);
@@ -191,7 +191,7 @@ test('after a failover holders write on, former ones do not, and without the clu
 test('a holder gets a fresh certificate when its key is retired', async (t) => {
   const db = await opened(t, 'pg');
   await using g = await client.grant(subject().scope);
-  // A new server has a challenge, whose answer would be a fresh certificate too.
+  // Answer the new server's challenge first. Its answer is a fresh certificate too, which would hide the renewal.
   await g.advance(db.root);
   const first = g.certificate;
   const { kid } = JSON.parse(Buffer.from(first.replace(/\..*/, ''), 'base64url').toString()) as { kid: string };

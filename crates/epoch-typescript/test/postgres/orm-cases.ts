@@ -1,4 +1,4 @@
-// What Knex, TypeORM and Sequelize must do beyond what all drivers do.
+// Tests of Knex, TypeORM and Sequelize, in addition to the tests that all drivers run.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -23,7 +23,7 @@ function onEach(name: string, check: (db: Orm, row: ReturnType<typeof subject>) 
 
 onEach('a write is undone by a rollback, stored once, and replayed with its outcome', async (db, row) => {
   await using g = await client.grant(row.scope);
-  // Each of them has its own placeholders.
+  // The intent contains every ORM's placeholder syntax, which must reach the guard unchanged.
   const write = { intent: "it's ? :name $1 $$ \\ é", payload: 'a' };
   const outcome = Buffer.from([0, 255, 92]);
   await assert.rejects(

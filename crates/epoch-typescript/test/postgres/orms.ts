@@ -1,4 +1,5 @@
-// Knex, TypeORM and Sequelize behind one interface: with one connection, every log on, and mappers that change rows.
+// Puts Knex, TypeORM and Sequelize behind one interface. Each has one connection, all logging enabled, and
+// mappers that transform rows.
 
 import type { Transaction } from 'epochd';
 import knex, { type Knex } from 'knex';
@@ -7,7 +8,7 @@ import { DataSource, type EntityManager } from 'typeorm';
 import { type Db, logged } from './drivers.js';
 
 export interface Orm extends Db {
-  /** A transaction without a callback. `commit` rejects if it fails. */
+  /** Starts a transaction without a callback. `commit` rejects if the commit fails. */
   start(): Promise<{ tx: Transaction; commit: () => Promise<unknown> }>;
 }
 
@@ -43,7 +44,7 @@ function openKnex(connection: string): Orm {
 }
 
 async function openTypeorm(url: string): Promise<Orm> {
-  // The last argument is the query runner, which no log prints.
+  // Drop the last argument. It is the query runner, which no real logger prints.
   const logQuery = (...values: unknown[]) => log(values.slice(0, -1));
   const logger = { logQuery, logQueryError: logQuery, logQuerySlow: log, logSchemaBuild: log, logMigration: log, log };
   const root = await new DataSource({ type: 'postgres', url, poolSize: 1, logger }).initialize();

@@ -31,7 +31,7 @@ export class Server {
     this.#lines = createInterface(this.#launcher.stdout)[Symbol.asyncIterator]();
   }
 
-  /** With `primary`, the new server is its standby as of now, and is promoted. */
+  /** Starts a server. With `primary`, the server starts as a standby copy of `primary`, and is then promoted. */
   static async start(primary?: Server, variables: Record<string, string> = {}): Promise<Server> {
     const server = new Server(primary ? [`--standby-of=${address(primary.#postgres)}`] : [], variables);
     server.#postgres = await server.#ready();
@@ -77,7 +77,7 @@ function address({ port }: Ready): string {
   return `127.0.0.1:${port}`;
 }
 
-/** The first column of a statement's rows, on a new connection. */
+/** Runs a statement on a new connection, and returns the first column of its rows. */
 export async function sql(url: string, text: string, ...values: unknown[]): Promise<unknown[]> {
   const client = new pg.Client(url);
   await client.connect();

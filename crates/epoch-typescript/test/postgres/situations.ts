@@ -1,4 +1,4 @@
-// Runs the repository's tests/situations.txt, which explains each situation and each word.
+// Runs the situations in the repository's tests/situations.txt. That file explains them and their outcomes.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -39,7 +39,8 @@ function situationsOf(g: Grant, db: Db, elsewhere: Db): Record<string, () => Pro
     replaced_before: () => replace().then(() => block([write('a')])),
     revoked_before: () => revoke().then(() => block([write('a')])),
     replaced_inside() {
-      // postgres.js ends the call when the connection closes, which is before the successor's commit.
+      // Also wait for the successor: postgres.js rejects as soon as the connection closes, before the
+      // successor commits.
       let replaced: Promise<unknown> | undefined;
       return block([write('a'), () => (replaced = replace()), write('b')]).finally(() => replaced);
     },

@@ -31,7 +31,7 @@ await nodes.epochctl(
 await admin(`CREATE TABLE report (id text, body text); CREATE TABLE note (LIKE report);
   GRANT SELECT, INSERT, UPDATE ON report, note TO app; SELECT epoch_guard.protect('report', 'reports/{id}')`);
 
-/** A new row id, and what tests ask about it. */
+/** Returns a new row id, with its scope and the queries that tests run about it. */
 export function subject() {
   const id = randomUUID();
   const scope = `reports/${id}`;
@@ -51,7 +51,7 @@ export async function opened(t: TestContext, driver: string, url = server.url())
   return db;
 }
 
-/** A grant that has ended, unknown to the database. */
+/** Returns a grant that has ended without the database knowing it. */
 export function formerGrant(scope: string): Promise<Grant> {
   return client.withGrant(scope, (g) => g);
 }

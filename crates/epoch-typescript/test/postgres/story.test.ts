@@ -1,7 +1,7 @@
-// The late writer: two processes, SIGSTOP, and a lease that really expires.
+// Tests a late writer with two real processes, SIGSTOP, and a lease that really expires.
 //
-// EPOCHD_TEST_RUNTIME is the workers' command, such as `bun` or `deno run -A`. EPOCHD_TEST_PACKED is
-// the absolute path of a packed file, which they then use.
+// EPOCHD_TEST_RUNTIME is the workers' command, such as `bun` or `deno run -A`. If EPOCHD_TEST_PACKED is set
+// to the absolute path of a file from `npm pack`, the workers use that package.
 
 import assert from 'node:assert/strict';
 import { cpSync, mkdirSync, writeFileSync } from 'node:fs';

@@ -1,4 +1,4 @@
-// Writes under OpenTelemetry's instrumentation of pg. Each row has its statement as the server got it.
+// Writes under OpenTelemetry's instrumentation of pg. Each row stores its own statement as the server received it.
 
 import assert from 'node:assert/strict';
 import { createRequire } from 'node:module';
@@ -10,7 +10,7 @@ import { open } from './drivers.js';
 
 // The provider has no exporter, so no span leaves the process.
 new PgInstrumentation({ addSqlCommenterCommentToQueries: true }).setTracerProvider(new BasicTracerProvider());
-// The instrumentation hooks `require`.
+// Load pg with `require`, because that is what the instrumentation hooks.
 createRequire(import.meta.url)('pg');
 
 const id = String(process.argv[2]);

@@ -20,7 +20,7 @@ export function setting(name: string): string {
   return value;
 }
 
-/** Polls until `probe` gives something truthy without throwing. A minute means a hang. */
+/** Polls until `probe` returns a truthy value without throwing. It gives up after a minute. */
 export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable<T>> {
   let cause: unknown;
   const end = performance.now() + 60_000;
@@ -37,8 +37,8 @@ export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable
 }
 
 /**
- * Claims a block of 20 ports until the process ends, as `Ports` of epoch-launcher does. They are below those
- * that the kernel hands out, so no other socket takes one before its server listens. They are above 10080,
+ * Claims a block of 20 ports until the process ends, as `Ports` in epoch-launcher does. The ports are below
+ * the kernel's ephemeral range, so no other socket takes one before its server listens. They are above 10080,
  * the highest port that browsers and `fetch` refuse.
  */
 export async function freeAddresses(count: number): Promise<string[]> {
@@ -78,7 +78,9 @@ export class Nodes {
   #firstAdminAddress = '';
   #variables: Record<string, string> = {};
 
-  /** `init` has further arguments for `epochd init`, and `variables` are for `epochd serve`. */
+  /**
+   * Starts `count` nodes. `init` has extra arguments for `epochd init`, and `variables` are set for `epochd serve`.
+   */
   static async start(count = 1, init: string[] = [], variables: Record<string, string> = {}): Promise<Nodes> {
     const nodes = new Nodes();
     nodes.#variables = variables;
@@ -110,19 +112,19 @@ export class Nodes {
     if (child?.kill('SIGKILL')) await once(child, 'exit');
   }
 
-  /** Returns the standard output. */
+  /** Runs `epochctl` against the cluster, and returns its standard output. */
   async epochctl(...args: string[]): Promise<string> {
     return (await run(setting('EPOCHCTL_BIN'), args, { env: this.env })).stdout;
   }
 
-  /** The answer to a GET in plaintext. */
+  /** Sends a GET to a node without TLS, and returns the JSON answer. */
   async get(path: string, node = 1): Promise<Record<string, unknown>> {
     const response = await fetch(`http://${this.endpoints[node - 1] ?? ''}${path}`);
     if (!response.ok) throw new Error(await response.text());
     return (await response.json()) as Record<string, unknown>;
   }
 
-  /** The first node's metrics, in plaintext. */
+  /** Fetches the first node's metrics, without TLS. */
   async metrics(): Promise<string> {
     return (await fetch(`http://${this.#firstAdminAddress}/metrics`)).text();
   }

@@ -1,11 +1,11 @@
-// An HTTP proxy before one node, which records requests and loses or answers them on demand.
+// An HTTP proxy in front of one node. It records requests, and can drop them or answer them itself.
 
 import { once } from 'node:events';
 import { createServer, type IncomingMessage, request, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import type { TestContext } from 'node:test';
 
-/** A number is a status to answer with. */
+/** What the proxy does with a request. A number is an HTTP status to answer with. */
 type Action = 'pass' | 'hang' | 'lose answer' | number;
 
 const UNKNOWN_ACQUIRE = {
@@ -16,11 +16,11 @@ const UNKNOWN_ACQUIRE = {
 
 export class Proxy {
   endpoint = '';
-  /** Answers as a node that lacks the routes for many sessions, and an open's `acquire`. */
+  /** If true, the proxy acts as a node that lacks the batched routes and the `acquire` field of an open. */
   isOlder = false;
   refusedAcquires = 0;
   rule: (path: string) => Action = () => 'pass';
-  /** Replaces the leader's address, so that clients do not go around the proxy. */
+  /** The address that replaces the leader's address in responses, so that clients do not bypass the proxy. */
   leader = '';
   delayMs = 0;
   readonly requests: IncomingMessage[] = [];

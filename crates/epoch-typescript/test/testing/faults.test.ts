@@ -80,7 +80,7 @@ test("only a finished run's pin is replaced, and its intents are forgotten", asy
   await cluster.reset();
   assert.equal(await db.isReplayed(), false);
 
-  // The database is put to real use, and keeps its comment.
+  // Pin the guard to another cluster, as if the database went into real use. The test cluster's comment stays.
   await sql(db.url, 'SELECT epoch_guard.pin($1, true)', earlier.pin);
   await cluster.reset();
   await assert.rejects(cluster.installGuard(db.url, { schema: 'Epoch_Guard ' }), /may be a real one/);

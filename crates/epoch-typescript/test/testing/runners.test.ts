@@ -1,4 +1,4 @@
-// Users' suites, each in a project and a runner of its own.
+// Runs test suites as users would write them, each in its own project and with its own test runner.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -55,7 +55,7 @@ test('a suite passes in a Jest that compiles the package to CommonJS', async () 
     transformIgnorePatterns: ['/node_modules/(?!epochd/)'],
   };
   writeFileSync(`${options.cwd}/package.json`, JSON.stringify({ jest }));
-  // Like ts-jest, it leaves `import.meta` as it is.
+  // Like ts-jest, this transform leaves `import.meta` unchanged.
   const compiler = `const ts = require('typescript'), options = { module: 'commonjs', target: 'es2022' };
     exports.process = (source) => ({ code: ts.transpile(source, options) });`;
   writeFileSync(`${options.cwd}/compile.cjs`, compiler);
@@ -63,7 +63,7 @@ test('a suite passes in a Jest that compiles the package to CommonJS', async () 
   assert.match((await run(process.execPath, command, options)).stderr, /3 passed/);
 });
 
-/** Each step needs a timer or a clock of the package. */
+/** A program to run under fake timers. Each of its steps depends on one of the package's timers or clocks. */
 const UNDER_FAKE_TIMERS = `
 const { default: assert } = await import('node:assert');
 const { connect } = await import('epochd');

@@ -11,7 +11,7 @@ const half = Number(jobs) / 2;
 let bytesAtHalf = 0;
 
 async function heapBytes(): Promise<number> {
-  // A weak reference keeps its target until the end of the turn.
+  // Yield first, because a `WeakRef` keeps its target alive until the end of the event loop's turn.
   await nextTurn();
   globalThis.gc?.();
   return process.memoryUsage().heapUsed;

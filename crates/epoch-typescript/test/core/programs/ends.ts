@@ -1,4 +1,4 @@
-// Takes a scope, and ends in the way that the scope names.
+// Acquires a scope, and then exits in the way that the scope's name describes.
 
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -21,7 +21,7 @@ if (/awaits|thread/.test(way)) {
   }
 } else {
   await client.grant(way, { lockDelay: way.includes('lock delay') ? '1m' : 0 });
-  // The stream of losses opens meanwhile.
+  // Give the loss stream time to connect.
   await sleep(300);
   if (way.includes('closing')) void client.close();
   if (way.startsWith('exits')) process.exit(3);

@@ -1,4 +1,4 @@
-// The wall clock of PostgreSQL and the gateways.
+// A wall clock for PostgreSQL and the gateways that the test controls.
 
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -19,7 +19,7 @@ export async function shiftableClock(): Promise<Clock> {
   const source = join(setting('EPOCHD_TEST_PACKAGE'), '../../tests/shims/shifted_clock.c');
   await run('cc', ['-shared', '-fPIC', '-O2', '-o', library, source, '-ldl']);
   writeFileSync(file, Int32Array.of(0));
-  // PostgreSQL may run as another user.
+  // Make the files readable by all, because PostgreSQL may run as another user.
   for (const path of [folder, library, file]) chmodSync(path, 0o755);
   return {
     variables: { LD_PRELOAD: library, SHIFTED_CLOCK_FILE: file },

@@ -13,16 +13,18 @@ import { postgresStore, sqliteStore, type Store } from './stores.js';
 export interface Guard {
   name: string;
   store: Store;
-  /** A job's write, under the intent that its attempts share. */
+  /** Makes a job's write, under the intent that the job's attempts share. */
   write(g: Grant, job: number): Promise<void>;
   writeBare(scope: string, certificate: string): Promise<Answer>;
   /** How many writes have reached the resource. */
   effects(): Promise<number>;
-  /** The time by the guard's own clock. A gateway shows it only in a refusal, so call this right after one. */
+  /**
+   * Returns the time by the guard's own clock. A gateway shows its time only in a refusal, so call this after one.
+   */
   nowMs(): Promise<number>;
 }
 
-// An intent that is guessed from the request leaves rows in further tables.
+// The routes include guessed intents, because those leave rows in additional tables.
 const ROUTES = `
   scope_prefix = "jobs/"
   [[route]]

@@ -1,4 +1,4 @@
-// One-time jobs at a steady rate, with the sizes of all that they leave behind.
+// Runs one-time jobs at a steady rate, and measures everything that they leave stored.
 
 import assert from 'node:assert/strict';
 import { randomBytes, randomUUID } from 'node:crypto';
@@ -9,7 +9,7 @@ import type { Guard } from './guards.js';
 import { clusterSize, type Sizes } from './stores.js';
 
 const TOLERANCE = 0.2;
-/** SQLite stores a counter in more bytes as it rises. */
+/** Growth of up to this many bytes is ignored, because SQLite stores a larger counter in more bytes. */
 const COUNTER_BYTES = 8;
 const RETRIED_EVERY = 5;
 const RECORD_EVERY = 3;
@@ -39,7 +39,7 @@ export async function runLoad(site: Site, guards: Guard[], load: Load): Promise<
       const isVacuumDue = job % Math.ceil(jobsPerPeriod / VACUUMS_PER_PERIOD) === 0;
       if (isVacuumDue) running.push(...guards.map(({ store }) => store.maintain?.()));
     }
-    // Open calls and sessions would count as growth.
+    // Let the running jobs finish first, because their open calls and sessions would count as growth.
     await Promise.all(running);
     const sizes = await measure(site, guards);
     measured.push(sizes);
@@ -60,7 +60,7 @@ async function runJob(client: Client, guards: Guard[], job: number, load: Load):
     const g = await client.grant(`jobs/${task}`, { task, attempt: number });
     await Promise.all(guards.map((guard) => guard.write(g, job)));
     if (job % RECORD_EVERY === 0) {
-      // A backup is compressed, and would hardly grow by equal values.
+      // The values must differ, because a backup is compressed, and equal values would hardly enlarge it.
       await g.putRecord(checkpoint, { intent: g.taskIntent(), ttl: load.recordTtl });
     }
     return g;

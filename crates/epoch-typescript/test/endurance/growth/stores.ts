@@ -6,21 +6,21 @@ import { sql } from '../../postgres/server.js';
 import { type Nodes, run } from '../../support/cluster.js';
 
 export interface Size {
-  /** Absent for files. */
+  /** The number of rows. It is absent if the size is that of a file. */
   rows?: number;
   bytes: number;
 }
 
-/** By table. */
+/** The sizes by table name. */
 export type Sizes = Record<string, Size>;
 
 /** Where a guard keeps its fences. */
 export interface Store {
-  /** For `epochctl guard --database`. */
+  /** The value for `epochctl guard --database`. */
   address: string;
   sizes(): Promise<Sizes>;
   hasFence(scope: string): Promise<boolean>;
-  /** What the database does by itself in a period of real length. */
+  /** Runs the maintenance that the database would do by itself during a retention period of realistic length. */
   maintain?(): Promise<unknown>;
 }
 
@@ -38,7 +38,7 @@ export async function postgresStore(url: string): Promise<Store> {
     address: url,
     sizes: async () => Object.fromEntries((await sql(url, [...ofTables, ofFiles].join(';'))) as [string, Size][]),
     hasFence: async (scope) => (await sql(url, 'SELECT 1 FROM epoch_guard.fences WHERE scope = $1', scope)).length > 0,
-    // Autovacuum looks only once a minute. Like it, this frees space for reuse and rewrites nothing.
+    // Autovacuum runs only once a minute. A plain VACUUM does the same: it frees space, and rewrites nothing.
     maintain: () => sql(url, `VACUUM ${tables.map((name) => `epoch_guard.${name}`).join()}`),
   };
 }
@@ -64,7 +64,7 @@ export function sqliteStore(file: string): Store {
   };
 }
 
-/** A backup is the whole replicated state. The log and the history have bounds of their own. */
+/** Measures the replicated state by the size of a backup. The log and the history are bounded separately. */
 export async function clusterSize(nodes: Nodes): Promise<Size> {
   const file = `${nodes.folder}/measured.backup`;
   await nodes.epochctl('backup', 'save', file);

@@ -1,4 +1,4 @@
-// Judges a run. It uses nothing of the package, and compares attempts by BullMQ's numbers, never by epochs.
+// Checks a run's evidence. It does not use the package, and orders attempts by BullMQ's numbers, never by epochs.
 
 import { keyOf, type Report, type Resource, RESOURCES } from './messages.js';
 import { KINDS, POINTS } from './plan.js';
@@ -11,15 +11,15 @@ export interface Entry {
 
 export interface Evidence {
   count: number;
-  /** From Valkey, by job: the attempt whose result it has, and how many it has started. */
+  /** For each job, as Valkey recorded it: the attempt that completed the job, and how many attempts were started. */
   completions: Map<number, { by: number; of: number }>;
-  /** What took effect at each resource, in its own order. */
+  /** The writes and barriers that took effect at each resource, in that resource's order. */
   journals: Record<Resource, Entry[]>;
   reports: Report[];
   pauses: number[];
 }
 
-/** The broken promises, each with its cases. */
+/** Returns each violated guarantee, with the cases that violate it. */
 export function violations(evidence: Evidence): Record<string, string[]> {
   const found: Record<string, string[]> = {
     'the last attempt completes each job': wrongCompletions(evidence),
@@ -52,7 +52,7 @@ function wrongEffects(journal: Entry[], count: number): string[] {
   );
 }
 
-/** A write raises the fence as a barrier does. */
+/** Finds writes that took effect after a higher attempt's barrier or write. Both of those raise the fence. */
 function lateWrites(journal: Entry[]): string[] {
   const highest = new Map<number, number>();
   return journal.flatMap(({ job, attempt, kind }) => {
@@ -63,7 +63,7 @@ function lateWrites(journal: Entry[]): string[] {
   });
 }
 
-/** A journal without barriers or notes would show no late write. */
+/** Finds completed jobs that lack a barrier or a note in the journal. Such a journal could not show a late write. */
 function gaps(journal: Entry[], { completions }: Evidence): string[] {
   const present = new Set(journal.map((entry) => `${entry.kind} ${keyOf(entry)}`));
   return [...completions].flatMap(([job, { by }]) =>
@@ -73,7 +73,7 @@ function gaps(journal: Entry[], { completions }: Evidence): string[] {
   );
 }
 
-/** How often each fault and each defence came to pass. A run in which one is 0 shows too little. */
+/** Counts how often each fault and each defence occurred. If a count is 0, the run has not tested that case. */
 export function coverage({ reports, completions, pauses }: Evidence): Record<string, number> {
   const count = (matches: (report: Report) => boolean) => reports.filter(matches).length;
   // A fault counts only if Valkey confirms a later delivery.

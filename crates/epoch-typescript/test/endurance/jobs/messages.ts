@@ -1,4 +1,4 @@
-// What passes between the test and its worker processes.
+// The messages between the test and its worker processes.
 
 import type { Fault } from './plan.js';
 
@@ -15,7 +15,7 @@ export interface WorkerSettings {
   bug?: 'attempts left out' | 'number in the intent';
 }
 
-/** Sent to a worker, it ends that attempt's hang. */
+/** Identifies an attempt. When the test sends this to a worker, the worker ends that attempt's hang. */
 export interface Attempt {
   job: number;
   attempt: number;
@@ -25,7 +25,7 @@ export type Step =
   | { step: 'started' }
   // The gateway's barrier has returned.
   | { step: 'granted'; epoch: number }
-  // So has PostgreSQL's.
+  // PostgreSQL's barrier has returned too.
   | { step: 'fenced' }
   | { step: 'fault'; fault: Fault }
   | { step: 'replayed' | 'refused'; resource: Resource }

@@ -1,4 +1,4 @@
-// Which attempt meets which fault. It depends only on the seed, the job and the attempt's number.
+// Decides which attempt suffers which fault, from only the seed, the job and the attempt's number.
 
 import { createHash } from 'node:crypto';
 
@@ -26,11 +26,11 @@ const FAULT_SHARES = [0.12, 0.25, 0.25];
 const FAULTS = (['hang', ...KINDS] as const).flatMap((kind) =>
   POINTS.flatMap((point) => WAKINGS.map((waking): Fault => ({ kind, point, waking }))),
 );
-/** Among the first jobs, one in this many takes the next of all faults. So a short run has each, whatever the seed. */
+/** Among the first jobs, every STRIDE-th job gets the next entry of `FAULTS`, so every run covers every fault. */
 const STRIDE = 3;
 export const JOBS_MIN = STRIDE * FAULTS.length;
 
-/** A number from 0 up to 1. */
+/** Returns a deterministic random number that is at least 0 and below 1. */
 export function draw(seed: string, ...purpose: unknown[]): number {
   const hash = createHash('sha256').update(JSON.stringify([seed, ...purpose]));
   return hash.digest().readUInt32BE() / 2 ** 32;

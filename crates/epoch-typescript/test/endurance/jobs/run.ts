@@ -38,7 +38,7 @@ const TABLES = `
 
 export interface Bugs {
   worker?: WorkerSettings['bug'];
-  /** Only the test build of the programs has these. */
+  /** A bug to plant in the server. Only the test build of the programs has planted bugs. */
   server?: string;
 }
 
@@ -64,7 +64,8 @@ export async function runJobs(t: TestContext, count: number, bugs: Bugs = {}): P
 
   const settings = { seed, valkeySocket, gatewayUrl, databaseUrl: site.postgres.url(), bug: bugs.worker };
   const workers = new Workers(site, settings, ({ job, attempt, step }) => {
-    // No upstream sees a barrier. The report comes after it, so whatever arrives later still is late.
+    // The upstream never sees a barrier, so use the worker's report. The report follows the barrier, so any
+    // write of a lower attempt that arrives after the report is certainly late.
     if (step === 'granted') upstream.push({ job, attempt, kind: 'barrier' });
   });
   const countDone = () => queue.getJobCountByTypes('completed', 'failed');
@@ -100,7 +101,7 @@ async function pauseUntilDone(workers: Workers, count: number, countDone: () => 
   workers.requireAlive();
 }
 
-/** A fence has an epoch and no attempt, so the workers' reports say whose it was. */
+/** Reads PostgreSQL's journal. A fence has only an epoch, so the workers' reports map each epoch to its attempt. */
 async function readJournal(site: Site, reports: Map<number, Report[]>): Promise<Entry[]> {
   const rows = await site.admin('SELECT entry FROM journal ORDER BY position');
   return (rows as (Entry | { job: number; epoch: number })[]).map((row) => {

@@ -16,7 +16,7 @@ const CONCURRENCY = 12;
 const NOTE = "INSERT INTO output SELECT $3, $4, 'note' FROM epoch_guard.admit($1, $2)";
 
 const settings = JSON.parse(process.argv[2] ?? '') as WorkerSettings;
-// Longer than any pause, so that only a higher attempt frees a scope.
+// The TTL is longer than any pause, so that only a higher attempt frees a scope.
 const client = connect({ ttl: '1m' });
 const gateway = new Gateway(settings.gatewayUrl);
 const pool = new pg.Pool({ connectionString: settings.databaseUrl, max: CONCURRENCY, idleTimeoutMillis: 0 });
@@ -63,7 +63,7 @@ class Delivery implements Attempt {
       await this.#takeEffect(g);
       await this.#pass('after the commit');
     } finally {
-      // Also after a refusal or a loss, as a careless worker would.
+      // Write the notes even after a refusal or a loss, as a careless worker would.
       await this.#writeNotes(g.scope, this.#certificate);
     }
   }
@@ -75,7 +75,7 @@ class Delivery implements Attempt {
       else await tx.query("INSERT INTO output VALUES ($1, $2, 'effect')", [this.job, this.attempt]);
       await this.#pass('inside the transaction');
     });
-    // The number is in a header, since a replay needs the same path and body.
+    // The attempt's number goes in a header, because a replay needs the same path and body.
     const headers = { 'Idempotency-Key': intent, Attempt: String(this.attempt) };
     const response = await gateway.bind(g).fetch(`/${this.job}/effect`, { method: 'POST', headers });
     await response.text();
@@ -105,7 +105,7 @@ class Delivery implements Attempt {
     if (fault.kind === 'error') throw new PlannedError(point);
     if (fault.kind !== 'hang') return;
     const woken = once(wakings, keyOf(this));
-    // BullMQ renews the lock in the background, and may do so within that millisecond.
+    // Shorten the job's lock to 1 ms until it is lost. BullMQ's background renewal may extend it again in between.
     while (await this.#queued.extendLock(token, 1)) await sleep(20);
     await woken;
   }
@@ -123,7 +123,7 @@ const worker = new Worker(QUEUE, settings.bug === 'attempts left out' ? deliver 
   stalledInterval: 250,
   maxStalledCount: 100,
 });
-// Lost locks and ended connections are what the run is about. The jobs' results show any harm.
+// Ignore errors: the run causes lost locks and closed connections on purpose. Any harm shows in the jobs' results.
 worker.on('error', () => undefined);
 pool.on('error', () => undefined);
 process.on('message', (attempt: Attempt) => wakings.emit(keyOf(attempt)));

@@ -1,4 +1,4 @@
-// The worker processes, seen from the test: it ends their hangs, and pauses them.
+// Controls the worker processes: the test ends their hangs, and pauses them.
 
 import assert from 'node:assert/strict';
 import { type ChildProcess, fork } from 'node:child_process';
@@ -10,7 +10,7 @@ import { type Attempt, keyOf, type Report, type WorkerSettings } from './message
 import { draw, type Fault, faultOf } from './plan.js';
 
 const PROCESSES = 4;
-/** The first pause is this long, which outlasts BullMQ's lock. Later ones may not. */
+/** The length of the first pause, which outlasts BullMQ's lock. Later pauses last a random fraction of this. */
 const PAUSE_MS_MAX = 9000;
 
 interface Running extends Attempt {
@@ -19,9 +19,9 @@ interface Running extends Attempt {
 }
 
 export class Workers {
-  /** By job, in the order of arrival. */
+  /** The workers' reports for each job, in the order of arrival. */
   readonly reports = new Map<number, Report[]>();
-  /** For each pause: how many attempts without a fault of their own were delivered again during it. */
+  /** For each pause, the number of attempts without a planned fault whose job was redelivered during the pause. */
   readonly pauses: number[] = [];
   readonly #running = new Map<string, Running>();
   readonly #children: ChildProcess[] = [];
@@ -44,7 +44,7 @@ export class Workers {
     return this.#running.size === 0;
   }
 
-  /** What the attempts have thrown, and the last step of each that still runs. */
+  /** Describes the errors that attempts have thrown, and the last step of each attempt that is still running. */
   describe(): string {
     const errors: Record<string, number> = {};
     const steps: Record<string, string> = {};
@@ -59,7 +59,7 @@ export class Workers {
     for (const child of this.#children) assert.equal(child.exitCode ?? child.signalCode, null, 'a worker has ended');
   }
 
-  /** Stops a busy worker, wherever its attempts are. */
+  /** Pauses a busy worker, at whatever step its attempts have reached. */
   async pauseOne(): Promise<void> {
     const choose = (what: string) => draw(this.#seed, what, this.pauses.length);
     const busy = this.#children.filter((child) => this.#bystanders(child).length > 0);

@@ -1,4 +1,4 @@
-// The job of a worker process. It reports each step to the test, and takes the next one on its order.
+// The job of a worker process. It reports each step to the test, and waits for the test's order to continue.
 
 import { EventEmitter, once } from 'node:events';
 import { connect, type Grant } from 'epochd';
@@ -18,7 +18,7 @@ process.on('disconnect', () => process.exit());
 export const order = async (kind: string) => String(await once(orders, kind));
 export const report = (kind: string, value = '') => void process.send?.([kind, value]);
 
-/** It swallows every error, so only the integration keeps a replaced attempt from completing the job. */
+/** This job swallows every error, so only the package's adapter keeps a replaced attempt from completing it. */
 export async function job(id: string, count: number): Promise<string> {
   report('delivered', String(count));
   await order('ask');

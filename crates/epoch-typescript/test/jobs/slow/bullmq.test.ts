@@ -1,4 +1,4 @@
-// Each way in which BullMQ delivers a job again, or another job under the same id.
+// Tests each way in which BullMQ redelivers a job, or delivers another job with the same id.
 
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
@@ -15,7 +15,7 @@ import { warningsWith } from '../../support/warnings.js';
 import { connection, openQueue, outcomeOf } from '../bullmq.js';
 import { GATEWAY_URL, mails } from '../stage.js';
 
-/** Each delivery takes the job's scope and keeps it, as stuck work does. Then it runs `then`. */
+/** Starts a worker in which each delivery acquires the job's scope, keeps it as stuck work would, and runs `then`. */
 function serve(t: TestContext, then: (...args: Parameters<Processor>) => unknown, queue = openQueue(randomUUID())) {
   const grants: Grant[] = [];
   const processor = fenceJobs(async (job: Job, token, signal) => {
