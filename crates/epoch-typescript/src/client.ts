@@ -15,7 +15,13 @@ import { checkScope, isGenerator } from './values.js';
 
 type Work<T> = (grant: Grant) => T | PromiseLike<T>;
 
-/** Creates a client. The client opens connections when it first needs them, and never keeps the process running. */
+/**
+ * Creates a client. The client opens connections when it first needs them, and never keeps the process
+ * running.
+ *
+ * Fake timers do not move the lease's clock. Leave `process.nextTick` real: Sinon's fake causes a
+ * `UsageError`.
+ */
 export function connect(options: ConnectOptions = {}): Client {
   return new Client(options);
 }
@@ -37,6 +43,9 @@ export class Client {
   /**
    * Acquires `scope` until the end of an `await using` block, or until `release()`. If another block in any
    * process holds the scope, the call queues for at most `wait`, and then throws `ScopeHeld`.
+   *
+   * After `process.exit()` or an uncaught error, a grant with a `lockDelay` or an open transaction is not
+   * released, and expires. In Deno, an uncaught error leaves every grant to expire.
    */
   async grant(scope: string, options: GrantOptions = {}): Promise<Grant> {
     return new Grant(await this.#take(scope, options));

@@ -105,7 +105,13 @@ export class Superseded extends Refused {
   readonly intentRecorded: boolean = Boolean(this.detail.intent_recorded);
 }
 
-/** A higher attempt of the task has begun. Stop, and report nothing for the job. This error is also a `GrantLost`. */
+/**
+ * A higher attempt of the task has begun. Stop, and report nothing for the job. This error is also a
+ * `GrantLost`.
+ *
+ * After a loss, the block's end and `g.transaction` query the cluster for up to 3 s to detect this cause.
+ * `g.check()`, `g.signal`, `g.admit` and gateways report the plain loss at once.
+ */
 export class AttemptReplaced extends Superseded {
   protected static override readonly kinds = ['AttemptReplaced', ...Superseded.kinds];
   declare readonly _AttemptReplaced: never;

@@ -47,12 +47,20 @@ export class Grant {
     return this.#hold.certificate();
   }
 
-  /** A signal that aborts with a `GrantLost` when the grant is lost or released. Pass it to your work. */
+  /**
+   * A signal that aborts with a `GrantLost` when the grant is lost or released. Pass it to your work.
+   *
+   * Grants learn of a revoke through a few shared connections. If such a connection fails silently, the
+   * signal can be up to 15 s late.
+   */
   get signal(): AbortSignal {
     return this.#hold.signal;
   }
 
-  /** Whether the grant is lost or released. */
+  /**
+   * Whether the grant is lost or released. Like `check()` and `signal.aborted`, it reads the clock, so it is
+   * correct immediately after a blocked event loop or a suspend.
+   */
   get lost(): boolean {
     return this.#hold.loss() !== undefined;
   }
@@ -78,7 +86,8 @@ export class Grant {
   }
 
   /**
-   * Runs `work` with this grant as the `currentGrant()`. Throws `GrantLost` if the grant is lost when `work` ends.
+   * Runs `work` with this grant as the `currentGrant()`. After a loss, throws `GrantLost` if `work` returns
+   * or was aborted by `signal`. Other errors of `work` pass through.
    */
   async run<T>(work: (grant: Grant) => T | PromiseLike<T>): Promise<T> {
     let result: T;
@@ -150,7 +159,10 @@ export class Grant {
     return this.#hold.end('at the end of its block, or by release()');
   }
 
-  /** Releases the scope. If the grant was lost and no method has thrown that loss yet, throws it. */
+  /**
+   * Releases the scope. If the grant was lost and no method has thrown that loss yet, throws it. If the block
+   * throws too, JavaScript wraps both errors in a `SuppressedError`, which passes `instanceof GrantLost`.
+   */
   get [Symbol.asyncDispose](): () => Promise<void> {
     // `await using` reads this property where the block begins.
     if (#hold in this) this.#hold.keepProcessRunning();

@@ -47,7 +47,8 @@ export interface ConnectOptions {
   guardSchema?: string | undefined;
   /**
    * Your own function for sending requests. It is called only for the `endpoints`, and does its own TLS.
-   * Another thread cannot call it, so `keepalive` then defaults to `'timers'`.
+   * Another thread cannot call it, so `keepalive` then defaults to `'timers'`, and a grant keeps the process
+   * running until you release it.
    */
   fetch?: Fetch | undefined;
   /**

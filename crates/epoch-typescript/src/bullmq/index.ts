@@ -31,6 +31,13 @@ export interface DeliveredJob {
  * `new Worker('reports', fenceJobs(processor))`. For a sandboxed processor, export the result from its file.
  *
  * BullMQ's lock token refuses the outcome of a stalled delivery, so also pass `token` to `moveToDelayed`.
+ *
+ * - A stall, a retry, `job.retry()`, `moveToDelayed` and waiting for children each lead to a higher attempt.
+ * - After `resetAttemptsStarted`, the attempt's number comes from the job's stack traces and stalls. That count can
+ *   be too low with `stackTraceLimit`, or after the job has moved itself. The job then gets `ScopeHeld`, or gets
+ *   `AttemptReplaced` until you run `epochctl task clear`.
+ * - A reused job id, and each run of a job scheduler, is another task, unless you set the same `timestamp`.
+ * - If your version of BullMQ lacks `attemptsStarted`, jobs fail with `UsageError`.
  */
 export function fenceJobs<Job extends DeliveredJob, Result>(
   processor: (job: Job, token?: string, signal?: AbortSignal) => Result | PromiseLike<Result>,

@@ -36,6 +36,16 @@ export interface ActivityFence {
  * An interceptor that makes the grants of an activity's newest attempt replace those of earlier attempts.
  * List it first: `Worker.create({ interceptors: { activity: [fenceActivities] }, ... })`.
  *
+ * The interceptor must be first, so that no other interceptor turns a withheld report into a failure. Local
+ * activities get no task or attempt.
+ *
+ * If the cluster does not answer, an attempt reports its outcome only while it is younger than its
+ * start-to-close and heartbeat time-outs. Otherwise Temporal times the attempt out, and retries.
+ *
+ * If you change an activity's options after a time-out, Temporal 1.31 dates the retry to 1970. That attempt
+ * fails with `Unavailable` before the activity runs, and the retry policy applies. To avoid this, pause the
+ * activity for the change.
+ *
  * After your own `CompleteAsyncError`, work in the background keeps the attempt, and its report is not
  * checked.
  */
