@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import type { Grant, Transaction } from 'epochd';
 import type { Sql } from 'postgres';
 import { isDisconnect } from '../../src/postgres/index.js';
-import { IS_LONG } from '../support/cluster.js';
+import { IS_LONG, until } from '../support/cluster.js';
 import { type Db, DRIVERS, ORMS } from './drivers.js';
 import { admin, client, opened, server, subject } from './stage.js';
 
@@ -72,6 +72,16 @@ for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : QUICK) {
     }
   }
 }
+
+test('kysely/pg: the loss of an idle connection does not end the process', LIMIT, async (t) => {
+  const db = await opened(t, 'kysely/pg', `${server.url()}?application_name=idler`);
+  await using g = await client.grant(subject().scope);
+  await g.advance(db.root);
+  const ofPool = "FROM pg_stat_activity WHERE application_name = 'idler'";
+  assert.deepEqual(await admin(`SELECT pg_terminate_backend(pid) ${ofPool}`), [true]);
+  await until(async () => (await admin(`SELECT 1 ${ofPool}`)).length === 0);
+  await g.advance(db.root);
+});
 
 test("postgres3: a lost transaction's statements stay out of the next one", LIMIT, async (t) => {
   const [db, row] = [await opened(t, 'postgres3'), subject()];

@@ -133,9 +133,12 @@ function prepare(connection: KyselyConnection, state: PoolState): void {
 /** Returns a view of the pool whose connections can be lost without ending the process. */
 function wrapPool<P extends object>(pool: P, state: PoolState): P {
   if (hasMethods(pool, 'connect') && 'totalCount' in pool) {
+    const pgPool = pool as unknown as PgPool;
+    // If an idle connection is lost, the pool emits the error instead of the client.
+    catchErrorEvents(pgPool);
     const connect = async () => {
       state.isUsed = true;
-      const client = await (pool as unknown as PgPool).connect();
+      const client = await pgPool.connect();
       catchErrorEvents(client);
       return client;
     };
