@@ -18,7 +18,8 @@ export async function loadProbes(): Promise<void> {
 export function throughExecutor(db: object): WithAccess {
   const executor = (db as { getExecutor?(): Executor }).getExecutor?.();
   if (!executor || !hasMethods(executor, 'provideConnection')) throw unsupported('Kysely');
-  return (use) => executor.provideConnection((connection) => use({ connection, execute: execute.bind(null, connection) }));
+  return (use) =>
+    executor.provideConnection((connection) => use({ connection, execute: execute.bind(null, connection) }));
 }
 
 /**

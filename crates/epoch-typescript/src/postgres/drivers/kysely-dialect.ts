@@ -147,7 +147,8 @@ function wrapPool<P extends object>(pool: P, state: PoolState): P {
   if (hasMethods(pool, 'reserve', 'typed')) {
     const reserve = async (...values: unknown[]) => {
       state.isUsed = true;
-      return shielded(await (pool as { reserve(...values: unknown[]): Promise<ReservedSql> }).reserve(...values), state);
+      const sql = pool as { reserve(...values: unknown[]): Promise<ReservedSql> };
+      return shielded(await sql.reserve(...values), state);
     };
     return viewOf(pool, { reserve });
   }
