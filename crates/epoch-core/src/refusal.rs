@@ -77,13 +77,14 @@ fn superseded(presented: Epoch, fence: Epoch, intent_recorded: bool) -> String {
              been replaced; if the work is still to be done, acquire the scope again"
         );
     }
+    // The write may have had no intent, so the message mentions an intent only if one is recorded.
     let recorded = if intent_recorded {
-        "this intent took effect before"
+        "this intent took effect before; "
     } else {
-        "this intent is not recorded"
+        ""
     };
     let next_step = Reason::EpochSuperseded.next_step();
-    format!("epoch {presented} is below the fence at {fence}; {recorded}, {next_step}")
+    format!("epoch {presented} is below the fence at {fence}; {recorded}{next_step}")
 }
 
 impl Refusal {

@@ -1,6 +1,5 @@
 //! A prefix in an object store.
 
-use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use object_store::{
     PutPayloadMut, UpdateVersion, WriteMultipart,
 };
 
+use super::bucket_error::{summary, whole_text};
 use super::content::Content;
 use super::error::{ALLOW_IN_BUCKET, ObjectError, ObjectResult};
 use super::pointer::POINTER_BYTES_MAX;
@@ -77,16 +77,13 @@ impl Bucket {
     }
 
     fn failed(&self, error: Error) -> ObjectError {
-        let mut message = format!("{}: {error}", self.name);
-        // Add the root cause, such as "connection refused", which the outer errors leave out.
-        let causes = std::iter::successors(error.source(), |&cause| cause.source());
-        if let Some(cause) = causes
-            .last()
-            .filter(|cause| !message.contains(&cause.to_string()))
-        {
-            message = format!("{message}: {cause}");
-        }
-        let is_known = |(text, _): &&(&str, &str)| message.contains(text);
+        let whole = whole_text(&error);
+        let is_known = |(text, _): &&(&str, &str)| whole.contains(text);
+        let message = format!(
+            "{}: {}",
+            self.name,
+            summary(&error).as_ref().unwrap_or(&whole)
+        );
         match (FINAL_ERRORS.iter().find(is_known), error) {
             (Some((_, next_step)), _) => ObjectError::Store(format!("{message}; {next_step}")),
             (None, Error::Generic { .. }) => ObjectError::Unavailable(message),

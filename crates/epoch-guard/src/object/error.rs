@@ -68,7 +68,7 @@ pub enum ObjectError {
     #[error("{0}; check the store, and try again")]
     Unavailable(String),
     /// The write may have taken effect, or still may.
-    #[error("the outcome is unknown: {0}. Retry with the same intent, or read the scope")]
+    #[error("the outcome is unknown: {0}. Read the scope, or retry if the write has an intent id")]
     Unknown(String),
     /// The store failed a prune's probe.
     #[error(

@@ -28,6 +28,7 @@
 
 mod batch;
 mod bucket;
+mod bucket_error;
 mod commit;
 mod content;
 mod download;

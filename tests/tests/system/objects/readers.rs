@@ -53,6 +53,12 @@ async fn a_bucket_that_denies_writes_forbids_the_barrier() -> Result<()> {
         .guard
         .advance(&SCOPE.parse()?, &certificate(1, 0)?)
         .await;
-    assert!(raised.is_err_and(|error| error.is_forbidden()));
+    let error = raised.unwrap_err();
+    assert!(error.is_forbidden());
+    // The cause directly follows the store's name, and the XML is left out.
+    let message = error.to_string();
+    let cause = message.split_once(": ").unwrap().1;
+    let is_first = cause.starts_with("403 Forbidden: AccessDenied (PUT http");
+    assert!(is_first && !message.contains('<'), "{message}");
     Ok(())
 }

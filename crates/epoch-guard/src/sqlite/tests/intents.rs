@@ -22,9 +22,10 @@ fn a_recorded_intent_is_replayed_bound_to_its_payload_and_reported_to_a_late_wri
     let mut changed = TestWrite::new(43, "a");
     changed.intent.as_mut().unwrap().payload = PayloadDigest::of(b"other");
     assert_eq!(refusal(db.send(&changed)), Reason::IntentReused);
-    for (id, expected) in [("a", "took effect before"), ("other", "is not recorded")] {
+    for (id, is_recorded) in [("a", true), ("other", false)] {
         let late = guard_error(db.write(42, id)).to_string();
-        assert!(late.contains(expected), "{late}");
+        assert_eq!(late.contains("took effect before"), is_recorded, "{late}");
+        assert_eq!(late.contains("intent"), is_recorded, "{late}");
     }
     assert_eq!(db.notes(), [42, 42]);
 }
