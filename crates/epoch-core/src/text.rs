@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::error::Error;
 use std::fmt::{self, Write as _};
+use std::path::Path;
 
 /// `bytes` without the UTF-8 byte-order mark that some editors put first.
 #[must_use]
@@ -40,6 +41,36 @@ pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
 #[must_use]
 pub fn trimmed(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text).trim()
+}
+
+/// The length from which a file's name without an extension is taken for a token.
+const SECRET_CHARACTERS_MIN: usize = 32;
+
+/// A path as an error message may print it, if that file could not be opened. People give a token or
+/// a key in place of its file's name, so a path that looks like a secret is replaced by a remark.
+#[doc(hidden)]
+#[must_use]
+pub fn path_unless_secret(path: &Path) -> Cow<'_, str> {
+    let text = path.to_string_lossy();
+    match looks_secret(&text) {
+        true => "<hidden: this looks like a secret, not like a file's name>".into(),
+        false => text,
+    }
+}
+
+/// Whether `text` looks like a PEM key, a root key, an `Authorization` header, a token or a ticket.
+/// A folder may precede the secret, because callers make relative paths absolute.
+#[doc(hidden)]
+#[must_use]
+pub fn looks_secret(text: &str) -> bool {
+    let name = text.rsplit('/').next().unwrap_or(text).trim();
+    // A JWT has dots too, but its last part is far longer than an extension.
+    let has_extension = name.rsplit_once('.').is_some_and(|(_, end)| end.len() <= 8);
+    let is_encoded = |byte: u8| byte.is_ascii_alphanumeric() || b"._-+=".contains(&byte);
+    let is_token =
+        name.len() >= SECRET_CHARACTERS_MIN && !has_extension && name.bytes().all(is_encoded);
+    let marks = ["-----BEGIN", "private_key\"", "Bearer ", "Authorization:"];
+    is_token || marks.iter().any(|mark| text.contains(mark))
 }
 
 /// Returns `value`, which was parsed from `text`, only if it prints as `text` again. This refuses
@@ -107,5 +138,28 @@ mod tests {
     fn an_error_is_followed_by_its_cause() {
         let error = Outer(std::io::Error::other("the disk is gone"));
         assert_eq!(error_chain(&error), "it cannot be read: the disk is gone");
+    }
+
+    #[test]
+    fn a_secret_in_place_of_a_path_is_hidden_and_a_mistyped_path_is_shown() {
+        for secret in [
+            "epochd_K8KACzMW4Akgn_11fasZzPCuhLx66QZU4egXEtJw9lM\n",
+            "/etc/gateway/epochd_K8KACzMW4Akgn_11fasZzPCuhLx66QZU4egXEtJw9lM",
+            "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.c2lnbmF0dXJlLXNpZ25hdHVyZQ",
+            "-----BEGIN PRIVATE KEY-----\nMC4C/AQA\n-----END PRIVATE KEY-----",
+            r#"{"format":1,"private_key":"abc"}"#,
+            "Authorization: Basic YTpi",
+        ] {
+            let shown = path_unless_secret(Path::new(secret));
+            assert!(shown.starts_with("<hidden"), "{shown}");
+        }
+        for path in [
+            "token",
+            "private_key.pem",
+            "/var/run/secrets/kubernetes.io/serviceaccount/token",
+            "the-nightly-report-workers-credentials.token",
+        ] {
+            assert_eq!(path_unless_secret(Path::new(path)), path);
+        }
     }
 }

@@ -403,5 +403,5 @@ pub(crate) fn read_text(path: &Path) -> Result<String> {
             epoch_core::to_utf8(&std::fs::read(path)?)?.into(),
         )?)
     };
-    read().with_context(|| format!("cannot read {}", path.display()))
+    read().with_context(|| format!("cannot read {}", epoch_core::path_unless_secret(path)))
 }

@@ -60,7 +60,8 @@ impl ConnectArguments {
         let token = match (&self.token, &self.token_file) {
             (Some(text), _) => Some(trimmed(text).parse().map_err(ErrorDetail::usage)?),
             (None, Some(path)) => Some(Token::from_file(path).map_err(|error| {
-                ErrorDetail::usage(format!("token_file {path:?}: {}", error_chain(&error)))
+                let name = epoch_core::path_unless_secret(path);
+                ErrorDetail::usage(format!("token_file {name:?}: {}", error_chain(&error)))
             })?),
             (None, None) => None,
         };

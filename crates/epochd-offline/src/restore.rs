@@ -177,7 +177,7 @@ fn write_history(folder: &Path, incarnation: Incarnation, blocks: &[Block]) -> a
 }
 
 fn read_root_key(path: &Path) -> anyhow::Result<RootKey> {
-    let name = path.display();
+    let name = epoch_core::path_unless_secret(path);
     ensure!(
         path.is_file() || !path.exists(),
         "nothing was restored: {name} is no regular file, so it cannot record the new incarnation. \

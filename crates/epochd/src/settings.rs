@@ -42,6 +42,7 @@ pub struct NodeArgs {
     ticket: Option<String>,
     /// A file with the ticket.
     #[arg(long, env = "EPOCHD_TICKET_FILE", value_name = "FILE")]
+    #[arg(hide_env_values = true)]
     ticket_file: Option<PathBuf>,
     /// Listen here for clients, instead of at the address that the cluster knows (host:port).
     #[arg(long, env = "EPOCHD_CLIENT_LISTEN", value_name = "ADDR")]
@@ -110,6 +111,7 @@ struct TlsArgs {
     cert: Option<PathBuf>,
     /// The certificate's key (PEM, unencrypted).
     #[arg(long = "tls-key", env = "EPOCHD_TLS_KEY", value_name = "FILE")]
+    #[arg(hide_env_values = true)]
     key: Option<PathBuf>,
     /// The CAs of client certificates (PEM). Without it, no client certificate is requested.
     #[arg(

@@ -22,7 +22,7 @@ pub enum TlsError {
          version's `epochd dev` made this folder, use another --data-dir"
     )]
     Missing(PathBuf),
-    #[error("{0} cannot be read: check the path and the file's owner")]
+    #[error("{} cannot be read: check the path and the file's owner", epoch_core::path_unless_secret(.0))]
     Unreadable(PathBuf, #[source] io::Error),
     #[error("{0} cannot be read")]
     Encoding(PathBuf, #[source] epoch_core::EncodingError),

@@ -37,8 +37,10 @@ impl TicketSource {
     pub(crate) fn read(&self) -> anyhow::Result<Ticket> {
         match self {
             Self::Given(ticket) => Ok(ticket.clone()),
-            Self::File(path) => read_file(path)
-                .with_context(|| format!("the ticket file {} cannot be used", path.display())),
+            Self::File(path) => read_file(path).with_context(|| {
+                let name = epoch_core::path_unless_secret(path);
+                format!("the ticket file {name} cannot be used")
+            }),
         }
     }
 }

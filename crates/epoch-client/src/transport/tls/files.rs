@@ -29,7 +29,12 @@ impl PemSet<PathBuf> {
 
     pub(super) fn read(&self) -> Result<PemSet<Vec<u8>>, Error> {
         let read = |path: &PathBuf| {
-            let unreadable = |error| format!("{} cannot be read: {error}", path.display());
+            let unreadable = |error| {
+                format!(
+                    "{} cannot be read: {error}",
+                    epoch_core::path_unless_secret(path)
+                )
+            };
             read(path).map_err(|error| Error::usage(unreadable(error)))
         };
         let pair = |(chain, key): &(_, _)| Ok::<_, Error>((read(chain)?, read(key)?));
