@@ -97,6 +97,9 @@ pub(crate) struct LedgerArgs {
     /// How to print results.
     #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]
     output: String,
+    /// Short for --output json.
+    #[arg(long)]
+    json: bool,
 }
 
 impl Operation {
@@ -136,7 +139,7 @@ impl Operation {
             }
         };
         let text = match &rows {
-            Value::Array(rows) if args.output == "table" => table(rows, columns),
+            Value::Array(rows) if args.output == "table" && !args.json => table(rows, columns),
             json => json.to_string(),
         };
         match writeln!(std::io::stdout(), "{text}") {

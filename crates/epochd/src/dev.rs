@@ -43,6 +43,9 @@ pub struct DevArgs {
     /// When the cluster is ready, print its endpoints and pin as one line on standard output.
     #[arg(long, short)]
     output: Option<Output>,
+    /// Short for --output json.
+    #[arg(long)]
+    json: bool,
     /// Stop when standard input closes. With a pipe, the cluster cannot outlive its parent process.
     #[arg(long)]
     stop_with_stdin: bool,
@@ -138,7 +141,7 @@ async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> 
     }
     let page = servers.first().map(Server::page_url);
     tracing::info!(endpoints, page, "the cluster is ready");
-    if let Some(Output::Json) = args.output {
+    if args.json || matches!(args.output, Some(Output::Json)) {
         print_json(&args.data_dir, servers).context("the endpoints cannot be printed")?;
     }
     if args.test_control {
