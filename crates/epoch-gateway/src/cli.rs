@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, Write as _, stderr};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use clap::Parser as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
@@ -19,7 +19,6 @@ use crate::{http, mcp};
 #[derive(clap::Parser)]
 #[command(
     name = "epoch-gateway",
-    version,
     args_conflicts_with_subcommands = true,
     arg_required_else_help = true
 )]
@@ -44,10 +43,12 @@ enum Command {
     Operate(Operation),
 }
 
-/// Runs the program.
+/// Runs the program. `version` is the text for `--version`.
 #[must_use]
-pub fn run() -> ExitCode {
-    let cli = Cli::parse();
+pub fn run(version: &'static str) -> ExitCode {
+    let matches = Cli::command().version(version).try_get_matches();
+    let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+    let cli = cli.unwrap_or_else(|error| exit_with(&error));
     let result = tokio::runtime::Runtime::new()
         .map_err(Into::into)
         .and_then(|runtime| {
@@ -61,6 +62,16 @@ pub fn run() -> ExitCode {
         drop(writeln!(stderr(), "error: {error:#}"));
         ExitCode::from(if error.is::<WrongSettings>() { 2 } else { 1 })
     })
+}
+
+/// Prints a usage error or the help, and exits. A PEM key in place of its file's name begins with
+/// dashes, so clap would quote the key as an unknown flag.
+fn exit_with(error: &clap::Error) -> ! {
+    if error.use_stderr() && error.to_string().contains("-----BEGIN") {
+        let message = "an argument is the content of a PEM file; give the file's name\n";
+        clap::Error::raw(error.kind(), message).exit()
+    }
+    error.exit()
 }
 
 async fn execute(cli: Cli) -> Result<ExitCode> {
@@ -121,6 +132,8 @@ fn start_log(filter: &str) -> Result<WorkerGuard> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
     use super::*;
 
     #[test]

@@ -1,5 +1,5 @@
 //! The program `epoch-gateway`.
 
 fn main() -> std::process::ExitCode {
-    epoch_gateway::run()
+    epoch_gateway::run(epochd_version::version!())
 }

@@ -29,7 +29,7 @@ const LAST_WRITES_WITHIN: Duration = Duration::from_secs(2);
 /// A Raft-replicated cluster that hands out epochs: fencing tokens that only ever rise, with
 /// signed certificates that say where they came from.
 #[derive(Debug, Parser)]
-#[command(name = "epochd", version)]
+#[command(name = "epochd", version = epochd_version::version!())]
 struct EpochdCli {
     /// What to log: error, warn, info, debug or trace, or a tracing filter such as
     /// info,epochd=debug. The consensus library is left out unless the filter names it
@@ -86,7 +86,8 @@ const EXIT_USAGE: u8 = 2;
 struct UsageError(anyhow::Error);
 
 fn main() -> ExitCode {
-    let matches = without_empty_variables(EpochdCli::command()).get_matches();
+    let matches = without_empty_variables(EpochdCli::command()).try_get_matches();
+    let matches = matches.unwrap_or_else(|error| exit_with(&error));
     let cli = EpochdCli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let code = match run(cli) {
         Ok(code) => code,
@@ -101,6 +102,16 @@ fn main() -> ExitCode {
     };
     epochd::log::flush();
     code
+}
+
+/// Prints a usage error or the help, and exits. A PEM key in place of its file's name begins with
+/// dashes, so clap would quote the key as an unknown flag.
+fn exit_with(error: &clap::Error) -> ! {
+    if error.use_stderr() && error.to_string().contains("-----BEGIN") {
+        let message = "an argument is the content of a PEM file; give the file's name\n";
+        clap::Error::raw(error.kind(), message).exit()
+    }
+    error.exit()
 }
 
 /// Treats an empty environment variable as unset, because templates and unit files leave unused

@@ -10,6 +10,7 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-clock", 0),
     ("epoch-core", 0),
     ("epoch-resolver", 0),
+    ("epochd-version", 0),
     ("epochd-history", 1),
     ("epoch-lab", 2),
     ("epochd-machine", 2),
