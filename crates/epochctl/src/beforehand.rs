@@ -1,10 +1,11 @@
-//! What the cluster has before a command changes it.
+//! Looks up what exists in the cluster before a command changes it.
 //!
-//! A call whose answer is lost is sent again, and the repeat finds nothing left to remove. By its answer
-//! alone, a removal that worked would look like a misspelt name. So a command looks first.
+//! If the answer to a removal is lost, the client retries, and the retry finds nothing left to remove.
+//! Judged by that answer alone, a successful removal would look like a misspelt name. So the command
+//! first looks up whether the item exists.
 //!
-//! A look that fails must not stop the command: a leaked token has to go even if the node refuses long
-//! lists. The command then says what it cannot tell.
+//! A failed lookup must not stop the command: a leaked token must be removed even if the node refuses
+//! long lists. The command then prints a note that the outcome is uncertain.
 
 use epoch_client::Client;
 use epoch_core::NodeId;
@@ -13,12 +14,12 @@ use epoch_proto::v1;
 use crate::output::remark;
 use crate::paging::all_principals;
 
-/// Whether something existed before the command. `None` if the look failed.
+/// Whether something existed before the command. `None` if the lookup failed.
 #[derive(Clone, Copy)]
 pub(crate) struct Existed(Option<bool>);
 
 impl Existed {
-    /// Whether the command removed it, given what the last attempt answered.
+    /// Whether the command removed the item. `answered` is whether the last attempt reported a removal.
     pub(crate) fn is_removed(self, answered: bool) -> bool {
         if !answered {
             self.remark_if_unknown("it is not there now, but this command may have removed it");
@@ -26,7 +27,8 @@ impl Existed {
         answered || self.0 == Some(true)
     }
 
-    /// Whether the command replaced it, given what the last attempt answered.
+    /// Whether the command replaced the item. `answered` is whether the last attempt reported a
+    /// replacement.
     pub(crate) fn is_replaced(self, answered: bool) -> bool {
         if answered {
             self.remark_if_unknown("this command may have added it, and not replaced it");

@@ -11,24 +11,25 @@ use crate::exit::{CliError, CliResult};
 use crate::files;
 use crate::output::remark;
 
-/// The longest document: many times a chain with years of rotations.
+/// The size limit of a chain's JSON. It is many times the size of a chain with years of key rotations.
 pub(crate) const CHAIN_BYTES_MAX: usize = 16 << 20;
 
-/// Bundles, oldest first, and the operator's statements. Nothing in it is verified yet.
+/// Bundles, oldest first, and the operator's statements. None of them is verified yet.
 #[derive(Debug)]
 pub(crate) struct SuppliedChain {
     pub(crate) bundles: Vec<SignedBundle>,
     pub(crate) statements: Vec<String>,
 }
 
-/// A chain as JSON. The names are stable.
+/// A chain as JSON. The field names are a stable interface.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ChainDocument {
     bundles: Vec<String>,
     #[serde(default)]
     statements: Vec<String>,
-    /// The newest bundle's number. A node's own JSON has it, and may be only one page of the chain.
+    /// The newest bundle's number. Only a node's HTTP answer has this field. It reveals an answer that
+    /// is only one page of the chain.
     #[serde(default, skip_serializing)]
     sequence: Option<u64>,
 }
@@ -43,7 +44,7 @@ impl SuppliedChain {
         })
     }
 
-    /// Fetches all bundles, for a command that takes `--bundle` instead.
+    /// Fetches all bundles. The error suggests `--bundle`, so the calling command must have that flag.
     pub(crate) async fn fetch_for_verifying(cli: &Globals) -> CliResult<Self> {
         let fetched = Self::fetch(&cli.client()?, 0).await;
         fetched.map_err(|error| CliError {
@@ -98,7 +99,7 @@ impl SuppliedChain {
         })
     }
 
-    /// As [`Self::trust`], with the statements that hold at `now_ms`.
+    /// Verifies the bundles under the pin, and adopts the statements that are valid at `now_ms`.
     pub(crate) fn trust_at(&self, pin: &Pin, now_ms: u64) -> CliResult<Trust> {
         let mut trust = self.trust(pin)?;
         for statement in &self.statements {

@@ -1,4 +1,4 @@
-//! The list of commands, and the way from each to its code.
+//! The list of commands, and the dispatch to their modules.
 //!
 //! A command's module holds its arguments and its code. The doc comments on arguments are the text
 //! of `--help`.
@@ -16,6 +16,7 @@ mod git;
 mod grant;
 mod guard;
 mod held;
+mod help;
 mod history;
 mod identity;
 mod key;
@@ -35,24 +36,20 @@ mod verify;
 mod watch;
 mod whoami;
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 pub(crate) use self::guard::git_hook;
-use crate::args::Globals;
+use crate::args::{self, Globals};
 use crate::exit::{CliError, CliResult};
-
-const EXIT_CODES: &str = "\
-Exit codes: 0 ok, 1 error, 2 usage, 3 held or timed out, 4 superseded or expired (stop), 6 unavailable.
-`run` exits with the command's code, or with 124 (lost while running), 125 (not acquired, or `run` \
-itself failed), 126 (cannot execute) or 127 (not found).";
+use crate::output::Printer;
 
 /// The command line of epochd: sessions, epochs and certificates.
 #[derive(Debug, clap::Parser)]
-#[command(name = "epochctl", version, after_help = EXIT_CODES)]
+#[command(name = "epochctl", version = crate::VERSION)]
 pub(crate) struct CtlArgs {
     #[command(flatten)]
     pub(crate) globals: Globals,
@@ -61,9 +58,14 @@ pub(crate) struct CtlArgs {
 }
 
 impl CtlArgs {
-    /// Parses this process's arguments and environment.
-    pub(crate) fn read() -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&without_empty_variables(Self::command()).try_get_matches()?)
+    /// Parses `line`, whose first word is the program's name, and this process's environment.
+    pub(crate) fn read(line: &[OsString]) -> Result<Self, clap::Error> {
+        let epochctl = help::grouped(without_empty_variables(Self::command()));
+        let mut parsed = Self::from_arg_matches(&args::parse(&epochctl, line)?)?;
+        if parsed.globals.json {
+            parsed.globals.printer = Printer::Json;
+        }
+        Ok(parsed)
     }
 }
 
@@ -85,7 +87,7 @@ pub(crate) enum CtlCommand {
     Transfer(grant::TransferArgs),
     /// Get a fresh certificate for a current grant.
     Certify(grant::CertifyArgs),
-    /// End a scope's current grant without its holder's consent (for operators).
+    /// End a scope's current grant without its holder's consent.
     Revoke(scope::RevokeArgs),
     /// Show one scope, with its queue.
     Get(scope::GetArgs),
@@ -111,10 +113,10 @@ pub(crate) enum CtlCommand {
     /// Write and read a scope's objects, in S3 or in a folder.
     #[command(subcommand)]
     Object(Box<object::ObjectCommand>),
-    /// Manage the nodes' signing keys, the trust bundles and the pin (for operators).
+    /// Manage the nodes' signing keys, the trust bundles and the pin.
     #[command(subcommand)]
     Key(Box<key::KeyCommand>),
-    /// Sign and publish temporary exceptions with the root key (for operators).
+    /// Sign and publish temporary exceptions with the root key.
     #[command(subcommand)]
     Statement(Box<statement::StatementCommand>),
     /// Create a holder key, to which certificates can be bound.
@@ -122,34 +124,36 @@ pub(crate) enum CtlCommand {
     HolderKey(proof::HolderKeyCommand),
     /// Prove possession of a certificate's holder key for one request (DPoP, RFC 9449).
     Proof(proof::ProofArgs),
-    // The help of these two is on their arguments.
+    // The help of `run` and `held` is the doc comment of their argument structs.
     Run(Box<run::RunArgs>),
     Held(held::HeldArgs),
-    /// Manage permissions (for operators). While there are none, everyone may do everything.
+    /// Manage permissions. While there are none, everyone may do everything.
     #[command(subcommand)]
     Permission(permission::PermissionCommand),
-    /// Let workloads log in with their platform's tokens, such as Kubernetes' (for operators).
+    /// Let workloads log in with their platform's tokens, such as Kubernetes'.
     #[command(subcommand)]
     Identity(identity::IdentityCommand),
-    /// Say who the cluster takes you for and what you may do, or why it refuses your token.
+    /// Show your principal and permissions, or why the cluster refuses your token.
     Whoami,
-    /// List operator actions or denied calls, newest first (for operators).
+    /// List operator actions or denied calls, newest first.
     Audit(audit::AuditArgs),
-    /// Say whether the cluster is healthy, and what to do. Exits with 6 if nothing is granted.
+    /// Say whether the cluster is healthy, and what to do if it is not.
+    ///
+    /// Exits with 6 if the cluster cannot grant scopes.
     Status,
-    /// Form a cluster from waiting nodes, and add or replace nodes (for operators).
+    /// Form a cluster from waiting nodes, and add or replace nodes.
     #[command(subcommand)]
     Cluster(Box<form::ClusterCommand>),
-    /// List, add and remove the cluster's nodes (for operators).
+    /// List, add and remove the cluster's nodes.
     #[command(subcommand)]
     Member(member::MemberCommand),
-    /// Back up the running cluster, or check a backup (for operators).
+    /// Back up the running cluster, or check a backup.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Move the leadership to another node (for operators).
+    /// Move the leadership to another node.
     #[command(subcommand)]
     Leader(cluster::LeaderCommand),
-    /// Inject faults, check the promises, and write a report (for operators).
+    /// Inject faults, check the promises, and write a report.
     #[command(subcommand)]
     Drill(drill::DrillCommand),
     /// Measure epochd on this machine, alone or beside etcd, and write a report.
@@ -168,8 +172,8 @@ pub(crate) enum CtlCommand {
     },
 }
 
-/// An empty environment variable counts as unset, because templates and unit files leave them empty.
-/// An empty open id is still refused: the worker would silently lose its identity.
+/// Treats empty environment variables as unset, because templates and unit files leave variables empty.
+/// An empty `EPOCHCTL_OPEN_ID` is refused instead: the worker would silently lose its identity.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |name: &OsStr| {
         name != "EPOCHCTL_OPEN_ID" && std::env::var(name).is_ok_and(|value| value.trim().is_empty())
@@ -187,7 +191,8 @@ pub(crate) fn execute(args: CtlArgs) -> CliResult<ExitCode> {
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| CliError::local(format!("cannot start: {error}"), "try again"))?;
     let CtlArgs { globals, command } = args;
-    // `status` has looked already, and the others need not use the cluster of --endpoints.
+    // After an error, check whether the endpoint is a removed node. `status` checks that itself, and
+    // `cluster`, `drill` and `bench` may work with another cluster than the one at --endpoints.
     let looks_for_removal = !matches!(
         command,
         CtlCommand::Status | CtlCommand::Cluster(_) | CtlCommand::Drill(_) | CtlCommand::Bench(_)
@@ -242,7 +247,7 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Run(args) => return args.run(cli).await,
         CtlCommand::Held(args) => return args.run(cli),
         CtlCommand::Completion { shell } => {
-            // Into memory first: the generator panics if it cannot write.
+            // Generate the script in memory, because the generator panics if a write fails.
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut CtlArgs::command(), "epochctl", &mut script);
             // A closed pipe is no error: the reader has what it wanted.

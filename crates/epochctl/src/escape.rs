@@ -1,6 +1,7 @@
 //! Escapes untrusted text, so that a terminal or a shell cannot interpret it.
 
-/// Control characters drive a terminal, and the bidirectional ones reorder what it shows.
+/// Whether a character must be escaped. Control characters can command a terminal, and bidirectional
+/// marks reorder the text that it shows.
 pub(crate) fn is_unsafe(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -10,7 +11,7 @@ pub(crate) fn line(text: &str) -> String {
     escaped(text, &[], |letter| letter.escape_default().collect())
 }
 
-/// As [`line`], but keeps line breaks and tabs.
+/// Escapes like [`line`], but keeps line breaks and tabs.
 pub(crate) fn lines(text: &str) -> String {
     escaped(text, &['\n', '\t'], |letter| {
         letter.escape_default().collect()

@@ -34,7 +34,7 @@ pub(crate) type CliResult<T = ()> = Result<T, CliError>;
 #[derive(Debug, Clone)]
 pub(crate) struct CliError {
     pub(crate) code: u8,
-    /// A stable name: a [`Reason`], or else UNAVAILABLE or ERROR.
+    /// The stable name of the failure: a [`Reason`], or else UNAVAILABLE or ERROR.
     pub(crate) reason: &'static str,
     pub(crate) message: String,
     pub(crate) next_step: String,
@@ -79,7 +79,8 @@ impl CliError {
         Self::refused(Reason::CertificateInvalid, message).with_next_step("do not accept it")
     }
 
-    /// The message and the next step. A node's message includes that already.
+    /// The message and the next step. The next step is not repeated if the message has it, as a node's
+    /// message does.
     pub(crate) fn text(&self) -> String {
         match self.message.contains(&self.next_step) {
             true => self.message.clone(),
@@ -91,8 +92,18 @@ impl CliError {
         Self { code, ..self }
     }
 
-    pub(crate) fn with_next_step(self, next_step: impl Display) -> Self {
-        Self::new(self.code, self.reason, self.message, next_step)
+    /// Replaces the next step, also where a node has appended it to the message. An empty `next_step`
+    /// leaves the message whole, for a message that ends with better advice of its own.
+    pub(crate) fn with_next_step(mut self, next_step: impl Display) -> Self {
+        let next_step = next_step.to_string();
+        if !next_step.is_empty() {
+            let of_reason = Reason::parse(self.reason).map(Reason::next_step);
+            let replaced = of_reason.into_iter().chain([&*self.next_step]);
+            for old in replaced.filter(|old| !old.is_empty()) {
+                self.message = self.message.replace(&format!("; {old}"), "");
+            }
+        }
+        Self { next_step, ..self }
     }
 }
 
@@ -111,7 +122,7 @@ impl From<Error> for CliError {
 
 impl From<Denied> for CliError {
     fn from(denied: Denied) -> Self {
-        // The message ends with the next step.
+        // The guard's message ends with its own next step.
         Self::refused(denied.reason(), denied).with_next_step("")
     }
 }
@@ -128,7 +139,7 @@ impl From<CatchError> for CliError {
     }
 }
 
-/// Exhaustive, so that a new reason needs a decision here.
+/// The exit code of a reason. The match is exhaustive, so that a new reason forces a decision here.
 fn code_of(reason: Reason) -> u8 {
     match reason {
         Reason::ScopeHeld
@@ -203,5 +214,12 @@ mod tests {
         for &reason in Reason::ALL {
             assert!((ERROR..RUN_LOST).contains(&code_of(reason)), "{reason}");
         }
+    }
+
+    #[test]
+    fn a_new_next_step_replaces_the_one_in_a_nodes_message() {
+        let error = CliError::refused(Reason::ScopeHeld, "held; try again later");
+        assert_eq!(error.clone().with_next_step("wait").text(), "held; wait");
+        assert_eq!(error.with_next_step("").text(), "held; try again later");
     }
 }

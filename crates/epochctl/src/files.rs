@@ -13,7 +13,7 @@ use crate::exit::{CliError, CliResult};
 /// Reads a file's exact bytes. `what` names its contents in errors.
 pub(crate) fn read_file(path: &Path, what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
     let bytes = File::open(path).and_then(|file| read(file, bytes_max));
-    bytes.map_err(|error| unreadable(what, path.display(), &error))
+    bytes.map_err(|error| unreadable(what, epoch_core::path_unless_secret(path), &error))
 }
 
 /// Reads the exact bytes of stdin.
@@ -21,9 +21,10 @@ pub(crate) fn read_stdin(what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
     read(io::stdin(), bytes_max).map_err(|error| unreadable(what, "stdin", &error))
 }
 
-/// Reads text, as UTF-8: stdin for `-`, and otherwise a file, with or without `@` before its name.
+/// Reads text, and converts it to UTF-8. `given` is `-` for stdin, or a file's name with or without `@`
+/// before it.
 pub(crate) fn read_named(given: &str, what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
-    // In UTF-16, with its mark and its line end.
+    // The limit allows for UTF-16, with a byte-order mark and a line end.
     let encoded_max = 2 * (bytes_max + 2);
     let (name, bytes) = match given.strip_prefix('@').unwrap_or(given) {
         "-" => ("stdin", read_stdin(what, encoded_max)?),
@@ -38,12 +39,13 @@ pub(crate) fn read_named(given: &str, what: &str, bytes_max: usize) -> CliResult
     Ok(text)
 }
 
-/// The text itself. `-` reads it from stdin, and `@FILE` from a file.
+/// Returns `given` itself, or the text of stdin if `given` is `-`, or a file's text if it is `@FILE`.
 pub(crate) fn read_text(given: &str, what: &str, bytes_max: usize) -> CliResult<String> {
     let bytes = if given == "-" || given.starts_with('@') {
         read_named(given, what, bytes_max)?
     } else if given.len() < 256 && Path::new(given).is_file() {
-        // Signed texts are hundreds of bytes long, so this is a forgotten `@`.
+        // Signed texts are hundreds of bytes long, so a short text that names a file means a forgotten
+        // `@`.
         let message = format!("{given:?} is a file, and not the {what} itself");
         return Err(CliError::usage(message, format!("give @{given}")));
     } else {

@@ -6,7 +6,8 @@ use std::time::SystemTime;
 
 use crate::exit::{CliError, CliResult};
 
-/// The file that the flag `--<name>` gave, or else the program beside this one or on the `PATH`.
+/// Finds a program: the file that the flag `--<name>` gave, or else `name` beside this program or on
+/// the `PATH`.
 pub(crate) fn find_program(name: &str, given: Option<PathBuf>) -> CliResult<PathBuf> {
     let beside = std::env::current_exe()
         .ok()
@@ -38,8 +39,8 @@ pub(crate) fn unwritable(path: &Path) -> impl FnOnce(std::io::Error) -> CliError
     }
 }
 
-/// Creates the given folder, or else `<kind>-<time>`. One that has a report is refused: that may be
-/// the evidence of a failure.
+/// Creates the given folder, or else `<kind>-<time>`. A folder that has a report is refused, because
+/// the report may be the evidence of a failure.
 pub(crate) fn create_folder(kind: &str, given: Option<PathBuf>) -> CliResult<PathBuf> {
     let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let folder = given.unwrap_or_else(|| format!("{kind}-{}", time.replace([':', '-'], "")).into());
@@ -56,7 +57,8 @@ pub(crate) fn create_folder(kind: &str, given: Option<PathBuf>) -> CliResult<Pat
     Ok(folder)
 }
 
-/// Refuses a command that reads `/proc`, or uses calls that only Linux has.
+/// Fails unless this system is Linux. Call it for a command that reads `/proc` or uses Linux's own
+/// system calls.
 pub(crate) fn require_linux(command: &str) -> CliResult {
     match cfg!(target_os = "linux") {
         true => Ok(()),

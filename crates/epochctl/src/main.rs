@@ -3,8 +3,9 @@
 //!
 //! # Commands
 //!
-//! `commands.rs` lists them. To add one, write its file in `commands/`, and give it a variant of
-//! `CtlCommand` and a line in `dispatch`. A large command has a folder beside its file.
+//! `commands.rs` lists the commands. To add a command, write its file in `commands/`, and give it a
+//! variant of `CtlCommand`, a line in `dispatch` and a group in `commands/help.rs`. A large command has
+//! a folder beside its file.
 //!
 //! | Subject | File | Commands |
 //! | --- | --- | --- |
@@ -29,7 +30,7 @@
 //!
 //! # What commands share
 //!
-//! Outside its tests, none of these imports a command.
+//! Except in tests, the following modules import no command.
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
@@ -41,8 +42,10 @@
 //! | Ending | `exit.rs`, `exit/` | The exit codes, and which error gets which. |
 //! | | `termination.rs` | Cleaning up after a signal. |
 //! | Calls | `paging.rs` | Lists that come in pages. |
-//! | | `beforehand.rs` | Reading what exists before a removal, so that a retried one is reported as done. |
+//! | | `beforehand.rs` | Reading what exists before a removal, so that a retried removal is reported as done. |
 //! | | `pruning.rs` | The flags and reports of `prune` and `retention`, and which scopes are held. |
+//! | Sessions | `holder.rs` | The default name of a holder. |
+//! | | `not_granted.rs` | The messages of `run` and `acquire` for a scope that was not granted. |
 //! | Certificates | `chain.rs` | Trust bundles, from a file or from the cluster. |
 //! | | `writer.rs` | Finding and verifying the caller's own certificate. |
 //! | Local clusters | `local_run.rs` | The programs and the report's folder, for `drill run` and `bench`. |
@@ -55,7 +58,9 @@ mod commands;
 mod escape;
 mod exit;
 mod files;
+mod holder;
 mod local_run;
+mod not_granted;
 mod output;
 mod paging;
 mod pruning;
@@ -73,13 +78,16 @@ use epochctl_supervisor::{signals, watchdog};
 
 use crate::commands::CtlArgs;
 
+const VERSION: &str = epochd_version::version!();
+
 fn main() -> ExitCode {
     // This program is also the watchdog of `run`, and the hook of a git server.
     if let Some(code) = watchdog::main().or_else(commands::git_hook::main) {
         return code;
     }
     signals::unblock();
-    let code = match CtlArgs::read() {
+    let line: Vec<_> = std::env::args_os().collect();
+    let code = match CtlArgs::read(&line) {
         Ok(args) => {
             let printer = args.globals.printer;
             commands::execute(args).unwrap_or_else(|error| printer.error(&error))

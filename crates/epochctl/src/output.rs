@@ -21,7 +21,7 @@ pub(crate) enum Printer {
 }
 
 impl Printer {
-    /// Prints `json` on one line, or else `text`.
+    /// Prints `json` on one line if the format is JSON, and otherwise `text`.
     pub(crate) fn result<T: Display>(
         self,
         json: &impl Serialize,
@@ -31,8 +31,8 @@ impl Printer {
         print(self.render(json, text)?.as_bytes()).map(drop)
     }
 
-    /// As [`Self::result`], but a full pipe does not block the task, so the caller can cancel this.
-    /// Returns false if the pipe is closed.
+    /// Prints like [`Self::result`], but a full pipe does not block the task, so the caller can cancel
+    /// the call. Returns false if the pipe is closed.
     pub(crate) async fn line(self, json: &impl Serialize, text: String) -> CliResult<bool> {
         let line = self.render(json, || text)?;
         let printed = spawn_blocking(move || print(line.as_bytes())).await;
@@ -53,7 +53,8 @@ impl Printer {
         Ok(text + "\n")
     }
 
-    /// Prints `json` on one line, or else `bytes`: escaped for a terminal, unchanged otherwise.
+    /// Prints `json` on one line if the format is JSON, and otherwise `bytes`. The bytes are escaped
+    /// only if stdout is a terminal.
     pub(crate) fn raw(self, json: &impl Serialize, bytes: &[u8]) -> CliResult {
         if self == Self::Table && (bytes.is_empty() || !std::io::stdout().is_terminal()) {
             return print(bytes).map(drop);
@@ -73,7 +74,7 @@ impl Printer {
         match self {
             Self::Table => format!("error: {} [{}]", escape::line(&text), error.reason),
             Self::Json => {
-                // Not a map, which would sort the names.
+                // The object is formatted by hand, because a JSON map would sort the field names.
                 let reason = json!(error.reason);
                 let text = json!(text);
                 escape::json(&format!(r#"{{"reason":{reason},"message":{text}}}"#))
@@ -82,7 +83,8 @@ impl Printer {
     }
 }
 
-/// Prints a remark on stderr, without waiting for a reader. Users know these lines by `note:`.
+/// Prints a remark on stderr, without waiting for a reader. The line begins with `note:`, and the
+/// manual calls it a note.
 pub(crate) fn remark(text: impl Display) {
     stderr::send(format!("note: {}", escape::line(&text.to_string())));
 }
@@ -157,7 +159,7 @@ pub(crate) fn joined(items: impl IntoIterator<Item: ToString>, separator: &str) 
     items.join(separator)
 }
 
-/// A progress bar on stderr. It is hidden unless that is a terminal.
+/// A progress bar on stderr. The bar is hidden unless stderr is a terminal.
 pub(crate) fn progress_bar(template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template);
     ProgressBar::new(0).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))

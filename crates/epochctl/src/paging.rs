@@ -38,7 +38,7 @@ impl PagingArgs {
             all.extend(rows);
             left = left.saturating_sub(count);
             page = next;
-            // After an empty page, the loop might never end.
+            // Also stop after an empty page, or the loop might never end.
             if page.is_none() || left == 0 || count == 0 {
                 return Ok((all, page));
             }

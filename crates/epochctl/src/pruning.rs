@@ -15,19 +15,21 @@ use crate::output::{remark, table};
 use crate::paging::PagingArgs;
 use crate::{escape, times};
 
-/// How many scopes the text names. JSON has all.
+/// How many scopes the text output names. The JSON output has all of them.
 const SHOWN_SCOPES: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PruneArgs {
-    /// Only scopes that begin with this text, such as `jobs/`. Each should be used only once.
+    /// Only scopes that begin with this text, such as `jobs/`. Choose a prefix whose scopes are each
+    /// used for one job only.
     #[arg(long, required_unless_present = "intents_only", value_parser = prefix)]
     prefix: Option<String>,
-    /// Remove a fence that was unused for this long, such as 30d. Choose more than your latest retry.
+    /// Remove a fence that was unused for this long, such as 30d. Choose more than the delay of your
+    /// job queue's latest retry.
     #[arg(long, visible_alias = "older-than", value_name = "DURATION", value_parser = positive)]
     #[arg(required_unless_present = "intents_only")]
     after: Option<Duration>,
-    /// Keep every fence, and only drop expired intents. Without --prefix, it covers all scopes.
+    /// Keep every fence, and only drop expired intents. Without --prefix, this covers all scopes.
     #[arg(long, conflicts_with = "after")]
     intents_only: bool,
     /// Make the changes.
@@ -46,7 +48,8 @@ fn prefix(text: &str) -> Result<String, String> {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct IntentAgeArg {
-    /// For how long an intent is replayed, for all scopes and writers. At first: 7d.
+    /// How long a repeated write with the same intent id is recognised, for all scopes and writers. A
+    /// new store uses 7d.
     #[arg(long, value_name = "DURATION", value_parser = intent_age)]
     pub(crate) intent_age: Option<IntentLifetime>,
 }
@@ -56,7 +59,8 @@ fn intent_age(text: &str) -> Result<IntentLifetime, String> {
 }
 
 impl PruneArgs {
-    /// Completes the request with what only the cluster knows.
+    /// Builds the prune's request. The cluster supplies its id, its incarnation and the scopes that are
+    /// held.
     pub(crate) async fn ask_cluster(self, cli: &Globals) -> CliResult<Prune> {
         let client = cli.client()?;
         let prefix = self.prefix.unwrap_or_default();
@@ -69,7 +73,7 @@ impl PruneArgs {
         };
         let malformed =
             || CliError::local("the cluster's answer is malformed", "check the endpoints");
-        // Before the list, so that a grant which the list misses is above the floor.
+        // Read the time before the list, so that a grant which the list misses is above the floor.
         let now_s = epoch_clock::unix_ms() / 1_000;
         let chain = SuppliedChain::fetch(&client, 0).await.map_err(unknown)?;
         let terms = chain.bundles.last().ok_or_else(malformed)?.bundle().terms();
@@ -107,7 +111,7 @@ impl PruneArgs {
     }
 }
 
-/// Fails afterwards if a fence could not be read.
+/// Prints the report, and then fails if any fence could not be read.
 pub(crate) fn print_report(cli: &Globals, prune: &Prune, report: &Pruned) -> CliResult {
     let mut json = json!(report);
     json["dry_run"] = prune.is_dry_run.into();

@@ -11,15 +11,16 @@ use rusqlite::{Connection, OpenFlags};
 
 use crate::args::Globals;
 
-/// In WAL mode even a reader creates the files `-wal` and `-shm`, which could lock the database's
-/// owner out. If one is missing, nobody shares the database, so it is read without them.
+/// Opens the database read-only. In WAL mode, even a reader creates the files `-wal` and `-shm`, which
+/// could lock the database's owner out. If either file is missing, no other process has the database
+/// open, so it is read without creating them.
 pub(crate) fn open_to_read(cli: &Globals, path: &Path) -> Result<Connection, Box<dyn Error>> {
     let path = path.canonicalize()?;
     let is_wal = header(&path)?[19] == 2;
     let lacks = |end| is_wal && !Path::new(&format!("{}{end}", path.display())).exists();
     let (options, locking) = match (lacks("-wal"), lacks("-shm")) {
         (true, _) => ("immutable=1", "NORMAL"),
-        // This keeps the log's index in memory, and takes no lock.
+        // These options keep the WAL's index in memory, and take no lock.
         (false, true) => ("vfs=unix-none", "EXCLUSIVE"),
         (false, false) => ("", "NORMAL"),
     };
@@ -32,7 +33,8 @@ pub(crate) fn open_to_read(cli: &Globals, path: &Path) -> Result<Connection, Box
     Ok(connection)
 }
 
-/// It creates no database: a mistyped path would take settings that no writer reads.
+/// Opens an existing database for writing. It never creates one: after a mistyped path, the settings
+/// would go to a file that no writer reads.
 pub(crate) fn open_to_write(cli: &Globals, path: &Path) -> Result<Connection, Box<dyn Error>> {
     let path = path.canonicalize()?;
     header(&path)?;

@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Sender, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-/// How many lines can wait for a reader. Further ones are dropped.
+/// How many lines can wait for a reader. Further lines are dropped.
 const LINES_MAX: usize = 64;
 
 /// How long [`flush`] waits for a reader.

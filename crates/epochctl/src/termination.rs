@@ -4,7 +4,8 @@ use epochctl_supervisor::signals::CaughtSignals;
 
 use crate::exit::CliResult;
 
-/// From now on, a terminating signal runs `cleanup` and ends the process, even if it is blocked.
+/// Installs a handler: a terminating signal runs `cleanup` and ends the process, even while the
+/// command's own task is blocked.
 #[expect(clippy::exit, reason = "stands in for the signal's own action")]
 pub(crate) fn before_termination(cleanup: impl FnOnce() + Send + 'static) -> CliResult {
     let mut signals = CaughtSignals::terminating()?;

@@ -1,6 +1,5 @@
 //! Fixtures that the tests of several modules share.
 
-use clap::Parser as _;
 use epoch_core::{BundleKey, FirstTerms, RootKey, SignedBundle, SigningKey};
 use tempfile::NamedTempFile;
 
@@ -11,7 +10,8 @@ pub(crate) const NOW_S: u64 = 1_767_225_600;
 
 /// Parses arguments that are separated by single spaces.
 pub(crate) fn parse(line: &str) -> Result<CtlArgs, clap::Error> {
-    CtlArgs::try_parse_from(std::iter::once("epochctl").chain(line.split(' ')))
+    let words = std::iter::once("epochctl").chain(line.split(' '));
+    CtlArgs::read(&words.map(Into::into).collect::<Vec<_>>())
 }
 
 /// A temporary file and its path.
@@ -31,7 +31,7 @@ pub(crate) fn bundle_key(node: u64, secret: u8, since_s: u64) -> BundleKey {
     BundleKey { node, key, since_s }
 }
 
-/// Root keys of one cluster. The fixtures use secret 100.
+/// A root key of the test cluster. The other fixtures use `secret` 100.
 pub(crate) fn root(secret: u8) -> RootKey {
     let cluster = "018f4d1c-0000-7000-8000-00000000000a".parse().unwrap();
     let incarnation = "018f4d1c-0000-7000-8000-000000000001".parse().unwrap();

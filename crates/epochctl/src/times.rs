@@ -18,12 +18,12 @@ pub(crate) fn granted(epoch: Option<u64>) -> String {
     or_dash(&epoch.map(|epoch| moment(epoch_time::ms_of(epoch.get()), epoch_clock::unix_ms())))
 }
 
-/// Rounds up to whole milliseconds, as the API requires.
+/// Converts a duration for the API, which requires whole milliseconds. It rounds up.
 pub(crate) fn to_api(given: Duration) -> prost_types::Duration {
     duration::from_ms(duration::ceil_ms(given))
 }
 
-/// A duration of the API as text, or a dash.
+/// Formats a duration from the API, or a dash if there is none.
 pub(crate) fn from_api(given: Option<prost_types::Duration>) -> String {
     let ms = given.as_ref().and_then(duration::to_ms);
     or_dash(&ms.map(Duration::from_millis).map(human))
@@ -48,7 +48,8 @@ pub(crate) fn parse_ms(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses a past time as people type it, into the milliseconds that it covers. Without a zone, it is local.
+/// Parses a past time as people type it, into the range of milliseconds that it covers. A time without
+/// a zone is local.
 pub(crate) fn typed_ms(text: &str) -> Result<RangeInclusive<u64>, String> {
     if let Some(name) = std::env::var("TZ")
         .ok()
@@ -61,7 +62,7 @@ pub(crate) fn typed_ms(text: &str) -> Result<RangeInclusive<u64>, String> {
     typed::parse(text, &ZonedDateTime::now())
 }
 
-/// RFC 3339 in this machine's zone.
+/// Formats a time as RFC 3339, in this machine's zone.
 pub(crate) fn local(ms: u64) -> String {
     let time = Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX));
     match time.map(|time| (time, TimeZone::system().to_offset(time))) {
@@ -81,12 +82,12 @@ pub(crate) fn rfc3339(ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
-/// A time, and its distance from `now_ms`.
+/// Formats a time in UTC, followed by its distance from `now_ms`.
 pub(crate) fn moment(ms: u64, now_ms: u64) -> String {
     with_distance(&rfc3339(ms), ms, now_ms)
 }
 
-/// As [`moment`], in this machine's zone.
+/// Formats like [`moment`], but in this machine's zone.
 pub(crate) fn local_moment(ms: u64, now_ms: u64) -> String {
     with_distance(&local(ms), ms, now_ms)
 }
@@ -99,7 +100,7 @@ fn with_distance(time: &str, ms: u64, now_ms: u64) -> String {
     }
 }
 
-/// As [`moment`], for a time in seconds.
+/// Formats like [`moment`], but takes the time in seconds.
 pub(crate) fn moment_s(seconds: u64, now_ms: u64) -> String {
     moment(seconds.saturating_mul(1_000), now_ms)
 }

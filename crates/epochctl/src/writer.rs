@@ -13,7 +13,8 @@ use crate::exit::{CliError, CliResult};
 use crate::files;
 use crate::output::pairs;
 
-/// `run` fetches the bundles while its command starts. After 2 s, the command fetches them itself.
+/// How often to poll for the bundles, which `run` fetches while its command starts. After these 2 s,
+/// the command fetches them itself.
 const BUNDLE_POLLS: u32 = 400;
 const BUNDLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -25,8 +26,8 @@ pub(crate) struct WriterArgs {
     /// The certificate, or `@FILE`. Default: the one that `run` keeps in EPOCH_CERT_FILE.
     #[arg(long, value_name = "TEXT|@FILE")]
     pub(crate) certificate: Option<String>,
-    /// The trust bundles, as `key bundle` printed them. Default: those of `run`, or else fetched from
-    /// the endpoints.
+    /// The trust bundles, as `key bundle` printed them. Default: the bundles that `run` keeps, or else
+    /// fetched from the endpoints.
     #[arg(long, value_name = "FILE")]
     pub(crate) bundle: Option<String>,
     /// Accept only certificates of this cluster, as `key pin` prints it, and check their audience.
@@ -41,7 +42,7 @@ pub(crate) struct WriterArgs {
 pub(crate) struct FencedWriteArgs {
     #[command(flatten)]
     pub(crate) writer: WriterArgs,
-    /// Names this action, so that repeating it changes nothing, also under a later grant.
+    /// An id for this action, so that repeating it changes nothing, also under a later grant.
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     pub(crate) intent: Option<IntentId>,
     /// Write only if the scope is at this revision; 0 means before its first write. Default: any.
@@ -80,7 +81,8 @@ impl WriterArgs {
         })
     }
 
-    /// Uses the bundles of `--bundle`, or else those of `run`, or else those of the cluster.
+    /// Verifies the token under the bundles of `--bundle`, or else those that `run` keeps, or else
+    /// those fetched from the cluster.
     async fn verify_token(
         &self,
         cli: &Globals,
@@ -124,7 +126,7 @@ impl WriterArgs {
         }
     }
 
-    /// Without a pin, the cluster that gave the certificate is trusted for its keys as well.
+    /// Builds the verifier. Without `--pin`, it trusts the root key that the chain itself names.
     fn verifier(&self, chain: &SuppliedChain) -> CliResult<Verifier> {
         let pin = self.pin.clone().map_or_else(|| chain.own_pin(), Ok)?;
         let verifier = Verifier::pinned(chain.trust_at(&pin, epoch_clock::unix_ms())?);
@@ -163,7 +165,8 @@ impl VerifiedWriter {
         };
         match args.verify(cli).await {
             Ok(writer) => Ok((writer.certificate.scope() == scope).then_some(writer)),
-            // Another scope's reader does not depend on this grant.
+            // The command reads another scope than the one that `run` holds, so an error with this
+            // grant does not matter.
             Err(_) if std::env::var("EPOCH_SCOPE").is_ok_and(|own| own != scope.as_str()) => {
                 Ok(None)
             }

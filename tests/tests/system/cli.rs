@@ -1,6 +1,7 @@
 //! `epochctl` against a running cluster: each command's flags, result and exit codes.
 
 mod history;
+mod newcomer;
 mod records;
 mod sessions;
 mod usage;

@@ -4,11 +4,12 @@ use epoch_core::{AttemptNumber, Task, TaskAttempt};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AttemptFlags {
-    /// The name that all attempts of this job share, and no other job, such as its queue and id.
+    /// The job's name, such as its queue and id. All attempts of the job share this name, and no other
+    /// job may use it.
     #[arg(long, requires = "attempt", value_name = "NAME")]
     task: Option<Task>,
-    /// Which attempt of the task this is, from 1. It ends all lower attempts at once, and is refused if
-    /// a higher one has begun. If your job system counts from 0, add 1.
+    /// Which attempt of the task this is, from 1. This attempt ends all lower attempts at once, and is
+    /// refused if a higher attempt has begun. If your job system counts from 0, add 1.
     #[arg(
         long,
         requires = "task",
@@ -19,6 +20,12 @@ pub(crate) struct AttemptFlags {
 }
 
 impl AttemptFlags {
+    pub(crate) fn remark_on_task_name(&self) {
+        if let Some(task) = &self.task {
+            super::remark_if_slip("task", task.as_str());
+        }
+    }
+
     pub(crate) fn given(&self) -> Option<TaskAttempt> {
         Some(TaskAttempt {
             task: self.task.clone()?,

@@ -5,19 +5,21 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Client, Endpoint, EndpointError, Options, Tls, Token};
-use epoch_core::error_chain;
+use epoch_core::{error_chain, path_unless_secret};
 
 use crate::exit::{CliError, CliResult};
 use crate::output::{Printer, remark};
 use crate::{files, times};
 
-/// More than any certificate chain or set of CAs takes.
+/// The most that is read of a PEM file. Every certificate chain or set of CAs is smaller.
 const PEM_BYTES_MAX: usize = 1 << 20;
 
-/// The files named here are read only when a command connects, so offline commands need none.
+/// The options that every command accepts. Their files are read only when a command connects, so an
+/// offline command works without them.
 #[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Connection and output")]
 pub(crate) struct Globals {
-    /// Client addresses of the nodes, with https:// if they use TLS. Any one is enough to find the
+    /// Client addresses of the nodes, with https:// if they use TLS. One address is enough to find the
     /// leader.
     #[arg(long, global = true, env = "EPOCHCTL_ENDPOINTS", value_parser = endpoints)]
     #[arg(value_name = "HOST:PORT,…", default_value = LOCAL_ENDPOINTS)]
@@ -28,6 +30,10 @@ pub(crate) struct Globals {
     #[arg(value_enum, value_name = "OUTPUT", default_value = "table")]
     pub(crate) printer: Printer,
 
+    /// Short for --output json.
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+
     /// How long a call may take, including retries.
     #[arg(long, global = true, value_parser = super::values::positive, value_name = "DURATION", default_value = "10s")]
     pub(crate) deadline: Duration,
@@ -37,20 +43,23 @@ pub(crate) struct Globals {
     #[arg(long, global = true, env = "EPOCHCTL_CA", value_name = "FILE")]
     ca: Option<PathBuf>,
 
-    /// This client's certificate and its chain (PEM). Needs --key. New connections use renewed files.
+    /// This client's certificate and its chain (PEM). Needs --key. If the files are renewed, new
+    /// connections use the new certificate.
     #[arg(long, global = true, env = "EPOCHCTL_CERT", value_name = "FILE")]
     cert: Option<PathBuf>,
 
     /// The certificate's private key (PEM).
     #[arg(long, global = true, env = "EPOCHCTL_KEY", value_name = "FILE")]
+    #[arg(hide_env_values = true)]
     key: Option<PathBuf>,
 
     /// A file with a bearer token to send with every call. If the file changes, the new token is used.
     #[arg(long, global = true, env = "EPOCHCTL_TOKEN_FILE", value_name = "FILE")]
+    #[arg(hide_env_values = true)]
     token_file: Option<PathBuf>,
 
-    // A command may make several clients, and a pipe can be read only once. Both values follow
-    // changes of regular files by themselves.
+    // The credentials are cached, because a command may create several clients, and a pipe can be read
+    // only once. `Tls` and `Token` reload a regular file by themselves when it changes.
     #[arg(skip)]
     loaded_tls: OnceLock<Tls>,
     #[arg(skip)]
@@ -70,7 +79,8 @@ fn endpoints(text: &str) -> Result<EndpointList, EndpointError> {
 }
 
 impl Globals {
-    /// A client for all endpoints. If none is reachable, it prints once why the command is slow.
+    /// Creates a client for all endpoints. If no endpoint is reachable, one note says why the command
+    /// is slow.
     pub(crate) fn client(&self) -> CliResult<Client> {
         let client = self.connect(self.endpoints())?;
         let unreachable = client.unreachable();
@@ -149,8 +159,10 @@ impl Globals {
             return Ok(Some(token.clone()));
         }
         let token = Token::from_file(path).map_err(|error| {
-            let why = error_chain(&error);
-            CliError::usage(format!("{}: {why}", path.display()), "check --token-file")
+            let message = format!("{}: {}", path_unless_secret(path), error_chain(&error));
+            let next_step =
+                "--token-file and EPOCHCTL_TOKEN_FILE take the name of a file that holds the token";
+            CliError::usage(message, next_step)
         })?;
         Ok(Some(self.loaded_token.get_or_init(|| token).clone()))
     }

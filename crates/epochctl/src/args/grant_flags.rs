@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use super::values::up_to_a_day;
 
+/// How long `--wait` queues if it has no value: the longest wait that a cluster accepts.
+pub(super) const WAIT_WITHOUT_VALUE: &str = "24h";
+
 /// The options that `acquire` and `run` share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AcquireFlags {
-    /// How long to queue, first come, first served, if the scope is held: up to 24h. Default: do not
-    /// wait.
+    /// If the scope is held, queue for it, first come, first served. DURATION limits the wait; its
+    /// default and maximum is 24h. Without this flag, the command fails at once.
     #[arg(long, value_parser = up_to_a_day, value_name = "DURATION")]
+    #[arg(num_args = 0..=1, default_missing_value = WAIT_WITHOUT_VALUE)]
     pub(crate) wait: Option<Duration>,
     /// How long the scope stays blocked after this grant expires: up to 24h.
     #[arg(long, value_parser = up_to_a_day, value_name = "DURATION")]
@@ -19,7 +23,7 @@ pub(crate) struct AcquireFlags {
     pub(crate) metadata: String,
     #[command(flatten)]
     pub(crate) signed: SignaturesArg,
-    /// A resource that the certificate is for. May be repeated.
+    /// The name of a resource that the certificate is meant for. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) audience: Vec<String>,
 }

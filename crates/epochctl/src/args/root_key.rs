@@ -12,7 +12,7 @@ pub(crate) struct RootKeyArg {
     pub(crate) root: String,
 }
 
-/// Errors never repeat the file's contents.
+/// Reads the root key from `file`. Errors never quote the file's contents.
 pub(crate) fn read_root_key(file: &str) -> CliResult<RootKey> {
     let content = files::read_named(file, "root key", ROOT_KEY_BYTES_MAX)?;
     RootKey::from_json(&content).map_err(|error| {

@@ -1,5 +1,5 @@
 //! Session ids and hashes as arguments. A session id is a bearer secret, and clap repeats the values
-//! that it refuses. So clap accepts any text for these, and they are parsed afterwards.
+//! that it refuses. So clap accepts any text for these arguments, and this module parses it afterwards.
 
 use std::fmt;
 
@@ -38,7 +38,7 @@ impl Redacted {
     }
 }
 
-/// Checks a session id, and returns it as the API takes it.
+/// Validates a session id, and returns it in the API's form. `give` begins the error's next step.
 fn session_id(given: Option<&Redacted>, give: &str) -> CliResult<String> {
     let next_step = format!("{give} SESSION_ID, or set EPOCHCTL_SESSION");
     let Some(Redacted(text)) = given else {
@@ -55,7 +55,7 @@ fn session_id(given: Option<&Redacted>, give: &str) -> CliResult<String> {
 /// The session in which a command acts.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SessionFlag {
-    /// The session's id, as `session open` printed it. It is a secret, and other users can see
+    /// The session's id, as `session open` printed it. The id is a secret, and other users can see
     /// arguments: prefer the environment variable.
     #[arg(long, env = "EPOCHCTL_SESSION", hide_env_values = true)]
     #[arg(value_name = "SESSION_ID")]
@@ -71,7 +71,7 @@ impl SessionFlag {
 /// The session that a command is about.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SessionPositional {
-    /// The session's id. It is a secret, and other users can see arguments: prefer the environment
+    /// The session's id. The id is a secret, and other users can see arguments: prefer the environment
     /// variable.
     #[arg(env = "EPOCHCTL_SESSION", hide_env_values = true)]
     session_id: Option<Redacted>,

@@ -1,11 +1,11 @@
-//! Prints clap's errors. They repeat the refused argument, which may hold a secret or control
+//! Prints clap's errors safely. They quote the refused argument, which may hold a secret or control
 //! characters.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
-use epoch_core::SessionId;
+use epoch_core::{SessionId, looks_secret};
 
 use crate::escape;
 use crate::exit::USAGE;
@@ -16,6 +16,7 @@ pub(crate) fn usage_error(mut error: clap::Error) -> ExitCode {
         let usage = without_global_options(&usage.to_string());
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage.into()));
     }
+    hide_unexpected_secret(&mut error);
     let args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let line = args.collect::<Vec<_>>().join(" ");
     let is_harmless = session_ids(&line)
@@ -32,7 +33,23 @@ pub(crate) fn usage_error(mut error: clap::Error) -> ExitCode {
     ExitCode::from(USAGE)
 }
 
-/// clap lists options that come from the environment as if they were required.
+/// Hides a token or a key that clap has found in an unexpected place. A PEM key always is in such a
+/// place: it begins with dashes, so clap takes it for an unknown flag.
+fn hide_unexpected_secret(error: &mut clap::Error) {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+        if matches!(error.get(kind), Some(ContextValue::String(word)) if looks_secret(word)) {
+            let tip = "flags such as --token-file, --key and --root take the name of a file";
+            error.insert(kind, ContextValue::String("<a secret>".to_owned()));
+            error.insert(
+                ContextKind::Suggested,
+                ContextValue::StyledStrs(vec![tip.into()]),
+            );
+        }
+    }
+}
+
+/// Removes the global options from a usage line. clap lists options that come from the environment as
+/// if they were required.
 fn without_global_options(usage: &str) -> String {
     usage
         .replace(" --endpoints <HOST:PORT,…>", "")
@@ -48,7 +65,7 @@ fn session_ids(line: &str) -> impl Iterator<Item = &str> {
     parts.filter(|part| part.parse::<SessionId>().is_ok())
 }
 
-/// They may hold a password.
+/// The database URLs in a command line. Such a URL may hold a password.
 fn database_urls(line: &str) -> impl Iterator<Item = &str> {
     line.split(' ')
         .filter(|word| word.starts_with("postgres") && word.contains("://"))

@@ -10,10 +10,11 @@ use epoch_proto::v1;
 use epochctl_supervisor::signals::CaughtSignals;
 
 use self::settle::SentAcquire;
-use crate::args::{AcquireFlags, Globals, SessionFlag};
+use crate::args::{AcquireFlags, Globals, SessionFlag, remark_if_slip};
 use crate::commands::scope::position;
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
+use crate::not_granted::Wanted;
 use crate::output::{joined, pairs, remark};
 use crate::{files, times};
 
@@ -33,12 +34,12 @@ pub(crate) struct AcquireArgs {
     /// If the session already holds the scope, end that grant and take the next epoch.
     #[arg(long)]
     reissue: bool,
-    /// Repeating an id repeats the same acquire. Several scopes use consecutive ids from this one.
-    /// Default: generated from the time.
+    /// The request's id. Running the command again with the same id retries the same acquire. Several
+    /// scopes use consecutive ids from this one. Default: generated from the time.
     #[arg(long, value_name = "NUMBER")]
     request_id: Option<RequestId>,
-    /// Your highest certificate for the scope, or @FILE. If the cluster does not know its epoch, the
-    /// cluster's disks were rolled back, and it alerts its operators.
+    /// Your highest certificate for the scope, or @FILE. If the cluster does not know that epoch, its
+    /// disks were rolled back, and the cluster alerts its operators.
     #[arg(long, value_name = "CERTIFICATE")]
     seen: Option<String>,
 }
@@ -47,6 +48,9 @@ impl AcquireArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let id = self.request_id.map_or_else(request_id_now, Ok)?.get();
         let client = cli.client()?;
+        for scope in &self.scopes {
+            remark_if_slip("scope", scope.as_str());
+        }
         let sent = SentAcquire {
             client: &client,
             cancel: v1::CancelWaitRequest {
@@ -54,8 +58,11 @@ impl AcquireArgs {
                 session_id: self.session.id()?,
                 request_id: id,
             },
-            is_id_given: self.request_id.is_some(),
-            has_several_scopes: self.scopes.len() > 1,
+            wanted: Wanted {
+                scopes: &self.scopes,
+                wait: self.flags.wait,
+                has_request_id: self.request_id.is_some(),
+            },
         };
         let [scope] = &self.scopes[..] else {
             let request = self.request_for_many(&sent.cancel.session_id, id)?;
@@ -93,7 +100,7 @@ impl AcquireArgs {
     }
 
     fn request_for_many(
-        self,
+        &self,
         session_id: &str,
         request_id: u64,
     ) -> CliResult<v1::AcquireManyRequest> {
@@ -102,30 +109,32 @@ impl AcquireArgs {
             ("--seen", self.seen.is_some()),
             ("--wait", self.flags.wait.is_some()),
         ];
-        if let Some((flag, _)) = single_only.iter().find(|(_, is_given)| *is_given) {
-            let message =
-                format!("{flag} is for one scope: several are acquired at once or not at all");
-            return Err(CliError::usage(message, "leave it out, or name one scope"));
+        let given = single_only.iter().filter(|(_, is_given)| *is_given);
+        let flags = joined(given.map(|(flag, _)| flag), " and ");
+        if !flags.is_empty() {
+            let message = "several scopes are acquired at once or not at all";
+            let next_step = format!("leave out {flags}, or name one scope");
+            return Err(CliError::usage(message, next_step));
         }
         Ok(v1::AcquireManyRequest {
-            scopes: self.scopes.into_iter().map(String::from).collect(),
+            scopes: self.scopes.iter().map(Scope::to_string).collect(),
             session_id: session_id.to_owned(),
             request_id,
-            audience: self.flags.audience,
+            audience: self.flags.audience.clone(),
             lock_delay: self.flags.lock_delay.map(times::to_api),
-            metadata: self.flags.metadata,
+            metadata: self.flags.metadata.clone(),
             signatures: self.flags.signed.signatures,
         })
     }
 }
 
-/// Waits for a scope. A terminating signal cancels the wait, and gives the outer error.
+/// Waits for a scope. A terminating signal cancels the wait, and is reported as the outer error.
 async fn wait_until_signal(
     client: &Client,
     request: v1::AcquireRequest,
     cancel: &v1::CancelWaitRequest,
 ) -> CliResult<Result<v1::Grant, Error>> {
-    // Catch signals before the wait exists, so that none can leave it behind.
+    // Catch signals before the wait exists, so that no signal can leave the wait in the queue.
     let mut signals = CaughtSignals::terminating()?;
     tokio::select! {
         biased;
@@ -141,7 +150,11 @@ async fn wait_until_signal(
 fn interrupted(cancelled: Option<Result<(), Error>>, wait: &v1::CancelWaitRequest) -> CliError {
     let message = format!("the wait for {} was interrupted", wait.scope);
     let why = match cancelled {
-        Some(Ok(())) => return CliError::refused(Reason::WaitCancelled, message),
+        Some(Ok(())) => {
+            return CliError::refused(Reason::WaitCancelled, message).with_next_step(
+                "it has left the queue, and its --request-id cannot be used again",
+            );
+        }
         Some(Err(error)) if matches!(error.kind(), ErrorKind::Refused(_)) => {
             let message = format!("{message}; cancelling it was refused: {error}");
             return CliError {
@@ -177,7 +190,7 @@ fn grant_text(grant: &v1::Grant) -> String {
     ])
 }
 
-/// The time in microseconds, so that the id rises from one invocation to the next.
+/// A request id from the time in microseconds, so that ids rise from one invocation to the next.
 fn request_id_now() -> CliResult<RequestId> {
     let us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
     RequestId::new(u64::try_from(us).unwrap_or(u64::MAX)).map_err(|error| {

@@ -10,7 +10,7 @@ use crate::times;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AuditArgs {
-    /// List denied calls instead, as far as the answering node remembers them.
+    /// List denied calls instead, as far as the answering node still has them.
     #[arg(long)]
     denials: bool,
     #[command(flatten)]

@@ -26,8 +26,8 @@ pub(crate) enum BackupCommand {
         /// A new file, or `-` for stdout. An existing file is never overwritten. Keep the backup
         /// secret: it holds session ids.
         file: PathBuf,
-        /// If the quorum is lost: save what the most advanced of the endpoints has, and say how old
-        /// that is. It may lack acknowledged writes.
+        /// Without a quorum, save the state of the most advanced endpoint, and say how old it is. Such
+        /// a backup may lack acknowledged writes.
         #[arg(long)]
         stale: bool,
     },
@@ -54,8 +54,8 @@ impl BackupCommand {
     }
 }
 
-/// Nothing is written until the whole backup is checked. Meanwhile it is in memory, where its state
-/// takes several times as much.
+/// Downloads and checks the whole backup before it writes anything. Meanwhile the backup is in memory,
+/// together with its decoded state, which is several times as large.
 async fn save(cli: &Globals, path: &Path, stale: bool) -> CliResult {
     let target = BackupTarget::open(path)?;
     let (acknowledged, parts) = if stale {
@@ -103,7 +103,7 @@ async fn download(mut parts: epoch_client::Backup) -> CliResult<Arc<[u8]>> {
     Ok(bytes.into())
 }
 
-/// What an intact backup holds. The names are stable.
+/// What an intact backup holds. The field names are a stable interface.
 #[derive(Debug, Serialize)]
 struct BackupStatus {
     cluster_id: String,
@@ -111,7 +111,7 @@ struct BackupStatus {
     index: u64,
     /// The cluster's time, in milliseconds since 1970.
     time_ms: u64,
-    /// How long ago that was, by this machine's clock.
+    /// The backup's age, by this machine's clock.
     age_ms: u64,
     hash: String,
     bytes: u64,

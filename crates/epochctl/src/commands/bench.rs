@@ -20,9 +20,10 @@ use crate::exit::{CliError, CliResult};
 use crate::local_run::{create_folder, find_program, unwritable};
 use crate::output::{aligned, remark};
 
-/// Keeps a run within the 24 h of its sessions, which get no keepalives.
+/// The longest measurement. It keeps a run within the 24 h TTL of its sessions, which get no
+/// keepalives.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
-/// With more, no cluster starts within the time that the bench waits.
+/// The longest added delay. With a longer delay, no cluster starts before the bench gives up waiting.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -37,28 +38,29 @@ pub(crate) struct BenchArgs {
     /// What to measure. Default: all shapes, which takes about an hour beside etcd.
     #[arg(value_name = "SHAPE", value_delimiter = ',', value_parser = shape(), ignore_case = true)]
     shapes: Vec<Shape>,
-    /// Run the same shapes on other systems too, such as etcd,postgres. postgres is a lease table
-    /// with a synchronous standby, and for job also without one.
+    /// Run the same shapes on other systems too, such as etcd,postgres. postgres is a lease table with
+    /// a synchronous standby; the shape job also runs without the standby.
     #[arg(long, value_name = "SYSTEM", value_delimiter = ',', ignore_case = true)]
     against: Vec<Against>,
-    /// Run only these cases of acquire, as for a profile. Default: both kinds.
+    /// Run the shape acquire with only this kind of call, for example to profile it. Default: both
+    /// kinds.
     #[arg(long, value_name = "KIND", value_parser = calls())]
     calls: Option<Calls>,
-    /// Measure briefly, and by default only the main shapes, three times.
+    /// Measure briefly. The defaults then are the main shapes only, and three repetitions.
     #[arg(long)]
     quick: bool,
-    /// Run only what the report's scorecard needs, and all of job.
+    /// Run only what the report's scorecard needs, and all cases of the shape job.
     #[arg(long, conflicts_with = "quick")]
     scorecard: bool,
     /// Numbers of clients, workers, waiters or watchers, such as 1,64. Default: each shape's own.
     #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 1_usize..=4_096))]
     clients: Vec<Counts<usize>>,
-    /// Numbers of held scopes for restart, memory and growth, such as 100k,1M. Default: each
-    /// shape's own. It can also lower hold's 1,000.
+    /// Numbers of held scopes for the shapes restart, memory and growth, such as 100k,1M. Default: each
+    /// shape's own. This flag can also lower the 1,000 scopes of the shape hold.
     #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 0_u64..=100_000_000))]
     held: Vec<Counts<u64>>,
-    /// How long each measurement lasts, after its warm-up; for steady, each of its ten periods.
-    /// Default: each shape's own.
+    /// How long each measurement lasts, after its warm-up; for the shape steady, each of its ten
+    /// periods. Default: each shape's own.
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
     /// How often each measurement is made. The report has the median, the lowest and the highest.
@@ -81,16 +83,19 @@ pub(crate) struct BenchArgs {
     /// The server to start. Default: the epochd beside this program, or on the PATH.
     #[arg(long, value_name = "FILE")]
     epochd: Option<PathBuf>,
-    /// The epochctl that installs job's guard, such as an older one. Default: this program.
+    /// The epochctl that installs the guard for the shape job, such as another version's. Default: this
+    /// program.
     #[arg(long, value_name = "FILE")]
     epochctl: Option<PathBuf>,
-    /// For job and hold, a Python that can import epochd and psycopg. Default: python3, if it can.
+    /// The Python for the shapes job and hold. It must be able to import epochd and psycopg. Default:
+    /// python3, if it has both.
     #[arg(long, value_name = "FILE")]
     python: Option<PathBuf>,
-    /// For job and hold, the Node.js to run. Default: node, if it is on the PATH.
+    /// The Node.js for the shapes job and hold. Default: node, if it is on the PATH.
     #[arg(long, value_name = "FILE")]
     node: Option<PathBuf>,
-    /// Its folder with the packages epochd and pg. Default: ./node_modules, if it has them.
+    /// The node_modules folder with the packages epochd and pg. Default: ./node_modules, if it has
+    /// them.
     #[arg(long, value_name = "DIR")]
     node_modules: Option<PathBuf>,
     /// The etcd to start; implies --against etcd. Default: beside this program, or on the PATH.
@@ -127,7 +132,7 @@ fn delay(text: &str) -> Result<Duration, String> {
     args::require(delay, delay <= DELAY_MAX, "it must be at most 5s")
 }
 
-/// Not /tmp by default, which many systems keep in memory.
+/// The folder for the nodes' data. The default is not /tmp, which many systems keep in memory.
 fn data_folder(given: Option<PathBuf>) -> CliResult<PathBuf> {
     let temporary = std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty());
     let folder = given.unwrap_or_else(|| temporary.unwrap_or("/var/tmp".into()).into());
@@ -192,16 +197,17 @@ impl BenchArgs {
         let ran = loop {
             tokio::select! {
                 ran = &mut running => break ran,
-                // Even after a second signal, wait: the bench kills its servers, which is quick.
+                // Keep waiting even after a second signal: the bench is killing its servers, which is
+                // quick.
                 _signal = signals.next() => interrupt.cancel(),
             }
         };
         let report = ran.map_err(|error| CliError::local(error, "report it"))?;
         if report.is_empty() {
-            // This fails if the folder has files, as it should.
+            // Remove the folder only if it is empty: `remove_dir` fails otherwise.
             drop(fs::remove_dir(&folder));
         } else {
-            // Printed first: the figures must survive a folder that has become unwritable.
+            // Print the report before storing it, so that the figures survive an unwritable folder.
             cli.printer.result(&report, || text(&report))?;
             store(&report, &folder)?;
         }
@@ -234,7 +240,7 @@ fn text(report: &Report) -> String {
     let mut parts = Vec::new();
     for table in report.tables() {
         let header = table.header.iter().map(|name| {
-            // A unit keeps its case: µs would look like ms.
+            // Leave the unit in lower case: in capitals, µs would look like ms.
             let (words, unit) = name.split_at(name.find('(').unwrap_or(name.len()));
             words.to_uppercase() + unit
         });

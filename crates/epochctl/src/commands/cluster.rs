@@ -15,9 +15,10 @@ use crate::output::{pairs, remark, remark_if_unknown, table};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum LeaderCommand {
-    /// Transfer the leadership. No session is lost, unless flushes take a good part of its TTL.
+    /// Transfer the leadership. No session is lost, unless disk flushes take a large part of a
+    /// session's TTL.
     Transfer {
-        /// The voter that is to lead. Default: the best candidate.
+        /// The id of the voter that should lead. Default: the best candidate.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         node: Option<u64>,
     },
@@ -40,14 +41,14 @@ impl LeaderCommand {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum VersionCommand {
-    /// Raise the format, by default by one, once every node can read it (for operators). This cannot be undone:
-    /// older versions can never read the cluster's data again.
+    /// Raise the format, by default by one, once every node can read it (for operators). This cannot be
+    /// undone: a program that does not know the new format can no longer read the cluster's data.
     ///
     /// Format 2 raises the limit of grants from 4 to 8 million. Format 3 adds the verb `metrics`.
-    /// Format 4 ends a large session piece by piece, so that it holds up no other. Format 5 orders
-    /// the record writes of a grant.
+    /// Format 4 ends a large session piece by piece, so that it delays no other session. Format 5
+    /// orders the record writes of a grant.
     Raise {
-        /// Raise it step by step, up to this format.
+        /// Raise the format step by step, up to this format.
         #[arg(long, value_name = "FORMAT", value_parser = clap::value_parser!(u32).range(1..=255))]
         to: Option<u32>,
     },
@@ -68,7 +69,8 @@ pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> C
             .max(status.format);
         let cannot_read =
             |node: &&v1::Node| node.formats.is_some_and(|formats| formats.highest < format);
-        // No step can be undone, so none is taken unless the last one is possible too.
+        // A raise cannot be undone. If some node cannot read the target format, request that format
+        // directly, so that the cluster refuses before any step is taken.
         let first = match status.nodes.iter().find(cannot_read) {
             Some(_) => format,
             None => status.format.saturating_add(1).min(format),
@@ -79,7 +81,7 @@ pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> C
                 .raise_format(v1::RaiseFormatRequest { format })
                 .await?;
         }
-        // The answer may be that to a repeat.
+        // If the call was retried, its answer may say that nothing was raised.
         answer.raised |= status.format < format;
         return cli.printer.result(&answer, || match answer.raised {
             true => format!("raised to format {format}"),

@@ -1,5 +1,5 @@
-//! `drill`: lists and runs drills, and checks their recordings, which the help and the messages call
-//! histories.
+//! `drill`: lists and runs drills, and checks their recordings. The help and the messages call a
+//! recording a history.
 
 mod results;
 mod run;
@@ -92,7 +92,8 @@ fn check(cli: &Globals, histories: &[PathBuf], report: Option<PathBuf>) -> CliRe
     results.print(cli)
 }
 
-/// Whether the path has a file with other content, as after `--report *.jsonl`.
+/// Whether `path` is a file that is neither empty nor a report. The shell expands `--report *.jsonl` to
+/// such a path.
 fn is_other_file(path: &Path) -> bool {
     let mut head = Vec::new();
     let read = |file: File| file.take(BEGINNING.len() as u64).read_to_end(&mut head);

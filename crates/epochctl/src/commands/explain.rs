@@ -31,13 +31,14 @@ struct CertificateSigner {
     retired: bool,
 }
 
-/// What the history has of a certificate's epoch. The names are stable.
+/// What the history records about a certificate's epoch. The field names are a stable interface.
 #[derive(Debug, Serialize)]
 struct Fate {
     finding: Finding,
     grant: Option<HistoryGrant>,
     next: Option<HistoryGrant>,
-    /// Whether no gap can hide an earlier successor.
+    /// Whether `next` is certainly the direct successor. A gap in the history could hide an earlier
+    /// one.
     next_is_certain: bool,
 }
 
@@ -115,7 +116,8 @@ enum Unverified {
     Invalid(VerifyError),
 }
 
-/// Verifies the token as of its issue, under all keys that a verified chain has had.
+/// Verifies the token at its time of issue, under every key in any bundle of the verified `chain`.
+/// Returns its signers.
 fn signers(
     token: &str,
     claims: &Claims,

@@ -15,24 +15,26 @@ use crate::exit::{CliError, CliResult};
 use crate::files;
 use crate::output::{pairs, remark};
 
-/// Far more than a ticket takes.
+/// The most that is read of a ticket's file. A ticket is far smaller.
 const TICKET_FILE_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Print the ticket that every node is started with. The first run makes its secret.
+    /// Print the ticket that every node is started with. The first run creates the secret that the
+    /// ticket derives from.
     Ticket(TicketArgs),
     /// Make the listed nodes the voters of one cluster, with TLS and permissions.
     ///
-    /// It does what is missing: forms the cluster, adds a waiting node, or renews server certificates.
-    /// It can be interrupted and run again, and never forms a second cluster with the same keys.
+    /// The command does only what is missing: it forms the cluster, adds a waiting node, or renews
+    /// server certificates. It can be interrupted and run again, and never forms a second cluster with
+    /// the same keys.
     Form(Box<FormArgs>),
 }
 
 #[derive(Debug, clap::Args)]
 struct KeysArg {
-    /// The folder with the cluster's keys, which no node may have. In a pod, kubernetes:NAME keeps
-    /// them in Secrets.
+    /// The folder with the cluster's keys. Keep it off the nodes. In a pod, kubernetes:NAME keeps the
+    /// keys in Secrets.
     #[arg(long, env = "EPOCHCTL_KEYS", value_name = "DIR")]
     keys: PathBuf,
 }
@@ -134,7 +136,7 @@ impl FormArgs {
         let report = |event| match event {
             Event::Changed(what) => {
                 remark(&what);
-                // The receiver outlives the run.
+                // The send cannot fail, because the receiver outlives this closure.
                 drop(done.send(what));
             }
             Event::Waiting(why) => remark(format!("waiting: {why}")),
@@ -173,7 +175,7 @@ impl From<FormError> for CliError {
     fn from(error: FormError) -> Self {
         match error {
             FormError::Unfinished(why) => Self::unavailable(format!("--wait is over: {why}"), "run this again to continue"),
-            // Its message ends with the next step.
+            // The refusal's message ends with the next step.
             FormError::Refused(refusal) => Self::usage(refusal, ""),
             FormError::Cluster(error) => match error.reason() {
                 Some(Reason::Unauthenticated | Reason::PermissionDenied) => Self::from(error)

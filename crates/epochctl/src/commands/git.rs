@@ -20,7 +20,8 @@ pub(crate) enum GitCommand {
     Push {
         #[command(flatten)]
         write: FencedWriteArgs,
-        /// How to print the result. Here, `-o` is git's option.
+        /// How to print the result. This command has no short form, because `-o` is git's
+        /// --push-option.
         #[arg(
             id = "output",
             long,
@@ -34,7 +35,7 @@ pub(crate) enum GitCommand {
     },
     /// Raise the scope's fence without a push: the barrier. Run it before you fetch or clone.
     Advance {
-        /// A remote's name or URL. Default: the one that `git push` takes.
+        /// A remote's name or URL. Default: the one that `git push` would use.
         remote: Option<String>,
         #[command(flatten)]
         barrier: BarrierArgs,
@@ -57,8 +58,9 @@ pub(crate) enum GitCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RepositoryArg {
-    /// On the server, the repository's folder. In a clone, a remote's name or URL; the server's hook
-    /// allows no change that way. Default: the remote that `git push` takes.
+    /// On the server, the repository's folder. In a clone, a remote's name or URL; if the server has
+    /// the guard's hook, changes from a clone are refused. Default: the remote that `git push` would
+    /// use.
     repository: Option<String>,
 }
 
@@ -97,7 +99,7 @@ async fn fenced_push(cli: &Globals, write: FencedWriteArgs, args: &GitPushArgs) 
     )
     .await?;
     let accepted = push.run(|| renewed(cli, &write.writer)).await?;
-    // Stdout is git's, for --porcelain.
+    // Stdout is reserved for git's own output, which --porcelain makes machine-readable.
     match cli.printer {
         Printer::Json => cli.printer.result(&accepted, String::new)?,
         Printer::Table if accepted.replayed => remark(revision_text(accepted.revision, true)),
@@ -123,7 +125,8 @@ async fn advance(cli: &Globals, remote: Option<&str>, args: &BarrierArgs) -> Cli
         Ok(git) => raise(git).await,
         Err(error) => Err(error.into()),
     };
-    // The barrier comes before the clone, so there may be no repository here, or one of another kind.
+    // A barrier is raised before the clone, so the current folder may have no repository, or one with
+    // another hash function than the remote's. In those cases, push from a temporary repository.
     for hash in ["sha1", "sha256"] {
         if remote.is_some()
             && let Err(error) = &result

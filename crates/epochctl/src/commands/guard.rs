@@ -1,6 +1,6 @@
-//! `guard`: installs and operates the PostgreSQL guard. The SQL functions do the work.
-//! `guard git` is in [`git`], and the hook that it installs in [`git_hook`].
-//! What it does for a SQLite file is in [`sqlite`].
+//! `guard`: installs and operates the PostgreSQL guard. The SQL functions do the work. `guard git` is
+//! in [`git`], and the hook that it installs in [`git_hook`]. The subcommands for a SQLite file are in
+//! [`sqlite`].
 
 mod database;
 mod forget;
@@ -32,11 +32,12 @@ pub(crate) enum GuardCommand {
     Sql(SqlArgs),
     /// Install or upgrade the guard, and import the cluster's trust bundles. Safe to run again.
     Install(Box<install::InstallArgs>),
-    /// Show the guard, its tables and its problems. Exits with 1 if it refuses all writes, or
-    /// a table has lost its triggers. If the cluster answers, it also warns of an outdated trust bundle.
+    /// Show the guard, its tables and its problems. Exits with 1 if the guard refuses all writes, or if
+    /// a table has lost its triggers. If the cluster answers, the command also warns of an outdated
+    /// trust bundle.
     Status(DatabaseArgs),
-    /// Let the guard forget one-time scopes that begin with a prefix. It still refuses late writes
-    /// to them.
+    /// Let the guard forget one-time scopes that begin with a prefix. The guard still refuses late
+    /// writes to them.
     Forget(forget::ForgetArgs),
     /// List the refusals that writers have recorded, newest first.
     Refusals(RefusalsArgs),
@@ -44,7 +45,7 @@ pub(crate) enum GuardCommand {
     Overrides(OverridesArgs),
     /// Raise a scope's fence without a write: the barrier.
     Advance(AdvanceArgs),
-    /// Tell the guard which grants are current, so that none has to answer a challenge after a
+    /// Tell the guard which grants are current, so that no holder has to answer a challenge after a
     /// restore or a failover. Every grant that has ended is refused.
     Reseed(reseed::ReseedArgs),
     /// On a git server: make a repository verify certificates, and refuse plain pushes to protected

@@ -13,7 +13,7 @@ use crate::times;
 
 /// In a command under `run`, check whether it still holds its scope.
 ///
-/// Prints `held` and exits with 0, or prints `lost` and exits with 4. It reads a file that `run`
+/// Prints `held` and exits with 0, or prints `lost` and exits with 4. `held` reads a file that `run`
 /// writes, so it needs no network and no session. It also prints `lost` if `run` was killed, or was
 /// stopped or cut off from the cluster until the lease ended.
 #[derive(Debug, clap::Args)]

@@ -12,14 +12,15 @@ use epoch_proto::v1;
 use serde::Serialize;
 
 use self::refusals::{RecordedRefusal, RefusalSources};
-use crate::args::Globals;
+use crate::args::{Globals, remark_if_prefix};
 use crate::commands::archive::ArchiveCommand;
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
 use crate::times;
 
 const LIMIT_DEFAULT: u32 = 100;
-/// More than clocks that are kept in time ever differ.
+/// How far the cluster's time may be ahead of this machine's before a note says so. Synchronised clocks
+/// never differ by that much.
 const AHEAD_MS_MAX: u64 = 5_000;
 
 #[derive(Debug, clap::Args)]
@@ -33,7 +34,7 @@ pub(crate) struct HistoryArgs {
 
 #[derive(Debug, Default, PartialEq, clap::Args)]
 struct HistoryQuery {
-    /// The scope. Default: all. Write `--` before one that is named like a command.
+    /// The scope. Default: all. Write `--` before a scope that is named like a subcommand.
     #[arg(conflicts_with = "prefix")]
     scope: Option<Scope>,
     /// The scopes that begin with this text, byte by byte.
@@ -59,19 +60,19 @@ struct HistoryQuery {
     /// The most grants to show, and the most refusals. Default: 100.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
-    /// Show what a node has, even without a quorum.
+    /// Show a node's local history, even without a quorum.
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
     sources: RefusalSources,
 }
 
-/// The names are stable.
+/// The result of `history`. The field names are a stable interface.
 #[derive(Debug, Serialize)]
 struct HistoryAnswer {
     #[serde(flatten)]
     found: search::FoundGrants,
-    /// Whether no other grant can match the query.
+    /// Whether the result is certain to have every grant that matches the query.
     complete: bool,
     /// The last grant before `--at`, if nobody held the scope then.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,7 +91,8 @@ impl HistoryArgs {
         match self.archive {
             None => self.query.run(cli).await,
             Some(command) if self.query == HistoryQuery::default() => command.run(cli).await,
-            // With clap's own check, `history -o json export` would read `export` as a scope.
+            // This conflict is checked here because, with clap's own check, `history -o json export`
+            // would read `export` as a scope.
             Some(_) => Err(CliError::usage(
                 "export, verify and keys take no scope and no filter",
                 "for a scope of such a name, end the line as in `-- export`",
@@ -122,7 +124,8 @@ impl HistoryQuery {
             let next_step = "swap them, or name the day, as in 'today 03:12'";
             return Err(CliError::usage("--until is before --since", next_step));
         }
-        // First, so that the grants include the one that caused each refusal.
+        // Read the refusals before the grants, so that the grants include the one that caused each
+        // refusal.
         let mut refusals = self.sources.read(cli).await?;
         let limit = self.limit.unwrap_or(LIMIT_DEFAULT) as usize;
         let mut answer = self.ask(&cli.client()?, limit).await?;
@@ -135,9 +138,8 @@ impl HistoryQuery {
                 "earlier refusals left out: {left_out}; raise --limit"
             ));
         }
-        let looks_like_prefix = |scope: &Scope| scope.as_str().ends_with(['/', '*', '%']);
-        if answer.grants().next().is_none() && self.scope.as_ref().is_some_and(looks_like_prefix) {
-            remark("SCOPE is one exact name; for all that begin with a text, give --prefix TEXT");
+        if let (Some(scope), None) = (&self.scope, answer.grants().next()) {
+            remark_if_prefix(scope, "give --prefix TEXT");
         }
         if self.stale {
             remark("this node may be behind: grants may be missing, and held ones may have ended");
@@ -159,7 +161,8 @@ impl HistoryQuery {
         let found = search::grants(client, request, limit).await?;
         let from_ms = self.since_ms().unwrap_or(0);
         let now_ms = found.list.now_ms;
-        // `--at now` is no mistake on a machine whose clock is ahead.
+        // Compare with the later of both clocks, so that `--at now` works on a machine whose clock is
+        // ahead.
         if from_ms > now_ms.max(epoch_clock::unix_ms()) {
             let now = times::local(now_ms);
             let message = format!("that time is in the future: the cluster's time is {now}");
@@ -188,7 +191,7 @@ impl HistoryQuery {
         })
     }
 
-    /// Set if the question is who held one scope at one time.
+    /// The scope and the time, if the query asks who held one scope at one time.
     fn instant(&self) -> Option<(&Scope, u64)> {
         let is_unfiltered = self.holder.is_none() && self.epoch.is_none();
         self.scope
@@ -197,7 +200,8 @@ impl HistoryQuery {
             .filter(|_| is_unfiltered && self.at.is_some())
     }
 
-    /// With `--at`, it also selects the refusals of the shown grants, and those during them.
+    /// Whether `refusal` matches the query. With `--at`, a refusal outside that time also matches if it
+    /// concerns a shown grant, or happened during one.
     fn selects(&self, refusal: &RecordedRefusal, answer: &HistoryAnswer) -> bool {
         let scope = refusal.scope.as_str();
         let holder = refusal.holder.as_deref();

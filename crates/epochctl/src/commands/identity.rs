@@ -8,16 +8,16 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{joined, or_dash, table};
 use crate::{beforehand, files, times};
 
-/// Leaves room for the rule in a request.
+/// The size limit of a key set or a CA. It leaves room in the request for the rest of the rule.
 const FILE_BYTES_MAX: usize = 56 << 10;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum IdentityCommand {
-    /// Add a rule, or replace the one of this name. A new issuer's keys come by discovery, unless
-    /// you give --keys.
+    /// Add a rule, or replace the rule of this name. A new issuer's keys are fetched by OIDC discovery,
+    /// unless you give --keys.
     #[command(alias = "add")]
     Put(Box<RuleArgs>),
-    /// Remove a rule. Its tokens are refused at once, so their sessions expire.
+    /// Remove a rule. The tokens that it accepted are refused at once, so their sessions expire.
     Remove {
         /// The rule's name.
         name: String,
@@ -36,25 +36,26 @@ pub(crate) struct RuleArgs {
     /// One of the tokens' `aud`. Choose a name that only this cluster uses.
     #[arg(long)]
     audience: String,
-    /// The tokens' `sub`. After the owner it may have a `*`, as in `repo:acme/*`. It needs no
-    /// owner if a --claim gives a GitHub id or a Keycloak role.
+    /// The tokens' `sub`. A `*` may follow the part that names the owner, as in `repo:acme/*`. The
+    /// pattern may omit the owner if a --claim gives a GitHub id or a Keycloak role.
     #[arg(long, value_name = "PATTERN")]
     subject: String,
     /// A further claim that must match; repeatable. Write a nested one as /outer/inner.
     #[arg(long = "claim", value_name = "CLAIM=PATTERN", value_parser = claim)]
     claims: Vec<v1::ClaimMatch>,
-    /// Whom the tokens stand for. To build it from claims, begin with the rule's name and a colon:
-    /// `NAME:{repository}`.
+    /// The principal that the tokens log in as. To build it from claims, begin with the rule's name and
+    /// a colon: `NAME:{repository}`.
     #[arg(long)]
     principal: String,
-    /// Use this JSON Web Key Set for all rules of the issuer, and never ask it. `-` is stdin.
-    /// If other rules have the issuer, only an existing rule can change the set, and one key must stay.
+    /// Use this JSON Web Key Set for all rules of the issuer, and never fetch the issuer's keys. `-` is
+    /// stdin. If other rules name the same issuer, only a rule that already exists can change the set,
+    /// and the new set must keep one of the old keys.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["issuer_ca", "discovery"])]
     keys: Option<String>,
     /// Fetch the issuer's keys, now and from now on, trusting only this CA (PEM).
     #[arg(long, value_name = "FILE")]
     issuer_ca: Option<String>,
-    /// Fetch the issuer's keys, now and from now on. It undoes an earlier --keys or --issuer-ca.
+    /// Fetch the issuer's keys, now and from now on. This flag undoes an earlier --keys or --issuer-ca.
     #[arg(long)]
     discovery: bool,
 }

@@ -18,7 +18,7 @@ use crate::{files, times};
 pub(crate) enum KeyCommand {
     /// List the nodes' signing keys and their states.
     List,
-    /// Have nodes create new signing keys. A new key signs once its bundle has been published for the
+    /// Make nodes create new signing keys. A new key signs once its bundle has been published for the
     /// maximum age. The old key verifies until all its certificates have expired.
     Rotate {
         /// Only this node. Default: all.
@@ -29,7 +29,8 @@ pub(crate) enum KeyCommand {
     Retire(retire::KeyRetireArgs),
     /// Print the pin for resources: the cluster's id and its root key.
     Pin {
-        /// Take it from the root key's file instead of the cluster. Then there is nothing to compare.
+        /// Derive the pin from the root key's file. Unlike a pin from the cluster, this one needs no
+        /// further check.
         #[arg(long, value_name = "FILE")]
         root: Option<String>,
     },

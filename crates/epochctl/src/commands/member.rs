@@ -14,7 +14,7 @@ use crate::{beforehand, escape};
 
 /// How often `replace` checks the new node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a finished command may wait for what it only needs for advice.
+/// How long a command that has succeeded may wait for data that it needs only for a note.
 const ADVICE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
@@ -28,27 +28,27 @@ pub(crate) enum MemberCommand {
         #[arg(value_name = "CLIENT,PEER,ADMIN", value_parser = addresses)]
         addresses: v1::AddMemberRequest,
     },
-    /// Make a learner that has caught up a voter.
+    /// Promote a learner that has caught up to a voter.
     Promote {
         /// The node's id.
         node: NodeId,
     },
-    /// Change a node's addresses. It keeps serving at the old ones until you restart it. Without a quorum,
-    /// use `epochd move`.
+    /// Change a node's addresses. The node keeps serving at the old addresses until you restart it.
+    /// Without a quorum, use `epochd move`.
     Update {
         /// The node's id.
         node: NodeId,
-        /// Its new host, which keeps the ports, or its three addresses, each as host:port.
+        /// The node's new host, if its ports stay. Otherwise its three addresses, each as host:port.
         #[arg(value_name = "HOST|CLIENT,PEER,ADMIN", value_parser = host_or_addresses)]
         addresses: v1::AddMemberRequest,
     },
-    /// Remove a node permanently. What it has signed stays valid until it expires.
+    /// Remove a node permanently. Certificates that the node has signed stay valid until they expire.
     Remove {
         /// The node's id.
         node: NodeId,
     },
-    /// Replace a node: add the new one, print its join token, wait until it has caught up, and give it the
-    /// old one's vote. If it is interrupted, run it again: it continues.
+    /// Replace a node: add the new one, print its join token, wait until it has caught up, and give it
+    /// the old one's vote. If the command is interrupted, run it again to continue.
     Replace {
         /// The old node's id.
         node: NodeId,
@@ -133,7 +133,8 @@ impl MemberCommand {
     }
 }
 
-/// The removal has succeeded, so a failure here only costs the advice.
+/// Advises retiring the removed node's keys if they are still trusted. The removal has succeeded, so
+/// errors are ignored.
 async fn advise_retirement(client: &Client, node: NodeId) {
     let listed = client.keys(v1::KeysRequest { current: false });
     let Ok(Ok(listed)) = tokio::time::timeout(ADVICE_WITHIN, listed).await else {
@@ -209,8 +210,8 @@ async fn promote(
     Ok(client.promote_member(request).await?)
 }
 
-/// The replacement for `old`. An interrupted `replace` may have added it already. If that node runs
-/// or votes, its join token is not printed again.
+/// Returns the id of the replacement for `old`, and adds that node unless an interrupted `replace` has
+/// added it. If the node already runs or votes, its join token is not printed again.
 async fn find_or_add(
     cli: &Globals,
     client: &Client,

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use self::delete::ObjectDeleteArgs;
 use self::put::ObjectPutArgs;
-use crate::args::Globals;
+use crate::args::{Globals, ListedPrefix};
 use crate::escape;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, progress_bar, remark, revision_text, table};
@@ -31,8 +31,8 @@ const TRANSFER_TEMPLATE: &str = "{elapsed:>4}  {bytes} read";
 pub(crate) enum ObjectCommand {
     /// Store an object, or a folder's files in one write, unless a later holder has reached the store.
     Put(ObjectPutArgs),
-    /// Read an object or a folder, and check the digests. It needs no grant; under `run`, it raises the
-    /// barrier first.
+    /// Read an object or a folder, and check the digests. Reading needs no grant. Under `run`, the
+    /// command first raises the scope's fence.
     Get {
         #[command(flatten)]
         read: ObjectReadArgs,
@@ -41,16 +41,17 @@ pub(crate) enum ObjectCommand {
         name: String,
         /// The file to create or replace, or a folder for it. Default: stdout. With --recursive, the folder.
         file: Option<PathBuf>,
-        /// Save each object KEY/PATH as FILE/PATH. All are of one revision.
+        /// Save each object KEY/PATH as FILE/PATH. All objects come from the same revision.
         #[arg(short, long, requires = "file")]
         recursive: bool,
     },
-    /// List a scope's objects. It needs no grant; under `run`, it raises the barrier first.
+    /// List a scope's objects. Reading needs no grant. Under `run`, the command first raises the
+    /// scope's fence.
     List {
         #[command(flatten)]
         read: ObjectReadArgs,
-        /// Only keys that begin with this.
-        prefix: Option<String>,
+        #[command(flatten)]
+        prefix: ListedPrefix,
     },
     /// Delete objects, or folders, in one write. The fence stays.
     Delete(ObjectDeleteArgs),
@@ -61,14 +62,16 @@ pub(crate) enum ObjectCommand {
         #[command(flatten)]
         barrier: BarrierArgs,
     },
-    /// Free the space of replaced, deleted and abandoned objects. Safe beside running writes.
+    /// Free the space of replaced, deleted and abandoned objects. This is safe while writes are
+    /// running.
     Sweep {
         #[command(flatten)]
         store: StoreUrl,
         /// Only this scope. Default: all, also under `run`.
         #[arg(long, allow_hyphen_values = true)]
         scope: Option<Scope>,
-        /// How long replaced and deleted objects stay, for readers that have begun. Default: 15m.
+        /// How long replaced and deleted objects stay, so that reads in progress can finish. Default:
+        /// 15m.
         #[arg(long, value_name = "DURATION", value_parser = epoch_proto::duration::parse)]
         grace: Option<Duration>,
     },
@@ -136,7 +139,7 @@ impl ObjectCommand {
                 Some(folder) if recursive => read.get_folder(cli, &name, &folder).await,
                 file => read.get(cli, &name.parse()?, file).await,
             },
-            Self::List { read, prefix } => read.list(cli, &prefix.unwrap_or_default()).await,
+            Self::List { read, prefix } => read.list(cli, &prefix.text()).await,
             Self::Prune { store, args } => {
                 let guard = store.open()?;
                 let prune = args.ask_cluster(cli).await?;
@@ -186,8 +189,9 @@ fn count_text(objects: u64) -> String {
     format!("{objects} {noun}")
 }
 
-/// Whether the caller's `put` would fail too, now and later. Such a reader can erase nothing, and
-/// needs no barrier. A failure that can pass, such as a full disk, must stop the read.
+/// Whether `error` means that the caller can never write to this store. Such a reader cannot overwrite
+/// anything, so it needs no barrier. A temporary failure, such as a full disk, must stop the read
+/// instead.
 fn bars_all_writes(error: &ObjectError) -> bool {
     match error {
         ObjectError::Unconditional { .. } | ObjectError::Denied(Denied::OtherCluster { .. }) => {
@@ -198,15 +202,16 @@ fn bars_all_writes(error: &ObjectError) -> bool {
 }
 
 impl ObjectReadArgs {
-    /// Raises the barrier if `run` holds the scope. Otherwise the previous holder could still change
-    /// what is read, and this holder's next write would erase that change.
+    /// Opens the store, and raises the scope's fence if `run` holds the scope. Otherwise the previous
+    /// holder could still change what is read, and this holder's next write would erase that change.
     async fn open(self, cli: &Globals) -> CliResult<(ObjectGuard, Scope)> {
         let guard = self.store.open()?;
         let scope = required_scope(self.scope)?;
         let Some(writer) = VerifiedWriter::of_run(cli, &scope).await? else {
             return Ok((guard, scope));
         };
-        // Looking first spares a grant's later reads the probe.
+        // Check the fence first, so that a grant's later reads skip `advance` and its probe of the
+        // store.
         let listing = guard.list(&scope).await?;
         if listing.is_none_or(|listing| !listing.state.is_at(&writer.certificate)) {
             match guard.advance(&scope, &writer.certificate).await {
@@ -319,7 +324,8 @@ fn described(key: &Key, object: &StoredObject) -> Value {
     })
 }
 
-/// It only improves an error's message, so a failure counts as no.
+/// Whether any object lies below `key`. The answer only improves an error's message, so a failure
+/// counts as no.
 async fn is_folder(guard: &ObjectGuard, scope: &Scope, key: &Key) -> bool {
     let prefix = format!("{}/", key.as_str().trim_end_matches('/'));
     let listing = guard.list(scope).await.ok().flatten();
@@ -327,8 +333,8 @@ async fn is_folder(guard: &ObjectGuard, scope: &Scope, key: &Key) -> bool {
     keys.any(|key| key.as_str().starts_with(&prefix))
 }
 
-/// In a folder, the file gets the key's last part as its name. A path that ends with a slash is a folder,
-/// and is created.
+/// The file in which to save `key`. If `path` is a folder, the file is named after the key's last part.
+/// A path that ends with a slash counts as a folder, and is created.
 fn target_file(key: &Key, path: PathBuf) -> CliResult<PathBuf> {
     if !path.is_dir() && !path.as_os_str().as_encoded_bytes().ends_with(b"/") {
         return Ok(path);
@@ -345,7 +351,8 @@ fn target_file(key: &Key, path: PathBuf) -> CliResult<PathBuf> {
     Ok(path.join(name))
 }
 
-/// Replaces a file only with a whole object, and keeps its mode and owners. A device or pipe is written to.
+/// Saves the download. An existing file is replaced only once the whole object has arrived, and keeps
+/// its mode and owners. A device or a pipe is written to directly.
 async fn save(download: &mut Download, path: &Path) -> CliResult {
     let failed = |error| crate::files::unwritable(CliError::local, "object", path, &error);
     let (mut file, draft) = match fs::metadata(path) {
@@ -380,7 +387,7 @@ async fn save(download: &mut Download, path: &Path) -> CliResult {
 }
 
 impl From<ObjectError> for CliError {
-    /// The message ends with the next step.
+    /// An `ObjectError`'s message ends with its next step, so none is added.
     fn from(error: ObjectError) -> Self {
         match (&error, error.reason()) {
             (ObjectError::Invalid(_) | ObjectError::Content(_), _) => Self::usage(error, ""),

@@ -14,21 +14,22 @@ use crate::paging::all_principals;
 use crate::{beforehand, times};
 
 const VERBS: [&str; 5] = ["acquire", "read", "revoke", "operate", "metrics"];
-/// These apply to the whole cluster.
+/// The verbs that apply to the whole cluster, and not to a prefix.
 const CLUSTER_WIDE: [&str; 2] = ["operate", "metrics"];
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PermissionCommand {
     /// Set a principal's verbs for the scopes under a prefix. Once any permission exists, every call
-    /// needs one.
+    /// needs a permission.
     Grant {
         #[command(flatten)]
         target: PermissionTarget,
-        /// acquire (includes records), read, revoke; with --all also operate and metrics.
+        /// The verbs: acquire (which includes writing records), read and revoke. With --all, also
+        /// operate and metrics.
         #[arg(long, required = true, value_parser = verb, value_delimiter = ',', value_name = "VERB,…")]
         verbs: Vec<String>,
     },
-    /// Remove a principal's verbs at a prefix. Its grants stay; its waits end.
+    /// Remove a principal's verbs at a prefix. The principal keeps its grants, but its waits end.
     Revoke(PermissionTarget),
     /// List the principals with their permissions, tokens and limits.
     List,
@@ -39,7 +40,7 @@ pub(crate) enum PermissionCommand {
     Token(token::TokenCommand),
 }
 
-/// A principal and its scopes. There is no default, because it would mean all scopes.
+/// A principal and its scopes. The scopes must be given, because a default would mean all scopes.
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("scopes").required(true)))]
 pub(crate) struct PermissionTarget {
@@ -58,19 +59,20 @@ pub(crate) struct PermissionTarget {
 pub(crate) struct LimitsArgs {
     #[command(flatten)]
     of: PrincipalArg,
-    /// Sessions at once.
+    /// The most sessions that the principal may have at once.
     #[arg(long, value_name = "NUMBER", group = "limit")]
     sessions: Option<u32>,
-    /// Grants at once.
+    /// The most grants that the principal may hold at once.
     #[arg(long, value_name = "NUMBER", group = "limit")]
     grants: Option<u32>,
-    /// Waits at once.
+    /// The most waits that the principal may have queued at once.
     #[arg(long, value_name = "NUMBER", group = "limit")]
     waits: Option<u32>,
-    /// Requests a second, at each node.
+    /// The most requests a second that the principal may send to each node.
     #[arg(long, value_name = "NUMBER", group = "limit")]
     rate: Option<u32>,
-    /// The size of its records, such as 64MiB. Default: half of the room that all others leave.
+    /// The total size of the principal's records, such as 64MiB. Default: half of the room that the
+    /// other principals leave.
     #[arg(long, value_name = "SIZE", group = "limit", value_parser = size)]
     record_bytes: Option<u64>,
     /// Remove all limits.
@@ -150,7 +152,8 @@ impl PermissionCommand {
     }
 }
 
-/// Removing nothing is an error, so that a misspelt name does not look like success.
+/// The error for a removal that found nothing. That is an error so that a misspelt name does not look
+/// like success.
 fn not_found(message: &str) -> CliError {
     CliError::refused(Reason::NotFound, message)
         .with_next_step("see `epochctl permission list` for what there is")

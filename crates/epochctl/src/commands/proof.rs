@@ -15,8 +15,9 @@ use crate::files;
 
 const BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 const END: &str = "-----END PRIVATE KEY-----";
-/// What precedes the 32 bytes of an Ed25519 private key in PKCS#8 (RFC 8410, section 7). Few
-/// libraries read the version that also holds the public key.
+/// What precedes the 32 bytes of an Ed25519 private key in PKCS#8 (RFC 8410, section 7). This is
+/// version 1 of the format, because few libraries read version 2, the one that also holds the public
+/// key.
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
@@ -94,7 +95,8 @@ impl ProofArgs {
     }
 }
 
-/// Every verifier would refuse a proof by a key that the certificate does not name.
+/// Fails unless the certificate names the key with this thumbprint. Every verifier would refuse a proof
+/// by another key.
 fn check_bound_to(certificate: &str, thumbprint: &str) -> CliResult {
     let claims = unverified_claims(certificate)
         .ok_or_else(|| CliError::usage("that is not a certificate", "check it"))?;
@@ -118,7 +120,7 @@ fn read_key(given: &str) -> CliResult<HolderKey> {
     HolderKey::from_pkcs8(&document).map_err(|error| refused(&error))
 }
 
-/// The 48 bytes make 64 characters: exactly one line of PEM.
+/// Encodes the key as PEM. Its 48 bytes of PKCS#8 make 64 characters, which is exactly one line.
 fn to_pem(secret: &[u8; 32]) -> String {
     let body = STANDARD.encode([&PKCS8_PREFIX[..], secret].concat());
     format!("{BEGIN}\n{body}\n{END}\n")
@@ -142,7 +144,8 @@ mod tests {
         let pem = to_pem(&[7; 32]);
         assert!(pem.lines().all(|line| line.len() <= 64));
         assert_eq!(read(&pem).unwrap(), key.thumbprint());
-        // `openssl genpkey -algorithm ed25519`; RFC 8410, section 10.3.
+        // This key is the example in RFC 8410, section 10.3. `openssl genpkey -algorithm ed25519`
+        // writes the same form.
         let openssl = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
         assert!(read(&format!("{BEGIN}\r\n{openssl}\r\n{END}\r\n")).is_ok());
         for bad in ["", BEGIN, &pem[1..], &format!("{BEGIN}\nAA==\n{END}")] {

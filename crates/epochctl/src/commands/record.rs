@@ -15,7 +15,8 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{remark, remark_if_unknown, revision_text};
 use crate::{files, times};
 
-/// More than a node accepts, so that the node reports the limit; bounded against endless input.
+/// The most that is read of a value, in case the input is endless. It is more than a node accepts, so
+/// that the node reports the real limit.
 const VALUE_BYTES_MAX: usize = 16 * 1_024;
 
 #[derive(Debug, clap::Subcommand)]
@@ -31,8 +32,8 @@ pub(crate) enum RecordCommand {
         /// A file whose bytes are the value.
         #[arg(long)]
         file: Option<PathBuf>,
-        /// The record expires after this time, from 1s to 365d, but not under a grant that is held
-        /// then. Default: never.
+        /// The record expires after this time, from 1s to 365d, or, if the scope is held then, when
+        /// that grant ends. Default: never.
         #[arg(long, value_name = "DURATION", value_parser = positive)]
         ttl: Option<Duration>,
     },
@@ -45,8 +46,8 @@ pub(crate) enum RecordCommand {
     Delete(RecordWriteArgs),
     /// List the records under a prefix, without their values.
     List(list::RecordListArgs),
-    /// Delete the records under a prefix. It acquires each scope for a moment, and skips those that
-    /// are held.
+    /// Delete the records under a prefix. The command briefly acquires each scope, and skips scopes
+    /// that are held.
     Clear(clear::RecordClearArgs),
 }
 
@@ -57,7 +58,7 @@ pub(crate) struct RecordWriteArgs {
     /// Write only if this is the current revision; 0 means no record. Default: any.
     #[arg(long, value_name = "NUMBER")]
     expected_revision: Option<u64>,
-    /// Names this action, so that repeating it changes nothing. Default: generated.
+    /// An id for this action, so that repeating it changes nothing. Default: generated.
     #[arg(long, value_name = "ID")]
     intent: Option<IntentId>,
 }
@@ -133,7 +134,7 @@ impl RecordWriteArgs {
     }
 }
 
-/// The intent id, and an error mapping that names it if the outcome is unknown.
+/// Returns the intent id, and a function for `map_err` that prints the id if the outcome is unknown.
 fn intent(given: Option<IntentId>) -> (String, impl FnOnce(epoch_client::Error) -> CliError) {
     let call_id = || format!("{CALL_ID_PREFIX}{}", uuid::Uuid::new_v4());
     let id = given.map_or_else(call_id, |id| id.to_string());

@@ -17,20 +17,29 @@ pub(crate) use self::args::RunArgs;
 use self::errors::{lost, not_started, ran_out, run_failed, watchdog_died};
 use self::replacement::unless_replaced;
 use self::session::{RELEASE_TIMEOUT, RunSession};
-use crate::args::Globals;
+use crate::args::{Globals, remark_if_slip};
 use crate::commands::session::remark_on_short_ttl;
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
 
 impl RunArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
+        if self.open_id.is_some() && self.holder.is_none() {
+            return Err(CliError::usage(
+                "an open id (--open-id or EPOCHCTL_OPEN_ID) needs the same holder after each restart, \
+                 and the default holder contains the process id",
+                "add --holder NAME",
+            ));
+        }
         let client = cli.client()?;
+        remark_if_slip("scope", self.scope.as_str());
+        self.attempt.remark_on_task_name();
         remark_on_short_ttl(self.ttl);
         let grace = GracePeriod::new(self.grace, self.ttl);
         if let Some(warning) = remarks::grace_warning(self.grace, self.ttl) {
             remark(warning);
         }
-        // Catch signals before anything is held, so that none kills `run` and orphans the command.
+        // Catch signals before anything is held, so that no signal kills `run` and orphans the command.
         let mut signals = CaughtSignals::terminating().map_err(run_failed)?;
         // USR1 and USR2 are discarded until there is a command.
         drop(CaughtSignals::user_defined().map_err(run_failed)?);
@@ -84,7 +93,8 @@ impl RunArgs {
             never = Box::pin(bundles::keep_current(&folder, client, grant)) => match never {},
             never = Box::pin(refresh_certificate(grant)) => match never {},
         };
-        // A loss outranks the exit code: the command's last work may have come after it.
+        // A loss takes precedence over the command's exit code: the command may have done its last work
+        // after the loss.
         let result = match grant.loss() {
             Some(loss) => Err(lost(grant, loss, self.open_id.is_some())),
             None if exit.ran_out => Err(ran_out(grant)),

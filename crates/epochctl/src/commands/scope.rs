@@ -4,7 +4,7 @@ use epoch_client::Client;
 use epoch_core::{Epoch, Holder, Reason, Scope};
 use epoch_proto::v1;
 
-use crate::args::{Globals, SignaturesArg};
+use crate::args::{Globals, ListedPrefix, SignaturesArg, remark_if_prefix};
 use crate::exit::{CliError, CliResult};
 use crate::output::{or_dash, pairs, remark_if_unknown, table};
 use crate::paging::{PagingArgs, remark_on_next_page};
@@ -22,6 +22,9 @@ pub(crate) struct GetArgs {
 impl GetArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let state = get(&cli.client()?, &self.scope, self.queue_limit.unwrap_or(0)).await?;
+        if !state.held {
+            remark_if_prefix(&self.scope, "run `epochctl list TEXT`");
+        }
         cli.printer.result(&state, || scope_text(&state))
     }
 }
@@ -66,13 +69,12 @@ fn scope_text(state: &v1::ScopeState) -> String {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
-    /// Only scopes that begin with this text, byte by byte.
-    #[arg(long, default_value = "")]
-    prefix: String,
+    #[command(flatten)]
+    prefix: ListedPrefix,
     /// Only scopes of this holder.
     #[arg(long)]
     holder: Option<Holder>,
-    /// The scopes that are in their lock delay, instead of the held ones.
+    /// List the scopes that are in their lock delay, instead of the held ones.
     #[arg(long, conflicts_with = "holder")]
     delayed: bool,
     #[command(flatten)]
@@ -82,7 +84,7 @@ pub(crate) struct ListArgs {
 impl ListArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let request = v1::ListRequest {
-            prefix: self.prefix,
+            prefix: self.prefix.text(),
             holder: self.holder.as_ref().map_or("", Holder::as_str).to_owned(),
             delayed: self.delayed,
             ..v1::ListRequest::default()
@@ -109,7 +111,7 @@ impl ListArgs {
     }
 }
 
-/// Several pages as one answer.
+/// Fetches the requested pages, and merges them into one answer.
 pub(crate) async fn list(
     client: &Client,
     request: v1::ListRequest,
@@ -143,8 +145,8 @@ pub(crate) struct RevokeArgs {
     /// that delay, and any grant made since the look-up.
     #[arg(long)]
     epoch: Option<Epoch>,
-    /// Burn an epoch even if the scope is free. Its certificate raises the fence of a resource that
-    /// was rolled back.
+    /// Issue a new epoch without a holder even if the scope is free. That epoch's certificate can raise
+    /// the fence of a resource that was rolled back.
     #[arg(long, conflicts_with = "epoch")]
     free: bool,
     #[command(flatten)]
@@ -185,7 +187,7 @@ impl RevokeArgs {
     }
 }
 
-/// A position as `verify` prints a certificate's, or a dash.
+/// Formats a log position as `verify` does, or a dash if there is none.
 pub(crate) fn position(position: Option<&v1::Position>) -> String {
     or_dash(&position.map(|position| epoch_core::Position {
         group: position.group,

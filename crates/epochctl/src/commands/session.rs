@@ -14,8 +14,8 @@ use crate::output::{or_dash, pairs, remark, remark_if_unknown};
 use crate::times;
 
 /// The shortest TTL with which a session survives a crash of the leader. No keepalive is acknowledged
-/// during the election, for up to 3 s. The last one before it may be a quarter of the TTL old, and
-/// `run` reserves another quarter for stopping its command.
+/// during the election, for up to 3 s. The last keepalive before the election may be a quarter of the
+/// TTL old, and `run` reserves another quarter for stopping its command.
 const FAILOVER_TTL_MIN: Duration = Duration::from_secs(6);
 
 #[derive(Debug, clap::Subcommand)]
@@ -64,13 +64,13 @@ pub(crate) fn remark_on_short_ttl(ttl: Duration) {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SessionOpenArgs {
-    /// The identity that the session acts for.
+    /// The name under which the session holds its scopes.
     #[arg(long)]
     holder: Holder,
-    /// How long it lives without a keepalive: from 1s to 24h.
+    /// How long the session lives without a keepalive: from 1s to 24h.
     #[arg(long, value_parser = ttl)]
     ttl: Duration,
-    /// Let it expire if its keepalives report no new progress for this long: from 1s to 24h.
+    /// Let the session expire if its keepalives report no new progress for this long: from 1s to 24h.
     #[arg(long, value_parser = ttl, value_name = "DURATION")]
     stall_limit: Option<Duration>,
     /// A UUID that makes a repeated open return the same session.
@@ -89,7 +89,9 @@ impl SessionOpenArgs {
     async fn run(self, cli: &Globals) -> CliResult {
         let client = cli.client()?;
         remark_on_short_ttl(self.ttl);
-        // Generated here, not by the client, so that it can be printed if the outcome is unknown.
+        self.attempt.remark_on_task_name();
+        // The open id is generated here and not by the client, so that it can be printed if the outcome
+        // is unknown.
         let open_id = self.open_id.map(|id| id.to_string());
         let open_id = open_id.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
         let failed = remark_if_unknown(format!(
@@ -148,7 +150,7 @@ impl KeepaliveArgs {
                 Ok(answer) => cli.printer.result(&answer, || {
                     format!("alive for {}", times::from_api(answer.ttl))
                 })?,
-                // The cluster may be back before the session's TTL ends.
+                // Keep trying, because the cluster may recover before the session's TTL ends.
                 Err(error)
                     if every.is_some() && matches!(error.kind(), ErrorKind::Unavailable(_)) =>
                 {

@@ -35,7 +35,7 @@ pub(crate) enum StatementCommand {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum StatementMake {
-    /// Let the cluster grant although its time is ahead of real time (CLOCK_POISONED).
+    /// Let the cluster grant scopes although its time is ahead of real time (CLOCK_POISONED).
     Clock(StatementArgs),
     /// Let guards accept epochs more than 24 hours ahead.
     MaxFuture {
@@ -49,7 +49,7 @@ pub(crate) enum StatementMake {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatementArgs {
-    /// How long it is valid from now, in whole seconds.
+    /// How long the statement is valid from now, in whole seconds.
     #[arg(long = "for", value_name = "DURATION", value_parser = whole_seconds)]
     duration: Duration,
     #[command(flatten)]

@@ -14,7 +14,8 @@ pub(crate) enum TaskCommand {
     Get(TaskArgs),
     /// Forget a task's highest attempt, so that its numbers can start over (for operators).
     ///
-    /// It is refused while the task has sessions. Afterwards any attempt is accepted, even an old one.
+    /// The command is refused while the task has sessions. Afterwards any attempt is accepted, even an
+    /// old one.
     Clear(TaskArgs),
 }
 
@@ -22,7 +23,7 @@ pub(crate) enum TaskCommand {
 pub(crate) struct TaskArgs {
     /// The task's name.
     task: Task,
-    /// Whose task it is, if not yours (for operators).
+    /// The principal that owns the task, if that is not you (for operators).
     #[arg(long)]
     principal: Option<Principal>,
 }
@@ -68,7 +69,8 @@ impl TaskArgs {
         Ok(())
     }
 
-    /// An operator who finds nothing has most likely looked among their own tasks.
+    /// Suggests `--principal`. An operator who finds nothing has most likely searched their own tasks
+    /// by mistake.
     fn remark_on_principal(&self) {
         if self.principal.is_none() {
             remark("each principal has its own tasks; for another one's, give --principal");

@@ -145,6 +145,7 @@ fn bad_input_is_refused_before_anything_is_sent() {
         "get a\0b",
         &long,
         "list --limit 0",
+        "list a/ --prefix b/",
         "run a/b --holder h --ttl 10s",
         "permission grant app --verbs read",
         "permission grant app --prefix a/ --all --verbs read",
@@ -201,10 +202,41 @@ fn bad_input_is_refused_before_anything_is_sent() {
 
 #[test]
 fn what_follows_the_dashes_is_the_command_untouched() {
-    let args = parse("run a/b --holder h --ttl 10s -- cmd --ttl -o json").unwrap();
+    let args = parse("run a/b --holder h --ttl 10s -- cmd --ttl -o json --json").unwrap();
     let CtlCommand::Run(run) = args.command else {
         panic!("not run")
     };
-    assert_eq!(run.command, ["cmd", "--ttl", "-o", "json"]);
+    assert_eq!(run.command, ["cmd", "--ttl", "-o", "json", "--json"]);
     assert_eq!(args.globals.printer, Printer::Table);
+}
+
+#[test]
+fn json_is_a_flag_in_any_position() {
+    for line in [
+        "--json status",
+        "status --json",
+        "status -o table --json",
+        "member --json list",
+        "git push --json origin main",
+    ] {
+        assert_eq!(
+            parse(line).unwrap().globals.printer,
+            Printer::Json,
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_command_that_lists_takes_its_prefix_with_or_without_the_flag() {
+    for command in ["list", "record list", "object list file:///a"] {
+        for prefix in ["jobs/", "--prefix jobs/"] {
+            parse(&format!("{command} {prefix}")).unwrap();
+        }
+    }
+}
+
+#[test]
+fn acquire_takes_its_scope_after_a_wait_without_a_value() {
+    parse(&filled("acquire --wait jobs/7 --session SESSION")).unwrap();
 }

@@ -17,8 +17,8 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{or_dash, pairs, remark};
 use crate::{files, times};
 
-/// Trust comes from a key set that was fetched over a trusted connection, or from a pinned root key.
-/// Only the pin proves which node has which key.
+/// The arguments of `verify`. The trusted keys come from a key set that was fetched over a trusted
+/// connection, or from a pinned root key. Only the pin proves which node has which key.
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("trusted").required(true)))]
 pub(crate) struct VerifyArgs {
@@ -40,13 +40,14 @@ pub(crate) struct VerifyArgs {
     #[arg(long, requires = "pin", conflicts_with = "jwks")]
     #[arg(value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=9))]
     signatures: Option<u8>,
-    /// The cluster that it must be from. Default: the one that it names, with a note.
+    /// The cluster that the certificate must be from. Default: the cluster that it names; a note then
+    /// says so.
     #[arg(long, value_name = "CLUSTER_ID")]
     cluster: Option<ClusterId>,
-    /// The resource that it must be for. Default: not checked.
+    /// The audience that the certificate must name. Default: not checked.
     #[arg(long, value_name = "NAME")]
     audience: Option<String>,
-    /// The scope that it must be for. Default: not checked.
+    /// The scope that the certificate must be for. Default: not checked.
     #[arg(long)]
     scope: Option<Scope>,
     /// The time to check at, as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00. Default: now.
@@ -65,7 +66,7 @@ impl VerifyArgs {
                 let cluster = self.cluster.map_or_else(|| claimed_cluster(&token), Ok)?;
                 Verifier::new(cluster, keys)
             }
-            // clap requires one of the two.
+            // clap requires --pin or --jwks, so this case does not occur.
             (None, None) => return Err(CliError::usage("nothing to verify it with", "give --pin")),
         };
         let verifier = match &self.audience {
@@ -191,7 +192,7 @@ pub(crate) fn unverified_claims(token: &str) -> Option<Value> {
     serde_json::from_slice(&payload).ok()
 }
 
-/// The cluster that a token names as its issuer. Notes that this is only a claim.
+/// The cluster that a token names as its issuer. Prints a note that this is only the token's own claim.
 fn claimed_cluster(token: &str) -> CliResult<ClusterId> {
     let invalid = |what: &str| CliError::invalid(format!("the certificate {what}"));
     let bytes_max = TextKind::Certificate.bytes_max();

@@ -5,7 +5,7 @@ use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
 use epochctl_supervisor::signals::CaughtSignals;
 
-use crate::args::Globals;
+use crate::args::{Globals, remark_if_prefix};
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
@@ -25,7 +25,7 @@ pub(crate) struct WatchArgs {
 }
 
 impl WatchArgs {
-    /// Ends at a terminating signal, or when stdout is closed.
+    /// Prints events. Ends at a terminating signal, or when stdout is closed.
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let mut signals = CaughtSignals::terminating()?;
         tokio::select! {
@@ -37,7 +37,10 @@ impl WatchArgs {
 
     async fn print_events(self, cli: &Globals) -> CliResult {
         let (prefix, watched) = match (self.scope, self.prefix) {
-            (Some(scope), _) => (scope.to_string(), Watched::Scope(scope)),
+            (Some(scope), _) => {
+                remark_if_prefix(&scope, "give --prefix TEXT");
+                (scope.to_string(), Watched::Scope(scope))
+            }
             (None, Some(prefix)) => (prefix.clone(), Watched::Prefix(prefix)),
             (None, None) => {
                 let next_step = "name a scope, or --prefix ('' for all)";
@@ -64,7 +67,8 @@ impl WatchArgs {
     }
 }
 
-/// Says how to resume: after `cursor`, or after a compaction from a new listing.
+/// Adds advice on resuming the watch: after `cursor`, or, if the events were compacted, from a new
+/// listing.
 fn watch_error(error: Error, prefix: &str, cursor: Option<Cursor>) -> CliError {
     if error.reason() != Some(Reason::WatchCompacted) {
         if let Some(cursor) = cursor {
@@ -72,10 +76,7 @@ fn watch_error(error: Error, prefix: &str, cursor: Option<Cursor>) -> CliError {
         }
         return error.into();
     }
-    // Keep the node's explanation, but replace its next step with the commands to type.
-    let mut error = CliError::from(error);
-    error.message = error.message.replace(&format!("; {}", error.next_step), "");
-    error.with_next_step(format!(
+    CliError::from(error).with_next_step(format!(
         "list the current grants with `epochctl list -o json --prefix {}`, and watch again with \
          --after and the cursor it gives",
         shell_word(prefix)

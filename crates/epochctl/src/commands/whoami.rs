@@ -1,4 +1,5 @@
-//! `whoami`: who the cluster takes the caller for. A refusal of the credential is the error.
+//! `whoami`: shows the caller's principal and permissions. If the cluster refuses the credential, the
+//! error says why.
 
 use epoch_core::Reason;
 use epoch_proto::v1;
@@ -12,7 +13,7 @@ use crate::times;
 pub(crate) async fn run(cli: &Globals) -> CliResult {
     let answer = cli.client()?.who_am_i(v1::WhoAmIRequest {}).await;
     let answer = answer.map_err(|error| match error.reason() {
-        // The node's message has a more exact next step than the reason.
+        // The node's message has a more exact next step than the reason's general one.
         Some(Reason::Unauthenticated) => CliError::from(error).with_next_step(""),
         _ => error.into(),
     })?;

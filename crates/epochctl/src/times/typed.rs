@@ -1,4 +1,5 @@
-//! Times as people type them, or paste them from a log. What a text leaves open lies in the past.
+//! Times as people type them, or paste them from a log. If a text omits the day or the year, the latest
+//! matching time in the past is meant.
 
 use std::ops::RangeInclusive;
 
@@ -15,18 +16,18 @@ const RANGE_OR_OFFSET: &str = "it could be a period, or a time with an offset fr
                                give --since and --until. Write an offset as in '03:12 UTC-05:00'";
 const CLOCKS_CHANGE: &str =
     "a change of the clocks skips or repeats it: add its offset, as in UTC+2";
-/// February 29 comes within this many days.
+/// How far back to search for a date without a year. February 29 occurs within this many days.
 const UNDATED_DAYS_MAX: usize = 8 * 366;
 const CLOCKS: [&str; 5] = ["%T%.f", "%R", "%I:%M:%S%.f%p", "%I:%M%p", "%I%p"];
-/// Not 01/02/2026, which has two readings.
+/// The accepted date formats. 01/02/2026 is not among them, because it has two readings.
 const DATES: &str = "|%F|%Y/%m/%d|%b %d|%B %d|%d %b|%d %B|%b %d %Y|%B %d %Y|%d %b %Y|%d %B %Y";
-/// Of nginx and HAProxy, and the basic form of ISO 8601.
+/// The log format of nginx and HAProxy, and the basic form of ISO 8601.
 const COMPACT: [&str; 2] = ["%d/%b/%Y:%T", "%Y%m%dT%H%M%S"];
 
-/// The milliseconds since 1970 that a text covers: 03:12 is a whole minute.
-/// A text without a zone is in that of `now`.
+/// The milliseconds since 1970 that a text covers: 03:12 is a whole minute. A text without a zone is
+/// read in the zone of `now`.
 pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<RangeInclusive<u64>, String> {
-    // `moment` prints the distance in brackets.
+    // Drop the distance in brackets that `moment` prints, so that its output can be pasted.
     let text = epoch_core::trimmed(match text.split_once('(') {
         Some((time, rest)) if rest.contains("ago)") || rest.starts_with("in ") => time,
         _ => text,
@@ -40,7 +41,8 @@ pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<RangeInclusive<u6
 /// A start, and a length in milliseconds.
 type Period = (Timestamp, i64);
 
-/// Numbers of other lengths are more likely a date, a time of day or an epoch.
+/// Parses Unix time in seconds, milliseconds or nanoseconds: 10, 13 or 19 digits. A number of another
+/// length is more likely a date, a time of day or an epoch.
 fn unix(text: &str) -> Option<Period> {
     let text = text.trim_start_matches('@');
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
@@ -60,7 +62,7 @@ fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
         return Some(now);
     }
     let text = text.trim_start_matches("now-").trim_start_matches('-');
-    // A bare 0 may mean 1970, and a plus means the future.
+    // Refuse a bare 0, which may mean 1970, and a plus, which means the future.
     let text =
         Some(text.trim_end_matches("ago")).filter(|text| *text != "0" && !text.contains('+'))?;
     // `duration::parse` ignores spaces, and would read `1 30m` as 130 minutes.
@@ -105,7 +107,8 @@ fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Period, String> {
         return Err(RANGE_OR_OFFSET.to_owned());
     }
     let start = latest_past(&days, clock, &zone, now.timestamp())?;
-    // People write EST in July too, and mean the local time.
+    // People write EST in July too, and mean the local time. So refuse an abbreviation that was not in
+    // effect at that time.
     let local = now.time_zone().to_offset_info(start);
     if is_abbreviation(&zone_word) && local.offset() != zone.to_offset(start) {
         return Err(format!(
@@ -121,7 +124,8 @@ fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Period, String> {
     Ok((start, length_ms.unwrap_or(day_ms)))
 }
 
-/// The time on the first of `days` on which it has passed, or else on the last.
+/// The time `clock` on the first of `days` on which that time has already passed, or else on the last
+/// of `days`.
 fn latest_past(
     days: &[Date],
     clock: Option<Time>,
@@ -138,9 +142,9 @@ fn latest_past(
     Ok(time.compatible().unwrap_or(Timestamp::MAX))
 }
 
-/// False for a signed number that may be something else, as in `03:00-03:30`, `3pm -4` or `today -1`.
-/// A minus begins an offset only in the forms that programs print. `clock_ms` is the precision of the
-/// time of day, if `text` has one.
+/// Whether `word` is certainly a zone. It is not if it is a signed number that may be something else,
+/// as in `03:00-03:30`, `3pm -4` or `today -1`. A minus begins an offset only in the forms that
+/// programs print. `clock_ms` is the precision of the time of day, if `text` has one.
 fn is_clearly_zone(word: &str, text: &str, clock_ms: Option<i64>) -> bool {
     let Some(digits) = word.strip_prefix(['+', '-']) else {
         return true;
@@ -161,7 +165,7 @@ fn is_clearly_zone(word: &str, text: &str, clock_ms: Option<i64>) -> bool {
     match digits.matches(':').count() {
         // No zone has had seconds in its offset since 1972.
         2.. => false,
-        // As in mail headers and the logs of web servers.
+        // A separate offset such as -0500 is the form of mail headers and of web servers' logs.
         0 if stands_alone && has_minutes => true,
         _ if stands_alone => has_year && (has_seconds || has_minutes),
         _ => has_year && (has_seconds || is_iso) && text.ends_with(word),
@@ -173,7 +177,7 @@ fn is_abbreviation(word: &str) -> bool {
     word.chars().all(char::is_alphabetic) && !matches!(word, "" | "z" | "utc" | "gmt")
 }
 
-/// In lower case. The time of day and the zone become one word each.
+/// Splits the text into lower-case words. The time of day and the zone become one word each.
 fn words(text: &str) -> Vec<String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let letters: Vec<_> = format!(" {text} ").to_lowercase().chars().collect();
@@ -203,7 +207,7 @@ fn take<T>(words: &mut Vec<String>, read: impl Fn(&str) -> Option<T>) -> Option<
     read(&words.remove(at))
 }
 
-/// A time of day, and its precision in milliseconds.
+/// Parses a time of day. Also returns its precision in milliseconds.
 fn clock(word: &str) -> Option<(Time, i64)> {
     // RFC 3339 allows any number of fractional digits, and jiff reads nine.
     let word = match word.split_at_checked("00:00:00.123456789".len()) {
@@ -228,7 +232,8 @@ fn zone(word: &str, now: &ZonedDateTime) -> Option<TimeZone> {
     if word.contains('/') {
         return TimeZone::get(word).ok();
     }
-    // An abbreviation such as CST names several zones, so only the local ones count.
+    // An abbreviation such as CST names several zones, so only the local zone's abbreviations are
+    // accepted.
     let seasons = now.timestamp().series((-90 * 24).hours()).take(4);
     let local = seasons
         .map(|time| now.time_zone().to_offset_info(time))
@@ -268,7 +273,7 @@ fn days(text: &str, today: Date) -> Option<Vec<Date>> {
         return Some(past.filter(has_weekday).take(2).collect());
     };
     let dated = past.filter(|day| (day.month(), day.day()) == date);
-    // A weekday that does not fit the date is a slip, and no way to name an earlier year.
+    // A weekday that does not fit the date is a mistake, so do not search earlier years for a match.
     Some(dated.take(2).take_while(has_weekday).collect())
 }
 

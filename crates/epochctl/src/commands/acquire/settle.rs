@@ -1,4 +1,4 @@
-//! Makes "not acquired" true.
+//! Ensures that a scope is not granted after `acquire` has reported a refusal.
 //!
 //! A retry can be refused while the first attempt is still on its way. That attempt would get the scope once
 //! it is free, and the session would hold it without its owner's knowledge.
@@ -9,21 +9,33 @@ use epoch_proto::v1;
 
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
+use crate::not_granted::Wanted;
 use crate::output::{remark, remark_if_unknown};
 
 /// An acquire of which several attempts may have been sent.
 pub(super) struct SentAcquire<'a> {
     pub(super) client: &'a Client,
-    /// Spends the request id, so that a late attempt is refused. Of several scopes, the first is enough.
+    /// The request that cancels the request id, so that a late attempt is refused. For several scopes,
+    /// cancelling the first is enough.
     pub(super) cancel: v1::CancelWaitRequest,
-    /// The user's own id must not be spent: the next invocation may repeat it.
-    pub(super) is_id_given: bool,
-    pub(super) has_several_scopes: bool,
+    pub(super) wanted: Wanted<'a>,
 }
 
 impl SentAcquire<'_> {
-    /// The command's result, given the call's. Once the id is spent, `repeat` tells what became of it.
+    /// Turns the call's `result` into the command's. If an earlier attempt may still be granted, this
+    /// cancels the request id, and then awaits `repeat`, the same request again, to learn the outcome.
     pub(super) async fn settle<T>(
+        &self,
+        result: Result<T, Error>,
+        repeat: impl Future<Output = Result<T, Error>>,
+    ) -> CliResult<T> {
+        match self.outcome(result, repeat).await {
+            Ok(granted) => Ok(granted),
+            Err(error) => Err(Box::pin(self.wanted.explain(self.client, error)).await),
+        }
+    }
+
+    async fn outcome<T>(
         &self,
         result: Result<T, Error>,
         repeat: impl Future<Output = Result<T, Error>>,
@@ -32,7 +44,8 @@ impl SentAcquire<'_> {
             Err(error) if may_yet_be_granted(&error) => error,
             other => return other.map_err(|error| self.failure(error)),
         };
-        if self.is_id_given {
+        // An id that the user gave must not be cancelled: the next invocation may repeat it.
+        if self.wanted.has_request_id {
             return Err(self.in_doubt(&refusal));
         }
         let settled = async {
@@ -41,11 +54,12 @@ impl SentAcquire<'_> {
         };
         settled.await.map_err(|error| match error.reason() {
             Some(Reason::WaitCancelled) => refusal.into(),
-            Some(Reason::EpochSuperseded) if self.has_several_scopes => {
+            Some(Reason::EpochSuperseded) if self.wanted.scopes.len() > 1 => {
                 remark("the scopes were granted, and one has ended since. The session may still hold the others: release them, or close it");
                 error.into()
             }
-            // The same answers as any repeat gets once its grant or its session has ended.
+            // Any retry gets these answers once its grant or its session has ended, so the outcome is
+            // known.
             Some(Reason::EpochSuperseded | Reason::SessionExpired | Reason::IncarnationVoid) => {
                 error.into()
             }
@@ -56,7 +70,7 @@ impl SentAcquire<'_> {
     fn failure(&self, error: Error) -> CliError {
         let id = self.cancel.request_id;
         match error.reason() {
-            // The id is spent, whatever became of the other attempts.
+            // The request id can no longer be granted, whatever became of the other attempts.
             Some(Reason::WaitExpired | Reason::WaitCancelled) => error.into(),
             _ => remark_if_unknown(format!(
                 "the outcome is unknown; retry with --request-id {id}"

@@ -1,11 +1,12 @@
 //! `history export`.
 //!
 //! Invariant: an export succeeds only if a majority has signed its checkpoint, and its leaves hash to
-//! that root. A file gets its name only then, and replaces no other. Otherwise an unusable archive
-//! would show only at an audit, when the nodes may have pruned its leaves.
+//! that root. Only then does the temporary file get its final name, and it never replaces an existing
+//! file. Otherwise an unusable archive would be noticed only at an audit, when the nodes may have
+//! pruned its leaves.
 //!
-//! The log's rules are not checked: an archive that breaks them is evidence. The pin is the cluster's
-//! own, so only `history verify` proves whose log this is.
+//! The export does not check the log's rules: an archive that breaks them is evidence. It also trusts
+//! the pin that the cluster reports, so only `history verify` proves which cluster the log is from.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _, Write as _};
@@ -30,15 +31,15 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{progress_bar, remark};
 use crate::{escape, files, termination};
 
-/// How often to start, if pruning, a new bundle or a slow witness gets in the way.
+/// The most attempts at an export. Pruning, a new bundle or a slow witness can make an attempt fail.
 const ATTEMPTS: u32 = 4;
-/// Lets a follower apply the checkpoint's bundle.
+/// The pause between attempts, in which a follower can apply the checkpoint's bundle.
 const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportArgs {
-    /// A new file, or `-` for stdout. An existing file is never overwritten. A name that ends in
-    /// .gz gets gzip.
+    /// A new file, or `-` for stdout. An existing file is never overwritten. If the name ends in .gz,
+    /// the archive is compressed.
     file: PathBuf,
     /// Begin where this earlier archive ends. Only its first line is read.
     #[arg(long, value_name = "FILE")]
@@ -99,7 +100,7 @@ impl<'a> EarlierArchive<'a> {
         Ok(Self { path, head })
     }
 
-    /// Its verified checkpoint. `None` if that is of another log than `origin`.
+    /// The earlier archive's verified checkpoint, or `None` if it belongs to another log than `origin`.
     fn end_in(&self, origin: &str, pin: &Pin) -> CliResult<Option<Checkpoint>> {
         let signed = self
             .head
@@ -113,7 +114,8 @@ impl<'a> EarlierArchive<'a> {
     }
 }
 
-/// Where the cluster says that its log ends, and the proof, which is not verified yet.
+/// The end of the log as the cluster reports it, with the signatures and bundles that should prove it.
+/// They are not verified yet.
 struct LogEnd {
     end: Checkpoint,
     reply: v1::HistoryCheckpointResponse,
@@ -126,7 +128,7 @@ struct Export<'a> {
     earlier: Option<EarlierArchive<'a>>,
 }
 
-/// A head, and the first page of leaves.
+/// The beginning of an archive: its head, and the first page of leaves.
 struct Start {
     head: Head,
     signed: SignedHead,
@@ -134,7 +136,8 @@ struct Start {
 }
 
 impl Export<'_> {
-    /// Once it has written something, it can start over only if it `can_rewind` the output.
+    /// Writes the archive to `out`. After a partial write, the export can start over only if
+    /// `can_rewind` is set.
     async fn write(&self, mut out: &File, can_rewind: bool) -> CliResult<SignedHead> {
         for attempt in 1..=ATTEMPTS {
             let Some(start) = self.start(attempt == ATTEMPTS).await? else {
@@ -156,8 +159,8 @@ impl Export<'_> {
         ))
     }
 
-    /// Fetches the checkpoint, and the bundles up to that of its signers. `None` if the node lacks that
-    /// bundle, or if a witness lags and another attempt follows.
+    /// Fetches the checkpoint, and the chain up to the bundle of its signers. Returns `None` if the
+    /// node lacks that bundle, or if a witness has not cosigned yet and this is not the last attempt.
     async fn fetch_end(&self, is_last: bool) -> CliResult<Option<LogEnd>> {
         let request = v1::HistoryCheckpointRequest {};
         let mut reply = self.client.history_checkpoint(request).await?;
@@ -182,7 +185,7 @@ impl Export<'_> {
         Ok(Some(LogEnd { end, reply, chain }))
     }
 
-    /// Builds and verifies the head. `None` if another attempt may do better.
+    /// Builds and verifies the head. Returns `None` if the export should be tried again.
     async fn start(&self, is_last: bool) -> CliResult<Option<Start>> {
         let Some(LogEnd { end, reply, chain }) = self.fetch_end(is_last).await? else {
             return Ok(None);
@@ -239,7 +242,8 @@ impl Export<'_> {
         }))
     }
 
-    /// Writes the head and the leaves up to its checkpoint. `None` if pruning overtakes it.
+    /// Writes the head and the leaves up to its checkpoint. Returns `None` if the node prunes leaves
+    /// before they are copied.
     async fn copy(&self, start: Start, out: &File) -> CliResult<Option<SignedHead>> {
         let Start {
             head,

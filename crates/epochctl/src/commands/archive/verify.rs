@@ -1,7 +1,7 @@
 //! `history verify`: runs [`audit`], checks `--bundle` and `--witness`, and reports on each log.
 //!
-//! Invariant: all trust comes from the command line. No node is asked, because the cluster is what is
-//! being audited. The report is printed only after every check, so a failed audit never shows a log
+//! Invariant: all trust comes from the command line. No node is contacted, because the cluster is what
+//! is being audited. The report is printed only after every check, so a failed audit never shows a log
 //! as "verified".
 
 use std::fs::File;
@@ -68,10 +68,11 @@ impl VerifyArgs {
     }
 }
 
-/// An archive that can be read twice. A file is not kept open: there may be thousands.
+/// An archive that can be read twice. Its file is reopened for each read, because there may be
+/// thousands of archives.
 struct Source<'a> {
     path: &'a Path,
-    /// What a pipe has delivered.
+    /// A temporary copy of the archive, if it came from a pipe.
     copy: Option<File>,
 }
 
@@ -100,7 +101,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// What was proved of one log. The names are stable.
+/// What the audit has proved about one log. The field names are a stable interface.
 #[derive(Serialize)]
 struct LogReport<'a> {
     origin: &'a str,

@@ -1,4 +1,4 @@
-//! Which node `backup save` asks.
+//! Chooses the node from which `backup save` downloads.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::exit::{CliError, CliResult, UNAVAILABLE};
 /// How often to check whether a node has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns a log index that covers everything acknowledged so far, once the client is at a node
-/// that has applied it.
+/// Waits until the client's node has applied every write that was acknowledged so far, and returns that
+/// log index.
 ///
-/// Older nodes send a backup of whatever they have. And the backup call would wait ten minutes for
-/// a quorum, while these calls end at the deadline.
+/// A node of an earlier version sends its state without checking that it is current. Also, the backup
+/// call would wait ten minutes for a quorum, while these calls end at the deadline.
 pub(super) async fn reach_current_node(client: &Client, deadline: Duration) -> CliResult<u64> {
-    // Every version answers this only after a quorum has confirmed the leader.
+    // Every version answers this call only after a quorum has confirmed the leader.
     let confirmed = v1::ListPermissionsRequest {
         limit: 1,
         page: None,
@@ -52,7 +52,7 @@ pub(super) fn behind(index: u64, acknowledged: u64) -> CliError {
     CliError::unavailable(message, "nothing was saved: try again, or another node")
 }
 
-/// A client of the endpoint that has applied the most. Needs no quorum.
+/// A client of the endpoint that has applied the most. Finding it needs no quorum.
 pub(super) async fn most_advanced_node(cli: &Globals) -> CliResult<Client> {
     let mut asking = JoinSet::new();
     for endpoint in cli.endpoints() {

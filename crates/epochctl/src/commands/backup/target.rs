@@ -15,16 +15,17 @@ pub(super) enum BackupTarget<'a> {
 }
 
 impl<'a> BackupTarget<'a> {
-    /// Finds the mistakes that can be found before a node makes a backup.
+    /// Checks the target early, so that no node makes a backup that cannot be stored.
     pub(super) fn open(path: &'a Path) -> CliResult<Self> {
         if path == Path::new("/dev/stdout") {
             return Err(CliError::usage("/dev/stdout is not a new file", "give `-`"));
         }
         if path != Path::new("-") {
-            // A link to nothing takes the name too.
+            // A dangling symbolic link also occupies the name.
             let writable = match path.symlink_metadata() {
                 Ok(_taken) => Err(io::ErrorKind::AlreadyExists.into()),
-                // Not kept: a signal during the download would leave it behind.
+                // The trial file is deleted at once, because a signal during the download would leave
+                // it behind.
                 Err(_) => files::temporary_for(path).map(drop),
             };
             return writable
@@ -48,7 +49,7 @@ impl<'a> BackupTarget<'a> {
                 .and_then(|mut file| file.write_all(bytes).map(|()| file))
                 .and_then(|file| files::persist_new(file, path))
                 .map_err(unwritable(path)),
-            // Unlike for other results, a closed pipe is an error: the reader has no backup.
+            // A closed pipe is an error here, unlike in other commands: the reader has no whole backup.
             Self::Stdout => write_stdout(bytes).map_err(|error| {
                 let message = format!("the backup on stdout is cut short: {error}");
                 CliError::local(message, "discard it, and check where it goes")
@@ -60,7 +61,7 @@ impl<'a> BackupTarget<'a> {
 fn write_stdout(bytes: &[u8]) -> io::Result<()> {
     let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     stdout.write_all(bytes)?;
-    // A network file system may report a full disk only now.
+    // A network file system may report a full disk only at the sync.
     if stdout.metadata()?.is_file() {
         stdout.sync_all()?;
     }

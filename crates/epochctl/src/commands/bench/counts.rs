@@ -23,7 +23,8 @@ impl<T: TryFrom<u64> + PartialOrd + Display> Counts<T> {
     }
 }
 
-/// Whether the commas separate thousands. Only a group with a leading zero shows that.
+/// Whether the commas separate thousands. They count as such only if a group has a leading zero, as in
+/// 1,000.
 fn is_one_number(parts: &[String]) -> bool {
     parts.split_first().is_some_and(|(first, groups)| {
         (1..=3).contains(&first.len())
@@ -32,7 +33,8 @@ fn is_one_number(parts: &[String]) -> bool {
     })
 }
 
-/// Refuses a leading zero, which is what is left of thousands in a list.
+/// Parses one number. A leading zero is refused, because it comes from a thousands separator inside a
+/// list, as in `64,1,000`.
 fn number(text: &str) -> Option<u64> {
     let text = text.replace('_', "").to_ascii_lowercase();
     let scaled = |(suffix, factor)| Some((text.strip_suffix(suffix)?.trim_end(), factor));

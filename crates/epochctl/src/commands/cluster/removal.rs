@@ -1,7 +1,7 @@
 //! Whether a node without a leader was removed from its cluster.
 //!
-//! The leader stops replicating to a node that it removes, so that node still counts the others as
-//! its peers, and reports them as down. Only they know better.
+//! The leader stops replicating to a node that it removes, so that node still counts the others as its
+//! peers, and reports them as down. Only those peers know of the removal.
 
 use epoch_client::Endpoint;
 use epoch_core::Reason;
@@ -24,7 +24,7 @@ pub(super) struct Removal {
 }
 
 impl Removal {
-    /// Asks the peers of a node that has no leader.
+    /// If the node of `status` has no leader, asks its peers whether it was removed.
     pub(super) async fn of(cli: &Globals, status: &v1::StatusResponse) -> Option<Self> {
         if status.leader.is_some() {
             return None;
@@ -70,7 +70,7 @@ impl Removal {
         }
     }
 
-    /// Replaces what the removed node believes about its peers.
+    /// Replaces the removed node's outdated view of its peers in `status` by the leader's view.
     pub(super) fn correct(self, status: &mut v1::StatusResponse) {
         let finding = self.finding();
         status.not_ready = Some(finding.problem.clone());
@@ -94,8 +94,9 @@ impl Removal {
     }
 }
 
-/// Only the leader's own view counts: a follower may not know a new member yet. The address may also
-/// lead to another cluster by now.
+/// Whether `view` proves that the node of `of` was removed. Only the leader's own view counts, because
+/// a follower may not know a new member yet. The ids are compared because the peer's address may belong
+/// to another cluster by now.
 fn shows_removal(view: &v1::StatusResponse, of: &v1::StatusResponse) -> bool {
     (&view.cluster_id, &view.incarnation) == (&of.cluster_id, &of.incarnation)
         && view.leader == Some(view.node)
@@ -103,7 +104,8 @@ fn shows_removal(view: &v1::StatusResponse, of: &v1::StatusResponse) -> bool {
         && view.nodes.iter().all(|node| node.id != of.node)
 }
 
-/// If a command found no leader because its endpoint is a removed node, says that instead.
+/// If a command found no leader because its endpoint is a removed node, replaces `error` by one that
+/// says so.
 pub(crate) async fn blame_removed_node(cli: &Globals, error: CliError) -> CliError {
     if error.reason == Reason::NoLeader.as_str()
         && let Ok(Ok(status)) = timeout(LEADER_ANSWERS_WITHIN, best_view(cli)).await

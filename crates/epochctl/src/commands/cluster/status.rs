@@ -15,9 +15,10 @@ use crate::output::{aligned, joined, or_dash, table};
 use crate::times;
 
 const SCREEN_COLUMNS: usize = 80;
-/// Of 24, one is left for the prompt.
+/// A terminal has 24 rows, of which one is left for the prompt.
 const SCREEN_ROWS: usize = 23;
-/// The facts that make room for findings, in this order. A fault in any of them is a finding itself.
+/// The facts that are dropped, in this order, if the findings need their room. A problem with any of
+/// these facts is shown as a finding anyway.
 const DISPENSABLE_FACTS: [&str; 8] = [
     "history since",
     "history",
@@ -29,7 +30,7 @@ const DISPENSABLE_FACTS: [&str; 8] = [
     "cluster",
 ];
 
-/// Shows one node's view. Fails if nothing is granted through that node.
+/// Shows one node's view. Fails if no scope can be acquired through that node.
 pub(crate) async fn status(cli: &Globals) -> CliResult {
     let mut status = best_view(cli).await?;
     if let Some(removal) = Removal::of(cli, &status).await {
@@ -53,8 +54,9 @@ pub(crate) async fn status(cli: &Globals) -> CliResult {
     Err(CliError::refused(reason, message).with_next_step(&outage.action))
 }
 
-/// Judges the status of an older node, which cannot tell who is behind. During an upgrade, a newer
-/// node can. Without one, the tolerated failures are unknown.
+/// Assesses the health of the cluster if the answering node does not report `tolerated_failures`. Such
+/// a node is of an earlier version, and does not know which peers lag. During a rolling upgrade, an
+/// upgraded node supplies that. Otherwise the number of tolerated failures stays unknown.
 async fn assess_older(cli: &Globals, status: &mut v1::StatusResponse) -> v1::Health {
     let Some(newer) = newer_view(cli, status).await else {
         return v1::Health {
@@ -149,7 +151,7 @@ fn facts(status: &v1::StatusResponse, rows_max: usize) -> String {
         ("round trips", of_nodes(|node| node.round_trip_us)),
         ("flushes", of_nodes(|node| node.flush_us)),
     ]);
-    // Without a leader, the findings need the screen.
+    // If there is no leader, leave out these rows, because the findings need the room.
     if status.leader.is_some() {
         rows.push(("versions", versions(&status.nodes)));
         // A node that has applied nothing does not know whether the cluster has a history.
@@ -193,7 +195,8 @@ fn history(history: Option<&v1::HistoryStatus>) -> String {
     format!("{entries} entries, {size} of {max}{full}{fetching}")
 }
 
-/// If the table is too wide, a host that repeats the client address's is left out.
+/// The table of nodes. If it is too wide, the peer and admin addresses omit a host that equals the
+/// client address's.
 fn nodes(nodes: &[v1::Node]) -> String {
     let with = |address: fn(&v1::Node, &str) -> String| {
         table(

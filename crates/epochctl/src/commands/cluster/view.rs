@@ -9,11 +9,13 @@ use tokio::task::JoinSet;
 use crate::args::Globals;
 use crate::exit::CliResult;
 
-/// How long the leader has to give its own view. Followers still name one that has just failed.
+/// How long to wait for the leader's own view. The wait is short, because followers still name a leader
+/// that has just failed.
 pub(super) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
-/// With one endpoint, that node's view. With several, the leader's, because only the leader learns
-/// of a rollback. Failing that, the view of a node that knows the leader, or of the first to answer.
+/// Fetches the most informative status. With one endpoint, that is the endpoint's own. With several, it
+/// is the leader's, because only the leader learns of a rollback. If the leader does not answer, it is
+/// the status of a node that knows the leader, or else of the first node that answers.
 pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     let mut client = cli.connect(cli.endpoints())?;
     let mut status = without_retries(&client).await?;
@@ -42,7 +44,7 @@ pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     Ok(status)
 }
 
-/// The view of an endpoint that follows the same leader as `older`, and can tell who is behind.
+/// The view of an endpoint that follows the same leader as `older`, and reports `tolerated_failures`.
 pub(super) async fn newer_view(
     cli: &Globals,
     older: &v1::StatusResponse,

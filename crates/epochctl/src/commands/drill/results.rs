@@ -31,7 +31,7 @@ impl Results {
         })
     }
 
-    /// Returns the exit code.
+    /// Prints the results, and returns the exit code.
     pub(super) fn print(&self, cli: &Globals) -> CliResult<ExitCode> {
         let verdicts: Vec<_> = self
             .sections

@@ -1,4 +1,5 @@
-//! `drill run`: chooses the drills and their target, runs them in turn, and stores what they leave.
+//! `drill run`: chooses the drills and their target, runs them in turn, and stores their recordings and
+//! the report.
 
 use std::fs::{self, File};
 use std::io::BufWriter;
@@ -21,9 +22,10 @@ use crate::args::Globals;
 use crate::escape;
 use crate::exit::{CliError, CliResult};
 use crate::local_run::{create_folder, find_program, unwritable};
-use crate::output::{progress_bar, remark};
+use crate::output::{joined, progress_bar, remark};
 
-/// Leaves room for the names that drills add to it, within a scope's 512 bytes.
+/// The longest `--prefix`. It leaves room, within a scope's 512 bytes, for the names that drills
+/// append.
 const PREFIX_BYTES_MAX: usize = 400;
 
 #[derive(Debug, clap::Args)]
@@ -57,37 +59,63 @@ struct RunningArgs {
     #[arg(long)]
     cluster: bool,
     /// Agree that the cluster gets load, changes its leader, and pauses grants for moments.
-    #[arg(long, requires = "cluster")]
+    #[arg(long)]
     accept_disruption: bool,
     /// The cluster and its root key, as `key pin` prints them. Certificates must verify under it.
-    #[arg(long, requires = "cluster")]
+    #[arg(long)]
     pin: Option<Pin>,
     /// For node-restart: a shell command that restarts node $DRILL_NODE on $DRILL_HOST.
-    #[arg(long, requires = "cluster", value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND")]
     restart_command: Option<String>,
     /// Each drill uses new scopes under this prefix. Default: drill/.
-    #[arg(long, requires = "cluster")]
+    #[arg(long)]
     prefix: Option<Scope>,
     /// The holder of the drills' sessions. With permissions, use your principal. Default: drill.
-    #[arg(long, requires = "cluster")]
+    #[arg(long)]
     holder: Option<Holder>,
 }
 
 impl RunningArgs {
+    /// Whether any flag for a running cluster is given.
+    fn is_given(&self) -> bool {
+        self.cluster
+            || self.accept_disruption
+            || self.pin.is_some()
+            || self.restart_command.is_some()
+            || self.prefix.is_some()
+            || self.holder.is_some()
+    }
+
+    /// The error for a line that lacks required flags. It names all of them, each with its purpose.
+    fn incomplete(&self) -> CliError {
+        let required = [
+            (
+                self.cluster,
+                "--cluster (to drill the cluster at --endpoints)",
+            ),
+            (
+                self.accept_disruption,
+                "--accept-disruption (drills add load, move the leader and may restart nodes)",
+            ),
+            (
+                self.pin.is_some(),
+                "--pin (drills verify every certificate; `epochctl key pin --root FILE` prints it)",
+            ),
+        ];
+        let missing = required.iter().filter(|(is_given, _)| !is_given);
+        let missing = joined(missing.map(|(_, flag)| flag), " and ");
+        CliError::usage(
+            format!("to drill a running cluster, add {missing}"),
+            "to drill a throwaway cluster instead, leave out all flags for a running one",
+        )
+    }
+
     fn target(self, cli: &Globals) -> CliResult<Target> {
-        if !self.accept_disruption {
-            return Err(CliError::usage(
-                "drills add load to the cluster, move its leader and may restart its nodes",
-                "add --accept-disruption to agree, or leave out --cluster to drill a throwaway cluster",
-            ));
-        }
-        let pin = self.pin.ok_or_else(|| {
-            let next_step = "give --pin, as `epochctl key pin --root FILE` prints it";
-            CliError::usage(
-                "drills verify every certificate, so they need the cluster's pin",
-                next_step,
-            )
-        })?;
+        let pin = self
+            .pin
+            .clone()
+            .filter(|_| self.cluster && self.accept_disruption);
+        let pin = pin.ok_or_else(|| self.incomplete())?;
         let prefix = self
             .prefix
             .map_or("drill/".to_owned(), |prefix| prefix.to_string());
@@ -109,7 +137,8 @@ impl RunningArgs {
     }
 }
 
-/// The drills that were named, once each, and whether each was named by itself.
+/// The chosen drills, without duplicates. Each comes with whether the user named it, and not only
+/// `all`.
 fn chosen(names: &[String], on_running: bool) -> CliResult<Vec<(&'static Drill, bool)>> {
     let names = names
         .iter()
@@ -197,7 +226,7 @@ impl DrillRunArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
         crate::local_run::require_linux("drill run")?;
         let drills = chosen(&self.names, self.running.cluster)?;
-        let target = match self.running.cluster {
+        let target = match self.running.is_given() && self.epochd.is_none() {
             true => self.running.target(cli)?,
             false => Target::Own(find_program("epochd", self.epochd)?),
         };
@@ -226,7 +255,8 @@ impl DrillRunArgs {
         let interrupted = async {
             signals.next().await;
             interrupt.cancel();
-            // `timeout` and others send a signal twice. A later one does not wait for the clean-up.
+            // `timeout` and similar programs send their signal twice, so ignore repeats for a second. A
+            // signal after that ends the command without waiting for the clean-up.
             let echoes = async {
                 loop {
                     signals.next().await;
@@ -246,7 +276,7 @@ impl DrillRunArgs {
         };
         bar.finish_and_clear();
         if results.sections.is_empty() {
-            // This fails if the folder has files, as it should.
+            // Remove the folder only if it is empty: `remove_dir` fails otherwise.
             drop(fs::remove_dir(&settings.folder));
             return ran.map(|()| ExitCode::FAILURE);
         }
@@ -315,7 +345,7 @@ async fn run_all(
                 stopped = Err(error);
             }
         }
-        // After each drill, so that an interrupted run has a report too.
+        // Write the report after each drill, so that an interrupted run has a report too.
         if !results.sections.is_empty() {
             results.write_report()?;
         }
@@ -328,5 +358,29 @@ async fn run_all(
             "run the remaining drills by name",
         )),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::CtlCommand;
+    use crate::exit::USAGE;
+    use crate::testing::{parse, root};
+
+    #[tokio::test]
+    async fn all_missing_flags_for_a_running_cluster_are_named_at_once() {
+        let pin = format!("--pin {}", root(100).pin());
+        for given in ["--cluster", "--accept-disruption", &pin, "--holder h"] {
+            let args = parse(&format!("drill run all {given}")).unwrap();
+            let CtlCommand::Drill(drill) = args.command else {
+                panic!("not drill")
+            };
+            let error = drill.run(&args.globals).await.unwrap_err();
+            assert_eq!(error.code, USAGE);
+            for flag in ["--cluster", "--accept-disruption", "--pin"] {
+                let is_missing = !given.starts_with(flag);
+                assert_eq!(error.message.contains(flag), is_missing, "{error:?}");
+            }
+        }
     }
 }

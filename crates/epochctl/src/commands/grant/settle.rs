@@ -1,8 +1,8 @@
 //! Finds out whether a release has worked although its answer was lost.
 //!
-//! If a waiter gets the scope meanwhile, the retry is refused like the release of a revoked grant. The
-//! release has worked if the session held the grant before, and the history shows it as released: no
-//! other session could have done that.
+//! If a waiter gets the scope between the release and its retry, the retry is refused as if the grant
+//! had been revoked. The release has worked if the session held the grant before, and the history shows
+//! the grant as released: no other session could have released it.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::commands::history::search;
 use crate::exit::CliResult;
 use crate::output::remark;
 
-/// Others may be waiting for the scope, so the look before its release is short.
+/// The time limit for checking the grant before the release. It is short, because other sessions may be
+/// waiting for the scope.
 const LOOK_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn release(
@@ -44,9 +45,10 @@ fn has_ended(reason: Option<Reason>) -> bool {
     )
 }
 
-/// Whether the session holds the grant. `None` if the look fails.
+/// Whether the session holds the grant. `None` if the check fails.
 async fn is_held(client: &Client, request: ReleaseRequest) -> Option<bool> {
-    // Reading the scope needs another verb, and reading the session would claim its other grants.
+    // Certify is the only suitable call. Reading the scope needs the verb `read`, and reading the
+    // session would claim its other grants.
     let certifying = client.certify(v1::CertifyRequest {
         scope: request.scope,
         epoch: request.epoch,
@@ -59,7 +61,8 @@ async fn is_held(client: &Client, request: ReleaseRequest) -> Option<bool> {
     }
 }
 
-/// `None` if the history cannot be read, or does not show the grant's end.
+/// Whether the history shows that a release ended the grant. `None` if the history cannot be read, or
+/// does not show the grant's end.
 async fn ended_by_release(client: &Client, request: ReleaseRequest) -> Option<bool> {
     let of_grant = v1::ListHistoryRequest {
         scope: request.scope,

@@ -17,9 +17,9 @@ use crate::exit::{CliError, CliResult, UNAVAILABLE};
 #[derive(Debug, clap::Args)]
 pub(crate) struct DatabaseArgs {
     /// postgresql://USER@HOST:PORT/DATABASE. As with psql, PGPASSWORD, ~/.pgpass and the other PG
-    /// variables supply what it leaves out. Of several hosts (HOST:PORT,HOST:PORT), the primary is used.
-    /// For `install`, `forget` and `status`, also the SQLite file of a guard or a ledger.
-    // Not parsed by clap, which would repeat a malformed URL with its password.
+    /// variables supply what the URL leaves out. Of several hosts (HOST:PORT,HOST:PORT), the primary is
+    /// used. `install`, `forget` and `status` also accept the SQLite file of a guard or a ledger.
+    // The URL is a plain string here, because clap would quote a malformed URL with its password.
     #[arg(long, value_name = "URL")]
     #[arg(env = "EPOCHCTL_DATABASE", hide_env_values = true)]
     database: String,
@@ -28,7 +28,8 @@ pub(crate) struct DatabaseArgs {
     pub(super) schema: Schema,
 }
 
-/// Its queries are written for the schema `epoch_guard`, and rewritten for the configured one.
+/// A connection to a guarded database. Callers write their queries for the schema `epoch_guard`, and
+/// the connection rewrites them for the configured schema.
 pub(super) struct GuardConnection {
     pub(super) driver: PgConnection,
     is_standby: bool,
@@ -70,7 +71,8 @@ impl DatabaseArgs {
         })?
     }
 
-    /// Of several hosts, it takes the first that accepts writes. They share the deadline.
+    /// Connects to the database. Of several hosts, the first that accepts writes is used. Each host
+    /// gets an equal share of the deadline.
     pub(super) async fn open(&self, cli: &Globals) -> CliResult<GuardConnection> {
         if self.file().is_some() {
             return Err(CliError::usage(
@@ -109,7 +111,7 @@ impl DatabaseArgs {
             .map(|failure| failure.message.as_str())
             .collect::<Vec<_>>()
             .join("; ");
-        // A refusal says more than a host that is down.
+        // Prefer a server's refusal to an unreachable host, because its next step is more specific.
         let first = failures
             .into_iter()
             .min_by_key(|failure| failure.code == UNAVAILABLE);
@@ -125,7 +127,7 @@ fn address(options: &PgConnectOptions) -> String {
     }
 }
 
-/// Also returns whether the server is a standby.
+/// Connects to one server. Returns the connection, and whether the server is a standby.
 async fn connect(options: &PgConnectOptions, limit: Duration) -> CliResult<(PgConnection, bool)> {
     let address = address(options);
     let unreachable = |why: &str| {
@@ -154,8 +156,8 @@ impl GuardConnection {
         PostgresGuard::new(self.schema.clone())
     }
 
-    /// READ COMMITTED whatever the default, so that a statement after a wait sees the commits
-    /// that it waited for.
+    /// Begins a transaction. It is READ COMMITTED whatever the default, so that a statement that has
+    /// waited for a lock sees the commits that it waited for.
     pub(super) async fn begin(&mut self) -> CliResult {
         if self.is_standby {
             let next_step = "connect to the primary, or name all hosts in --database";
@@ -166,7 +168,8 @@ impl GuardConnection {
         self.script(begin).await
     }
 
-    /// Begins a transaction as the owner of a guard of this version.
+    /// Begins a transaction as the guard's owner. Fails unless the installed guard has the version that
+    /// this program needs.
     pub(super) async fn begin_as_owner(&mut self) -> CliResult {
         self.begin().await?;
         if !self.become_owner().await? {
@@ -176,7 +179,7 @@ impl GuardConnection {
         self.require_version().await
     }
 
-    /// Acts as the guard's owner until the transaction ends. False if no guard is installed.
+    /// Acts as the guard's owner until the transaction ends. Returns false if no guard is installed.
     pub(super) async fn become_owner(&mut self) -> CliResult<bool> {
         let sql = "SELECT to_jsonb(relowner::regrole::text) FROM pg_class
             WHERE oid = to_regclass('epoch_guard.migration')";
@@ -206,7 +209,8 @@ impl GuardConnection {
         self.first_row(sql, arguments).await.map(drop)
     }
 
-    /// The first row of a query for one JSON value; null without a row.
+    /// Runs a query that selects one JSON value, and returns the first row's. Returns null if there is
+    /// no row.
     pub(super) async fn json(&mut self, sql: &str, arguments: &[&str]) -> CliResult<Value> {
         let sql = format!("SELECT coalesce(value::text, 'null') FROM ({sql}) result (value)");
         let Some(row) = self.first_row(&sql, arguments).await? else {
@@ -217,7 +221,8 @@ impl GuardConnection {
     }
 
     async fn first_row(&mut self, sql: &str, arguments: &[&str]) -> CliResult<Option<PgRow>> {
-        // Not a named statement: behind PgBouncer, another client would find the name taken.
+        // Use an unnamed statement: behind PgBouncer, another client would find a statement's name
+        // taken.
         let mut query = sqlx::query(AssertSqlSafe(self.schema.apply(sql))).persistent(false);
         for argument in arguments {
             query = query.bind(*argument);

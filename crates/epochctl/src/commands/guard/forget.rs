@@ -15,10 +15,10 @@ use crate::exit::CliResult;
 pub(crate) struct ForgetArgs {
     #[command(flatten)]
     database: DatabaseArgs,
-    /// What the one-time scopes begin with, such as jobs/. If several prefixes match, the longest counts.
+    /// The prefix of the one-time scopes, such as jobs/. If several prefixes match, the longest counts.
     prefix: String,
-    /// How long a scope must be unused, such as 30d: at least the intents' lifetime, and beyond
-    /// the queue's latest retry.
+    /// How long a scope must be unused before the guard forgets it, such as 30d. Give at least the
+    /// intents' lifetime, and more than the delay of your job queue's latest retry.
     #[arg(long, group = "rule", value_name = "DURATION", value_parser = duration::parse)]
     after: Option<Duration>,
     /// Stop forgetting these scopes. Late writes to those already forgotten are still refused.

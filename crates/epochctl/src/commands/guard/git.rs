@@ -34,13 +34,13 @@ pub(crate) struct GitGuardArgs {
     /// Drop the rule for this branch or pattern.
     #[arg(long, value_name = "BRANCH", allow_hyphen_values = true)]
     unprotect: Vec<String>,
-    /// The audience that certificates must name. An empty one requires none again.
+    /// The audience that certificates must name. An empty name removes that requirement.
     #[arg(long, value_name = "NAME")]
     audience: Option<String>,
-    /// How many different nodes must have signed. At first: 1.
+    /// How many different nodes must have signed a certificate. A new guard requires 1.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=9))]
     signatures: Option<u8>,
-    /// Remove the guard. The fences stay, and still bind `epochctl git push`.
+    /// Remove the guard. The fences stay, and `epochctl git push` still obeys them.
     #[arg(long, conflicts_with_all = ["pin", "bundle", "branch", "unprotect", "audience", "signatures"])]
     remove: bool,
 }

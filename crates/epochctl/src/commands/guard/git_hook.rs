@@ -11,7 +11,7 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{Printer, remark};
 use crate::{escape, stderr};
 
-/// The scripts of installed guards have these, so they must not change.
+/// The hook's arguments. The hook scripts of installed guards contain them, so they must not change.
 const ARGUMENTS: [&str; 2] = ["guard", "git-hook"];
 
 /// The shell command that runs this program as the hook.
@@ -21,7 +21,8 @@ pub(super) fn shell_command() -> CliResult<String> {
     Ok(format!("{program} {}", ARGUMENTS.join(" ")))
 }
 
-/// Runs the hook if this process is one. Every push waits for it, so it skips the general start-up.
+/// Runs the hook if this process was started as the hook. Every push waits for the hook, so it skips
+/// the program's general start-up.
 pub(crate) fn main() -> Option<ExitCode> {
     if std::env::args_os().skip(1).ne(ARGUMENTS) {
         return None;
@@ -46,7 +47,7 @@ fn answer_push() -> io::Result<()> {
         .block_on(hook::check(&push, remark));
     let refusal = checked.err().map(CliError::from);
     if let Some(error) = &refusal {
-        // Before the answer, after which git stops listening.
+        // Print the refusal before the answer, because git stops reading stderr after the answer.
         let line = refusal_line(&escape::line(&error.text()), error.reason);
         drop(writeln!(io::stderr(), "{line}"));
     }

@@ -1,4 +1,5 @@
-//! `guard install`: missing steps, pin, bundles, writers and settings, in one transaction.
+//! `guard install`: applies the missing migration steps, and stores the pin, bundles, writers and
+//! settings, all in one transaction.
 
 use std::process::ExitCode;
 
@@ -33,7 +34,7 @@ pub(crate) struct InstallArgs {
     /// Roles that may admit writes. They are added to those that already may.
     #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
     writer: Vec<String>,
-    /// Roles of `epoch-gateway`: writers that may also use the ledger, and resolve its doubts.
+    /// Roles for `epoch-gateway`. They may write, use the ledger, and resolve calls that are in doubt.
     #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
     gateway: Vec<String>,
     /// Roles for people and migrations, which may write without a certificate after
@@ -146,7 +147,7 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
     Ok(())
 }
 
-/// What `set_privileges` is about to take away, one text for each role.
+/// The privileges that `set_privileges` is about to revoke, as one text for each role.
 async fn excess_privileges(connection: &mut GuardConnection) -> CliResult<Vec<String>> {
     // Before step 7, the view also lists harmless privileges, which that step leaves alone.
     let sql = "SELECT jsonb_agg(line) FROM (
@@ -156,7 +157,8 @@ async fn excess_privileges(connection: &mut GuardConnection) -> CliResult<Vec<St
     Ok(items(&connection.json(sql, &[]).await?).map(cell).collect())
 }
 
-/// Before the first step, creates the schema for the owner, who may not be allowed to.
+/// Prepares a first installation. It creates the schema on behalf of the owner, who may lack the right
+/// to create one.
 async fn prepare(connection: &mut GuardConnection, args: &InstallArgs) -> CliResult {
     if args.pin.is_none() {
         return Err(CliError::usage(
@@ -177,7 +179,7 @@ async fn prepare(connection: &mut GuardConnection, args: &InstallArgs) -> CliRes
     connection.script(format!("SET LOCAL ROLE {owner}")).await
 }
 
-/// The role of this name, or else of the name in lower case; quoted for SQL.
+/// Finds the role with this name, or else with the name in lower case. Returns the name quoted for SQL.
 async fn role(connection: &mut GuardConnection, name: &str, login: &str) -> CliResult<String> {
     let name = name.trim();
     let sql = "SELECT to_jsonb(quote_ident(rolname)) FROM pg_roles

@@ -12,7 +12,7 @@ use crate::exit::CliResult;
 use crate::output::pairs;
 use crate::paging::PagingArgs;
 
-/// Appended to the prefix, this names a scope that nobody holds. Revoking it yields a current epoch
+/// The prefix followed by this text names a scope that nobody holds. Revoking it yields a current epoch
 /// and an audit record.
 const MARKER: &str = "epochd-reseed";
 
@@ -20,8 +20,7 @@ const MARKER: &str = "epochd-reseed";
 pub(crate) struct ReseedArgs {
     #[command(flatten)]
     database: DatabaseArgs,
-    /// What all of this database's scopes begin with. Current grants of other scopes must answer a
-    /// challenge.
+    /// The prefix of all this database's scopes. Holders of other scopes must answer a challenge.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
 }
@@ -33,7 +32,7 @@ impl ReseedArgs {
         let prefix = &self.prefix;
         connection.begin_as_owner().await?;
         let chain = SuppliedChain::fetch(client, 0).await?;
-        // This also proves that the endpoints are the pinned cluster's.
+        // The import also proves that the endpoints belong to the pinned cluster.
         import(&mut connection, &chain).await?;
         let marker = v1::RevokeRequest {
             scope: format!("{prefix}{MARKER}"),

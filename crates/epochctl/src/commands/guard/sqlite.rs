@@ -37,7 +37,7 @@ pub(super) fn install(
     })
 }
 
-/// Without `after`, it ends the rule.
+/// Sets the rule for forgetting the scopes under `prefix`, or removes the rule if `after` is `None`.
 pub(super) fn forget(
     cli: &Globals,
     file: &Path,
@@ -71,7 +71,7 @@ fn change(
     }
 }
 
-/// The JSON has the names of the PostgreSQL guard's status.
+/// Prints the status. The JSON has the same field names as the PostgreSQL guard's status.
 fn print(cli: &Globals, file: &Path, db: &Connection) -> CliResult<ExitCode> {
     let retention = SqliteGuard::retention(db).map_err(|error| failed(file, &error))?;
     let intent_age = age_text(duration::ceil_ms(retention.intent_age));

@@ -14,7 +14,8 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, remark};
 use crate::times;
 
-/// The status must also work without a cluster, so it waits only briefly for one.
+/// How long to wait for the cluster. The wait is short, because `guard status` must also work without a
+/// cluster.
 const CLUSTER_WAIT: Duration = Duration::from_secs(1);
 const DAY_MS: u64 = 86_400_000;
 
@@ -23,7 +24,7 @@ pub(super) async fn status(cli: &Globals, connection: GuardConnection) -> CliRes
     print(cli, &read(connection).await?)
 }
 
-/// As [`status`], and compares the guard's trust bundle with the cluster's.
+/// Prints what the database reports, and warns if the cluster has a newer trust bundle than the guard.
 pub(super) async fn check(cli: &Globals, connection: GuardConnection) -> CliResult<ExitCode> {
     let mut status = read(connection).await?;
     match is_outdated(cli, &status).await {
@@ -45,7 +46,8 @@ pub(super) async fn check(cli: &Globals, connection: GuardConnection) -> CliResu
     print(cli, &status)
 }
 
-/// `None` if the guard has no bundle, or no chain that leads back to its pin has come in time.
+/// Whether the cluster has a newer bundle than the guard. `None` if the guard has no bundle, or if no
+/// chain that verifies under its pin arrives in time.
 async fn is_outdated(cli: &Globals, status: &Value) -> Option<bool> {
     let pin = status["pin"].as_str()?.parse().ok()?;
     let incarnation: Incarnation = serde_json::from_value(status["incarnation"].clone()).ok()?;
@@ -110,7 +112,8 @@ fn status_text(status: &Value) -> String {
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
 }
 
-/// In days, as it was probably given: `human` would split 90 days into months and hours.
+/// Formats an age in whole days if possible, as it was probably given. `times::human` would split 90
+/// days into months and hours.
 pub(super) fn age_text(ms: u64) -> String {
     match ms % DAY_MS {
         0 => format!("{}d", ms / DAY_MS),
@@ -118,7 +121,7 @@ pub(super) fn age_text(ms: u64) -> String {
     }
 }
 
-/// A prefix has a rule, a floor or both.
+/// The status rows of one prefix, which has a rule for forgetting, a floor or both.
 pub(super) fn forgetting_rows(entry: &Value) -> Vec<(&'static str, String)> {
     let prefix = cell(&entry["prefix"]);
     let mut rows = Vec::new();

@@ -11,7 +11,8 @@ use super::json::{cell, items};
 use crate::exit::CliResult;
 use crate::output::remark;
 
-/// How long writers queue behind one try: below PostgreSQL's `deadlock_timeout` of a second.
+/// How long one attempt waits for a lock, while writers queue behind it. This is below PostgreSQL's
+/// `deadlock_timeout` of one second.
 const WAIT_MS: u64 = 500;
 
 pub(super) async fn finish(connection: &mut GuardConnection) -> CliResult {
@@ -36,14 +37,15 @@ pub(super) async fn finish(connection: &mut GuardConnection) -> CliResult {
     Ok(())
 }
 
-/// It runs as the connecting role, which may or may not own the table.
+/// Renews one table's triggers. This runs as the connecting role, which may not own the table, so a
+/// failure is only a note.
 async fn protect_again(connection: &mut GuardConnection, name: &str, template: &str) -> CliResult {
     let until = Instant::now() + connection.deadline;
     let sql = format!("SELECT to_jsonb(epoch_guard.protect_again($1::regclass, $2, {WAIT_MS}))");
     loop {
         connection.begin().await?;
         let renewed = connection.json(&sql, &[name, template]).await;
-        // After an error, this rolls back.
+        // After an error, COMMIT rolls the transaction back.
         connection.commit().await?;
         match renewed {
             Ok(is_done) if is_done == true || Instant::now() >= until => return Ok(()),

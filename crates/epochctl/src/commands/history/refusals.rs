@@ -13,13 +13,13 @@ use crate::exit::{CliError, CliResult};
 use crate::output::remark;
 use crate::{sqlite_file, times};
 
-/// Ten times what a guard keeps by default.
+/// The most refusals that are read from one source: ten times what a guard keeps by default.
 const READ_MAX: u64 = 100_000;
 
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub(super) struct RefusalSources {
-    /// Also show the refusals in a guard's database or a gateway's ledger: a PostgreSQL URL or a
-    /// SQLite file. It is only read. Repeatable.
+    /// Also show the refusals in a guard's database or a gateway's ledger: a PostgreSQL URL or a SQLite
+    /// file. Nothing is written to it. Repeatable.
     #[arg(long, visible_alias = "ledger", value_name = "URL|FILE")]
     database: Vec<String>,
     /// The guard's schema in PostgreSQL.
@@ -27,15 +27,15 @@ pub(super) struct RefusalSources {
     schema: Schema,
 }
 
-/// The names are stable.
+/// A refusal that a guard or a gateway has recorded. The field names are a stable interface.
 #[derive(Debug, Serialize)]
 pub(super) struct RecordedRefusal {
-    /// By the resource's clock.
+    /// The time of the refusal, by the resource's clock.
     pub(super) at_ms: u64,
     /// The file, or the database's name.
     pub(super) source: String,
     pub(super) operation: String,
-    /// Empty if a gateway could not verify the certificate.
+    /// The scope. It is empty if a gateway could not verify the certificate.
     pub(super) scope: String,
     pub(super) reason: String,
     message: String,
@@ -45,7 +45,8 @@ pub(super) struct RecordedRefusal {
     intent: Option<String>,
 }
 
-/// Converts either guard's records, whose types differ, and puts the oldest first.
+/// Converts the records of the PostgreSQL guard or the SQLite guard, whose types differ, and puts the
+/// oldest first.
 macro_rules! recorded {
     ($records:expr, $source:expr) => {
         $records
@@ -111,7 +112,8 @@ fn reach(found: &[RecordedRefusal]) -> String {
 
 fn in_file(cli: &Globals, given: &str) -> CliResult<Vec<RecordedRefusal>> {
     let path = Path::new(given);
-    // It may be a mistyped URL or a connection string, with a password.
+    // `given` may be a mistyped URL or a connection string with a password, which the error must not
+    // quote.
     let is_secret = given.contains([':', '=', '@']) && !path.exists();
     let name = if is_secret { "--database" } else { given };
     let unreadable = |why: &str| {

@@ -15,7 +15,7 @@ use crate::times;
 /// How many grants one step of the search for a neighbour reads.
 const NEIGHBOURS_MAX: usize = 32;
 
-/// All pages as one, with the grants oldest first.
+/// The answers of all pages merged into one, with the grants oldest first.
 #[derive(Debug, Serialize)]
 pub(crate) struct FoundGrants {
     #[serde(flatten)]
@@ -30,8 +30,8 @@ impl FoundGrants {
         self.has_whole_log(from_ms) && !self.is_rolled_back(from_ms)
     }
 
-    /// Whether the node has all of the cluster's log from this time on. A grant is stored at its end,
-    /// so any later gap may hide it.
+    /// Whether the node has all of the cluster's log from this time on. The log records a grant when
+    /// the grant ends, so any later gap may hide a grant that was held at this time.
     pub(crate) fn has_whole_log(&self, from_ms: u64) -> bool {
         let mut holes = self.list.gaps.iter().filter(|gap| !gap.rolled_back());
         (self.list.since_ms..=self.list.now_ms).contains(&from_ms)
@@ -44,15 +44,15 @@ impl FoundGrants {
         gaps.any(|gap| gap.rolled_back() && gap.until_ms >= from_ms)
     }
 
-    /// Whether no later grant of its scope can be missing. A restore or a rollback brings back grants
-    /// that had ended, so their logged end is not where their successors begin.
+    /// Whether the history has every later grant of `grant`'s scope. A restore or a rollback revives
+    /// grants that had already ended, so successors of such a grant may precede its logged end.
     pub(crate) fn has_successors_of(&self, grant: &HistoryGrant) -> bool {
         self.has_whole_log(grant.end_ms.unwrap_or(self.list.now_ms))
             && !self.is_rolled_back(grant.start_ms)
             && grant.cause() != "restore"
     }
 
-    /// Says what may be missing.
+    /// Prints notes on which grants may be missing from the result.
     pub(crate) fn remark_on_limits(&self) {
         let since = times::local_moment(self.list.since_ms, self.list.now_ms);
         remark(format!("the history reaches back to {since}"));
@@ -77,7 +77,7 @@ impl FoundGrants {
     }
 }
 
-/// At most `limit` grants: the held ones, and then the latest to end.
+/// Fetches at most `limit` grants. Held grants are taken first, and then those that ended last.
 pub(crate) async fn grants(
     client: &Client,
     request: ListHistoryRequest,
@@ -107,13 +107,13 @@ async fn merged(
         let mut truncated = false;
         for grant in page.grants.drain(..) {
             let key = (grant.epoch, grant.scope.clone());
-            // A grant that ends between two pages comes again, with its end.
+            // A grant that ends between two pages is listed again, with its end.
             match grants.len() < limit || grants.contains_key(&key) {
                 true => drop(grants.insert(key, grant)),
                 false => truncated = true,
             }
         }
-        // Each page may be from another node.
+        // Each page may come from another node, so keep the shortest reach and all gaps.
         page.since_ms = page.since_ms.max(list.since_ms);
         list.gaps.retain(|gap| !page.gaps.contains(gap));
         page.gaps.extend(list.gaps);
@@ -135,7 +135,7 @@ fn during(scope: &str, since_ms: u64, until_ms: u64) -> ListHistoryRequest {
     }
 }
 
-/// The last grant with a holder that began by this time.
+/// The last grant that began at or before `at_ms`, not counting the holderless epochs of revokes.
 pub(super) async fn previous(
     client: &Client,
     scope: &Scope,
@@ -150,8 +150,8 @@ pub(super) async fn previous(
     Ok(last.filter(|grant| found.has_successors_of(grant)).cloned())
 }
 
-/// The first grant with a holder after this one. Nodes list the latest first, and millions may
-/// follow, so this bisects the period's end.
+/// The first grant with a holder after `grant`. Nodes list the latest grants first, and millions may
+/// follow `grant`, so the search bisects on the end of the queried period.
 pub(crate) async fn next(
     client: &Client,
     grant: &HistoryGrant,
@@ -172,7 +172,8 @@ pub(crate) async fn next(
             found.truncated,
         ) {
             (Some(_), true) if until_ms - low_ms > 1 => high_ms = until_ms,
-            // Many in one millisecond, or many revokes in a row.
+            // The page is full of grants from one millisecond, or of revokes in a row, so read more at
+            // once.
             (_, true) => limit *= 2,
             (None, false) if until_ms < high_ms => low_ms = until_ms,
             (first, false) => return Ok(first),

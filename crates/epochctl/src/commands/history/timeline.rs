@@ -6,7 +6,7 @@ use super::refusals::RecordedRefusal;
 use crate::output::{aligned, joined, or_dash};
 use crate::times;
 
-/// Empty if there is nothing to show.
+/// Formats the table. The text is empty if there are no grants and no refusals.
 pub(super) fn text<'a>(
     grants: impl Iterator<Item = &'a HistoryGrant>,
     refusals: &[RecordedRefusal],
@@ -64,7 +64,7 @@ pub(super) fn text<'a>(
     if rows.is_empty() {
         return String::new();
     }
-    // Stable, so that within a millisecond a grant ends before the next one begins.
+    // The sort is stable, so that within a millisecond a grant ends before the next one begins.
     rows.sort_by_key(|(ms, _)| *ms);
     let header = ["TIME", "SCOPE", "EPOCH", "HOLDER", "EVENT", "DETAIL"].map(str::to_owned);
     let rows = std::iter::once(header).chain(rows.into_iter().map(|(_, cells)| cells));

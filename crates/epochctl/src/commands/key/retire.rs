@@ -13,7 +13,7 @@ use crate::beforehand;
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
 
-/// How long the nodes may take to sign the next bundle. They mostly need a third of a second.
+/// How long the nodes may take to sign the next bundle. They usually need a third of a second.
 const DROPPED_WITHIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,8 +23,9 @@ pub(crate) struct KeyRetireArgs {
     // An id may begin with a dash.
     #[arg(allow_hyphen_values = true, required_unless_present = "node")]
     kid: Option<KeyId>,
-    // A list of such values would swallow the flags after it. A node has at most three keys, and
-    // offers one.
+    // Further ids are separate arguments, because a list whose values may begin with a dash would
+    // swallow the flags after it. Four are enough: a node has at most three keys in the bundle, and
+    // offers one more.
     #[arg(allow_hyphen_values = true, hide = true, value_name = "KID")]
     second: Option<KeyId>,
     #[arg(allow_hyphen_values = true, hide = true, value_name = "KID")]
@@ -47,7 +48,7 @@ impl KeyRetireArgs {
         let live = beforehand::live_keys(&client, &kids).await;
         let mut retired = Vec::new();
         let mut refusal = None;
-        // A key that is refused must not keep the other stolen ones valid.
+        // Continue after a refusal, so that one refused key does not keep the other stolen keys valid.
         for (kid, existed) in kids.iter().zip(live) {
             let request = v1::RetireRequest { kid: kid.clone() };
             match client.retire_key(request).await {
@@ -70,7 +71,7 @@ impl KeyRetireArgs {
         let answer = v1::RetireResponse {
             retired: !retired.is_empty(),
         };
-        // The keys are retired, so errors in looking for a warning are ignored.
+        // The keys are already retired, so a failure to check for this warning is ignored.
         if answer.retired {
             drop(warn_of_nodes_without_keys(&client, &retired).await);
         }
@@ -87,7 +88,8 @@ impl KeyRetireArgs {
     }
 }
 
-/// Resources trust a retired key until a majority of the nodes has signed a bundle without it.
+/// Waits until a majority of the nodes has signed a bundle without these keys. Until then, resources
+/// trust them.
 async fn wait_until_dropped(client: &Client, kids: &[String]) -> CliResult {
     let until = Instant::now() + DROPPED_WITHIN;
     loop {

@@ -15,8 +15,8 @@ pub(crate) struct KeySignArgs {
     chain: String,
     #[command(flatten)]
     root: RootKeyArg,
-    /// A key to add, as `key list` shows it. May be repeated. It signs once the bundle has been
-    /// published for its maximum age.
+    /// A key to add, as `key list` shows it. May be repeated. The key begins to sign once the bundle
+    /// has been published for its maximum age.
     #[arg(long, value_name = "NODE=X", value_parser = node_key)]
     add: Vec<BundleKey>,
     /// The id of a key to remove. May be repeated.
@@ -25,7 +25,7 @@ pub(crate) struct KeySignArgs {
     remove: Vec<KeyId>,
 }
 
-/// [`next_keys`] decides when the key begins to sign.
+/// Parses `NODE=X`. [`next_keys`] later decides when the key begins to sign.
 fn node_key(text: &str) -> Result<BundleKey, String> {
     let form = "write NODE=X, the node's id and the key's x from `key list -o json`";
     let (node, key) = text.split_once('=').ok_or(form)?;
@@ -83,7 +83,7 @@ fn next_keys(
     }
     let mut keys = newest.keys().to_vec();
     keys.retain(|key| !remove.contains(&key.key.id()));
-    // A new key waits until every resource knows it, unless no other key could sign meanwhile.
+    // A new key signs only once every resource can know it, unless no other key could sign meanwhile.
     let since_s = match keys.iter().any(|key| key.since_s <= now_s) {
         true => now_s.saturating_add(newest.terms().max_age_s),
         false => now_s,

@@ -12,7 +12,8 @@ use crate::writer::FencedWriteArgs;
 pub(crate) struct ObjectDeleteArgs {
     #[command(flatten)]
     store: StoreUrl,
-    /// The objects' names. A missing one is no error. With --recursive, folders too, or "" for all.
+    /// The objects' names. A missing object is no error. With --recursive, a name may also be a folder,
+    /// or "" for all objects.
     #[arg(value_name = "KEY", required = true)]
     names: Vec<String>,
     /// Also delete each object KEY/PATH.
@@ -43,8 +44,9 @@ impl ObjectDeleteArgs {
         })
     }
 
-    /// An earlier version could store an object `site/` beside the folder `site/`, and could record an
-    /// intent for a delete that missed the folder.
+    /// Prints a note if objects remain below a deleted key that ends with a slash. A store that version
+    /// 0.1.0 wrote may hold an object `site/` beside the folder `site/`, or the intent of a delete that
+    /// missed the folder.
     async fn remark_on_remaining_folders(&self, guard: &ObjectGuard, write: &Write<'_>) {
         let folders: Vec<_> = self
             .names

@@ -21,8 +21,8 @@ pub(crate) struct ObjectPutArgs {
     /// the keys' prefix, or "" for none.
     #[arg(value_name = "KEY")]
     name: String,
-    /// The content. `-` reads it from stdin. A folder's key takes any number of files, and --recursive
-    /// also one folder.
+    /// The file with the content, or `-` for stdin. If KEY ends with a slash, give any number of files.
+    /// With --recursive, give files or one folder.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Store a folder's files as KEY/PATH, or the given files as KEY/NAME: all of them, or none.
@@ -126,7 +126,8 @@ impl ObjectPutArgs {
     }
 }
 
-/// Whether the path stands for an open file, as a shell's `<(…)` does. Different contents share such a name.
+/// Whether the path names an open file descriptor, as a shell's `<(…)` does. Such a name says nothing
+/// about the content, so it cannot become a key.
 fn is_stream(path: &Path) -> bool {
     let mut names = ["-", "/dev/stdin"].into_iter();
     let mut folders = ["/dev/fd", "/proc/self/fd"].into_iter();
@@ -140,7 +141,8 @@ fn file_name(path: &Path) -> CliResult<&str> {
             "store it alone under a whole key, without --recursive",
         ));
     }
-    // `cp` would keep its name, and `aws s3 cp` would drop it.
+    // A folder among the files is ambiguous: `cp` would keep the folder's name, and `aws s3 cp` would
+    // drop it.
     if path.is_dir() {
         return Err(CliError::usage(
             format!("{path:?} is a folder among other paths"),

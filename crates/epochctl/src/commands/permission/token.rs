@@ -20,7 +20,7 @@ const TOKEN_TTL_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a bearer token. The cluster stores only its hash, so it cannot be shown again.
+    /// Create a bearer token. The cluster stores only its hash, so the token cannot be shown again.
     Add(TokenAddArgs),
     /// Remove a bearer token. Calls with it are refused from then on.
     Remove {
@@ -39,7 +39,7 @@ pub(crate) struct TokenAddArgs {
     /// The token's name, unique for the principal: up to 64 of A-Z, a-z, 0-9, `.`, `_`, `-`.
     #[arg(long, value_parser = label)]
     label: String,
-    /// How long it is valid, from 1s to 366d. Without it, the token does not expire.
+    /// How long the token is valid, from 1s to 366d. By default it does not expire.
     #[arg(long, value_parser = token_ttl, value_name = "DURATION")]
     ttl: Option<Duration>,
     /// A new file for the token, readable only by its owner. `-` prints the token instead.
@@ -85,7 +85,8 @@ impl TokenAddArgs {
         let to_file = self.out.as_os_str() != "-";
         let out = self.out.display();
         if to_file {
-            // Write it before it becomes valid: a valid token that was not saved is lost.
+            // Save the token before the cluster accepts it. Otherwise a failed write would lose a valid
+            // token.
             files::create_secret(&self.out, "token", &format!("{token}\n"))?;
         }
         let request = v1::AddTokenRequest {
@@ -108,7 +109,8 @@ impl TokenAddArgs {
             }
             return Err(error.into());
         }
-        // By this machine's clock. `permission list` shows the cluster's own figure.
+        // The expiry is computed by this machine's clock. `permission list` shows the cluster's own
+        // figure.
         let now_ms = epoch_clock::unix_ms();
         let expires_ms = self.ttl.map(|ttl| now_ms + duration::ceil_ms(ttl));
         let expiry = match expires_ms {

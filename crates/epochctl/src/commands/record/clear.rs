@@ -1,22 +1,23 @@
 //! `record clear`: deleting the records under a prefix.
 //!
-//! It deletes each record as the scope's holder. So it works at every format, needs no verb of its
-//! own, and never takes a record from under a worker.
+//! The command acquires each scope, and deletes the record as its holder. So the command works at every
+//! storage format, needs no verb of its own, and never deletes a record that a worker is using.
 
 use std::time::Duration;
 
 use epoch_client::{Client, RecordOptions, Session};
-use epoch_core::{Holder, Reason, Scope};
+use epoch_core::{Reason, Scope};
 use epoch_proto::{duration, v1};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::args::{Globals, positive};
 use crate::exit::{CliError, CliResult};
+use crate::holder;
 use crate::output::{progress_bar, remark};
 use crate::paging::PAGE_ROWS_MAX;
 
-/// If the command is killed, its scopes stay held for this long.
+/// The TTL of the command's session. If the command is killed, its scopes stay held for this long.
 const SESSION_TTL: Duration = Duration::from_secs(10);
 const HOLDER: &str = "record-clear";
 const REPEAT: &str = "run the command again";
@@ -37,7 +38,7 @@ pub(crate) struct RecordClearArgs {
     #[arg(long, value_name = "NUMBER", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=512))]
     parallel: u16,
-    /// Delete them. Without it, the command only says how many there are, and fails.
+    /// Delete the records. Without this flag, the command only counts them, and fails.
     #[arg(long)]
     yes: bool,
 }
@@ -45,7 +46,7 @@ pub(crate) struct RecordClearArgs {
 #[derive(Debug, Default, Serialize)]
 struct ClearedRecords {
     deleted: u64,
-    /// Their scopes were in use.
+    /// How many records were skipped because their scopes were in use.
     skipped: u64,
 }
 
@@ -58,7 +59,7 @@ impl RecordClearArgs {
             return Err(CliError::usage(message, "add --yes to do that"));
         }
         let session = client
-            .open_session(&holder(&client).await?, SESSION_TTL)
+            .open_session(&holder::for_caller(&client, HOLDER).await?, SESSION_TTL)
             .await?;
         let mut cleared = ClearedRecords::default();
         let result = self.delete_all(&session, &records, &mut cleared).await;
@@ -102,7 +103,8 @@ impl RecordClearArgs {
         }
     }
 
-    /// Works in rounds, so that no acquire falls behind the request ids that a session remembers.
+    /// Deletes in rounds of `--parallel` records. A session remembers only its latest request ids, so
+    /// no acquire may lag far behind the others.
     async fn delete_all(
         &self,
         session: &Session,
@@ -135,17 +137,6 @@ impl RecordClearArgs {
     }
 }
 
-/// A cluster with permissions accepts only holders that begin with the caller's principal.
-async fn holder(client: &Client) -> CliResult<Holder> {
-    let caller = client.who_am_i(v1::WhoAmIRequest {}).await?;
-    let holder = match caller.principal {
-        // The longest principal leaves no room for more.
-        Some(who) => Holder::parse(&format!("{who}/{HOLDER}")).or_else(|_| Holder::parse(&who)),
-        None => Holder::parse(HOLDER),
-    };
-    holder.map_err(|error| CliError::local(error, "log in as another principal"))
-}
-
 /// Deletes a record, unless it has changed since it was listed.
 async fn delete(session: Session, scope: Scope, revision: u64) -> Result<(), epoch_client::Error> {
     let grant = session.acquire(&scope).await?;
@@ -155,7 +146,7 @@ async fn delete(session: Session, scope: Scope, revision: u64) -> Result<(), epo
     };
     let deleted = grant.delete_record(options).await;
     match grant.release().await {
-        // A retry of the release finds the next holder.
+        // If the release is retried, it may find the next holder. That refusal is not a failure.
         Err(error) if error.reason() != Some(Reason::EpochSuperseded) => Err(error),
         _ => deleted.map(drop),
     }

@@ -2,7 +2,7 @@
 
 use epoch_proto::v1;
 
-use crate::args::Globals;
+use crate::args::{Globals, ListedPrefix};
 use crate::exit::CliResult;
 use crate::output::{or_dash, table};
 use crate::paging::{PagingArgs, remark_on_next_page};
@@ -10,9 +10,8 @@ use crate::times;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecordListArgs {
-    /// Only scopes that begin with this text, byte by byte.
-    #[arg(long, default_value = "")]
-    prefix: String,
+    #[command(flatten)]
+    prefix: ListedPrefix,
     #[command(flatten)]
     paging: PagingArgs,
 }
@@ -20,10 +19,10 @@ pub(crate) struct RecordListArgs {
 impl RecordListArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult {
         let client = cli.client()?;
+        let prefix = self.prefix.text();
         let listed = self.paging.collect(async |limit, page| {
-            let prefix = self.prefix.clone();
             let request = v1::ListRecordsRequest {
-                prefix,
+                prefix: prefix.clone(),
                 limit,
                 page,
             };

@@ -7,34 +7,57 @@ use epoch_core::{Holder, OpenId, Scope};
 
 use crate::args::{AcquireFlags, AttemptFlags, ttl};
 
+const DETAILS: &str = "\
+Examples:
+  epochctl run reports/note -- ./write-report      # fails at once if the scope is held
+  epochctl run reports/note --wait -- ./write-report
+  epochctl run reports/note --wait 5m --holder worker-3 --ttl 30s -- ./write-report
+
+The command's environment:
+  EPOCH, EPOCH_SCOPE   The grant's epoch and scope.
+  EPOCH_SESSION        The session's hash. The command never gets the session's id.
+  EPOCH_CERT_FILE      The certificate. `run` renews it, so read the file for each write.
+  EPOCH_PROGRESS_FILE  Touch this file to report progress for --stall-limit.
+  EPOCH_LEASE_FILE     The lease's end, which `epochctl held` reads.
+  EPOCH_BUNDLE_FILE    The trust bundles, which `epochctl git` and `epochctl object` read.
+  EPOCH_TASK, EPOCH_ATTEMPT, EPOCH_TASK_INTENT
+                       Set with --task. EPOCH_TASK_INTENT is an intent id that all attempts share.
+                       Write with that id, so that a retry does not repeat an effect.
+
+How the command is stopped:
+  The command has no terminal. `run` stops it together with all its descendants, whatever their
+  process group or session, and releases the scope when all have exited.
+  - If the lease is not renewed, they get TERM, and KILL before anyone else can hold the scope.
+  - If the scope is lost in another way, or `run` is killed, they get TERM, and KILL 1s later.
+  - `run` forwards TERM, INT, HUP and QUIT. For ALRM and other signals that would end `run`, it
+    sends TERM. KILL follows after --grace. USR1 and USR2 are forwarded, and no KILL follows.
+  - Ctrl-Z and STOP suspend the command too. It resumes only if it still holds the scope.
+  - `epoch-gateway stdio` and its server may first finish a tool call, within the call's time-out.
+
+Exit codes:
+  The command's own code, or 2 (wrong arguments), 124 (the scope was lost while the command ran),
+  125 (not acquired, or `run` itself failed), 126 (cannot execute) or 127 (command not found).";
+
 /// Hold a scope while a command runs.
 ///
-/// The command's environment has EPOCH, EPOCH_SCOPE and EPOCH_SESSION (the session's hash, never its
-/// id), and four files. EPOCH_CERT_FILE is the certificate; it is renewed, so read it again for each
-/// write. Touch EPOCH_PROGRESS_FILE to report progress for --stall-limit. `epochctl held` reads
-/// EPOCH_LEASE_FILE. `epochctl git` and `epochctl object` read the trust bundles in EPOCH_BUNDLE_FILE.
-/// With --task it also has EPOCH_TASK, EPOCH_ATTEMPT, and EPOCH_TASK_INTENT: an intent id that is the
-/// same in all attempts. Write with it, so that a retry does not repeat an effect.
-///
-/// The command has no terminal. It is ended with all its descendants, whatever their process group or
-/// session, and the scope is released when all have exited. If the lease is not renewed, they get
-/// TERM, then KILL before anyone else can hold the scope. If the scope is lost in another way, or
-/// `run` is killed, they get TERM, and KILL a second later. TERM, INT, HUP and QUIT are forwarded, as
-/// is TERM for ALRM and other signals that would end `run`; KILL follows after the grace. USR1 and USR2
-/// are only forwarded. Ctrl-Z and STOP stop the command too, and it resumes only if it still holds the
-/// scope. Only `epoch-gateway stdio` and its server may first finish a tool call, within its time-out.
+/// `run` acquires the scope, starts the command, renews the lease, and releases the scope when the
+/// command has ended. If the scope is lost, `run` stops the command.
 #[derive(Debug, clap::Args)]
+#[command(after_long_help = DETAILS)]
 pub(crate) struct RunArgs {
     /// The scope, such as reports/research-note.
     pub(super) scope: Scope,
-    /// The identity to act for.
+    #[command(flatten)]
+    pub(super) flags: AcquireFlags,
+    /// The name under which the scope is held. Default: HOST:PID, or PRINCIPAL/HOST:PID if the cluster
+    /// has permissions. Required with --open-id.
     #[arg(long)]
-    pub(super) holder: Holder,
+    pub(super) holder: Option<Holder>,
     /// The session's TTL: from 1s to 24h. With 6s or more, the command survives a crash of the leader.
-    #[arg(long, value_parser = ttl)]
+    #[arg(long, value_parser = ttl, default_value = "10s")]
     pub(super) ttl: Duration,
-    /// How long the command has between TERM and KILL. Default: 10s. It has at most a quarter of the TTL
-    /// if the lease is not renewed, and at most 1s once the scope is lost.
+    /// How long the command has between TERM and KILL. Default: 10s. If the lease is not renewed, the
+    /// command has at most a quarter of the TTL. Once the scope is lost, it has at most 1s.
     #[arg(long, value_parser = epoch_proto::duration::parse, value_name = "DURATION")]
     pub(super) grace: Option<Duration>,
     /// Stop renewing the lease if the command has not touched EPOCH_PROGRESS_FILE for this long: from
@@ -49,9 +72,38 @@ pub(crate) struct RunArgs {
     pub(super) open_id: Option<OpenId>,
     #[command(flatten)]
     pub(super) attempt: AttemptFlags,
-    #[command(flatten)]
-    pub(super) flags: AcquireFlags,
     /// The command and its arguments. No shell is involved.
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::CtlCommand;
+    use crate::testing::parse;
+
+    #[test]
+    fn holder_ttl_and_the_duration_of_a_wait_are_optional() {
+        let day = Some(86_400);
+        for (flags, scope, wait_s) in [
+            ("jobs/7", "jobs/7", None),
+            ("jobs/7 --wait", "jobs/7", day),
+            ("--wait jobs/7", "jobs/7", day),
+            ("--wait --json jobs/7", "jobs/7", day),
+            ("--wait 10s jobs/7", "jobs/7", Some(10)),
+            ("jobs/7 --wait 10s", "jobs/7", Some(10)),
+            ("--wait=10s jobs/7", "jobs/7", Some(10)),
+            ("--wait 10s 5s", "5s", Some(10)),
+        ] {
+            let args = parse(&format!("run {flags} -- cmd --wait jobs/7")).unwrap();
+            let CtlCommand::Run(run) = args.command else {
+                panic!("not run")
+            };
+            assert_eq!(run.scope.as_str(), scope, "{flags}");
+            assert_eq!(run.flags.wait, wait_s.map(Duration::from_secs), "{flags}");
+            assert_eq!(run.command, ["cmd", "--wait", "jobs/7"], "{flags}");
+            assert_eq!((run.holder, run.ttl), (None, Duration::from_secs(10)));
+        }
+    }
 }

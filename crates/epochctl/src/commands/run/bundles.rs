@@ -21,7 +21,8 @@ pub(super) async fn keep_current(folder: &RunFolder, client: &Client, grant: &Gr
     }
 }
 
-/// Returns `None` if a call or the write has failed.
+/// Writes the cluster's bundles to the folder if they differ from `written`. Returns `None` if a call
+/// or the write fails.
 async fn update(
     folder: &RunFolder,
     client: &Client,

@@ -1,4 +1,4 @@
-//! The errors of `run`. Their exit codes begin at 124, to stand apart from the command's own.
+//! The errors of `run`. Their exit codes begin at 124, so that they differ from the command's own.
 
 use epoch_client::{Error, ErrorKind, Grant, GrantLoss};
 use epoch_core::Reason;
@@ -14,11 +14,11 @@ pub(super) fn not_acquired(error: Error) -> CliError {
     let is_unanswered = error.outcome_unknown() && !matches!(error.kind(), ErrorKind::Refused(_));
     let next_step = match error.reason() {
         Some(Reason::WrongCluster) => return run_failed(error),
-        // The session's end undoes an unanswered call, and the user has no ids to retry with.
+        // The usual advice, to retry with the same ids, does not apply: `run` has no such ids, and an
+        // unanswered acquire is undone when its session ends.
         Some(reason) if is_unanswered || reason == Reason::SessionExpired => {
             "check that a majority of the nodes runs, then run it again"
         }
-        Some(Reason::WaitExpired) => "run it again, with a longer --wait",
         Some(Reason::RequestIdReused) => {
             "give the --holder, --ttl, --stall-limit, --task and --attempt that the session of this \
              --open-id was opened with, or wait until it has expired"
@@ -66,7 +66,7 @@ pub(super) fn lost(grant: &Grant, loss: GrantLoss, has_open_id: bool) -> CliErro
     )
 }
 
-/// The command was stopped before its lease ended.
+/// The error for a command that `run` stopped because the lease was about to end.
 pub(super) fn ran_out(grant: &Grant) -> CliError {
     let why = match grant.session().is_stalled() {
         true => "it did not touch its progress file within the stall limit",

@@ -1,4 +1,4 @@
-//! What `run` says on stderr about its command.
+//! The notes that `run` prints on stderr about its command.
 
 use std::io;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) fn intervention(intervention: Intervention) {
                 "stopped, with the command; without `fg` or `bg` the scope is lost in {}",
                 times::human(left)
             ));
-            // This process stops next.
+            // Flush now, because this process is about to suspend itself.
             stderr::flush();
         }
     }

@@ -1,8 +1,8 @@
 //! The result of a command that ran as one attempt of a task.
 //!
-//! Invariant: `run` succeeds only if no higher attempt had begun when its command ended. A job system
-//! would take that success for the whole job's. The loss signal is not enough: a command whose write
-//! is refused can exit before the signal arrives.
+//! Invariant: `run` succeeds only if no higher attempt had begun when its command ended. Otherwise a
+//! job system would count a replaced attempt's success as the whole job's. The loss signal is not
+//! enough: a command whose write is refused can exit before the signal arrives.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use epochctl_supervisor::signals::CaughtSignals;
 use super::errors::run_failed;
 use crate::exit::{CliError, CliResult, RUN_LOST};
 
-/// How long a failure may be delayed for its explanation. A success waits for the call's deadline.
+/// If the command has failed, how long to wait for the cluster to say whether the attempt was replaced.
+/// After a success, `run` waits until the call's deadline.
 const EXPLAIN_WITHIN: Duration = Duration::from_secs(3);
 
-/// `result`, unless the session's attempt was replaced.
+/// Returns `result`, or an error if a higher attempt has replaced the session's attempt.
 pub(super) async fn unless_replaced(
     result: CliResult<ExitCode>,
     session: &Session,

@@ -9,6 +9,8 @@ use tokio::time::{sleep, timeout};
 use super::args::RunArgs;
 use super::errors::not_acquired;
 use crate::exit::CliResult;
+use crate::holder;
+use crate::not_granted::Wanted;
 use crate::output::remark;
 
 /// How long releasing may take. After that, the session is left to expire.
@@ -17,14 +19,15 @@ pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is reported while waiting for the scope. A stall limit is at least 1 s.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// With `--open-id`, the worker's next process may have taken the session over, or may do so later.
-/// Such a session is never closed, but left to expire.
+/// The session of `run`. With `--open-id`, the worker's next process may have taken the session over,
+/// or may do so later. So a session with an open id is never closed, but left to expire.
 #[derive(Debug)]
 pub(super) struct RunSession<'a> {
     client: &'a Client,
     args: &'a RunArgs,
     session: Session,
-    /// Whether this process may have a wait in the queue. Otherwise any wait is its successor's.
+    /// Whether this process may have a wait in the queue. If not, any wait of this session belongs to
+    /// the worker's next process.
     may_wait: AtomicBool,
 }
 
@@ -32,7 +35,12 @@ impl<'a> RunSession<'a> {
     pub(super) async fn open(client: &'a Client, args: &'a RunArgs) -> CliResult<Self> {
         let mut options = OpenOptions::new(args.ttl);
         options.stall_limit = args.stall_limit;
-        let holder = &args.holder;
+        let holder = &match &args.holder {
+            Some(given) => given.clone(),
+            None => holder::for_caller(client, &holder::of_this_process())
+                .await
+                .map_err(not_acquired)?,
+        };
         let opened = match (args.open_id, args.attempt.given()) {
             (None, None) => client.open_session_with(holder, options).await,
             (None, Some(attempt)) => client.open_attempt(holder, options, attempt).await,
@@ -61,10 +69,19 @@ impl<'a> RunSession<'a> {
                 sleep(PROGRESS_INTERVAL).await;
             }
         };
-        tokio::select! {
+        let acquired = tokio::select! {
             biased;
-            grant = acquiring => grant.map_err(not_acquired),
+            acquired = acquiring => acquired,
             () = progressing => unreachable!("the loop never ends"),
+        };
+        let wanted = Wanted {
+            scopes: std::slice::from_ref(&self.args.scope),
+            wait: self.args.flags.wait,
+            has_request_id: false,
+        };
+        match acquired {
+            Ok(grant) => Ok(grant),
+            Err(error) => Err(Box::pin(wanted.explain(self.client, not_acquired(error))).await),
         }
     }
 

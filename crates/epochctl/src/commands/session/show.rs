@@ -20,7 +20,7 @@ pub(super) async fn get(cli: &Globals, session_id: String) -> CliResult {
     let mut state = client.get_session(request(None)).await?;
     while let Some(page) = state.next_page.take() {
         let more = client.get_session(request(Some(page))).await?;
-        // After an empty page, the loop might never end.
+        // Stop after an empty page, or the loop might never end.
         let is_empty = more.grants.is_empty() && more.waits.is_empty();
         state.next_page = more.next_page.filter(|_| !is_empty);
         state.grants.extend(more.grants);

@@ -1,0 +1,29 @@
+//! The holder's name, for commands that open a session without `--holder`.
+
+use epoch_client::{Client, Error, ErrorKind, v1};
+use epoch_core::Holder;
+
+/// `HOST:PID`, as in the Python and npm packages.
+pub(crate) fn of_this_process() -> String {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy();
+    format!("{}:{}", host.escape_default(), std::process::id())
+}
+
+/// Makes `name` a holder that the caller may use. A cluster with permissions accepts only holders
+/// that begin with the caller's principal. `name` must itself be a valid holder.
+pub(crate) async fn for_caller(client: &Client, name: &str) -> Result<Holder, Error> {
+    let principal = match client.who_am_i(v1::WhoAmIRequest {}).await {
+        Ok(caller) => caller.principal.filter(|_| !caller.open),
+        Err(error) if matches!(error.kind(), ErrorKind::Unavailable(_)) => return Err(error),
+        // If the credential is refused, opening the session reports that.
+        Err(_) => None,
+    };
+    // The longest principal leaves no room for a suffix, and is then the holder by itself.
+    let names = principal
+        .into_iter()
+        .flat_map(|who| [format!("{who}/{name}"), who]);
+    let mut holders = names.chain([name.to_owned()]);
+    let holder = holders.find_map(|name| Holder::parse(&name).ok());
+    Ok(holder.expect("`name` is a valid holder"))
+}
