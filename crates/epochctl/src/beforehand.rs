@@ -19,7 +19,7 @@ use crate::paging::all_principals;
 pub(crate) struct Existed(Option<bool>);
 
 impl Existed {
-    /// Whether the command removed the item. `answered` is whether the last attempt reported a removal.
+    /// Whether the command removed the item. `answered` is whether the last try reported a removal.
     pub(crate) fn is_removed(self, answered: bool) -> bool {
         if !answered {
             self.remark_if_unknown("it is not there now, but this command may have removed it");
@@ -27,7 +27,7 @@ impl Existed {
         answered || self.0 == Some(true)
     }
 
-    /// Whether the command replaced the item. `answered` is whether the last attempt reported a
+    /// Whether the command replaced the item. `answered` is whether the last try reported a
     /// replacement.
     pub(crate) fn is_replaced(self, answered: bool) -> bool {
         if answered {

@@ -172,7 +172,7 @@ impl RevokeArgs {
             signatures: self.signed.signatures,
         };
         let answer = client.revoke(request).await;
-        let advice = "an attempt may have taken effect: check with `epochctl get`";
+        let advice = "the revoke may have taken effect: check with `epochctl get`";
         let answer = answer.map_err(remark_if_unknown(advice))?;
         let revoked = epoch.map_or("its lock delay, if any".to_owned(), |epoch| {
             epoch.to_string()

@@ -96,6 +96,7 @@ async fn epochd_names_what_is_wrong_with_its_command_line() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn a_secret_in_place_of_its_files_name_is_not_printed() -> Result<()> {
     let folder = tempfile::tempdir()?;
     std::fs::write(folder.path().join("cert"), "")?;
@@ -160,6 +161,7 @@ async fn a_secret_in_place_of_its_files_name_is_not_printed() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "too slow for core: run scripts/test system"]
 async fn each_programs_version_names_the_commit_of_its_checkout() -> Result<()> {
     let git = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.git"));
     for program in ["epochd", "epochctl", "epoch-gateway"] {

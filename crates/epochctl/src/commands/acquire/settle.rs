@@ -1,6 +1,6 @@
 //! Ensures that a scope is not granted after `acquire` has reported a refusal.
 //!
-//! A retry can be refused while the first attempt is still on its way. That attempt would get the scope once
+//! A retry can be refused while the first try is still on its way. That try would get the scope once
 //! it is free, and the session would hold it without its owner's knowledge.
 
 use epoch_client::{Client, Error};
@@ -12,17 +12,17 @@ use crate::exit::{CliError, CliResult};
 use crate::not_granted::Wanted;
 use crate::output::{remark, remark_if_unknown};
 
-/// An acquire of which several attempts may have been sent.
+/// An acquire of which several tries may have been sent.
 pub(super) struct SentAcquire<'a> {
     pub(super) client: &'a Client,
-    /// The request that cancels the request id, so that a late attempt is refused. For several scopes,
+    /// The request that cancels the request id, so that a late try is refused. For several scopes,
     /// cancelling the first is enough.
     pub(super) cancel: v1::CancelWaitRequest,
     pub(super) wanted: Wanted<'a>,
 }
 
 impl SentAcquire<'_> {
-    /// Turns the call's `result` into the command's. If an earlier attempt may still be granted, this
+    /// Turns the call's `result` into the command's. If an earlier try may still be granted, this
     /// cancels the request id, and then awaits `repeat`, the same request again, to learn the outcome.
     pub(super) async fn settle<T>(
         &self,
@@ -70,7 +70,7 @@ impl SentAcquire<'_> {
     fn failure(&self, error: Error) -> CliError {
         let id = self.cancel.request_id;
         match error.reason() {
-            // The request id can no longer be granted, whatever became of the other attempts.
+            // The request id can no longer be granted, whatever became of the other tries.
             Some(Reason::WaitExpired | Reason::WaitCancelled) => error.into(),
             _ => remark_if_unknown(format!(
                 "the outcome is unknown; retry with --request-id {id}"
@@ -83,7 +83,7 @@ impl SentAcquire<'_> {
         let id = self.cancel.request_id;
         CliError::unavailable(
             format!(
-                "the outcome is unknown: an unanswered attempt may be granted, although a later call \
+                "the outcome is unknown: an unanswered request may still be granted, although a later call \
                  failed ({last})"
             ),
             format!(

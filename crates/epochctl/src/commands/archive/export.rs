@@ -31,9 +31,9 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{progress_bar, remark};
 use crate::{escape, files, termination};
 
-/// The most attempts at an export. Pruning, a new bundle or a slow witness can make an attempt fail.
-const ATTEMPTS: u32 = 4;
-/// The pause between attempts, in which a follower can apply the checkpoint's bundle.
+/// How often an export is tried. Pruning, a new bundle or a slow witness can make a try fail.
+const TRIES_MAX: u32 = 4;
+/// The pause between tries, in which a follower can apply the checkpoint's bundle.
 const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
@@ -139,8 +139,8 @@ impl Export<'_> {
     /// Writes the archive to `out`. After a partial write, the export can start over only if
     /// `can_rewind` is set.
     async fn write(&self, mut out: &File, can_rewind: bool) -> CliResult<SignedHead> {
-        for attempt in 1..=ATTEMPTS {
-            let Some(start) = self.start(attempt == ATTEMPTS).await? else {
+        for number in 1..=TRIES_MAX {
+            let Some(start) = self.start(number == TRIES_MAX).await? else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
@@ -160,7 +160,7 @@ impl Export<'_> {
     }
 
     /// Fetches the checkpoint, and the chain up to the bundle of its signers. Returns `None` if the
-    /// node lacks that bundle, or if a witness has not cosigned yet and this is not the last attempt.
+    /// node lacks that bundle, or if a witness has not cosigned yet and this is not the last try.
     async fn fetch_end(&self, is_last: bool) -> CliResult<Option<LogEnd>> {
         let request = v1::HistoryCheckpointRequest {};
         let mut reply = self.client.history_checkpoint(request).await?;

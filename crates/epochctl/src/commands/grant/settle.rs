@@ -32,7 +32,7 @@ pub(super) async fn release(
         match (was_held, ended_by_release(client, request).await) {
             (Some(true), Some(true)) => return Ok(ReleaseResponse { released: true }),
             (Some(false), _) | (_, Some(false)) => {}
-            _ => remark("an unanswered attempt may have released it: see `epochctl history`"),
+            _ => remark("an unanswered request may have released it: see `epochctl history`"),
         }
     }
     Err(error.into())

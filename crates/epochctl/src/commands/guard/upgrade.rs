@@ -11,7 +11,7 @@ use super::json::{cell, items};
 use crate::exit::CliResult;
 use crate::output::remark;
 
-/// How long one attempt waits for a lock, while writers queue behind it. This is below PostgreSQL's
+/// How long one try waits for a lock, while writers queue behind it. This is below PostgreSQL's
 /// `deadlock_timeout` of one second.
 const WAIT_MS: u64 = 500;
 
