@@ -16,6 +16,11 @@ pub(crate) fn parse(epochctl: &Command, line: &[OsString]) -> Result<ArgMatches,
         Err(error) if error.use_stderr() => error,
         matches_or_help => return matches_or_help,
     };
+    // clap answers an empty line with the help, but it counts a set variable as an argument.
+    if line.len() == 1 {
+        let without_variables = epochctl.clone().mut_args(|arg| arg.env(None));
+        return without_variables.try_get_matches_from(line);
+    }
     let lenient = epochctl.clone().ignore_errors(true);
     let Ok(partial) = lenient.try_get_matches_from(line) else {
         return Err(error);
