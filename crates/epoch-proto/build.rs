@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::path::PathBuf;
 
-use prost_types::FieldDescriptorProto;
 use prost_types::field_descriptor_proto::{Label, Type};
+use prost_types::{FieldDescriptorProto, FileDescriptorSet};
 
 /// JSON leaves an absent field out, except for these, which clients get as `null`.
 const NULL_WHEN_ABSENT: &[&str] = &[
@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Reflection serves the public part only.
     let reflected = protox::compile([public], [&root])?;
     std::fs::write(out.join("public.bin"), prost_encode(&reflected))?;
+    std::fs::write(out.join("unary.rs"), unary_impls(&reflected))?;
     let batch = protox::compile([batch], [&root])?;
     std::fs::write(out.join("batch.bin"), prost_encode(&batch))?;
 
@@ -112,6 +113,27 @@ fn serde_attributes(name: &str, field: &FieldDescriptorProto) -> Vec<String> {
     attributes
         .extend(reader.map(|reader| format!(r#"deserialize_with = "crate::json::{reader}""#)));
     attributes
+}
+
+/// Returns the source that implements `Unary` for the request of each RPC without a stream.
+fn unary_impls(public: &FileDescriptorSet) -> String {
+    let rust_path = |message: &str| message.replace(".epochd.v1.", "crate::v1::");
+    let mut source = String::new();
+    for service in public.file.iter().flat_map(|file| &file.service) {
+        for method in &service.method {
+            if method.client_streaming() || method.server_streaming() {
+                continue;
+            }
+            let request = rust_path(method.input_type());
+            let reply = rust_path(method.output_type());
+            let path = format!("/epochd.v1.{}/{}", service.name(), method.name());
+            source += &format!(
+                "impl Unary for {request} {{\n    type Reply = {reply};\n    \
+                 const PATH: &'static str = {path:?};\n}}\n"
+            );
+        }
+    }
+    source
 }
 
 fn prost_encode(set: &impl prost::Message) -> Vec<u8> {

@@ -3,7 +3,6 @@
 mod record_order;
 mod replacement;
 mod rpc;
-mod wait;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

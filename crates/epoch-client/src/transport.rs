@@ -16,6 +16,7 @@ mod tcp;
 pub(crate) mod tls;
 pub(crate) mod token;
 pub(crate) mod tries;
+pub(crate) mod unary;
 
 use std::sync::{Arc, Mutex};
 

@@ -9,22 +9,25 @@
 //! | --- | --- |
 //! | Errors | `status.rs` maps reasons to gRPC and HTTP codes. |
 //! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`), the room on disks (`health/space.rs`), and certificates and tokens that expire (`health/expiry.rs`). `health/tolerance.rs` counts the tolerated failures. |
-//! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `codec.rs` is the codec of the generated code. |
+//! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `unary.rs` calls an RPC with encoded bytes, and `codec.rs` has the codecs. |
 //! | Values in JSON and settings | Durations (`duration.rs`), sizes (`size.rs`), bytes (`base64url.rs`), and quoted numbers and `null` (`json.rs`). |
 //!
 //! A new RPC goes into a new service, because a new method would break those who implement a
 //! released service's trait. To batch an RPC that is safe to repeat, add its line to `batch.rs`,
-//! mark it `batched` in `epoch-client`, and list it in the API reference.
+//! send it with `send_batched` in `epoch-client`, and list it in the API reference.
 
 pub mod base64url;
 pub mod batch;
 mod cluster_name;
-mod codec;
+#[doc(hidden)]
+pub mod codec;
 pub mod duration;
 pub mod health;
 mod json;
 mod size;
 mod status;
+#[doc(hidden)]
+pub mod unary;
 
 pub use cluster_name::{CLUSTER_HEADER, ClusterName};
 pub use size::{parse_size, rough_size};

@@ -32,7 +32,7 @@ fn build() -> Option<Value> {
     let mut paths = other_paths();
     let mut schemas = schemas::shared(&proto);
     for route in rpcs::JSON_ROUTES {
-        paths[route.path][route.method] = rpc_operation(&proto, route, &mut schemas)?;
+        paths[route.path][route.method.to_lowercase()] = rpc_operation(&proto, route, &mut schemas)?;
     }
     paths[rpcs::KEEP_ALIVE_MANY]["post"] = keep_alive_many(&proto, &mut schemas)?;
     paths[rpcs::LOSSES_OF_MANY.name]["post"] = losses_of_many(&mut schemas);
@@ -94,14 +94,14 @@ fn rpc_operation(proto: &Proto, route: &JsonRoute, schemas: &mut Value) -> Optio
             // Only gRPC can send notices between the replies.
             "notify" if route.rpc == rpcs::KEEP_ALIVE => {}
             "scope" if writes_record => parameters.push(query_parameter(proto, field)),
-            _ if route.method == "get" => parameters.push(query_parameter(proto, field)),
+            _ if route.method == "GET" => parameters.push(query_parameter(proto, field)),
             _ => body.push(field),
         }
     }
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
     }
-    if route.method == "post" || !body.is_empty() {
+    if route.method == "POST" || !body.is_empty() {
         schemas[&method.request] = schemas::request(proto, &body);
         operation["requestBody"] = json!({
             "required": route.rpc != rpcs::KEEP_ALIVE,

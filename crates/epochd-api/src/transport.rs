@@ -6,6 +6,8 @@ pub(crate) mod call;
 pub(crate) mod deadline;
 pub(crate) mod dispatch;
 pub(crate) mod forward;
+pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod proxies;
 pub(crate) mod routers;
+pub(crate) mod unary;

@@ -3,19 +3,13 @@
 use std::time::Duration;
 
 use epoch_core::{OpenId, Reason};
-use epoch_proto::v1::cluster_service_client::ClusterServiceClient as Cluster;
-use epoch_proto::v1::epoch_service_client::EpochServiceClient as Epochs;
-use epoch_proto::v1::history_service_client::HistoryServiceClient as History;
-use epoch_proto::v1::identity_service_client::IdentityServiceClient as Identity;
-use epoch_proto::v1::member_service_client::MemberServiceClient as Members;
-use epoch_proto::v1::permission_service_client::PermissionServiceClient as Permissions;
-use epoch_proto::v1::record_list_service_client::RecordListServiceClient as RecordLists;
-use epoch_proto::v1::record_service_client::RecordServiceClient as Records;
-use epoch_proto::v1::session_service_client::SessionServiceClient as Sessions;
-use epoch_proto::v1::task_service_client::TaskServiceClient as Tasks;
-use epoch_proto::v1::trust_service_client::TrustServiceClient as Trust;
+use epoch_proto::batch::Batchable;
+use epoch_proto::unary::Unary;
+use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
+use epoch_proto::v1::session_service_client::SessionServiceClient;
 use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
 use epoch_proto::{CALL_ID_PREFIX, duration, v1};
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,10 +19,11 @@ use uuid::Uuid;
 use super::Client;
 use crate::error::Error;
 use crate::session_state::grant::WriteTurn;
-use crate::transport::batch::{batched, unbatched};
+use crate::transport::batch::TryPath;
 use crate::transport::channel::Channel;
 use crate::transport::status::{LEADER_KEY, to_error};
-use crate::transport::tries::CallEffect;
+use crate::transport::tries::CallEffect::{self, Once, Read, Repeatable};
+use crate::transport::unary::CallTerms;
 
 /// How long a node may take to change the membership: a leader transfer and two log entries.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
@@ -37,43 +32,51 @@ const ISSUER_WAIT: Duration = Duration::from_secs(12);
 /// How long a node may take to snapshot the largest state, before the first byte of a backup.
 const BACKUP_WAIT: Duration = Duration::from_secs(600);
 
-/// Calls `Service.method` with retries. With `wait`, see `ClientTransport::call_waiting`.
-macro_rules! call {
-    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr, batched) => {{
-        let send = |path, request| batched(path, request, call!($service.$method));
-        $client.transport().call($effect, $request, send).await
-    }};
-    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr) => {{
-        let send = |path, request| unbatched(path, request, call!($service.$method));
-        $client.transport().call($effect, $request, send).await
-    }};
-    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr, wait: $wait:expr) => {{
-        let send = |path, request| unbatched(path, request, call!($service.$method));
-        $client
-            .transport()
-            .call_waiting($effect, $wait, $request, send)
-            .await
-    }};
-    ($service:ident.$method:ident) => {
-        |channel, request| async move { $service::new(channel).$method(request).await }
-    };
+impl Client {
+    /// Sends a request with retries, never in a batch. A node may hold it for up to `wait`.
+    async fn send_slow<R: Unary>(
+        &self,
+        effect: CallEffect,
+        wait: Duration,
+        request: &R,
+    ) -> Result<R::Reply, Error> {
+        let terms = CallTerms {
+            effect,
+            wait,
+            batch_method: None,
+        };
+        let encode = |_left| request.encode_to_vec();
+        self.transport().unary::<R>(terms, &encode).await
+    }
+
+    /// Sends a request with retries, never in a batch.
+    async fn send<R: Unary>(&self, effect: CallEffect, request: &R) -> Result<R::Reply, Error> {
+        self.send_slow(effect, Duration::ZERO, request).await
+    }
+
+    /// Sends a request with retries, in a batch while the client is busy.
+    async fn send_batched<R: Unary + Batchable>(
+        &self,
+        effect: CallEffect,
+        request: &R,
+    ) -> Result<R::Reply, Error> {
+        let terms = CallTerms {
+            effect,
+            wait: Duration::ZERO,
+            batch_method: Some(R::METHOD),
+        };
+        let encode = |_left| request.encode_to_vec();
+        self.transport().unary::<R>(terms, &encode).await
+    }
 }
 
-/// Calls `Records.method` with the caller's request id, or else in the order of the grant's writes.
+/// Sends a record's write with the caller's request id, or else in the order of the grant's writes.
 macro_rules! write_record {
-    ($client:expr, $turn:expr, $method:ident, $request:expr) => {{
+    ($client:expr, $turn:expr, $request:expr) => {{
         let send = |id| {
             let mut request = $request.clone();
             request.request_id = Some(id);
-            async move {
-                call!(
-                    $client,
-                    CallEffect::Repeatable,
-                    Records.$method,
-                    request,
-                    batched
-                )
-            }
+            async move { $client.send_batched(Repeatable, &request).await }
         };
         match $request.request_id {
             Some(id) => send(id).await,
@@ -83,14 +86,14 @@ macro_rules! write_record {
 }
 
 /// Defines the methods that send their request unchanged. A row is
-/// `name(Request) -> Response = CallEffect Service.method;`
+/// `name(Request) -> Response = send(CallEffect);`, or the same with `send_batched`.
 macro_rules! unary_rpcs {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident
-        = $effect:ident $service:ident.$method:ident $($batched:ident)?;)*) => {
+        = $send:ident($effect:ident);)*) => {
         impl Client {$(
             $(#[$doc])*
             pub async fn $name(&self, request: v1::$request) -> Result<v1::$response, Error> {
-                call!(self, CallEffect::$effect, $service.$method, request $(, $batched)?)
+                self.$send($effect, &request).await
             }
         )*}
     };
@@ -98,132 +101,128 @@ macro_rules! unary_rpcs {
 
 unary_rpcs! {
     /// Closes a session and releases its grants.
-    close(CloseRequest) -> CloseResponse = Repeatable Sessions.close batched;
+    close(CloseRequest) -> CloseResponse = send_batched(Repeatable);
     /// Reads one page of a session's grants and waits.
     ///
     /// # Errors
     /// `SESSION_EXPIRED` if the session is gone.
-    get_session(GetSessionRequest) -> SessionState = Read Sessions.get;
+    get_session(GetSessionRequest) -> SessionState = send(Read);
     /// Lists one page of the live sessions, oldest first, without their ids.
-    list_sessions(ListSessionsRequest) -> ListSessionsResponse = Read Sessions.list;
+    list_sessions(ListSessionsRequest) -> ListSessionsResponse = send(Read);
 
     /// Reads a task's highest attempt.
-    get_task(GetTaskRequest) -> TaskState = Read Tasks.get;
+    get_task(GetTaskRequest) -> TaskState = send(Read);
     /// Forgets a task's highest attempt. Not retried once it may have taken effect, because a repeat
     /// could forget a later attempt.
     ///
     /// # Errors
     /// The call is refused while the task has sessions.
-    clear_task(ClearTaskRequest) -> ClearTaskResponse = Once Tasks.clear;
+    clear_task(ClearTaskRequest) -> ClearTaskResponse = send(Once);
 
     /// Acquires several scopes, all or none, without waiting. A repeat with the same request id is
     /// the same acquire.
     ///
     /// # Errors
     /// `SCOPE_HELD` if another session holds one of them.
-    acquire_many(AcquireManyRequest) -> AcquireManyResponse = Repeatable Epochs.acquire_many;
+    acquire_many(AcquireManyRequest) -> AcquireManyResponse = send(Repeatable);
     /// Cancels a wait. If its acquire has not arrived yet, a late copy starts no wait.
-    cancel_wait(CancelWaitRequest) -> CancelWaitResponse = Repeatable Epochs.cancel_wait batched;
+    cancel_wait(CancelWaitRequest) -> CancelWaitResponse = send_batched(Repeatable);
     /// Transfers a grant to another session, at the next epoch. A repeat returns the same epoch
     /// while the other session has that grant.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current.
-    transfer(TransferRequest) -> TransferResponse = Repeatable Epochs.transfer batched;
+    transfer(TransferRequest) -> TransferResponse = send_batched(Repeatable);
     /// Releases a grant.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` once a higher epoch exists.
-    release(ReleaseRequest) -> ReleaseResponse = Repeatable Epochs.release batched;
+    release(ReleaseRequest) -> ReleaseResponse = send_batched(Repeatable);
     /// Gets a fresh certificate for a current grant.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current.
-    certify(CertifyRequest) -> CertifyResponse = Read Epochs.certify batched;
+    certify(CertifyRequest) -> CertifyResponse = send_batched(Read);
     /// Reads the current state of one scope.
-    get(GetRequest) -> ScopeState = Read Epochs.get batched;
+    get(GetRequest) -> ScopeState = send_batched(Read);
     /// Lists one page of the held scopes, in byte order.
-    list(ListRequest) -> ListResponse = Read Epochs.list;
+    list(ListRequest) -> ListResponse = send(Read);
 
     /// Lists one page of the history of grants: those that are held, then the others, latest first.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the cluster has not been raised to format 3.
-    history(ListHistoryRequest) -> ListHistoryResponse = Read History.list;
+    history(ListHistoryRequest) -> ListHistoryResponse = send(Read);
     /// Reads a current checkpoint of the history, signed by a majority of the nodes.
-    history_checkpoint(HistoryCheckpointRequest) -> HistoryCheckpointResponse
-        = Read History.checkpoint;
+    history_checkpoint(HistoryCheckpointRequest) -> HistoryCheckpointResponse = send(Read);
     /// Reads consecutive leaves of the history, which the API calls entries.
-    history_entries(HistoryEntriesRequest) -> HistoryEntriesResponse = Read History.entries;
+    history_entries(HistoryEntriesRequest) -> HistoryEntriesResponse = send(Read);
 
     /// Reads the identity that the cluster has authenticated this client as, and its permissions.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, with the reason why its credential is invalid.
-    who_am_i(WhoAmIRequest) -> WhoAmIResponse = Read Identity.who_am_i;
+    who_am_i(WhoAmIRequest) -> WhoAmIResponse = send(Read);
     /// Removes an identity rule.
     remove_identity_rule(RemoveIdentityRuleRequest) -> RemoveIdentityRuleResponse
-        = Repeatable Identity.remove_rule;
+        = send(Repeatable);
     /// Lists the identity rules, and the state of each issuer's keys.
-    list_identity_rules(ListIdentityRulesRequest) -> ListIdentityRulesResponse
-        = Read Identity.list_rules;
+    list_identity_rules(ListIdentityRulesRequest) -> ListIdentityRulesResponse = send(Read);
 
     /// Reads a scope's record.
-    record_get(GetRecordRequest) -> Record = Read Records.get batched;
+    record_get(GetRecordRequest) -> Record = send_batched(Read);
 
     /// Reads one page of the trust bundles from the root key to the current node keys, oldest
     /// first, and the operator's statements. More pages follow while the last bundle's sequence
     /// number is below the response's.
-    bundle(BundleRequest) -> BundleResponse = Read Trust.bundle;
+    bundle(BundleRequest) -> BundleResponse = send(Read);
     /// Lists every node's signing keys and their states.
-    keys(KeysRequest) -> KeysResponse = Read Trust.keys;
+    keys(KeysRequest) -> KeysResponse = send(Read);
     /// Makes nodes generate new signing keys. Not retried once it may have taken effect, because a
     /// repeat would rotate again.
-    rotate_keys(RotateRequest) -> RotateResponse = Once Trust.rotate;
+    rotate_keys(RotateRequest) -> RotateResponse = send(Once);
     /// Removes a signing key from the bundle. Certificates signed by it stop verifying.
-    retire_key(RetireRequest) -> RetireResponse = Repeatable Trust.retire;
+    retire_key(RetireRequest) -> RetireResponse = send(Repeatable);
     /// Publishes a bundle that the root key has signed.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if it is not a valid successor of the newest bundle.
-    put_bundle(PutBundleRequest) -> PutBundleResponse = Repeatable Trust.put_bundle;
+    put_bundle(PutBundleRequest) -> PutBundleResponse = send(Repeatable);
     /// Publishes an operator's statement that the root key has signed.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if it does not verify.
-    put_statement(PutStatementRequest) -> PutStatementResponse = Repeatable Trust.put_statement;
+    put_statement(PutStatementRequest) -> PutStatementResponse = send(Repeatable);
 
     /// Sets a principal's verbs for the scopes under a prefix, replacing those it had there.
-    grant_permission(GrantPermissionRequest) -> GrantPermissionResponse
-        = Repeatable Permissions.grant;
+    grant_permission(GrantPermissionRequest) -> GrantPermissionResponse = send(Repeatable);
     /// Removes a principal's verbs for a prefix.
-    revoke_permission(RevokePermissionRequest) -> RevokePermissionResponse
-        = Repeatable Permissions.revoke;
+    revoke_permission(RevokePermissionRequest) -> RevokePermissionResponse = send(Repeatable);
     /// Lists one page of the principals, with their permissions, tokens and limits.
-    list_permissions(ListPermissionsRequest) -> ListPermissionsResponse = Read Permissions.list;
+    list_permissions(ListPermissionsRequest) -> ListPermissionsResponse = send(Read);
     /// Registers a bearer token by its hash.
-    add_token(AddTokenRequest) -> AddTokenResponse = Repeatable Permissions.add_token;
+    add_token(AddTokenRequest) -> AddTokenResponse = send(Repeatable);
     /// Removes a bearer token.
-    remove_token(RemoveTokenRequest) -> RemoveTokenResponse = Repeatable Permissions.remove_token;
+    remove_token(RemoveTokenRequest) -> RemoveTokenResponse = send(Repeatable);
 
     /// Reads one page of the operators' actions, or of the denials that one node remembers, newest
     /// first.
-    audit(AuditRequest) -> AuditResponse = Read Cluster.audit;
+    audit(AuditRequest) -> AuditResponse = send(Read);
     /// Adds a learner and assigns its node id. A repeat with the same addresses returns the same
     /// id.
-    add_member(AddMemberRequest) -> AddMemberResponse = Repeatable Cluster.add_member;
+    add_member(AddMemberRequest) -> AddMemberResponse = send(Repeatable);
     /// Transfers the leadership to another voter. Not retried once it may have taken effect,
     /// because a repeat could transfer it again.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if that node cannot lead now, or no other node can.
-    transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse = Once Cluster.transfer_leader;
+    transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse = send(Once);
     /// Raises the format of the cluster's replicated and stored data to the next one. This cannot
     /// be undone.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if it is not the next format, `NOT_READY` if some node cannot read it.
-    raise_format(RaiseFormatRequest) -> RaiseFormatResponse = Repeatable Cluster.raise_format;
+    raise_format(RaiseFormatRequest) -> RaiseFormatResponse = send(Repeatable);
 }
 
 impl Client {
@@ -244,13 +243,7 @@ impl Client {
         }
         let task = request.task.clone();
         let attempt = request.attempt;
-        let opened = call!(
-            self,
-            CallEffect::Repeatable,
-            Sessions.open,
-            request,
-            batched
-        )?;
+        let opened = self.send_batched(Repeatable, &request).await?;
         if opened.task == task && opened.attempt == attempt {
             return Ok(opened);
         }
@@ -274,8 +267,10 @@ impl Client {
     /// # Errors
     /// `SESSION_EXPIRED` if the session is gone.
     pub async fn keepalive(&self, request: KeepAliveRequest) -> Result<KeepAliveResponse, Error> {
-        let send = |path, request| unbatched(path, request, keepalive_once);
-        self.transport().call(CallEffect::Read, request, send).await
+        let send = |path: TryPath, this_try: Request<Duration>| {
+            keepalive_once(path.channel, this_try.map(|_left| request.clone()))
+        };
+        self.transport().call(Read, Duration::ZERO, send).await
     }
 
     /// Acquires a scope for a session, or waits for it. A repeat with the same request id is the
@@ -290,17 +285,22 @@ impl Client {
         // Treat a malformed wait as zero here: the node refuses it anyway.
         let wait_ms = request.wait.as_ref().and_then(duration::to_ms);
         let wait = Duration::from_millis(wait_ms.unwrap_or(0));
-        let request_for = |left: Duration| {
-            let mut request = request.clone();
-            if !wait.is_zero() {
-                // Wait at least 1 ms: a retry without a wait would cancel the queued wait.
-                request.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
+        let encode = |left: Duration| {
+            if wait.is_zero() {
+                return request.encode_to_vec();
             }
-            request
+            let mut request = request.clone();
+            // Wait at least 1 ms: a retry without a wait would cancel the queued wait.
+            request.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
+            request.encode_to_vec()
         };
-        let send = |path, request| batched(path, request, super::wait::acquire);
+        let terms = CallTerms {
+            effect: Repeatable,
+            wait,
+            batch_method: Some(v1::AcquireRequest::METHOD),
+        };
         self.transport()
-            .call_waiting(CallEffect::Repeatable, wait, request_for, send)
+            .unary::<v1::AcquireRequest>(terms, &encode)
             .await
     }
 
@@ -328,10 +328,8 @@ impl Client {
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the epoch is no longer current.
     pub async fn revoke(&self, request: v1::RevokeRequest) -> Result<v1::RevokeResponse, Error> {
-        let effect = request
-            .epoch
-            .map_or(CallEffect::Once, |_| CallEffect::Repeatable);
-        call!(self, effect, Epochs.revoke, request)
+        let effect = request.epoch.map_or(Once, |_| Repeatable);
+        self.send(effect, &request).await
     }
 
     /// Writes a scope's record. A missing `intent_id` and `request_id` are generated, so from
@@ -359,7 +357,7 @@ impl Client {
     ) -> Result<v1::PutRecordResponse, Error> {
         request.intent_id.get_or_insert_with(call_id);
         let has_ttl = request.ttl.is_some();
-        let answer: v1::PutRecordResponse = write_record!(self, turn, put, request)?;
+        let answer: v1::PutRecordResponse = write_record!(self, turn, request)?;
         match has_ttl && answer.ttl.is_none() {
             true => Err(ignored_option(
                 "wrote the record without its ttl, so it will not expire",
@@ -375,7 +373,7 @@ impl Client {
         mut request: v1::ListRecordsRequest,
     ) -> Result<v1::ListRecordsResponse, Error> {
         loop {
-            let page = call!(self, CallEffect::Read, RecordLists.list, request.clone())?;
+            let page = self.send(Read, &request).await?;
             if !page.records.is_empty() || page.next_page.is_none() {
                 return Ok(page);
             }
@@ -402,7 +400,7 @@ impl Client {
         mut request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse, Error> {
         request.intent_id.get_or_insert_with(call_id);
-        write_record!(self, turn, delete, request)
+        write_record!(self, turn, request)
     }
 
     /// Replaces all limits of a principal.
@@ -414,12 +412,7 @@ impl Client {
         request: v1::SetLimitsRequest,
     ) -> Result<v1::SetLimitsResponse, Error> {
         let record_bytes = request.limits.and_then(|limits| limits.record_bytes);
-        let answer = call!(
-            self,
-            CallEffect::Repeatable,
-            Permissions.set_limits,
-            request
-        )?;
+        let answer = self.send(Repeatable, &request).await?;
         match answer.record_bytes == record_bytes {
             true => Ok(answer),
             false => Err(ignored_option("set the limits without the one on records")),
@@ -434,23 +427,17 @@ impl Client {
         &self,
         request: v1::PutIdentityRuleRequest,
     ) -> Result<v1::PutIdentityRuleResponse, Error> {
-        let request = |_left| request.clone();
-        call!(self, CallEffect::Repeatable, Identity.put_rule, request, wait: ISSUER_WAIT)
+        self.send_slow(Repeatable, ISSUER_WAIT, &request).await
     }
 
     /// Reads who is in the cluster, and who leads.
     pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
-        call!(self, CallEffect::Read, Cluster.status, v1::StatusRequest {})
+        self.send(Read, &v1::StatusRequest {}).await
     }
 
     /// Lists the committed membership, with the leader's view of each node.
     pub async fn members(&self) -> Result<v1::MembersResponse, Error> {
-        call!(
-            self,
-            CallEffect::Read,
-            Cluster.members,
-            v1::MembersRequest {}
-        )
+        self.send(Read, &v1::MembersRequest {}).await
     }
 
     /// Makes a learner a voter, in place of another voter if one is named.
@@ -461,8 +448,7 @@ impl Client {
         &self,
         request: v1::PromoteMemberRequest,
     ) -> Result<v1::PromoteMemberResponse, Error> {
-        let request = |_left| request;
-        call!(self, CallEffect::Repeatable, Cluster.promote_member, request, wait: MEMBERSHIP_WAIT)
+        self.send_slow(Repeatable, MEMBERSHIP_WAIT, &request).await
     }
 
     /// Removes a node permanently.
@@ -473,8 +459,7 @@ impl Client {
         &self,
         request: v1::RemoveMemberRequest,
     ) -> Result<v1::RemoveMemberResponse, Error> {
-        let request = |_left| request;
-        call!(self, CallEffect::Repeatable, Cluster.remove_member, request, wait: MEMBERSHIP_WAIT)
+        self.send_slow(Repeatable, MEMBERSHIP_WAIT, &request).await
     }
 
     /// Records new addresses for a member, which uses them from its next start.
@@ -485,8 +470,7 @@ impl Client {
         &self,
         request: v1::UpdateMemberRequest,
     ) -> Result<v1::UpdateMemberResponse, Error> {
-        let request = |_left| request.clone();
-        call!(self, CallEffect::Repeatable, Members.update, request, wait: MEMBERSHIP_WAIT)
+        self.send_slow(Repeatable, MEMBERSHIP_WAIT, &request).await
     }
 
     /// Streams a backup with everything that was acknowledged before the call. Without a quorum it
@@ -503,8 +487,13 @@ impl Client {
     }
 
     async fn backup_with(&self, request: v1::BackupRequest) -> Result<Backup, Error> {
-        let request = |_left| request;
-        call!(self, CallEffect::Read, Cluster.backup, request, wait: BACKUP_WAIT).map(Backup)
+        let send = |path: TryPath, this_try: Request<Duration>| async move {
+            let mut service = ClusterServiceClient::new(path.channel);
+            service.backup(this_try.map(|_left| request)).await
+        };
+        Ok(Backup(
+            self.transport().call(Read, BACKUP_WAIT, send).await?,
+        ))
     }
 }
 
@@ -537,7 +526,9 @@ async fn keepalive_once(
     let (_open, no_more) = mpsc::channel(1);
     let request =
         request.map(|message| tokio_stream::once(message).chain(ReceiverStream::new(no_more)));
-    let response = Sessions::new(channel).keep_alive(request).await?;
+    let response = SessionServiceClient::new(channel)
+        .keep_alive(request)
+        .await?;
     let (metadata, mut answers, extensions) = response.into_parts();
     let answer = answers.message().await?;
     let answer = answer.ok_or_else(keepalive_stream_ended)?;

@@ -8,13 +8,13 @@ mod stream;
 
 use std::sync::{Arc, Mutex};
 
-use epoch_proto::batch::{Batchable, MESSAGE_BYTES_MAX};
+use epoch_proto::batch::MESSAGE_BYTES_MAX;
 use epoch_proto::v1::BatchedCall;
-use prost::Message;
+use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 
 use self::load::{BatchLoad, IDLE_AFTER};
 use self::stream::{CallStream, Queued};
@@ -54,48 +54,28 @@ pub(super) struct BatchedTry {
 /// The two ways in which a try can reach its node.
 #[derive(Debug)]
 pub(crate) struct TryPath {
-    pub(super) channel: Channel,
+    pub(crate) channel: Channel,
     /// The batched path, or `None` for a retry.
     pub(super) batched: Option<BatchedTry>,
 }
 
-/// Sends one try of an RPC that is never batched.
-pub(crate) fn unbatched<Req, Fut>(
-    path: TryPath,
-    request: Request<Req>,
-    alone: impl FnOnce(Channel, Request<Req>) -> Fut,
-) -> Fut {
-    alone(path.channel, request)
-}
-
-/// Sends one try in a batch if possible, and otherwise by calling `alone`.
-pub(crate) async fn batched<Req, Res, Fut>(
-    path: TryPath,
-    request: Request<Req>,
-    alone: impl FnOnce(Channel, Request<Req>) -> Fut,
-) -> Result<Response<Res>, Status>
-where
-    Req: Batchable,
-    Res: Message + Default,
-    Fut: Future<Output = Result<Response<Res>, Status>>,
-{
-    if let Some(this_try) = &path.batched
-        && this_try.batcher.load.is_busy()
-        && let encoded = request.get_ref().encode_to_vec()
-        && encoded.len() <= REQUEST_BYTES_MAX
-    {
-        match this_try.send(Req::METHOD, encoded).await {
-            Err(status) if status.code() == Code::Unimplemented => {}
-            answer => {
-                let (metadata, bytes, extensions) = answer?.into_parts();
-                let message =
-                    Res::decode(&*bytes).map_err(|error| Status::internal(error.to_string()))?;
-                return Ok(Response::from_parts(metadata, message, extensions));
-            }
+impl TryPath {
+    /// Sends the try in a batch, if the client is busy. `None` means that it must be sent alone.
+    pub(super) async fn send_batched(
+        &self,
+        method: &str,
+        encode: impl FnOnce() -> Vec<u8>,
+    ) -> Option<Result<Response<Vec<u8>>, Status>> {
+        let batched = self.batched.as_ref()?;
+        let request = batched.batcher.load.is_busy().then(encode)?;
+        if request.len() > REQUEST_BYTES_MAX {
+            return None;
+        }
+        match batched.send(method, request).await {
+            Err(status) if status.code() == Code::Unimplemented => None,
+            answer => Some(answer),
         }
     }
-    // Boxed, so that a batched call's future stays small.
-    Box::pin(alone(path.channel, request)).await
 }
 
 impl BatchedTry {

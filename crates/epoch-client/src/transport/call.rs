@@ -23,30 +23,15 @@ use super::tries::{CallEffect, Tries};
 use crate::error::Error;
 
 impl ClientTransport {
-    /// Sends `request` until a node gives a final answer or the deadline passes.
-    pub(crate) async fn call<Req, Res, Fut>(
-        &self,
-        effect: CallEffect,
-        request: Req,
-        send: impl Fn(TryPath, Request<Req>) -> Fut,
-    ) -> Result<Res, Error>
-    where
-        Req: Clone,
-        Fut: Future<Output = Result<Response<Res>, Status>>,
-    {
-        self.call_waiting(effect, Duration::ZERO, |_left| request.clone(), send)
-            .await
-    }
-
-    /// Like [`call`](Self::call), for a request that a node may hold for up to `wait`. Each try
-    /// builds its request from what is left of the wait. The deadline and the try time-out count on
-    /// top of the wait.
-    pub(crate) async fn call_waiting<Req, Res, Fut>(
+    /// Calls `send` for one node after another, until one gives a final answer or the deadline passes.
+    ///
+    /// A node may hold the request for up to `wait`. The deadline and the try time-out count on top
+    /// of that. `send` gets the try's metadata, with what is left of the wait in place of a message.
+    pub(crate) async fn call<Res, Fut>(
         &self,
         effect: CallEffect,
         wait: Duration,
-        request: impl Fn(Duration) -> Req,
-        send: impl Fn(TryPath, Request<Req>) -> Fut,
+        send: impl Fn(TryPath, Request<Duration>) -> Fut,
     ) -> Result<Res, Error>
     where
         Fut: Future<Output = Result<Response<Res>, Status>>,
@@ -65,7 +50,7 @@ impl ClientTransport {
             let now = Instant::now();
             let left = wait_end.saturating_duration_since(now);
             let try_end = (now + left + self.options.attempt_timeout).min(deadline);
-            let mut this_try = Request::new(request(left));
+            let mut this_try = Request::new(left);
             this_try.set_timeout(deadline.saturating_duration_since(now));
             let long = (!wait.is_zero()).then(|| node.long_call_channel());
             let sent = SentMark::default();

@@ -38,9 +38,7 @@ impl JsonBody {
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         let body = without_bom(self.bytes()?);
         match body.trim_ascii_start() {
-            [b'{', ..] => {
-                serde_json::from_slice(body).map_err(|error| field_error::<T>(body, &error))
-            }
+            [b'{', ..] => parse_object(body),
             [0x1f, 0x8b, ..] => Err(invalid("it is compressed with gzip: send it uncompressed")),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(invalid("it is UTF-16: send UTF-8")),
             // serde would accept an array as the fields in order, whatever the caller meant by it.
@@ -49,16 +47,18 @@ impl JsonBody {
     }
 }
 
-/// Builds an error that names the field at fault. Finding the field takes a second pass over the
-/// body, so that valid requests pay nothing for it.
-fn field_error<T: DeserializeOwned>(body: &[u8], error: &serde_json::Error) -> ApiError {
-    let again =
-        serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(body));
-    match again {
-        Err(at) if error.is_data() && at.path().iter().len() > 0 => {
-            ApiError::field(&at.path().to_string(), error)
-        }
-        Ok(_) | Err(_) => invalid(error),
+fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    let mut json = serde_json::Deserializer::from_slice(body);
+    let parsed = serde_path_to_error::deserialize(&mut json).map_err(field_error)?;
+    json.end().map_err(invalid)?;
+    Ok(parsed)
+}
+
+/// Builds an error that names the field at fault, unless the JSON itself is malformed.
+fn field_error(error: serde_path_to_error::Error<serde_json::Error>) -> ApiError {
+    match error.inner().is_data() && error.path().iter().len() > 0 {
+        true => ApiError::field(&error.path().to_string(), error.inner()),
+        false => invalid(error.inner()),
     }
 }
 

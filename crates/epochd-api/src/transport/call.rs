@@ -3,14 +3,10 @@
 use std::convert::Infallible;
 
 use axum::http::{HeaderMap, header};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
-use tonic::transport::Channel;
 
-use crate::context::Api;
-use crate::error::{ApiError, Result};
+use crate::error::ApiError;
 
 pub(crate) type Request = axum::http::Request<Body>;
 
@@ -18,20 +14,6 @@ pub(crate) type Response = axum::http::Response<Body>;
 
 /// A request that is being answered.
 pub(crate) type Call = BoxFuture<Response, Infallible>;
-
-/// The request of an RPC that has one request and one reply.
-pub(crate) trait Unary: DeserializeOwned + Send + 'static {
-    type Reply: Serialize;
-
-    /// Runs the handler on this node.
-    fn handle(self, api: &Api) -> impl Future<Output = Result<Self::Reply>> + Send;
-
-    /// Sends the request to another node.
-    fn send(
-        request: tonic::Request<Self>,
-        to: Channel,
-    ) -> impl Future<Output = tonic::Result<tonic::Response<Self::Reply>>> + Send;
-}
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE);

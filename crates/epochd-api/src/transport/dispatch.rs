@@ -25,6 +25,7 @@ use tower::{Service as _, ServiceExt as _};
 
 use super::call::{Request, Response};
 use super::deadline::Deadline;
+use super::grpc::GrpcMethod;
 use super::{forward, proxies, routers};
 use crate::auth::credential::Credential;
 use crate::context::Api;
@@ -73,7 +74,7 @@ impl ClientService {
             return refusal.answer_to(request.headers()).map(Body::new);
         }
         let parent = node.traces.parent(request.headers());
-        let grpc = rpcs::grpc_service(service_name(&request));
+        let grpc = rpcs::grpc_method(request.uri().path());
         let answering = answer_client(&node, client, grpc, router, request);
         let mut response = traces::within(parent, answering).await;
         // gRPC clients learn the cluster's name from a health check, so gRPC replies need not carry
@@ -153,7 +154,7 @@ impl AdminService {
 async fn answer_client(
     node: &Arc<Node>,
     client: Option<ClientIdentity>,
-    grpc: Option<rpcs::GrpcService>,
+    grpc: Option<GrpcMethod>,
     router: Router,
     mut request: Request,
 ) -> Response {
@@ -183,7 +184,7 @@ async fn answer_client(
     }
     let deadline = Deadline::of_client(&request);
     let call = match grpc {
-        Some(service) => service(api, request),
+        Some(method) => method(api, request),
         None => Box::pin(async move {
             request.extensions_mut().insert(api);
             let response = router.oneshot(request).await?;
@@ -227,10 +228,9 @@ impl PeerService {
         request.extensions_mut().insert(Sender(peer.node));
         let deadline = Deadline::of(request.headers());
         let parent = self.node.traces.parent(request.headers());
-        let name = service_name(&request);
-        let call = if name == peer_service_server::SERVICE_NAME {
+        let call = if service_name(&request) == peer_service_server::SERVICE_NAME {
             self.raft.call(request)
-        } else if let Some(service) = rpcs::grpc_service(name) {
+        } else if let Some(method) = rpcs::grpc_method(request.uri().path()) {
             let jwt = |text: &str| self.node.workload_token(text);
             let mut api = Api {
                 forwarded: true,
@@ -242,7 +242,7 @@ impl PeerService {
             if let Some(refusal) = api.missing_key() {
                 Box::pin(api.look_for_key(refusal)).await;
             }
-            service(api, request)
+            method(api, request)
         } else {
             Box::pin(self.others.oneshot(request))
         };

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use epoch_core::{NodeId, Reason};
+use epoch_proto::unary::{self, Unary};
 use epoch_proto::v1;
 use epoch_proto::v1::session_service_client::SessionServiceClient;
 use epochd_consensus::Traffic;
 use epochd_consensus::timing::OUTCOME_WITHIN;
 use epochd_node::Source;
+use futures::future::BoxFuture;
+use prost::bytes::Bytes;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
-use super::call::Unary;
 use super::proxies;
 use crate::auth::credential::Credential;
 use crate::context::Api;
@@ -104,10 +106,16 @@ impl Api {
     }
 }
 
-impl RemoteLeader<'_> {
+impl<'a> RemoteLeader<'a> {
     /// Sends the request to the leader with the caller's credential. If no reply comes, the outcome
     /// is unknown.
     pub(crate) async fn forward<R: Unary>(self, request: R) -> Result<R::Reply> {
+        let reply = self.forward_encoded(R::PATH, request.encode_to_vec());
+        unary::decode(&reply.await?).map_err(leader_error)
+    }
+
+    /// The future is boxed, so that it is compiled once, and keeps every handler's future small.
+    fn forward_encoded(self, path: &'static str, request: Vec<u8>) -> BoxFuture<'a, Result<Bytes>> {
         let mut request = self.api.credential.forwarded_with(request);
         request.set_timeout(self.timeout);
         if let Some(connection) = &self.api.connection {
@@ -118,10 +126,10 @@ impl RemoteLeader<'_> {
             proxies::keep_wait_deadline(request.metadata_mut());
         }
         self.api.node.traces.propagate(request.metadata_mut());
-        // Box this path, like a handler's other rare paths, to keep the handler's future small:
-        // that future is copied for every call.
-        let reply = Box::pin(self.unless_vanished(R::send(request, self.channel.clone()))).await?;
-        Ok(reply.into_inner())
+        Box::pin(async move {
+            let call = unary::call(self.channel.clone(), path, request);
+            Ok(self.unless_vanished(call).await?.into_inner())
+        })
     }
 
     /// Runs a forwarded call, and gives up once the leader answers no ping and this node has

@@ -6,18 +6,19 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{FromRequestParts, Path, Query};
+use axum::extract::{FromRequest, FromRequestParts, Path, Query};
 use axum::http::request::Parts;
-use axum::http::{Uri, header};
+use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, MethodRouter, on};
 use epoch_proto::{duration, v1};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use super::body::JsonBody;
-use super::call::Unary;
 use super::proxies::JsonProxy;
+use super::unary::{Encoding, Handled, PreparedCall};
 use crate::context::Api;
 use crate::error::{ApiError, Result};
 
@@ -38,20 +39,48 @@ impl FromRequestParts<Self> for Api {
     }
 }
 
+/// Parses a request from `Input`, and pairs it with its handler.
+type FromJson<Input> = for<'a> fn(&'a Api, &Input) -> Result<PreparedCall<'a>>;
+
+/// Routes an RPC whose request is the JSON body.
+pub(crate) fn from_body<R: Handled + DeserializeOwned>(method: MethodFilter) -> MethodRouter<Api> {
+    route(method, |api, body: &JsonBody| {
+        Ok(body.parse::<R>()?.prepare(api, Encoding::Json))
+    })
+}
+
+/// Routes an RPC whose request is the URL's query.
+pub(crate) fn from_query<R: Handled + DeserializeOwned>(method: MethodFilter) -> MethodRouter<Api> {
+    route(method, |api, uri: &Uri| {
+        Ok(query::<R>(uri)?.prepare(api, Encoding::Json))
+    })
+}
+
+/// `prepare` is a function pointer, so that axum's machinery is not compiled for each RPC.
+fn route<Input, Via>(method: MethodFilter, prepare: FromJson<Input>) -> MethodRouter<Api>
+where
+    Input: FromRequest<Api, Via> + Send + 'static,
+    Via: 'static,
+{
+    on(method, async move |api: Api, input: Input| {
+        let call = prepare(&api, &input);
+        respond(&api, call).await
+    })
+}
+
 /// Runs the handler of a parsed request, and replies in JSON.
-async fn reply<R: Unary>(api: &Api, request: Result<R>) -> Response {
-    let reply = async { request?.handle(api).await }.await;
-    api.count_refusal(reply).map(Json).into_response()
+fn reply<R: Handled>(api: &Api, request: Result<R>) -> impl Future<Output = Response> {
+    respond(
+        api,
+        request.map(|request| request.prepare(api, Encoding::Json)),
+    )
 }
 
-/// Serves an RPC whose request is the JSON body.
-pub(crate) async fn from_body<R: Unary>(api: Api, body: JsonBody) -> Response {
-    reply(&api, body.parse::<R>()).await
-}
-
-/// Serves an RPC whose request is the URL's query.
-pub(crate) async fn from_query<R: Unary>(api: Api, uri: Uri) -> Response {
-    reply(&api, query::<R>(&uri)).await
+async fn respond(api: &Api, call: Result<PreparedCall<'_>>) -> Response {
+    let reply = async { api.run(call?).await }.await;
+    let json = HeaderValue::from_static("application/json");
+    let with_type = |body| ([(header::CONTENT_TYPE, json)], body);
+    api.count_refusal(reply).map(with_type).into_response()
 }
 
 /// Parses a URL's query. Refuses one that is not UTF-8.

@@ -13,15 +13,14 @@ use epoch_core::Reason;
 use epoch_proto::v1::{self, BatchedAnswer, BatchedCall};
 use epochd_node::monitoring::traces;
 use futures::future::BoxFuture;
-use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::send_alone;
 use crate::context::Api;
 use crate::error::ApiError;
-use crate::transport::call::Unary;
 use crate::transport::deadline;
+use crate::transport::unary::{FromProtobuf, from_protobuf};
 
 /// The most calls in one unit. Each wake-up polls all of them, and one thread signs all their
 /// certificates.
@@ -96,27 +95,25 @@ fn take_ready(running: &mut Vec<RunningCall<'_>>, cx: &mut Context<'_>) -> Vec<B
 /// Returns the future of the handler that the call's method names.
 fn route<'a>(api: &'a Api, call: &'a BatchedCall) -> BoxFuture<'a, tonic::Result<Vec<u8>>> {
     let parent = api.node.traces.parent_named(&call.traceparent);
+    Box::pin(traces::within(parent, handle(api, call)))
+}
+
+async fn handle(api: &Api, call: &BatchedCall) -> tonic::Result<Vec<u8>> {
     macro_rules! by_method {
         ($($request:ident $method:literal)*) => {
             match call.method.as_str() {
-                $($method => Box::pin(traces::within(parent, handle::<v1::$request>(api, &call.request))),)*
-                _ => Box::pin(async { Err(send_alone("this method is not batched").into()) }),
+                $($method => from_protobuf::<v1::$request>,)*
+                _ => return Err(send_alone("this method is not batched").into()),
             }
         };
     }
-    epoch_proto::with_batchable!(by_method)
-}
-
-async fn handle<R>(api: &Api, request: &[u8]) -> tonic::Result<Vec<u8>>
-where
-    R: Unary<Reply: Message> + Message + Default,
-{
-    let reply = match R::decode(request) {
-        Ok(request) => request.handle(api).await,
-        Err(error) => Err(ApiError::field("request", error)),
+    let prepare: FromProtobuf = epoch_proto::with_batchable!(by_method);
+    let reply = match prepare(api, &call.request) {
+        Ok(prepared) => api.run(prepared).await,
+        Err(undecodable) => Err(ApiError::field("request", undecodable.message())),
     };
     match reply {
         Err(error) if error.reason == Reason::Unimplemented => Err(error.into()),
-        reply => Ok(api.count_refusal(reply)?.encode_to_vec()),
+        reply => Ok(api.count_refusal(reply)?),
     }
 }
