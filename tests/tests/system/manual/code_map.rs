@@ -1,4 +1,4 @@
-//! The architecture page names every crate, and each crate's first page maps its files.
+//! `crates/README.md` names every crate, and each crate's first page maps its files.
 
 use std::fs;
 use std::path::Path;
@@ -43,12 +43,16 @@ fn faults_of_map(sources: &Path) -> Result<Vec<String>> {
 fn every_crate_and_module_is_on_a_map_and_every_mapped_file_exists() -> Result<()> {
     let page = ManualPage::named("internals/architecture.md")?.text;
     let crates = Path::new(ROOT).join("crates");
+    let list = fs::read_to_string(crates.join("README.md"))?;
     let mut faults = Vec::new();
     for folder in fs::read_dir(&crates)? {
         let folder = folder?;
+        if !folder.file_type()?.is_dir() {
+            continue;
+        }
         let name = folder.file_name().display().to_string();
-        if !page.contains(&format!("| [`{name}`]")) {
-            faults.push(format!("architecture.md lacks {name}"));
+        if !list.contains(&format!("| [`{name}`]")) {
+            faults.push(format!("crates/README.md lacks {name}"));
         }
         if folder.path().join("Cargo.toml").exists() {
             let found = faults_of_map(&folder.path().join("src"))?;
