@@ -62,9 +62,11 @@ fn build(folder: &Path, targets: &str) -> Result<()> {
             .parent()
             .context("the tests are in no target folder")?,
     );
-    if let Some(profile) = folder.file_name().filter(|name| *name != "debug") {
-        cargo.arg("--profile").arg(profile);
-    }
+    // The profile `test` builds into the folder `debug`.
+    let profile = folder.file_name().filter(|name| *name != "debug");
+    cargo
+        .arg("--profile")
+        .arg(profile.unwrap_or("test".as_ref()));
     let output = cargo.output().context("starting cargo")?;
     let messages = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "the build failed: {messages}");

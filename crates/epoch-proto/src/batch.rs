@@ -11,7 +11,7 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// node stops reading the stream.
 pub const UNANSWERED_MAX: usize = 2_048;
 /// The descriptors of `BatchService`, for reflection.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/batch.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("generated/batch.bin");
 
 /// The request of a method that may be batched. All of these are safe to send twice.
 pub trait Batchable: Message + Default {

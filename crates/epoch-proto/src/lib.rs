@@ -3,10 +3,9 @@
 //!
 //! # Source files
 //!
-//! The build script generates [`v1`] and [`raft`]. It also decides how each field appears in JSON.
-//!
 //! | Subject | Files |
 //! | --- | --- |
+//! | Messages and services | `generated/` has [`v1`] and [`raft`]. `cargo run -p epochd-codegen` writes it from the repository's protos. |
 //! | Errors | `status.rs` maps reasons to gRPC and HTTP codes. |
 //! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`), the room on disks (`health/space.rs`), and certificates and tokens that expire (`health/expiry.rs`). `health/tolerance.rs` counts the tolerated failures. |
 //! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `unary.rs` calls an RPC with encoded bytes, and `codec.rs` has the codecs. |
@@ -46,7 +45,7 @@ pub const CALL_ID_PREFIX: &str = "epochd-call:";
     reason = "generated"
 )]
 pub mod v1 {
-    tonic::include_proto!("epochd.v1");
+    include!("generated/epochd.v1.rs");
 }
 
 /// The messages that nodes exchange.
@@ -58,11 +57,11 @@ pub mod v1 {
     reason = "generated"
 )]
 pub mod raft {
-    tonic::include_proto!("epochd.raft.v1");
+    include!("generated/epochd.raft.v1.rs");
 }
 
 /// The public API's descriptors, for reflection.
-pub const PUBLIC_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
+pub const PUBLIC_DESCRIPTORS: &[u8] = include_bytes!("generated/public.bin");
 
 #[cfg(test)]
 mod tests {

@@ -22,7 +22,7 @@ pub trait Unary: Message + Default + 'static {
     const PATH: &'static str;
 }
 
-include!(concat!(env!("OUT_DIR"), "/unary.rs"));
+include!("generated/unary.rs");
 
 /// Sends an encoded request to the RPC at `path`, and returns the encoded reply.
 ///

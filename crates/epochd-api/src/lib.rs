@@ -40,10 +40,10 @@
 //!
 //! # Adding an RPC
 //!
-//! Declare it in epochd.proto, add its row to `rpcs.rs`, and write its handler in `handlers/`. Then add
-//! a row to the table of RPCs in `epoch-client`, one to the manual's API reference, and a call to
-//! tests/interop/openapi. A new method would break implementers of a released service's trait, so add
-//! a service.
+//! Declare the RPC in epochd.proto, and run `cargo run -p epochd-codegen`. Add its row to `rpcs.rs`, and
+//! write its handler in `handlers/`. Then add a row to the table of RPCs in `epoch-client`, one to the
+//! manual's API reference, and a call to tests/interop/openapi. A new method would break implementers of
+//! a released service's trait, so add a service.
 
 mod auth;
 mod context;

@@ -32,7 +32,8 @@ fn build() -> Option<Value> {
     let mut paths = other_paths();
     let mut schemas = schemas::shared(&proto);
     for route in rpcs::JSON_ROUTES {
-        paths[route.path][route.method.to_lowercase()] = rpc_operation(&proto, route, &mut schemas)?;
+        paths[route.path][route.method.to_lowercase()] =
+            rpc_operation(&proto, route, &mut schemas)?;
     }
     paths[rpcs::KEEP_ALIVE_MANY]["post"] = keep_alive_many(&proto, &mut schemas)?;
     paths[rpcs::LOSSES_OF_MANY.name]["post"] = losses_of_many(&mut schemas);

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::{Format, Unreadable};
 
-/// Generated from `proto/epochd/state/v1/state.proto`.
+/// `cargo run -p epochd-codegen` generates this module from `proto/epochd/state/v1/state.proto`.
 #[allow(
     unreachable_pub,
     unused_qualifications,
@@ -20,7 +20,7 @@ use crate::{Format, Unreadable};
     reason = "generated"
 )]
 pub(crate) mod proto {
-    include!(concat!(env!("OUT_DIR"), "/epochd.state.v1.rs"));
+    include!("stored/generated/epochd.state.v1.rs");
 }
 
 /// Why stored bytes are not a batch, a row or a snapshot's head.

@@ -1,8 +1,9 @@
-//! Which crate may depend on which.
+//! Which crate may depend on which, and with which features.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use cargo_metadata::{DependencyKind, MetadataCommand};
 
 /// Each crate's level. A crate may depend only on crates of lower levels.
@@ -11,6 +12,8 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-core", 0),
     ("epoch-resolver", 0),
     ("epochd-version", 0),
+    ("epochd-features", 0),
+    ("epochd-codegen", 0),
     ("epochd-history", 1),
     ("epoch-lab", 2),
     ("epochd-machine", 2),
@@ -245,5 +248,56 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
         violations(&graph),
         ["epoch-extra has no level: give it one"]
     );
+    Ok(())
+}
+
+/// Each package that `program` needs, with its sets of features. A package that a build script
+/// uses too can have two sets.
+fn features_in(program: &str) -> Result<BTreeMap<String, BTreeSet<String>>> {
+    let tree = "tree --locked --offline --edges normal,build --prefix none --format {p}|{f}|";
+    let output = Command::new(env!("CARGO"))
+        .args(tree.split(' ').chain(["--package", program]))
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "cargo tree failed: {errors}");
+    let mut packages = BTreeMap::<_, BTreeSet<_>>::new();
+    for line in String::from_utf8(output.stdout)?.lines() {
+        let mut columns = line.rsplit('|').skip(1).map(str::to_owned);
+        let (features, package) = columns.next().zip(columns.next()).context("no columns")?;
+        packages.entry(package).or_default().insert(features);
+    }
+    Ok(packages)
+}
+
+/// The packages that cargo would compile again for the second program.
+fn compiled_twice(first: &str, second: &str) -> Result<Vec<String>> {
+    let of_second = features_in(second)?;
+    let mut found = Vec::new();
+    for (package, own) in features_in(first)? {
+        let Some(other) = of_second.get(&package) else {
+            continue;
+        };
+        if !own.is_subset(other) && !other.is_subset(&own) {
+            found.push(format!("{package}: {first} {own:?}, {second} {other:?}"));
+        }
+    }
+    Ok(found)
+}
+
+#[test]
+fn cargo_install_compiles_each_dependency_once_for_all_programs() -> Result<()> {
+    for (first, second) in [
+        ("epochd", "epochctl"),
+        ("epochd", "epoch-gateway"),
+        ("epochctl", "epoch-gateway"),
+    ] {
+        let found = compiled_twice(first, second)?;
+        let advice = "add the missing features to crates/epochd-features/Cargo.toml";
+        assert!(found.is_empty(), "{advice}: {found:#?}");
+    }
+    // The client library does not depend on epochd-features, so its tokio differs.
+    let found = compiled_twice("epochd", "epoch-client")?;
+    assert!(found.iter().any(|line| line.starts_with("tokio v")));
     Ok(())
 }

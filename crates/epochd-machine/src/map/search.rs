@@ -55,10 +55,19 @@ impl<K: Ord> Search<K> for Direct {
 /// Like `partition_point`, but in strides, whose reads need not wait for each other.
 pub(super) fn count_while<K, T>(entries: &[(K, T)], holds: impl Fn(&K) -> bool) -> usize {
     const STRIDE: usize = 4;
-    let strides = entries.as_chunks::<STRIDE>().0.iter();
-    let passed = STRIDE * strides.take_while(|[.., (key, _)]| holds(key)).count();
-    let rest = entries.split_at(passed).1.iter();
-    passed + rest.take_while(|(key, _)| holds(key)).count()
+    // Iterator adapters would be compiled for each of the hundreds of callers' closures.
+    let mut count = 0;
+    while let Some((key, _)) = entries.get(count + STRIDE - 1)
+        && holds(key)
+    {
+        count += STRIDE;
+    }
+    while let Some((key, _)) = entries.get(count)
+        && holds(key)
+    {
+        count += 1;
+    }
+    count
 }
 
 /// Searches scopes mostly without reading their names, each of which is an allocation of its own.
