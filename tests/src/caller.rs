@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, text};
 use crate::json_client::JsonClient;
 
 /// The longest that one gRPC try may take.
-const ATTEMPT_BOUND: Duration = Duration::from_secs(5);
+const TRY_BOUND: Duration = Duration::from_secs(5);
 /// The longest that all tries of one call may take together.
 const CALL_BOUND: Duration = Duration::from_secs(30);
 /// The pause between tries, long enough not to flood a cluster that has no leader.
@@ -29,8 +29,8 @@ const RETRIED: [&str; 4] = ["NO_LEADER", "NO_QUORUM", "CLOCK_UNTRUSTED", "OVERLO
 
 /// A gRPC channel to `url`, which connects at its first use.
 pub fn channel(url: &str) -> Result<Channel> {
-    let endpoint = Endpoint::from_shared(url.to_owned())?.timeout(ATTEMPT_BOUND);
-    Ok(endpoint.connect_timeout(ATTEMPT_BOUND).connect_lazy())
+    let endpoint = Endpoint::from_shared(url.to_owned())?.timeout(TRY_BOUND);
+    Ok(endpoint.connect_timeout(TRY_BOUND).connect_lazy())
 }
 
 /// A new channel to each node.
@@ -68,11 +68,7 @@ impl FailoverCaller {
 
     /// A JSON call that must not be refused.
     pub(crate) async fn post(&self, path: &str, body: &Value) -> Result<Value> {
-        match self
-            .retry(|node, _| json_attempt(node, path, body))
-            .await?
-            .0
-        {
+        match self.retry(|node, _| json_try(node, path, body)).await?.0 {
             Ok(answer) => Ok(answer),
             Err(reason) => bail!("{path} was refused: {reason}"),
         }
@@ -88,7 +84,7 @@ impl FailoverCaller {
     ) -> Result<(Definite<String>, CallSpan)> {
         if !self.grpc {
             let body = &json!({ "scope": scope, "session_id": session, "request_id": request_id });
-            let call = self.retry(|node, _| json_attempt(node, "/v1/acquire", body));
+            let call = self.retry(|node, _| json_try(node, "/v1/acquire", body));
             return match call.await? {
                 (Ok(grant), span) => Ok((Ok(text(&grant, "certificate")?.to_owned()), span)),
                 (Err(reason), span) => Ok((Err(reason), span)),
@@ -112,7 +108,7 @@ impl FailoverCaller {
             let scope = &request.scope;
             let session = &request.session_id;
             let body = &json!({ "scope": scope, "session_id": session, "epoch": request.epoch });
-            let call = self.retry(|node, _| json_attempt(node, "/v1/release", body));
+            let call = self.retry(|node, _| json_try(node, "/v1/release", body));
             return Ok(call.await?.0.err());
         }
         let call =
@@ -123,13 +119,13 @@ impl FailoverCaller {
     /// Repeats a try, at one node after another, until it has a definite answer.
     async fn retry<T, F: Future<Output = Option<Definite<T>>>>(
         &self,
-        attempt: impl Fn(JsonClient, EpochServiceClient<Channel>) -> F,
+        try_once: impl Fn(JsonClient, EpochServiceClient<Channel>) -> F,
     ) -> Result<(Definite<T>, CallSpan)> {
         let attempts = async {
             loop {
                 let (json, channel) = self.nodes.lock()[0].clone();
                 let sent_ns = boot_ns();
-                if let Some(answer) = attempt(json, EpochServiceClient::new(channel)).await {
+                if let Some(answer) = try_once(json, EpochServiceClient::new(channel)).await {
                     let returned_ns = boot_ns();
                     return (
                         answer,
@@ -148,7 +144,7 @@ impl FailoverCaller {
     }
 }
 
-async fn json_attempt(node: JsonClient, path: &str, body: &Value) -> Option<Definite<Value>> {
+async fn json_try(node: JsonClient, path: &str, body: &Value) -> Option<Definite<Value>> {
     let answer = node.post(path, body).await.ok()?;
     match answer.reason() {
         _ if answer.status == 200 => Some(Ok(answer.body)),

@@ -75,7 +75,7 @@ impl RawWatch {
 
     async fn receive(&mut self) -> Result<()> {
         let response = loop {
-            match self.attempt().await {
+            match self.try_once().await {
                 Ok(response) => break response,
                 Err(status) => ensure!(reason_of(&status) != Some(Reason::WatchCompacted)),
             }
@@ -93,7 +93,7 @@ impl RawWatch {
         Ok(())
     }
 
-    async fn attempt(&mut self) -> Result<WatchResponse, Status> {
+    async fn try_once(&mut self) -> Result<WatchResponse, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {

@@ -58,7 +58,7 @@ pub(crate) fn random() -> u64 {
     simulated().map_or_else(rand::random, |machine| machine.random)
 }
 
-/// Runs work that blocks, but does not flush.
+/// Runs blocking work that includes no disk flush.
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match simulated() {
         Some(_) => tokio::spawn(async { work() }),

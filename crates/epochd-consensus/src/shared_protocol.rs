@@ -40,7 +40,8 @@ impl SharedProtocol {
         ProtocolNow { protocol, verdicts }
     }
 
-    /// Waits until rollback detection has found a process verified or lost.
+    /// Waits until rollback detection reaches a verdict on some node's process: either the process
+    /// is verified, or it has lost data.
     pub(crate) async fn verdict(&self) {
         self.0.verdicts.notified().await;
     }

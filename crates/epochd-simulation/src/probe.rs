@@ -50,7 +50,7 @@ impl Damage {
 pub(crate) async fn probe(caller: Caller, within: Millis, damage: Damage) {
     let through = async |node| {
         loop {
-            let (verdict, served) = attempt(&caller, node, within).await;
+            let (verdict, served) = try_once(&caller, node, within).await;
             let is_true = verdict
                 .as_deref()
                 .is_none_or(|verdict| damage.allows(verdict, served.is_ok()));
@@ -75,7 +75,7 @@ pub(crate) async fn probe(caller: Caller, within: Millis, damage: Damage) {
 
 /// Runs a small job through `node`. Returns the node's verdict after the job, if it gives one, and
 /// the job's result. Until a large job has succeeded on some node, a large job runs first.
-async fn attempt(
+async fn try_once(
     caller: &Caller,
     node: NodeId,
     within: Millis,

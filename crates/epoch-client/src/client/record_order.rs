@@ -86,8 +86,7 @@ impl Client {
                 return Err(error);
             };
             if error.outcome_unknown() && *last_id <= overtaken.forgotten {
-                let why =
-                    "an attempt got no answer, and later writes of the grant have overtaken it";
+                let why = "a try got no answer, and later writes of the grant have overtaken it";
                 let error = Error::unavailable(error.reason(), why.to_owned());
                 let next_step = "the outcome is unknown: read the record before you write again";
                 return Err(error.with_outcome_unknown(true).with_next_step(next_step));

@@ -55,9 +55,10 @@ CREATE TABLE IF NOT EXISTS epoch_guess (
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS epoch_guess_by_revision ON epoch_guess (scope, revision);
 
--- Deletes old guesses when an intent is deleted. A guess must outlive the intents of its
--- occurrences, which can have later revisions than the guess. The margin of 10,000 revisions covers
--- overlapping calls, and the check of epoch_call covers a call that was in doubt.
+-- Deletes old guesses when an intent is deleted. A guess must stay for as long as any intent that was
+-- derived from it, and such an intent can have a later revision than the guess. So the trigger keeps the
+-- guesses of the last 10,000 revisions, which allows for overlapping calls. It also reads epoch_call, to
+-- keep the guess of a call that was in doubt for longer.
 CREATE TRIGGER IF NOT EXISTS epoch_guess_expires AFTER DELETE ON epoch_intent
 WHEN EXISTS (SELECT 1 FROM epoch_guess WHERE scope = OLD.scope)
     AND NOT EXISTS (SELECT 1 FROM epoch_call WHERE scope = OLD.scope AND resolved IS NULL)

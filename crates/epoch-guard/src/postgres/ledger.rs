@@ -201,8 +201,8 @@ impl PostgresGuard {
         Ok(call.run(connection).await?.pop())
     }
 
-    /// Ends a call as failed. `None` if it has ended before. This method, `fail_intent`,
-    /// `reopen_intent` and `ended_intents` need step 19.
+    /// Ends a call as failed. Returns `None` if the call has already ended. This method,
+    /// `fail_intent`, `reopen_intent` and `ended_intents` need the guard's schema at version 19 or later.
     pub async fn fail_call(
         &self,
         connection: &mut impl Connection,

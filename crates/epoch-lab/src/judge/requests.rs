@@ -12,7 +12,7 @@ use crate::recording::calls;
 
 const P3: &str = "P3 exactly one";
 /// The shortest time that a client waits for a silent node before it tries another node.
-const SECOND_ATTEMPT_AFTER_US: u64 = 400_000;
+const SECOND_TRY_AFTER_US: u64 = 400_000;
 
 /// All calls with one request id.
 struct Asked {
@@ -36,7 +36,7 @@ fn may_be_granted(returned_us: u64, call: &Call, faults: &[(u64, u64)]) -> bool 
             let begun = faults.partition_point(|(from, _)| *from <= returned_us);
             let fault = faults[..begun].last();
             fault.is_some_and(|(_, until)| call.sent_us <= *until)
-                || returned_us.saturating_sub(call.sent_us) >= SECOND_ATTEMPT_AFTER_US
+                || returned_us.saturating_sub(call.sent_us) >= SECOND_TRY_AFTER_US
         }
         // An earlier try may have been granted, and that grant may have ended before the last try
         // was refused.

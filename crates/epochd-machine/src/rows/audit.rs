@@ -228,8 +228,8 @@ impl State {
         target: &str,
         refused: Option<Reason>,
     ) {
-        // Only a revoke or a refused action can be a tenant's. For other actions, do not check the
-        // permission: an operator may just have withdrawn its own.
+        // A tenant can only revoke, or have an action refused. Any other action is an operator's, so do
+        // not check the permission: the action may have just removed the operator's own permission.
         let is_open_to_tenants = action == AuditAction::Revoke || refused.is_some();
         let by_tenant =
             is_open_to_tenants && !self.may_operate(by) && self.format() >= Format::FOURTH;

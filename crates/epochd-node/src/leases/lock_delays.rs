@@ -108,7 +108,8 @@ impl LockDelays {
             .is_some_and(|leading| leading.is_loaded)
     }
 
-    /// Ends the leadership. The known ends stay, as on any follower.
+    /// Stops this node's timers when it loses the leadership. The node still remembers when each
+    /// delay ends, as every follower does.
     pub(crate) fn end(&mut self) {
         if let Some(mut leading) = self.leading.take() {
             leading.deadlines.clear();

@@ -21,8 +21,8 @@ pub(super) struct OperatorArgs {
     /// this, access is exactly the backup's.
     #[arg(long, value_name = "PRINCIPAL")]
     operator: Option<Principal>,
-    /// Which of the backup's tokens to remove. A backup has those that were removed after it, too
-    /// [default: operators].
+    /// Which of the backup's tokens to remove. A backup still contains the tokens that were revoked after
+    /// it was taken [default: operators].
     #[arg(long, value_name = "WHOSE", requires = "operator", ignore_case = true)]
     drop_tokens: Option<Whose>,
 }

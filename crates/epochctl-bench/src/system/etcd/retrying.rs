@@ -22,7 +22,7 @@ pub(crate) struct RoundRobin {
 }
 
 /// Makes one try on a new connection, so that a node is used as soon as it is back.
-async fn attempt(address: &str, lease: i64, keys: &[String]) -> Result<TxnResponse> {
+async fn try_once(address: &str, lease: i64, keys: &[String]) -> Result<TxnResponse> {
     let mut node = EtcdConnection::over(Channel::connect(address).await?);
     node.create(lease, keys).await
 }
@@ -54,7 +54,7 @@ impl RetryingClient for RoundRobin {
         let nodes = self.addresses.len();
         let mut failures = 0;
         loop {
-            match attempt(&self.addresses[(first + failures) % nodes], *lease, &keys).await {
+            match try_once(&self.addresses[(first + failures) % nodes], *lease, &keys).await {
                 Ok(answer) => {
                     // Only this call uses the key. So if the key exists, an earlier try must have
                     // created it.
