@@ -9,8 +9,8 @@
 //! | Servers | A cluster (`cluster.rs`, `cluster/`) and PostgreSQL (`postgres.rs`), which `epoch-launcher` starts. A git remote (`git_server.rs`) and S3 (`s3.rs`). |
 //! | Programs | Finding them (`binaries.rs`), running them (`command_line.rs`), `epochctl` with a cluster (`shell.rs`), and an output that nobody reads (`pipe.rs`). |
 //! | The JSON API | A client of one node (`json_client.rs`), its answers' fields (`json.rs`), and grants in one step (`grants.rs`). |
-//! | gRPC and TLS without the client library | `raw_grpc.rs`, `raw_batch.rs`, `raw_watch.rs`, `keepalive_stream.rs` and `tls.rs` |
-//! | Load | `load.rs` runs the drills' workers over `caller.rs`, which retries plain calls at one node after another. `scale.rs` fills a cluster with scopes. |
+//! | gRPC and TLS without the client library | `caller.rs`, `raw_grpc.rs`, `raw_batch.rs`, `raw_watch.rs`, `keepalive_stream.rs` and `tls.rs` |
+//! | Load | `load.rs` runs the drills' workers over `load/failover_caller.rs`, which retries plain calls at one node after another. `scale.rs` fills a cluster with scopes. |
 //! | Clients in processes of their own | `agent.rs` drives one, such as that of `waiter.rs`. |
 //! | The demo | `demo.rs` and `demo/`, with the guarded resource in `report.rs`. |
 //! | A test's sizes and random choices | `setting.rs` and `seed.rs` |
@@ -27,6 +27,7 @@ pub mod grants;
 mod json;
 pub mod json_client;
 pub mod keepalive_stream;
+#[cfg(feature = "load")]
 pub mod load;
 pub mod pipe;
 pub mod postgres;

@@ -1,6 +1,8 @@
 //! Runs the drills' workers at full speed, over plain JSON and gRPC calls at any node. Unlike the
 //! client library, these calls also exercise the JSON routes and the forwarding by followers.
 
+mod failover_caller;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use crate::caller::FailoverCaller;
+use self::failover_caller::FailoverCaller;
 use crate::cluster::{Cluster, text};
 use crate::{clock, grants, seed, wait};
 

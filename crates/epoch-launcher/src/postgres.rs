@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use rustix::process::Signal;
+#[cfg(feature = "sqlx")]
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use self::daemon::Daemon;
@@ -144,6 +145,7 @@ impl LocalPostgres {
     }
 
     /// How to connect to a server that does not listen on TCP.
+    #[cfg(feature = "sqlx")]
     pub fn socket_options(&self, user: &str) -> PgConnectOptions {
         // Each of these options overrides a `PG*` environment variable, which may name the
         // operator's real database.

@@ -7,7 +7,6 @@ mod acquire;
 mod archive;
 mod audit;
 mod backup;
-#[cfg_attr(not(feature = "bench"), path = "commands/without_bench.rs")]
 mod bench;
 mod cluster;
 mod drill;

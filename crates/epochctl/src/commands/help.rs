@@ -62,7 +62,6 @@ pub(super) fn grouped(epochctl: Command) -> Command {
     template += &format!("{}{EXAMPLE}\n\n", heading("Example"));
     for (group, names) in GROUPS {
         template += &heading(group);
-        // A build may lack a command, such as `bench`.
         for command in names
             .iter()
             .filter_map(|name| epochctl.find_subcommand(name))
