@@ -69,9 +69,9 @@ impl Client {
         }))
     }
 
-    /// Resolves, with the cause, the next time that a call has tried every endpoint and no node has
-    /// answered. The call keeps retrying until its deadline, because the nodes may be restarting.
-    /// Use this to tell a person what is taking so long.
+    /// Resolves the next time that a call has tried every endpoint without getting an answer, and
+    /// returns the cause. The call keeps retrying until its deadline, because the nodes may be
+    /// restarting. Use this to tell a person what is taking so long.
     pub fn unreachable(&self) -> impl Future<Output = Error> + Send + use<> {
         let mut reports = self.transport().unreachable.subscribe();
         async move {
@@ -84,9 +84,10 @@ impl Client {
         }
     }
 
-    /// Waits until the client has tried the leader's address that the last answer named. If the
-    /// leader answers there, the next call goes to it. Calls need not wait for this, because any node
-    /// forwards them. Use it to read the leader's own [`status`](Self::status).
+    /// Waits until the client has tried to reach the leader, at the address that the last answer
+    /// gave for it. If the leader answers there, the next call goes to it. Calls need not wait for
+    /// this, because any node forwards them. Use it to read the leader's own
+    /// [`status`](Self::status).
     pub async fn find_leader(&self) {
         self.transport().pool().hint_checked().await;
     }

@@ -4,8 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest a timer sleeps before the lease clock is read again. Timers stop in suspend and the
-/// lease does not: after a resume, a lapsed lease is noticed within this time.
+/// The longest that a timer sleeps before the lease clock is read again. While the machine is
+/// suspended, timers stop but the lease keeps running. This limit ensures that a lapsed lease is
+/// noticed soon after the machine resumes.
 const TICK: Duration = Duration::from_millis(250);
 
 /// The monotonic milliseconds that leases are measured in: the time since boot, except in tests.

@@ -17,8 +17,9 @@ pub struct Error {
     /// Replaces the kind's default advice.
     next_step: Option<&'static str>,
     replaced_by: Option<AttemptNumber>,
-    /// The details of a record write that was overtaken. They are boxed, because they are rare and
-    /// every call's future has room for an error.
+    /// The details of a record write that was refused because another write had a higher request
+    /// id. They are boxed because they are rare, and a larger `Error` would enlarge the future of
+    /// every call.
     overtaken: Option<Box<Overtaken>>,
 }
 
@@ -27,7 +28,8 @@ pub struct Error {
 pub(crate) struct Overtaken {
     /// The highest id of the grant's writes.
     pub(crate) highest: u64,
-    /// If the refused write's id is above this one, the write has never taken effect.
+    /// The cluster remembers the grant's writes with ids above this one. So if the refused write's
+    /// id is above it, that write has never taken effect.
     pub(crate) forgotten: u64,
 }
 

@@ -22,8 +22,8 @@ struct Credentials {
 }
 
 impl Credentials {
-    /// Builds the credentials for one call. Fails for a lost grant, which the gateway would
-    /// otherwise admit until a higher epoch arrives there.
+    /// Builds the credentials for one call. Fails if the grant is lost, because the gateway would
+    /// keep admitting its calls until it sees a higher epoch.
     fn new(grant: &Grant, key: Option<&HolderKey>, method: &str, url: &str) -> Result<Self, Error> {
         if let Some(loss) = grant.loss() {
             return Err(Error::grant_lost(grant.scope(), loss));
@@ -63,7 +63,7 @@ fn refused(grant: &Grant, reason: &str, detail: &str, call: Option<&str>) -> Err
     }
 }
 
-/// What the gateway says of a replay.
+/// What the gateway reports when it returns a stored answer instead of sending the call.
 struct Replay<'a> {
     is_failure: bool,
     is_guessed: bool,
@@ -72,8 +72,9 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Warns of a replay that may cost the job an action, since an SDK hides the gateway's marks.
-    /// The log gets no path, query or arguments, which can hold secrets.
+    /// Logs a warning if the replay may mean that the job has missed an action. The user would not
+    /// notice otherwise, because SDKs hide the gateway's replay markers. The warning has no path,
+    /// query or arguments, because those can hold secrets.
     fn warn(&self, grant: &Grant) {
         let scope = grant.scope().as_str();
         if self.is_failure {

@@ -387,8 +387,8 @@
 //! | Gateways | `gateway.rs`, with the `tower` layer (`gateway/layer.rs`), barriers (`gateway/barrier.rs`) and MCP tool calls (`gateway/tool.rs`). |
 //! | Tests | `tests/` runs the client against scripted nodes (`tests/fake_node.rs`). |
 //!
-//! To add an RPC, add a row in `client/rpc.rs`. The word `batched` in that row enables batching,
-//! which is only for RPCs that `epoch-proto` lists as safe to repeat.
+//! To add an RPC, add a row in `client/rpc.rs`. Writing `send_batched` in that row enables
+//! batching. Use it only for RPCs that `epoch-proto` lists as safe to repeat.
 //!
 //! Architecture invariants:
 //!

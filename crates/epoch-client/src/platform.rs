@@ -4,9 +4,11 @@ use std::sync::OnceLock;
 
 use rustls::RootCertStore;
 
-/// The system's CAs. If it has none, every handshake fails, and that error explains it.
+/// The system's CAs. If the system has none, the store is empty, and each handshake then fails with
+/// an error that explains the cause.
 pub(crate) fn system_roots() -> RootCertStore {
-    // Apple's frameworks may crash in a forked child, so a child uses what its parent has read.
+    // Read the keychain only once. Apple's frameworks may crash in a forked child, so a child
+    // process reuses the CAs that its parent has read.
     static KEYCHAIN: OnceLock<RootCertStore> = OnceLock::new();
     if let Some(roots) = KEYCHAIN.get() {
         return roots.clone();

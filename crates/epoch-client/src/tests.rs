@@ -1,7 +1,8 @@
 //! Tests of the client against scripted nodes, by subject, and their shared fixtures.
 //!
-//! All but those in `threads` and two in `calls` connect in memory under paused time. They never
-//! wait for real, and do not depend on the machine's speed.
+//! These tests connect in memory and run under tokio's paused clock, so they never really wait, and
+//! do not depend on the machine's speed. The exceptions are the tests in `threads`, and two in
+//! `calls`.
 
 mod acquire;
 mod attempts;
@@ -110,7 +111,7 @@ fn client_with(nodes: &[&FakeNode], options: Options) -> Client {
     client_among(nodes, nodes, options)
 }
 
-/// A client of `nodes`, from which the others of `network` can be reached too.
+/// A client whose endpoints are `nodes`. It can also reach the other nodes in `network`.
 fn client_among(nodes: &[&FakeNode], network: &[&FakeNode], mut options: Options) -> Client {
     let fakes: Vec<FakeNode> = network.iter().copied().cloned().collect();
     options.connector = Some(Connector::new(move |uri| {

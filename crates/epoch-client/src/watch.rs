@@ -228,8 +228,9 @@ impl Watch {
             }
         }
         self.after = self.after.max(Some(cursor));
-        // Only progress disproves a compaction: a node whose log never reaches the cursor sends
-        // empty answers for a while before it refuses.
+        // Reset the compaction check only if the cursor has advanced. An empty answer proves
+        // nothing: a node whose log never reaches the cursor sends empty answers for a while before
+        // it refuses.
         if self.after > before {
             self.compaction = CompactionCheck::default();
         }

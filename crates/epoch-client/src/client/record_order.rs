@@ -4,8 +4,8 @@
 //! another process has written with a higher id, the cluster refuses the write, and the client
 //! sends it again with a new id.
 //!
-//! Invariant: a write gets a new id only if its old one has never taken effect. The refusal shows that
-//! the old one never will. So a write takes effect once at most.
+//! Invariant: a write gets a new id only if it has never taken effect under its old id. The refusal
+//! shows that it will not do so later, either. So a write takes effect at most once.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,8 +64,9 @@ impl Client {
         }
     }
 
-    /// Calls `send` with an id above `last_id`, and again while other writes overtake it. The last
-    /// id sent is left in `last_id`, even if the future is cancelled.
+    /// Calls `send` with a request id above `last_id`. Whenever the cluster refuses because another
+    /// write has used a higher id, this calls `send` again with a new id. The last id sent is left
+    /// in `last_id`, even if the future is cancelled.
     async fn write_above<T, F: Future<Output = Result<T, Error>>>(
         &self,
         last_id: &mut u64,

@@ -125,7 +125,8 @@ unary_rpcs! {
     /// # Errors
     /// `SCOPE_HELD` if another session holds one of them.
     acquire_many(AcquireManyRequest) -> AcquireManyResponse = send(Repeatable);
-    /// Cancels a wait. If its acquire has not arrived yet, a late copy starts no wait.
+    /// Cancels a wait. If the waiting acquire reaches the cluster only after this call, it starts
+    /// no wait.
     cancel_wait(CancelWaitRequest) -> CancelWaitResponse = send_batched(Repeatable);
     /// Transfers a grant to another session, at the next epoch. A repeat returns the same epoch
     /// while the other session has that grant.
@@ -148,7 +149,8 @@ unary_rpcs! {
     /// Lists one page of the held scopes, in byte order.
     list(ListRequest) -> ListResponse = send(Read);
 
-    /// Lists one page of the history of grants: those that are held, then the others, latest first.
+    /// Lists one page of the history of grants. The grants that are still held come first, and then
+    /// the ended ones, latest first.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the cluster has not been raised to format 3.
@@ -250,8 +252,9 @@ impl Client {
         Err(Box::pin(self.close_without_attempt(opened)).await)
     }
 
-    /// Closes a session that was opened without its task and attempt, by an older node that drops
-    /// unknown fields. No later attempt could replace that session, so the caller must not get it.
+    /// Closes a session that an older node has opened without its task and attempt, because that
+    /// node drops unknown fields. No later attempt could replace the session, so the caller must
+    /// not get it.
     async fn close_without_attempt(&self, opened: v1::Session) -> Error {
         let session_id = opened.session_id;
         if let Err(error) = self.close(v1::CloseRequest { session_id }).await {
@@ -276,11 +279,11 @@ impl Client {
     /// Acquires a scope for a session, or waits for it. A repeat with the same request id is the
     /// same acquire, and keeps its place in the queue.
     ///
-    /// The call's deadline counts on top of the wait.
+    /// The call may take as long as the wait plus the usual deadline.
     ///
     /// # Errors
-    /// `SCOPE_HELD` if another session holds the scope, `WAIT_EXPIRED` if it did for the whole
-    /// wait.
+    /// `SCOPE_HELD` if another session holds the scope. `WAIT_EXPIRED` if the scope stayed held for
+    /// the whole wait.
     pub async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant, Error> {
         // Treat a malformed wait as zero here: the node refuses it anyway.
         let wait_ms = request.wait.as_ref().and_then(duration::to_ms);
@@ -307,7 +310,7 @@ impl Client {
     /// Cancels a wait, and releases the grant if the wait had already got one.
     ///
     /// # Errors
-    /// After an error the wait may be cancelled and its grant not released.
+    /// After an error, it is possible that the wait was cancelled but its grant was not released.
     pub async fn give_up_wait(&self, request: v1::CancelWaitRequest) -> Result<(), Error> {
         let scope = request.scope.clone();
         let session_id = request.session_id.clone();
@@ -322,8 +325,8 @@ impl Client {
         Ok(())
     }
 
-    /// Ends the current grant of a scope. Without an epoch it is not retried once it may have taken
-    /// effect, because a repeat would end the next grant.
+    /// Ends the current grant of a scope. If the request names no epoch, the call is not retried
+    /// once it may have taken effect, because a repeat would end the next grant.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the epoch is no longer current.
@@ -332,9 +335,9 @@ impl Client {
         self.send(effect, &request).await
     }
 
-    /// Writes a scope's record. A missing `intent_id` and `request_id` are generated, so from
-    /// format 5 on a late or duplicate try never undoes a later write. Concurrent calls take effect
-    /// in any order.
+    /// Writes a scope's record. If `intent_id` or `request_id` is missing, the client generates it.
+    /// With these ids, in a cluster at format 5 or later, a late or duplicate try never undoes a
+    /// later write. Concurrent calls take effect in any order.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current, `REVISION_MISMATCH` if the record is
@@ -381,7 +384,8 @@ impl Client {
         }
     }
 
-    /// Deletes a scope's record. A missing `intent_id` and `request_id` are generated.
+    /// Deletes a scope's record. If `intent_id` or `request_id` is missing, the client generates
+    /// it.
     ///
     /// # Errors
     /// The same errors as [`Client::record_put`].
@@ -521,8 +525,8 @@ async fn keepalive_once(
     channel: Channel,
     request: Request<KeepAliveRequest>,
 ) -> Result<Response<KeepAliveResponse>, Status> {
-    // The request side stays open until this returns. It must end then: hyper keeps a stream whose
-    // response was dropped for as long as its request goes on.
+    // Keep the request stream open until this function returns, but no longer. Even after the
+    // response is dropped, hyper keeps the HTTP/2 stream for as long as the request stream is open.
     let (_open, no_more) = mpsc::channel(1);
     let request =
         request.map(|message| tokio_stream::once(message).chain(ReceiverStream::new(no_more)));

@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 impl<S> GatewayService<S> {
     /// Raises the gateway's fence to the grant's epoch. On success, no call of an earlier holder is
-    /// open, and none will be forwarded. Call it before you read what they have done.
+    /// open, and none will be forwarded. Call it before you read what earlier holders have done.
     ///
     /// This retries for up to `wait` while an earlier holder's call is in flight, or the gateway or
     /// its ledger is unreachable.

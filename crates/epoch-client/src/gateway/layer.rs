@@ -18,8 +18,8 @@ use super::{Credentials, Replay, refused};
 use crate::error::Error;
 use crate::session::Grant;
 
-/// Bounds on reading a refusal or a receipt. Both are small, but a call in doubt can come with the
-/// upstream's own body.
+/// The limits on size and time for reading the body of a refusal or a receipt. Both are normally
+/// small, but the refusal for a call in doubt can carry the upstream's own body.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -35,10 +35,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Redirects
 ///
-/// A service above this layer may follow redirects: it never sees the certificate. A service below
-/// would copy the certificate to any origin, so the layer asks the gateway to hide `Location` from
-/// it. That does not help against a proxy in front of the gateway that redirects by itself. If you
-/// have one, switch redirects off below the layer.
+/// A service above this layer may follow redirects, because it never sees the certificate. A
+/// service below the layer would copy the certificate to any origin that a redirect names, so the
+/// layer asks the gateway to hide the `Location` header from that service. That does not help if a
+/// proxy in front of the gateway sends its own redirects. If you have such a proxy, switch
+/// redirects off below the layer.
 #[derive(Debug, Clone)]
 pub struct GatewayLayer {
     origin: Origin,
@@ -49,7 +50,8 @@ pub struct GatewayLayer {
 }
 
 impl GatewayLayer {
-    /// Fences all requests to the scheme, host and port of `url`. A barrier is sent under its path.
+    /// Fences all requests to the scheme, host and port of `url`. Barrier requests are sent below
+    /// the path of `url`.
     ///
     /// # Errors
     /// `url` is not an `http://` or `https://` URL, or has a user name.
@@ -142,8 +144,9 @@ where
             }
             if header("idempotent-replayed").is_some() {
                 let replay = Replay {
-                    // Do not use `epoch-outcome` here: it is also set on an error that the API
-                    // itself has replayed.
+                    // Recognise a replayed failure by `epoch-detail`, not by `epoch-outcome`. The
+                    // gateway also sets `epoch-outcome` on an error that the upstream API itself
+                    // has replayed.
                     is_failure: header("epoch-detail").is_some(),
                     is_guessed: header("epoch-guessed").is_some(),
                     detail: header("epoch-detail"),

@@ -1,4 +1,5 @@
-//! Scheme, host and port (RFC 6454): what decides whether a request gets the certificate.
+//! A URL's origin: its scheme, host and port (RFC 6454). The origin decides whether a request gets
+//! the certificate.
 
 use hyper::Uri;
 

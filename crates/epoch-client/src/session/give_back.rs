@@ -23,8 +23,8 @@ pub(super) async fn close(client: &Client, session: &SharedSession) -> Result<bo
     Ok(closed)
 }
 
-/// Releases, in the cluster, a grant that was given up locally. If the grant has been acquired or
-/// adopted again meanwhile, the new handle is lost too.
+/// Releases a grant in the cluster, after this process has given it up. If this process has
+/// meanwhile acquired or adopted the same grant again, that new handle is marked as lost too.
 pub(super) async fn release(
     client: &Client,
     session: &SharedSession,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a live grant has at most one handle, which all its [`Grant`] values share. A repeated
 //! acquire or an adoption gets the existing one. With two handles, dropping one would release the
-//! scope under the other.
+//! scope while the other is still in use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -182,9 +182,10 @@ impl Grant {
         self.call(call).await
     }
 
-    /// Gets a certificate that answers a guard's challenge, by naming it as a further audience. The
-    /// cluster signs only a current grant, so it proves that the grant outlived the event that
-    /// caused the challenge. It does not replace [`certificate`](Self::certificate).
+    /// Gets a certificate that answers a guard's challenge: the certificate names the challenge as
+    /// an additional audience. The cluster signs certificates only for a current grant, so this one
+    /// proves that the grant was still held after the event that caused the challenge. It does not
+    /// replace [`certificate`](Self::certificate).
     ///
     /// # Errors
     /// The same errors as [`certify`](Self::certify).
@@ -243,8 +244,8 @@ impl Grant {
         result.inspect_err(|error| session.shared().call_failed(&self.shared().key(), error))
     }
 
-    /// Fails if the grant is lost for any cause but `own`, so that the call that causes `own` can
-    /// be repeated.
+    /// Fails if the grant is lost, unless the cause is `own`: the loss that the calling method
+    /// itself brings about. The exception lets a release or a transfer be repeated.
     pub(super) fn check_not_lost_except(&self, own: GrantLoss) -> Result<(), Error> {
         match self.loss() {
             Some(loss) if loss != own => Err(Error::grant_lost(self.scope(), loss)),

@@ -80,8 +80,9 @@ impl Session {
         self.handle.attempt.as_ref()
     }
 
-    /// Asks the cluster which attempt has replaced this session's, if any. It also works after the
-    /// session is lost or closed. For a session without a task it makes no call.
+    /// Asks the cluster whether a later attempt has replaced this session's attempt, and returns
+    /// its number. It also works after the session is lost or closed. For a session without a task
+    /// it makes no call.
     pub async fn replaced_by(&self) -> Result<Option<AttemptNumber>, Error> {
         match self.attempt() {
             Some(attempt) => self.client().replaced_by(attempt).await,
@@ -144,8 +145,9 @@ impl Session {
     }
 
     /// The session's grants that have no [`Grant`](crate::Grant) handle in this process, as of the
-    /// last keepalive: those transferred to it, and those whose acquire was dropped or lost its
-    /// answer. [`Session::adopt`] takes them over.
+    /// last keepalive. A grant has no handle if it was transferred to this session, if its acquire
+    /// was dropped, or if the answer to its acquire was lost. [`Session::adopt`] takes such a grant
+    /// over.
     #[must_use]
     pub fn unclaimed(&self) -> Vec<Holding> {
         self.shared().registry().unclaimed()

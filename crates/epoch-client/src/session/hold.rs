@@ -1,7 +1,8 @@
 //! Opening a session and acquiring a scope in one call.
 //!
-//! Invariant: an Open that brings no grant is followed by an ordinary acquire with the same request id.
-//! The cluster may have made the grant without signing it, and a new id would then be refused.
+//! Invariant: if the answer to the Open call contains no grant, the client sends an ordinary
+//! acquire with the same request id. The cluster may have made the grant but failed to sign it, and
+//! would then refuse an acquire with a new id.
 
 use std::time::Duration;
 
@@ -18,8 +19,9 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::session_state::keepalive_handle::FirstKeepalive;
 
-/// The delay of the first keepalive, so that a job that ends within this time needs none. A revoke
-/// during the delay is noticed when it ends.
+/// How long the first keepalive is delayed, so that a job that ends within this time sends no
+/// keepalive. If the grant is revoked during the delay, the client notices that at the end of the
+/// delay.
 const FIRST_KEEPALIVE_AFTER_MS: u64 = 50;
 /// How often a session reports progress while it waits for its scope. A stall limit is at least 1 s.
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);
@@ -33,7 +35,8 @@ pub struct NewSession {
     attempt: Option<TaskAttempt>,
 }
 
-/// A session from [`Acquire::open`], with its grant or the acquire that still has to get it.
+/// A session from [`Acquire::open`], together with either its grant or the acquire that will get
+/// the grant.
 #[derive(Debug)]
 #[must_use = "dropping it closes the session"]
 pub struct PendingGrant {
@@ -79,8 +82,9 @@ impl Acquire<Scope, NewSession> {
         self.open().await?.granted().await
     }
 
-    /// The first half of [`send`](Self::send), which never waits in a queue. Use it to have the session
-    /// during a wait, so that you can close it and await that.
+    /// The first half of [`send`](Self::send): opens the session, but never waits in the scope's
+    /// queue. Use it if you need the session during the wait, so that you can close the session and
+    /// await the close.
     pub async fn open(self) -> Result<PendingGrant, Error> {
         let first = v1::FirstAcquire {
             scope: self.of.as_str().to_owned(),
@@ -117,8 +121,9 @@ impl Acquire<Scope, NewSession> {
             FirstKeepalive::AtOnce
         };
         if let Err(error) = session.clone().start(first_keepalive).await {
-            // Close this session, although a lapsed one is usually left to expire: it may hold the
-            // scope, and nobody has worked under it. The close continues if this future is dropped.
+            // A lapsed session is usually left to expire. Close this one, because it may hold the
+            // scope, and no work has been done under it. The close continues if this future is
+            // dropped.
             let client = session.client().clone();
             let ttl_ms = session.shared().lease().ttl_ms();
             let close = async move { session.close().await };
@@ -145,8 +150,8 @@ impl PendingGrant {
         &self.acquire.session
     }
 
-    /// Returns the grant, after a wait if the acquire has one. Waiting counts as progress, so a stall
-    /// limit runs from the grant.
+    /// Returns the grant, waiting for it if the acquire has a wait. Waiting counts as progress, so
+    /// the session's stall limit starts to run only when the scope is granted.
     ///
     /// # Errors
     /// The same errors as [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not become free in

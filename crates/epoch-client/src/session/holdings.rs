@@ -18,8 +18,8 @@ use crate::wire::{self, WireError};
 /// The most rows a node returns in one page.
 const PAGE_ROWS_MAX: u32 = 1_000;
 
-/// Lists the session's grants after a keepalive found a different digest. A grant that the cluster
-/// does not list is lost.
+/// Lists the session's grants, after a keepalive has shown that the client's digest of them differs
+/// from the cluster's. A grant that the cluster does not list is marked as lost.
 pub(super) async fn reconcile(client: Client, session: Arc<SharedSession>) {
     let expected = session.registry().keys();
     let listing = list_grants(&client, session.id);

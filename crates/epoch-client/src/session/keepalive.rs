@@ -46,8 +46,8 @@ use crate::transport::retry::backoff;
 /// After a failure, the most keepalives in flight until the new node has served one. That is enough
 /// to test the node, and little load for a cluster without a leader.
 const PROBES: usize = 16;
-/// The pause for a session that was refused while others were served: its expiry is in progress, or
-/// the node has just lost the leadership.
+/// The pause before a keepalive is retried, if the node refused it but served other sessions. That
+/// happens while the session is being expired, or when the node has just lost the leadership.
 const RETRY_MS: u64 = 100;
 /// The most answers and commands that are handled before the next keepalives are sent.
 const EVENTS_MAX: usize = 1_024;
@@ -64,7 +64,8 @@ pub(super) struct KeepaliveTask {
     streams: KeepaliveStreams,
     /// After a failure, nothing is sent before this time.
     resume_ms: u64,
-    /// The backoff, which is set from a failure until a keepalive is served again.
+    /// The backoff for the pauses after a failure. It is `Some` from the failure until a keepalive
+    /// is served again.
     pauses: Option<ExponentialBackoff>,
     /// The latest check of the certificates' signing keys.
     signer_check: JoinSet<SignerCheck>,
@@ -183,7 +184,8 @@ impl KeepaliveTask {
                     return;
                 };
                 let stage = match session.stage {
-                    // The stalled session has reported progress since, so send a keepalive at once.
+                    // The session was stalled, but has reported progress since. Send a keepalive at
+                    // once.
                     KeepaliveStage::Idle { stalled: true, .. } if !session.shared.is_stalled() => {
                         KeepaliveStage::Ready
                     }
@@ -227,8 +229,8 @@ impl KeepaliveTask {
         }
     }
 
-    /// Moves a session to `stage`, and schedules the earliest of the stage's time-out, its next
-    /// certificate refresh and the end of its lease.
+    /// Moves a session to `stage`, and schedules its next wake-up. That is the earliest of three
+    /// times: the stage's time-out, the next certificate refresh, and the end of the lease.
     fn set_stage(&mut self, id: SessionId, stage: KeepaliveStage) {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
@@ -332,8 +334,8 @@ impl KeepaliveTask {
         }
     }
 
-    /// After a stream has ended or its node has refused, moves its sessions to another node, after
-    /// a pause.
+    /// Handles a stream that has ended, or whose node has refused a keepalive. After a pause, the
+    /// stream's sessions continue on another node.
     fn stream_failed(&mut self, stream: u64, status: &Status, now_ms: u64) {
         if self.streams.failed(stream, status) {
             self.pause(now_ms);
@@ -404,9 +406,10 @@ impl KeepaliveTask {
         }
     }
 
-    /// Handles an overdue answer. The next keepalive uses a new stream, so that the two answers
-    /// cannot be confused; it goes to the next node, unless this one is serving other sessions. If
-    /// the overdue answer still arrives, it counts.
+    /// Handles a keepalive whose answer is overdue. The next keepalive uses a new stream, so that
+    /// the two answers cannot be confused. That stream goes to the next node, unless the current
+    /// node is still serving other sessions. If the overdue answer arrives after all, it still
+    /// renews the lease.
     fn overdue(&mut self, stream: u64, sent_ms: u64, now_ms: u64) {
         if !self.streams.served_since(stream, sent_ms) {
             if self.streams.unanswered(stream) {
@@ -417,7 +420,8 @@ impl KeepaliveTask {
         self.drain(stream);
     }
 
-    /// Stops sending on a stream. If that pushes the oldest stream out, resends its keepalives.
+    /// Stops sending on a stream, but keeps reading it. If the oldest draining stream is dropped to
+    /// make room, this resends that stream's keepalives.
     fn drain(&mut self, stream: u64) {
         if let Some(dropped) = self.streams.drain(stream) {
             self.resend_all_of(dropped);
@@ -429,8 +433,9 @@ impl KeepaliveTask {
         if !self.schedule.has_ready() || now_ms < self.resume_ms {
             return;
         }
-        // Send only the keepalives that are due if there are so many sessions that one keepalive
-        // for each would use up the next stream too.
+        // A new stream normally starts with a keepalive for every session. With very many sessions,
+        // that alone would use up much of a proxy's request limit for the new stream. In that case,
+        // send only the keepalives that are due.
         let only_due = self.streams.is_used_up() && self.sessions.len() > PROXIED_REQUESTS_MAX / 2;
         if let Some(old) = self.streams.outdated() {
             self.drain(old);

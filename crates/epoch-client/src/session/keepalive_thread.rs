@@ -39,8 +39,8 @@ pub(super) fn start(client: &Client) -> KeepaliveHandle<Arc<SharedSession>> {
                 target: LOG_TARGET,
                 %error, "no runtime for keepalives: sessions are lost"
             );
-            // Create and drop the task: its drop signals the loss to the sessions that were already
-            // sent to it.
+            // Create the task only to drop it. Dropping it marks the sessions that are already in
+            // its queue as lost.
             drop(KeepaliveTask::new(options, pool, commands));
         }
     };

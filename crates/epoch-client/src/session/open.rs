@@ -26,8 +26,9 @@ pub struct OpenOptions {
     /// has been called within this time, and ends at most one TTL later. Without a limit it is
     /// renewed for as long as the process runs, even if its work is stuck.
     pub stall_limit: Option<Duration>,
-    /// The thumbprint of the holder's own public key. Certificates name it, and a gateway demands
-    /// proof of possession, so a copied certificate is useless.
+    /// The thumbprint of the holder's own public key. The session's certificates contain this
+    /// thumbprint, and a gateway demands proof that the caller has the private key. So a copied
+    /// certificate is useless.
     pub holder_key: Option<Thumbprint>,
 }
 
@@ -201,7 +202,8 @@ impl Session {
     /// Begins to renew a session that was just opened.
     pub(super) async fn start(self, first: FirstKeepalive) -> Result<Self, Error> {
         self.shared().start_keepalives(first);
-        // After a concurrent shutdown this fails, and the drop closes the session.
+        // If the client has been shut down meanwhile, this fails, and dropping `self` closes the
+        // session.
         self.client().sessions().insert(self.shared())?;
         self.explain_replacement(self.check_not_lost()).await?;
         Ok(self)
@@ -229,7 +231,8 @@ async fn open_or_undo(client: &Client, request: v1::OpenRequest) -> Result<v1::S
     opened
 }
 
-/// When dropped with a request, closes the session that the request may have opened.
+/// A drop guard. If `request` is still set when it is dropped, it closes the session that this
+/// request may have opened.
 struct UndoOpen<'a> {
     client: &'a Client,
     request: Option<v1::OpenRequest>,

@@ -39,8 +39,9 @@ impl Client {
 pub struct RecordOptions {
     /// The revision that the record must be at, 0 for no record. `None` accepts any.
     pub expected_revision: Option<u64>,
-    /// Names this action, so that a repeat changes nothing. The latest 16 of each scope are kept,
-    /// for 7 days. If absent, one is generated, so the retries of one call count once.
+    /// Names this action, so that a repeat changes nothing. The cluster remembers the latest 16
+    /// intent ids of each scope, for 7 days. If this is `None`, the client generates an id, so the
+    /// retries of one call take effect only once.
     pub intent_id: Option<IntentId>,
 }
 
@@ -66,8 +67,9 @@ pub struct RecordDeleted {
 
 impl Grant {
     /// Writes the scope's record, at most 4 KiB. The cluster checks the grant and writes in one
-    /// step, so a handover blocks the old holder at once. Concurrent writes and deletes of one grant
-    /// take turns. From format 5 on, a late copy of one never undoes a later one.
+    /// step, so a handover blocks the old holder at once. Concurrent writes and deletes of one
+    /// grant take turns. In a cluster at format 5 or later, a delayed duplicate of a write never
+    /// undoes a later write.
     ///
     /// # Errors
     /// After `EPOCH_SUPERSEDED` the grant is lost. `REVISION_MISMATCH` if the record is not at the

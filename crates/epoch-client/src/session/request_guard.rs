@@ -46,7 +46,8 @@ impl<'a> RequestIdGuard<'a> {
 
     /// Records the acquire's result, and passes it on.
     pub(super) fn settle<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
-        // A finished wait is final even after a lost answer: its id cannot start another wait.
+        // If the wait has expired or was cancelled, do not reuse its request id, even if an earlier
+        // try got no answer. That id cannot start another wait.
         let wait_ended = [Some(Reason::WaitExpired), Some(Reason::WaitCancelled)];
         self.on_drop = match &result {
             Err(error) if error.outcome_unknown() && !wait_ended.contains(&error.reason()) => {

@@ -47,8 +47,8 @@ pub(super) struct RequestIds {
 }
 
 impl RequestIds {
-    /// A new session counts from 1. A resumed one counts from the time in microseconds, which is
-    /// above any id that earlier processes used.
+    /// A new session numbers its requests from 1. A resumed session starts at the current time in
+    /// microseconds, which is above any id that earlier processes used.
     pub(super) fn new(resumed: bool) -> Self {
         let now_us = u64::try_from(epoch_clock::wall().as_micros()).unwrap_or(1);
         let first = if resumed { now_us } else { 0 };
@@ -58,7 +58,9 @@ impl RequestIds {
         }
     }
 
-    /// The oldest pending id of `key`, or else the first of a run of new ids, one for each scope.
+    /// Returns the first request id for an acquire. If an identical acquire has an unknown outcome,
+    /// this reuses the oldest such id. Otherwise it reserves consecutive new ids, one for each
+    /// scope.
     pub(super) fn take(&self, key: &AcquireKey) -> u64 {
         let mut pending = lock(&self.pending);
         let oldest = pending.range((key.clone(), 0)..).next();

@@ -59,15 +59,16 @@ impl Client {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Waits for the closes that now run in the background, for at most two deadlines. These close
-    /// dropped sessions, and the sessions of opens that were dropped or got no answer.
+    /// Waits, for at most two deadlines, until the client has finished closing sessions in the
+    /// background. It does that for dropped sessions, and for sessions whose open call was dropped
+    /// or got no answer.
     ///
-    /// A [`hold`](Client::hold) without an answer may have taken its scope. Await this before you try
-    /// again, or give the next one a wait.
+    /// A [`hold`](Client::hold) that got no answer may still have acquired its scope. So await this
+    /// method before you call `hold` again, or let the next `hold` wait for the scope.
     ///
     /// # Errors
-    /// Fails if a close has failed, now or earlier, and its session's TTL has not passed since.
-    /// That session will expire.
+    /// Fails if closing a session has failed, during this call or before it, and that session's TTL
+    /// has not passed since. The session will expire by itself.
     pub async fn finish_closes(&self) -> Result<(), Error> {
         self.background_closes().finished().await
     }

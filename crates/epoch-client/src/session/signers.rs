@@ -81,8 +81,9 @@ impl SignerCheck {
 /// The keys of a bundle.
 struct Signers {
     keys: BTreeSet<KeyId>,
-    /// For each JWT header, whether its key has left the bundle. A key always writes the same
-    /// header, so few headers are parsed for many grants.
+    /// Caches, for each JWT header, whether the key that it names has left the bundle. All
+    /// certificates of one key have the same header, so only a few headers are parsed even for many
+    /// grants.
     has_left: BTreeMap<String, bool>,
 }
 

@@ -1,4 +1,5 @@
-//! The closes that a client runs for dropped sessions and abandoned opens.
+//! The Close calls that a client makes in the background, for dropped sessions and for abandoned
+//! Open calls.
 //!
 //! Invariant: waiting for these closes succeeds only if none has failed within its session's TTL. A
 //! session whose close has failed may still hold a scope.
@@ -17,7 +18,7 @@ use crate::sync::{lock, spawn_cleanup};
 pub(crate) struct BackgroundCloses {
     /// One token for each close, oldest first. It is cancelled when the close ends.
     ends: Mutex<VecDeque<CancellationToken>>,
-    /// The failed close whose session expires last.
+    /// Of the Close calls that have failed, the one whose session expires last.
     failed: Arc<Mutex<Option<FailedClose>>>,
 }
 
@@ -44,8 +45,8 @@ impl BackgroundCloses {
         let end = CancellationToken::new();
         {
             let mut ends = lock(&self.ends);
-            // Drop the finished closes at the front. Every close has a deadline, so this bounds the
-            // queue.
+            // Remove the tokens of finished Close calls from the front. Every call has a deadline,
+            // so this keeps the queue bounded.
             while ends.front().is_some_and(CancellationToken::is_cancelled) {
                 ends.pop_front();
             }

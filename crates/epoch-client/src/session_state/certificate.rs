@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// The longest token that is parsed, in bytes. Verifiers accept no longer token.
+/// The longest token that is parsed, in bytes. Verifiers refuse any token that is longer.
 const TOKEN_BYTES_MAX: usize = 8 * 1024;
 /// After a failed refresh, the next try waits an eighth of the certificate's remaining lifetime,
 /// within these bounds.
@@ -27,8 +27,8 @@ impl fmt::Debug for CurrentCertificate {
     }
 }
 
-/// A certificate's lifetime on the lease clock. It needs no wall clock, so a wrong one does no
-/// harm.
+/// A certificate's lifetime, measured on the lease clock. The wall clock is not used, so a wrong
+/// wall clock does no harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CertificateLifetime {
     requested_ms: u64,
@@ -55,8 +55,8 @@ impl CertificateLifetime {
         })
     }
 
-    /// When to refresh: between 3/4 and 7/8 of the lifetime, spread by `draw`, and never
-    /// immediately.
+    /// When to refresh the certificate: between 3/4 and 7/8 of its lifetime, and never immediately.
+    /// The random number `draw` picks the point in that range.
     pub(crate) fn refresh_ms(&self, draw: u64) -> u64 {
         let spread = draw % (self.lifetime_ms / 8).max(1);
         let age = (self.lifetime_ms / 4 * 3).saturating_add(spread);

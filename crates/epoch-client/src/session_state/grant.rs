@@ -1,8 +1,8 @@
 //! A grant's state: its identity, its newest certificate, and whether it is lost.
 //!
-//! Invariant: a loss is final, and the loss of a session is signalled to all its grants, whose
-//! tokens are children of the session's. Otherwise work that watches only its grant would go on
-//! after the lease has ended.
+//! Invariant: a loss is final. The loss of a session is signalled to all its grants, because each
+//! grant's cancellation token is a child of the session's token. Otherwise work that watches only
+//! its grant would go on after the lease has ended.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -102,7 +102,8 @@ impl SharedGrant {
         self.lost.is_cancelled()
     }
 
-    /// Why the grant itself was lost. `None` if only its session is.
+    /// Why the grant itself was lost. `None` if it is not lost, or is lost only because its session
+    /// is.
     pub(crate) fn own_loss(&self) -> Option<GrantLoss> {
         self.loss.get().copied()
     }

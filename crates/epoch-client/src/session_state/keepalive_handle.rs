@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 #[derive(Debug, Clone)]
 pub(crate) struct KeepaliveHandle<S> {
     commands: mpsc::UnboundedSender<KeepaliveCommand<S>>,
-    /// Whether the last keepalive was denied. This is for all sessions, because they share one
-    /// token.
+    /// Whether the last keepalive was denied. One flag serves all sessions, because they share the
+    /// client's token.
     denied: Arc<AtomicBool>,
 }
 
@@ -22,8 +22,9 @@ pub(crate) struct KeepaliveHandle<S> {
 pub(crate) enum FirstKeepalive {
     /// Send it at once, and without a digest, because an acquire may be in flight.
     AtOnce,
-    /// Send it at `due_ms`, for a session that was opened with its grant. The digest reveals a loss
-    /// that happened before then.
+    /// Send the first keepalive at `due_ms`, with a digest of the grants. This is for a session
+    /// that was opened together with its grant. If the grant is lost before `due_ms`, the digest
+    /// reveals that.
     WithDigest { due_ms: u64 },
 }
 

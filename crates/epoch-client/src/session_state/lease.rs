@@ -47,7 +47,8 @@ impl LocalLease {
         self.ttl_ms / KEEPALIVES_PER_TTL
     }
 
-    /// Replaces [`try_ms`](Self::try_ms) from a failure until a node serves again.
+    /// How long a keepalive's answer is awaited after a failure. It is used instead of
+    /// [`try_ms`](Self::try_ms) until a node serves a keepalive again.
     pub(crate) fn retry_ms(&self) -> u64 {
         (self.ttl_ms / RETRIES_PER_TTL).max(RETRY_MS_MIN)
     }

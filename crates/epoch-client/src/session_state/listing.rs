@@ -1,7 +1,8 @@
 //! When to list a session's grants after a keepalive has found a different digest.
 //!
-//! Invariant: at most one listing is in flight, and it remembers the grants that end meanwhile. Its
-//! pages may be older than those ends, and would otherwise bring the grants back as unclaimed.
+//! Invariant: at most one listing is in flight, and the client remembers the grants that end during
+//! it. The listing's pages may still show those grants, which would otherwise come back as
+//! unclaimed.
 //!
 //! Throughout, `changes` is how often the registry's digest has changed so far.
 
@@ -9,8 +10,9 @@ use std::collections::BTreeSet;
 
 use super::grant::GrantKey;
 
-/// The most digest mismatches that are ignored after a futile listing. The number doubles from 1
-/// with each such listing.
+/// The most digest mismatches that are ignored after a futile listing, which is one that did not
+/// explain the mismatch. The number of ignored mismatches starts at 1, and doubles with each futile
+/// listing.
 const SKIPS_MAX: u32 = 64;
 
 /// Decides when to list the session's grants: once for each new digest mismatch, and with
@@ -27,7 +29,7 @@ pub(super) struct ListingState {
     changes_at_keepalive: u64,
     changes_at_mismatch: u64,
     changes_at_listing: u64,
-    /// Grants that ended during the listing, which may still show them.
+    /// The grants that ended during the listing. The listing's pages may still show them.
     ended: BTreeSet<GrantKey>,
 }
 

@@ -13,8 +13,9 @@
 //! | unclaimed | the cluster lists it, and the user has not adopted it | yes |
 //! | ended | the cluster no longer has it | no |
 //!
-//! Answers, loss notices and listings overtake each other. So a listing ends only grants that were
-//! known before it was requested, and a notice about an unknown grant is kept for its acquire.
+//! Answers, loss notices and listings can arrive in any order. So a listing marks a grant as ended
+//! only if the client knew that grant before it requested the listing. And a loss notice for an
+//! unknown grant is kept until the answer to that grant's acquire arrives.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -48,7 +49,8 @@ pub(crate) struct GrantRegistry {
     detached: BTreeMap<GrantKey, DetachedGrant>,
     /// The digest of the grants in `live` and `detached`.
     digest: GrantsDigest,
-    /// How often the digest has changed. The digest alone cannot show an acquire and its release.
+    /// How often the digest has changed. The digest alone cannot show that, because an acquire
+    /// followed by its release leaves it as it was.
     changes: u64,
     /// When each live grant's certificate is refreshed next, the earliest first.
     refreshes: BTreeSet<(u64, Scope)>,
@@ -126,7 +128,8 @@ impl GrantRegistry {
     pub(crate) fn insert(&mut self, grant: &Arc<SharedGrant>, handle: Weak<AnyHandle>) {
         let key = grant.key();
         if self.lost_early.contains(&key) {
-            // Rolled-back disks can bring a lost grant back. Dropping its handle must then release it.
+            // If the cluster's disks were rolled back, the cluster may list this lost grant again.
+            // Mark it as given up, so that dropping its handle releases it.
             if let Some(listed) = self.detached.get_mut(&key) {
                 *listed = DetachedGrant::GivenUp;
             }

@@ -70,8 +70,8 @@ impl SharedSession {
         }
     }
 
-    /// Runs `call` until the session is lost. The loss wins a tie, so no late reply changes why a
-    /// grant was lost.
+    /// Runs `call`, but returns `None` as soon as the session is lost. If both are ready at once,
+    /// the loss wins, so that a late reply cannot change the recorded cause of a grant's loss.
     pub(crate) async fn unless_lost<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -149,8 +149,9 @@ impl SharedSession {
         }
     }
 
-    /// Extends the lease from `sent_ms`, unless it has lapsed: the caller may have acted on that
-    /// loss. Leaves `stalled` alone, because a late answer may be older than the one that set it.
+    /// Extends the lease from `sent_ms`. A lease that has lapsed is not extended, because the user
+    /// may already have acted on that loss. This does not change `stalled`, because a late answer
+    /// may be older than the refusal that set the flag.
     pub(crate) fn renew(&self, sent_ms: u64) {
         if self.current_loss().is_none() {
             self.keepalives.set_denied(false);

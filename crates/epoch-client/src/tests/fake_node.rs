@@ -29,7 +29,7 @@ use crate::v1::session_service_server::SessionServiceServer;
 use crate::v1::task_service_server::TaskServiceServer;
 use crate::v1::trust_service_server::TrustServiceServer;
 
-/// The streams of one connection: as many as load balancers commonly allow.
+/// The most streams on one connection. Load balancers commonly allow this many.
 pub(super) const STREAMS_MAX: u32 = 100;
 /// Listings and bundle chains are paged at this size, whatever limit is requested.
 const PAGE_ROWS: usize = 2;
@@ -96,7 +96,7 @@ pub(super) struct NodeScript {
     /// The epoch and the certificate of the next grant.
     pub(super) epoch: u64,
     pub(super) certificate: String,
-    /// The epoch that a cancelled wait had been granted.
+    /// The epoch to report for a cancelled wait that had already been granted its scope.
     pub(super) cancelled_epoch: Option<u64>,
     /// What every session holds, and waits for.
     pub(super) grants: Vec<v1::SessionGrant>,

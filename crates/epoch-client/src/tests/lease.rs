@@ -38,7 +38,8 @@ async fn a_session_lapses_within_a_ttl_of_sending_its_last_acknowledged_message(
 
 #[tokio::test(start_paused = true)]
 async fn the_answer_to_a_timed_out_keepalive_counts_from_its_own_sending() {
-    // While another session is being served, the same node is tried again.
+    // If the node is serving another session, the client retries on that node instead of moving to
+    // the next.
     for other_sessions in [1, 0] {
         let [first, second] = nodes();
         let client = client(&[&first, &second]);
@@ -60,7 +61,8 @@ async fn the_answer_to_a_timed_out_keepalive_counts_from_its_own_sending() {
 
 #[tokio::test(start_paused = true)]
 async fn round_trips_of_up_to_a_third_of_the_ttl_lose_nothing() {
-    // 40 sessions are more than twice the probes that a new stream allows.
+    // With 40 sessions, there are more than twice as many keepalives as a new stream allows as
+    // probes.
     for count in [1, 40] {
         for (ttl_ms, round_trips) in [
             (1_000, [20, 150, 250, 330]),
@@ -198,8 +200,8 @@ async fn an_answer_from_before_a_suspend_does_not_revive_the_session() {
     // The first keepalive is sent at once, and the next ones in their slots.
     node.reply::<KeepAliveRequest>(&[Serve, Serve, Late(20), Serve]);
     node.received::<KeepAliveRequest>(3).await;
-    // Suspend for longer than the rest of the lease, but not longer than the lease that the third
-    // answer would give. That answer arrives before anyone has read the clock.
+    // Suspend until the current lease has lapsed, but not beyond the lease that the third
+    // keepalive's answer would give. That answer arrives before any task has read the clock.
     clock.suspend(TTL * 3 / 4);
     sleep(TTL).await;
     assert_eq!(session.loss(), Some(Loss::Lapsed));

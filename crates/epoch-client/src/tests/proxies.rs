@@ -27,8 +27,8 @@ async fn behind_nginx_a_stream_is_replaced_before_it_has_sent_a_mebibyte() {
     assert!(sessions.iter().all(|session| session.loss().is_none()));
     let streams = node.script().stream_requests.clone();
     assert_eq!(streams[..2], [8_192; 2], "{streams:?}");
-    // Each session sends one keepalive at the start, and four per TTL. So a new stream has not made
-    // all sessions send again.
+    // Each session sends one keepalive at the start, and four per TTL. A total within that bound
+    // shows that replacing a stream did not make every session send an extra keepalive.
     assert!(streams.iter().sum::<usize>() <= SESSIONS * 5, "{streams:?}");
 }
 

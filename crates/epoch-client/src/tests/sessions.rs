@@ -111,7 +111,7 @@ async fn an_unanswered_shutdown_loses_all_sessions_at_once_and_ends_within_one_d
     let client = client(&[&node]);
     // Open more sessions than are closed concurrently.
     let sessions = open_many(&client, 200, DAY).await;
-    // A timer has steps of a millisecond.
+    // Allow one more millisecond, which is the resolution of tokio's timers.
     let deadline = DEADLINE_DEFAULT + Duration::from_millis(1);
     let shutdown = tokio::spawn(async move { timeout(deadline, client.shutdown()).await });
     node.received::<CloseRequest>(1).await;

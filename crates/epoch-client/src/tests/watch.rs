@@ -43,7 +43,8 @@ fn watch_counts(nodes: &[FakeNode; 3]) -> [usize; 3] {
 async fn a_watch_resumes_between_and_inside_log_entries_without_gap_or_duplicate() {
     let nodes = nodes_with([&[
         &[Events(&["7.1", "8.1"], "8.1"), End],
-        // A duplicate, and the first event of an entry that has three.
+        // This answer has a duplicate event, and then the first of the three events of one log
+        // entry.
         &[Events(&["8.1", "9.1"], "9.1"), Fail(Reason::WatchLimit)],
         &[Events(&["9.2"], "9.2"), NO_LEADER],
         &[Events(&["9.3"], "9.3")],
@@ -124,7 +125,8 @@ async fn events_that_some_nodes_have_compacted_come_from_another() {
 
 #[tokio::test(start_paused = true)]
 async fn events_are_gone_once_every_node_has_said_so_and_each_is_tried_once() {
-    // A node whose log is behind the cursor first waits a while for it.
+    // A node whose log has not reached the cursor sends empty answers for a while before it
+    // refuses.
     let waiting = Events(&[], "6.0");
     for steps in [&[GONE][..], &[waiting, waiting, GONE]] {
         let nodes = nodes_with([&[steps; 9][..]; 3]);

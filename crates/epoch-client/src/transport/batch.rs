@@ -22,7 +22,8 @@ use super::channel::{Channel, SentMark};
 use super::status::timed_out;
 use crate::sync::lock;
 
-/// A larger request is sent alone, so that its refusal concerns no other call.
+/// The largest request that is batched. A larger one is sent alone, so that no other call fails if
+/// the node refuses it.
 const REQUEST_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
 
 /// The batching of calls to one node.
@@ -45,8 +46,9 @@ struct BatchState {
 pub(super) struct BatchedTry {
     pub(super) batcher: Arc<Batcher>,
     pub(super) deadline: Instant,
-    /// When to give up, if the try's own time-out includes a wait. A batched call never waits, so
-    /// it needs a shorter limit.
+    /// When to stop waiting for the batch's answer. It is set only if the try's own time-out is
+    /// extended by a wait for a scope. A node never holds a batched call, so that time-out would be
+    /// too long.
     pub(super) given_up: Option<Instant>,
     pub(super) sent: SentMark,
 }

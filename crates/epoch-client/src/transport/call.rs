@@ -25,8 +25,9 @@ use crate::error::Error;
 impl ClientTransport {
     /// Calls `send` for one node after another, until one gives a final answer or the deadline passes.
     ///
-    /// A node may hold the request for up to `wait`. The deadline and the try time-out count on top
-    /// of that. `send` gets the try's metadata, with what is left of the wait in place of a message.
+    /// A node may hold the request for up to `wait`, so both the deadline and each try's time-out
+    /// are extended by that time. `send` gets a `Request` with the try's metadata. Its body is not
+    /// a message, but the time that is left of the wait.
     pub(crate) async fn call<Res, Fut>(
         &self,
         effect: CallEffect,
@@ -73,8 +74,8 @@ impl ClientTransport {
                 biased;
                 answer = &mut running => TryEnd::Answer(Arc::clone(&node), answer),
                 (earlier, answer) = final_answer(&mut overdue) => {
-                    // A retry that is still running may succeed despite this refusal, so wait for
-                    // its answer and prefer it.
+                    // An earlier try was refused, but the current try may still succeed. So wait
+                    // for the current try's answer, and prefer it.
                     if answer.is_err()
                         && effect != CallEffect::Read
                         && sent.is_set()
@@ -136,7 +137,8 @@ enum TryEnd<T> {
     Deposed,
 }
 
-/// The first answer to an overdue try that ends the call. Tries that fail otherwise are dropped.
+/// Waits for the first overdue try whose answer is final, and so ends the call. Overdue tries that
+/// fail with a retryable error are dropped.
 async fn final_answer<T>(
     overdue: &mut Vec<(
         Arc<RemoteNode>,

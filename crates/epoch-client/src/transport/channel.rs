@@ -77,7 +77,8 @@ type Opening = watch::Receiver<Option<Result<GreetedConnection, Status>>>;
 #[derive(Debug, Clone)]
 struct GreetedConnection {
     connection: Connection,
-    /// The client's cluster at the greeting. When that changes, the node is asked again.
+    /// The cluster that the client belonged to when the node was greeted. If the client's cluster
+    /// changes, the node is greeted again.
     home: Option<ClusterName>,
     /// The header that names the client's cluster in each call, because a load balancer may choose
     /// a node for each call.
@@ -159,7 +160,8 @@ impl SharedChannel {
         }
     }
 
-    /// The connection if it can be used now, or else the try to wait for.
+    /// Returns the connection if it can be used now. Otherwise `Err` holds a receiver for the
+    /// result of the connect that is in progress.
     fn open_connection(&self) -> Result<GreetedConnection, Opening> {
         let mut latest = lock(&self.latest);
         let mut to_greet_again = None;
@@ -196,9 +198,9 @@ async fn opened(mut opening: Opening) -> Result<GreetedConnection, Status> {
 }
 
 impl ChannelTarget {
-    /// Opens a connection. Behind a load balancer, a frozen node passes the port check. So if a
-    /// connection stays silent, further ones are started after a head start, and the first result
-    /// counts.
+    /// Opens a connection. A load balancer may pick a frozen node, because such a node still
+    /// accepts TCP connections. So while no connection has answered, this starts another one at
+    /// intervals, and returns the first result.
     async fn open_any(
         self: Arc<Self>,
         mut connection: Option<Connection>,

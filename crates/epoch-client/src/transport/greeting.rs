@@ -59,8 +59,9 @@ impl HomeCluster {
 
     /// Decides whether calls may go to a node. Returns the home cluster from then on.
     ///
-    /// Only a configured address can choose the cluster, or move the client on to a restore of it.
-    /// A restored cluster at a hinted address may be someone's test copy beside the live cluster.
+    /// Only a node at a configured address can determine the client's cluster, or switch the client
+    /// to a restored incarnation of that cluster. An address from a leader hint cannot, because a
+    /// restored cluster there may be someone's test copy that runs beside the live cluster.
     pub(super) fn admit(
         &self,
         greeting: &Greeting,

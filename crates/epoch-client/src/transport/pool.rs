@@ -100,13 +100,15 @@ pub(crate) struct NodePool {
     route: Arc<Route>,
     /// Whether a lookup has ever found an endpoint's address.
     has_address: AtomicBool,
-    /// A lock held by the one call that asks the other nodes for a silent leader's successor.
+    /// A lock that lets only one call at a time ask the other nodes whether a silent leader has
+    /// been replaced.
     asking: tokio::sync::Mutex<()>,
     /// Closed when the runtime that drives the connections shuts down.
     runtime: oneshot::Sender<()>,
 }
 
-/// Where calls go. The checks of leader hints share it.
+/// The choice of the node that gets the next call. The background checks of leader hints share this
+/// state.
 #[derive(Debug, Default)]
 struct Route {
     choice: Mutex<NodeChoice>,

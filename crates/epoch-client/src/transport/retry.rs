@@ -1,5 +1,5 @@
-//! Which failures are worth another try. Both matches are exhaustive, so a new reason needs a
-//! decision here.
+//! Which failures are worth another try. The `match` expressions here are exhaustive, so whoever
+//! adds a reason must classify it.
 
 use std::error::Error;
 use std::time::Duration;

@@ -103,7 +103,8 @@ impl Tls {
         let mut current = lock(&self.current);
         let texts = self.files.read_again(current.texts.clone());
         if texts != current.texts {
-            // A new configuration resumes no TLS session, which would keep the old certificate.
+            // Build a new configuration, so that no earlier TLS session is resumed. A resumed
+            // session would keep using the old certificate.
             match config(&texts) {
                 Ok(config) => *current = LoadedTls { texts, config },
                 Err(error) => {
@@ -196,7 +197,8 @@ fn causes(failure: &Cause) -> impl Iterator<Item = &Cause> {
     std::iter::successors(Some(failure), |error| source_of(*error))
 }
 
-/// `io::Error::source` skips the error that it wraps, so that one is taken by `get_ref`.
+/// The cause of `error`. For an `io::Error` this uses `get_ref`, because its `source` skips the
+/// error that it wraps.
 fn source_of(error: &Cause) -> Option<&Cause> {
     match error.downcast_ref::<io::Error>() {
         Some(error) => error.get_ref().map(|inner| inner as _),

@@ -62,8 +62,8 @@ impl Tries {
         let retry = match outcome {
             TryOutcome::Refused | TryOutcome::Failed => false,
             TryOutcome::NotDone => true,
-            // Do not retry such a call: the first try may have succeeded, and a second one would
-            // take effect as well.
+            // Do not retry a call whose effect is `Once`: the first try may have succeeded, and a
+            // second try would take effect as well.
             TryOutcome::Unknown => self.effect != CallEffect::Once,
         };
         if !retry {
@@ -84,8 +84,8 @@ impl Tries {
         Ok(())
     }
 
-    /// Counts a try that got no answer. One that was cut short before it was sent says nothing new
-    /// about its endpoint.
+    /// Records a try that got no answer. If the try was cut short before it was sent, it does not
+    /// replace an earlier failure of its endpoint.
     pub(super) fn abandoned(
         &mut self,
         at: &Endpoint,

@@ -12,8 +12,8 @@ pub const REFETCH_AFTER_DEFAULT: Duration = Duration::from_secs(30);
 /// How a [`TrustFollower`](crate::TrustFollower) verifies certificates, and how often it fetches.
 #[derive(Debug, Clone)]
 pub struct TrustSettings {
-    /// The resource's name, which certificates must list. Without one, certificates that are for
-    /// any resource verify.
+    /// The resource's name, which certificates must list in their audience. With `None`, a
+    /// certificate verifies only if it names no audience.
     pub audience: Option<String>,
     /// How many different nodes must have signed a certificate.
     pub signatures: usize,

@@ -7,8 +7,8 @@ use tonic::Status;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::pool::RemoteNode;
 
-/// How often an unresponsive node is tried before the other nodes' answers alone decide. With the
-/// pauses, that takes about half a second for a node that is down.
+/// How many times an unresponsive node is tried, before the client decides from the other nodes'
+/// answers alone. With the pauses, these tries take about half a second for a node that is down.
 const TRIES_MAX: usize = 5;
 
 /// One pass over the nodes, started by the first `WATCH_COMPACTED`. A restarted node has only the

@@ -20,17 +20,19 @@ use super::schedule::SentKeepalive;
 use crate::client::keepalive_stream_ended;
 use crate::transport::pool::{NodePool, RemoteNode};
 
-/// How long a stream is used. Only its first metadata names the leader, so this bounds how long
-/// keepalives are forwarded by a former leader. It also bounds a stream's silence under a long TTL:
-/// HAProxy ends a stream after 50 s without a message, and nginx after 60 s.
+/// How long a stream is used before it is replaced. A stream names the leader only at its start, so
+/// this limits how long keepalives keep going through a former leader. It also limits how long a
+/// stream is silent if the TTL is long: HAProxy ends a stream after 50 s without a message, and
+/// nginx after 60 s.
 const AGE_MS_MAX: u64 = 30_000;
-/// The most requests of a stream through a proxy. nginx ends a stream after 1 MiB of requests, and
-/// one takes less than 128 bytes.
+/// The most requests that are sent on one stream through a proxy. nginx ends a stream after 1 MiB
+/// of requests, and each request is smaller than 128 bytes.
 pub(super) const PROXIED_REQUESTS_MAX: usize = 8_192;
 /// The most answers that are queued for the task. Further answers wait in the connection.
 const ANSWERS_MAX: usize = 1_024;
-/// How many old streams are still read. That covers the retries in three quarters of a TTL, so any
-/// answer in time counts.
+/// How many replaced streams are still read. Each retry uses a new stream, and this many cover all
+/// retries in three quarters of a TTL. So any answer that arrives before the lease ends still
+/// counts.
 const DRAINING_MAX: usize = 12;
 
 #[derive(Debug)]
@@ -145,9 +147,9 @@ impl KeepaliveStreams {
         }
     }
 
-    /// Whether the stream in use is at a proxy's limit, and can be replaced. While the list of
-    /// draining streams is full, the stream is replaced only after it has all its answers, because
-    /// replacing it would drop a draining stream.
+    /// Whether the stream in use has reached a proxy's request limit, and can be replaced now. If
+    /// the list of draining streams is full, replacing this stream would drop the oldest of them.
+    /// In that case it is replaced only after all its requests are answered.
     pub(super) fn is_used_up(&self) -> bool {
         let can_drain = self.draining.len() < DRAINING_MAX;
         self.is_proxied.load(Ordering::Relaxed)
@@ -174,7 +176,8 @@ impl KeepaliveStreams {
         }
     }
 
-    /// Takes the request that an answer on that stream belongs to, even if it has timed out.
+    /// Removes and returns the session's unanswered request on stream `number`, now that its answer
+    /// has arrived. A request that has timed out is returned too.
     pub(super) fn answered(&mut self, number: u64, id: SessionId) -> Option<SentKeepalive> {
         self.stream(number)?.in_flight.remove(&id)
     }
@@ -199,7 +202,8 @@ impl KeepaliveStreams {
         served_ms.is_some_and(|served_ms| served_ms > sent_ms)
     }
 
-    /// The stream in use, if it is used up or does not lead to the leader.
+    /// The number of the stream in use, if it should be replaced: it has reached a proxy's request
+    /// limit, or does not lead to the leader.
     pub(super) fn outdated(&self) -> Option<u64> {
         let current = self.current.as_ref()?;
         // Prefer the leader, because a forwarded keepalive costs one more hop.

@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::sync::lock;
 
-/// A client is busy once it has made more than this many calls without being idle. A stream would
-/// save a short command nothing.
+/// A client counts as busy, and batches its calls, once it has made more than this many calls
+/// without being idle. For a short command with only a few calls, opening a stream would not pay
+/// off.
 const SINGLE_CALLS: usize = 3;
 /// After this time without a call, a client is idle and ends its stream.
 pub(super) const IDLE_AFTER: Duration = Duration::from_millis(250);
@@ -44,7 +45,8 @@ impl BatchLoad {
         }
     }
 
-    /// Waits while the node works off this client's backlog, which retries would only enlarge.
+    /// Waits for as long as the node keeps answering this client's backlog of calls. Retrying
+    /// during that time would only enlarge the backlog.
     pub(super) async fn backlog_stands_still(&self) {
         let until = || Some(lock(&self.state).backlog_moved? + BACKLOG_WITHIN);
         while let Some(until) = until().filter(|until| *until > Instant::now()) {

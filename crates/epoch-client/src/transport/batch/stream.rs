@@ -19,8 +19,8 @@ use crate::transport::channel::{CallIdentity, Channel};
 use crate::transport::retry::{TryOutcome, classify};
 use crate::transport::status::{LEADER_KEY, describe};
 
-/// The most bytes sent on one stream. nginx ends a stream after 1 MiB of requests, and one more
-/// message still fits after this limit.
+/// The number of bytes after which a stream is replaced. nginx ends a stream after 1 MiB of
+/// requests, so this leaves room for one more message.
 const BYTES_MAX: usize = 896 << 10;
 /// How long a stream is used. A proxy that reloads waits for its streams, and some proxies limit a
 /// whole call to 15 s.
@@ -37,7 +37,8 @@ type Caller = oneshot::Sender<Result<Response<Vec<u8>>, Status>>;
 /// The waiting callers by id, or the status that they get once the stream has ended.
 type Unanswered = Arc<Mutex<Result<BTreeMap<u64, Caller>, Status>>>;
 
-/// The sending side. After it is dropped, its calls are still answered.
+/// The sending side of a stream of batched calls. The calls that it has sent are still answered
+/// after it is dropped.
 pub(super) struct CallStream {
     messages: mpsc::UnboundedSender<CallBatch>,
     unanswered: Unanswered,
@@ -150,7 +151,8 @@ fn hand_out(batch: AnswerBatch, unanswered: &Unanswered) {
             continue;
         };
         let mut result = answer.into_result().map(Response::new);
-        // Give the leader hint to one caller only, which follows it for all.
+        // Give the leader hint to only one caller. When that caller follows the hint, all later
+        // calls go to the leader.
         if let Some(leader) = leader.take() {
             let metadata = result
                 .as_mut()
@@ -161,8 +163,8 @@ fn hand_out(batch: AnswerBatch, unanswered: &Unanswered) {
     }
 }
 
-/// Returns once the stream is replaced and all its callers have left. A frozen node behind a proxy
-/// would never end it.
+/// Returns once the stream has been replaced and no caller waits for it any more. The client must
+/// then end the stream itself, because a frozen node behind a proxy never would.
 async fn abandoned(unanswered: &Unanswered) {
     let have_left = |callers: &BTreeMap<u64, Caller>| callers.values().all(Caller::is_closed);
     while Arc::strong_count(unanswered) > 1 || !lock(unanswered).as_ref().is_ok_and(have_left) {

@@ -12,8 +12,8 @@ use super::{NodePool, RemoteNode};
 use crate::sync::lock;
 use crate::transport::greeting::check_health;
 
-/// How long the leader may be silent before the other nodes are asked. No election ends sooner than
-/// this after its last answer.
+/// How long the leader may be silent before the client asks the other nodes who leads. A new leader
+/// cannot be elected sooner than this after the old leader's last answer.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
 /// The pause between rounds of asking the other nodes.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);

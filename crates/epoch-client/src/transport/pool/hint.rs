@@ -36,8 +36,8 @@ pub(super) struct HintCheck {
 }
 
 impl NodeChoice {
-    /// Whether a leader hint says nothing new. That holds for nearly every answer, so this parses
-    /// nothing.
+    /// Whether a leader hint can be ignored, because it says nothing new. That is true for nearly
+    /// every answer, so this compares the hint as text, without parsing it.
     fn ignores(&self, hint: &str) -> bool {
         let names = |endpoint: &Endpoint| endpoint.authority() == hint;
         let is_avoided =

@@ -1,8 +1,8 @@
 //! The first lookup of the endpoints' names.
 //!
-//! A silent name server costs 5 s, which no node is to blame for. So the lookup comes before the
-//! first try's time-out and the first lease begin. All names are looked up at once, so that a
-//! failover later needs no name server.
+//! A name server that does not answer delays a lookup by 5 s, which must not count against a node.
+//! So the names are looked up before the first try's time-out starts, and before the first lease
+//! starts. All names are looked up at once, so that a later failover needs no name server.
 
 use std::sync::atomic::Ordering;
 
