@@ -26,8 +26,8 @@ pub struct BundleKey {
     pub node: NodeId,
     /// The node's public key.
     pub key: VerifyingKey,
-    /// When the key first appeared in a bundle, in seconds since 1970. The node signs with it once
-    /// the bundle's maximum age has passed since then. 0 means at once.
+    /// When the key first appeared in a bundle, in seconds since 1970. The node starts to sign with
+    /// the key `max_age` after this time. With 0, it signs at once.
     pub since_s: u64,
 }
 
@@ -157,8 +157,8 @@ pub enum BundleError {
     /// The text is not a well-formed signed bundle.
     #[error(transparent)]
     Jws(#[from] JwsError),
-    /// A header is not canonical. Bundles are stored without headers, so its signature could not be
-    /// verified later.
+    /// A JWS header is not in the canonical form. Bundles are stored without their headers, so the
+    /// signature over this header could not be verified later.
     #[error(
         "a header of the bundle is not written as {{\"alg\",\"typ\",\"kid\"}} without spaces; \
          sign it with epochd's own tools"

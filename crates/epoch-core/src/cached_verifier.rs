@@ -30,8 +30,9 @@ pub struct CachedVerifier {
 
 struct VerifierCache {
     verifier: Arc<Verifier>,
-    /// The newer generation, which holds up to half of the limits. When it is full, it replaces
-    /// `old`. That evicts every entry that has not been used since the previous replacement.
+    /// The newer of the cache's two generations. It may use half of the cache's limits. When it is
+    /// full, it replaces `old`, which evicts every entry that has not been used since the previous
+    /// replacement.
     young: CacheGeneration,
     old: CacheGeneration,
 }

@@ -78,7 +78,7 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Creates the claims that `fence` was granted in `scope`. A fence without a grant makes a
+    /// Creates the claims of a certificate for `fence` in `scope`. A fence without a grant makes a
     /// holderless certificate, which a revoke returns and which is valid only for barriers.
     ///
     /// # Errors

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a scope's fence never falls, and a write is admitted only under the grant that is at
 //! the fence afterwards. Otherwise a paused holder could wake up and overwrite its successor's
-//! work. The scope comes from the resource: taken from the certificate, it would let any valid
-//! certificate pass.
+//! work. The scope must come from the resource. If it were taken from the certificate, a valid
+//! certificate for any scope would pass.
 //!
 //! The PostgreSQL guard repeats this decision in SQL. Change both together.
 
@@ -158,8 +158,9 @@ mod tests {
     use crate::testing::*;
     use crate::{Holder, IntentId, PayloadDigest, Reason};
 
-    /// Fences that differ from `presented`, each with the reason why it refuses `presented`. A
-    /// fence without a reason is lower than `presented`.
+    /// Returns stored fences that differ from `presented`, each with the reason for which a
+    /// resource with that fence refuses `presented`. The reason is `None` if the fence is lower
+    /// than `presented`.
     fn fences(presented: &Fence) -> Vec<(Fence, Option<Reason>)> {
         let changed = |change: fn(&mut Fence)| {
             let mut fence = presented.clone();

@@ -167,12 +167,13 @@ pub(crate) fn check(
     signature: &str,
 ) -> Result<bool, JwsError> {
     if CryptoProvider::try_get_default().is_none() {
-        // If another crate enables a second provider, the library panics unless a default is
-        // installed. If another thread installs one first, that one works too.
+        // Install a default crypto provider. If another crate enables a second provider and there
+        // is no default, `jsonwebtoken` panics. The result is ignored: if another thread has
+        // installed a provider first, that provider works too.
         let _chosen = aws_lc::DEFAULT_PROVIDER.install_default();
     }
-    // Only the signature check uses the library. Its claim checks read the clock, round floats and
-    // accept wrong types.
+    // Use `jsonwebtoken` only to check the signature. Its checks of claims are unsuitable: they
+    // read the clock, round floats and accept wrong types.
     jsonwebtoken::crypto::verify(signature, signed.as_bytes(), key, algorithm)
         .map_err(|_not_base64| JwsError::NotCompact)
 }
@@ -431,7 +432,8 @@ mod tests {
         }
         let twice = header().replace('{', r#"{"alg":"none","#);
         assert_err!(read(&twice), JwsError::HeaderMalformed { .. });
-        // These headers begin and end like the canonical header, which is not parsed as JSON.
+        // These headers begin and end like the canonical header. They must not be mistaken for it,
+        // because the canonical header is accepted without being parsed as JSON.
         let kid = signing_key(1).id().to_string();
         for hidden in r#"K","crit":"x|K","kid":"K|K |K=|","jku":"K"#.split('|') {
             let header = header().replace(&kid, &hidden.replace('K', &kid));

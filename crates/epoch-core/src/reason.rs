@@ -70,7 +70,7 @@ reasons! {
     SessionLimit = "SESSION_LIMIT", "close sessions that are not needed, or try again later";
     /// Too many grants.
     GrantLimit = "GRANT_LIMIT", "release scopes that are not needed, or try again later";
-    /// Too many signing keys, or nodes that have one.
+    /// There are too many signing keys, or too many nodes that have a signing key.
     KeyLimit = "KEY_LIMIT", "wait until new keys sign and old ones are removed, or retire some";
     /// The scope's queue is full.
     QueueFull = "QUEUE_FULL", "try again later";

@@ -29,7 +29,8 @@ pub enum Refusal {
         "the certificate has no holder and is valid only for barriers; a write needs the certificate of a grant"
     )]
     Holderless,
-    /// The fence has a higher epoch, or may have had one before it was [forgotten](Self::forgotten).
+    /// The fence has a higher epoch than the certificate. This is also returned if the fence was
+    /// [forgotten](Self::forgotten), and may have had a higher epoch.
     #[error("{}", superseded(*presented, *fence, *intent_recorded))]
     Superseded {
         /// The certificate's epoch.
@@ -88,9 +89,10 @@ fn superseded(presented: Epoch, fence: Epoch, intent_recorded: bool) -> String {
 }
 
 impl Refusal {
-    /// The refusal of an epoch at or below the floor of forgotten scopes, in a scope without a
-    /// fence. It is a [`Superseded`](Self::Superseded), so that code that stops on that refusal
-    /// also stops on this one.
+    /// The refusal for a scope whose fence may have been deleted as unused ("forgotten"): the scope
+    /// has no fence, and the epoch is not above the floor that deleted fences leave behind. The
+    /// result is a [`Superseded`](Self::Superseded), so that code that stops on that refusal also
+    /// stops on this one.
     #[must_use]
     pub fn forgotten(presented: Epoch) -> Self {
         Self::Superseded {

@@ -12,8 +12,9 @@ use crate::text::{canonical, sized_text};
 /// A buffer size that fits each text that is hashed here.
 const HASHED_BYTES: usize = 112;
 
-/// A session's open id and the log position of its Open call. Because of the position, a delayed
-/// duplicate of that call cannot revive an old session's request ids.
+/// A session's id: the open id that the client chose, and the log position of its Open call. If a
+/// delayed duplicate of that call opens a session again, the position gives it a different id, so
+/// the old session's request ids do not become valid again.
 ///
 /// This is a bearer secret. Other callers see only its [`SessionHash`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

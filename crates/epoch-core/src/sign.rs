@@ -75,8 +75,8 @@ impl SigningKey {
         })
     }
 
-    /// The private key as a PKCS#8 version 2 document. Keep it secret. It includes the public key,
-    /// so that reading it detects damage to either.
+    /// The private key as a PKCS#8 version 2 document. Keep it secret. The document includes the
+    /// public key, so that a reader can detect damage to either key.
     ///
     /// # Errors
     /// The crypto library fails.

@@ -136,8 +136,8 @@ impl SignedBundle {
             .ok_or(TrustError::TermsChanged { rank })
     }
 
-    /// Verifies the signatures by the root and by the bundle's own keys. The others cannot be
-    /// verified without its predecessor.
+    /// Verifies the signatures that were made by the root key or by keys listed in this bundle.
+    /// Other signatures are skipped, because their keys are only in the previous bundle.
     pub(crate) fn check_known(&self, root: &VerifyingKey) -> Result<(), TrustError> {
         self.check_root(root)?;
         for (kid, signature) in &self.signatures {

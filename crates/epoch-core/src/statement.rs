@@ -13,8 +13,7 @@ use crate::validity::{JTI_BYTES_MAX, Validity};
 
 /// How far in the future a statement may be dated, in milliseconds.
 const SKEW_MS: u64 = 30_000;
-/// The largest limit that a statement can set on how far in the future an epoch may be, in seconds:
-/// 366 days.
+/// The upper bound for `seconds` in a [`StatementKind::MaxFuture`] statement: 366 days.
 pub const MAX_FUTURE_S_MAX: u64 = 366 * 86_400;
 
 /// What a statement allows until it expires.

@@ -89,7 +89,7 @@ pub(crate) fn bundle_terms(sequence: u64) -> BundleTerms {
     }
 }
 
-/// Keys that may sign at once, from (node, key number) pairs.
+/// Bundle keys that may sign without a waiting period, built from (node, key number) pairs.
 pub(crate) fn bundle_keys(keys: &[(u64, u8)]) -> Vec<BundleKey> {
     let key = |(node, key_number): &(u64, u8)| BundleKey {
         node: *node,

@@ -43,11 +43,13 @@ pub fn trimmed(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text).trim()
 }
 
-/// The length from which a file's name without an extension is taken for a token.
+/// A file name without an extension is assumed to be a token if it has at least this many
+/// characters.
 const SECRET_CHARACTERS_MIN: usize = 32;
 
-/// A path as an error message may print it, if that file could not be opened. People give a token or
-/// a key in place of its file's name, so a path that looks like a secret is replaced by a remark.
+/// Formats the path of a file that could not be opened, for an error message. People sometimes pass
+/// a token or a key where its file name is expected, so a path that looks like a secret is replaced
+/// by a remark.
 #[doc(hidden)]
 #[must_use]
 pub fn path_unless_secret(path: &Path) -> Cow<'_, str> {

@@ -1,5 +1,5 @@
-//! Why a bundle is not trusted, by the check of one link (`signed_bundle.rs`) or of a chain
-//! (`trust.rs`).
+//! Why a bundle is not trusted. Both `signed_bundle.rs`, which checks one link of a chain, and
+//! `trust.rs`, which checks a whole chain, return this error.
 
 use crate::bundle::BundleRank;
 use crate::id::ClusterId;

@@ -93,7 +93,8 @@ impl Verifier {
                 expected: expected.clone(),
             }),
             Some(expected) if !audiences.contains(expected) => Err(VerifyError::Audience),
-            // A verifier without an audience cannot be among those that the certificate names.
+            // The certificate is restricted to certain audiences. A verifier that has no audience
+            // is not one of them.
             None if !audiences.is_empty() && !self.any_audience => Err(VerifyError::Audience),
             Some(_) | None => Ok(audiences),
         }

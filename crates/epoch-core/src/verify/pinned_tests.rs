@@ -129,15 +129,16 @@ fn a_statement_raises_the_future_bound_until_it_expires_and_never_lowers_it() {
     }
 }
 
-/// What a thief of node 1's key can make: parts signed with that key over any payload, and parts
-/// that name other nodes.
+/// Builds a token as a thief of node 1's key could. It has parts that are signed with that key over
+/// any payload, and parts whose headers name other nodes' keys.
 fn forgery(parts: &[(u8, u8, bool)]) -> String {
     let part = |&(key_number, payload, own_key): &(u8, u8, bool)| {
         let text = token(&[1], u64::from(payload) + 1);
         if own_key {
             return text;
         }
-        // Another node's header over the thief's payload, with the thief's or a captured signature.
+        // Put another node's header on the thief's payload. The signature is either the thief's own
+        // or a captured one.
         let header = TextKind::Certificate.header(signing_key(key_number).id());
         let text = format!("{header}.{}", text.split_once('.').unwrap().1);
         match payload % 2 {
