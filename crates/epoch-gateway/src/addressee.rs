@@ -1,9 +1,9 @@
 //! Where a call goes, and on whose behalf.
 //!
 //! A stored answer is replayed only for the same addressee. The same call for another addressee is
-//! refused, not forwarded, because that may be the same API at a new address, or the same account
-//! with a new token. So including a needless value in the addressee costs a replay, but never
-//! causes a second effect.
+//! refused instead of forwarded, because that addressee may really be the same API at a new
+//! address, or the same account with a new token. So if the addressee includes a value that does
+//! not matter, a retry may be refused instead of replayed, but it never takes effect twice.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -23,15 +23,15 @@ const CREDENTIAL_WORDS: &str = "accesskey accesstoken apikey apitoken auth authe
 const ACCOUNT_WORDS: &str = "account actor as behalf business company customer impersonate \
     impersonation mailbox merchant namespace org organisation organization principal profile project \
     realm shop store subaccount subject sudo team tenant user username workspace";
-/// Further headers that select a party. They are listed by whole name, because their words are
-/// common in tracing headers.
+/// Further headers that say on whose behalf a call is made. They are matched by their whole name,
+/// because the words in these names also occur in tracing headers.
 const PARTY_HEADERS: &str = "mscrmcallerid stripe-context x-anchormailbox x-session x-session-id";
 /// An environment variable whose name has one of these words tells a server what to act on, such as
 /// `DATABASE_URL`.
 const PLACE_WORDS: &str = "bucket channel database db dsn endpoint host kubeconfig pgdatabase pghost \
     pgport pgservice pguser region uri url";
-/// If a name has one of these words, its value differs between retries, whatever the name's other
-/// words are.
+/// A header or variable whose name has one of these words is assumed to change between retries,
+/// whatever other words its name has.
 const PASSING_WORDS: &str = "csrf idempotency idempotent nonce signature timestamp xsrf";
 /// Environment variables with these prefixes describe the worker, or its run in a CI system.
 const WORKER_VARIABLES: &str = "ACTIONS_ BUILD_ BUILDKITE_ CI_ CIRCLE_ EPOCH JOB_ OTEL_ RUN_ SSH_";
@@ -43,8 +43,8 @@ const BALANCER_COOKIES: &str = "__cf _cfuvid ARRAffinity AWSALB AWSELB BIGip GCL
 pub(crate) struct Addressee {
     /// The digest of the upstream and the party.
     pub(crate) digest: Option<PayloadDigest>,
-    /// The digest of the credentials that the caller presented to the upstream. `None` if a check
-    /// could not present the same credentials.
+    /// The digest of the credentials that the caller presented to the upstream. `None` if the
+    /// gateway could not present the same credentials when it sends a check for the call.
     pub(crate) login: Option<PayloadDigest>,
 }
 
@@ -180,8 +180,8 @@ impl Addressee {
         arguments: &[OsString],
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Self {
-        // Do not follow the program's links: they lead from every virtual environment to the same
-        // Python.
+        // Do not resolve symbolic links in the program's path. In every Python virtual environment
+        // they lead to the same interpreter, so different servers would look equal.
         let mut command = match std::path::absolute(program) {
             Ok(path) if program.as_encoded_bytes().contains(&b'/') => path.into_os_string(),
             _ => program.to_owned(),

@@ -1,9 +1,9 @@
 //! A check: a GET that tells whether a call in doubt took effect.
 //!
-//! **Invariant:** a check is complete when its call begins, and is stored with it. The ledger keeps
-//! no request, so after a crash no gateway could build it any more. A caller's values are escaped,
-//! so that they cannot point the check at another resource, whose answer would resolve the doubt
-//! wrongly.
+//! **Invariant:** a check is built completely when its call begins, and is stored with the call.
+//! The ledger does not keep the request, so after a crash no gateway could build the check. A
+//! caller's values are escaped, so that they cannot point the check at another resource, whose
+//! answer would resolve the doubt wrongly.
 //!
 //! `http/checks.rs` sends checks, and `check/evidence.rs` judges their answers.
 
@@ -34,15 +34,15 @@ pub(crate) struct Check {
     /// The text that proves the effect. Without it, the answer must have the path's last segment as
     /// a JSON value.
     pub(crate) contains: Option<String>,
-    /// How long the call must have been in doubt before a miss counts as "not done". Without it, a
-    /// miss never does.
+    /// How long the call must have been in doubt before a check that finds nothing resolves it as
+    /// "not done". With `None`, such a check never resolves the call.
     pub(crate) absent_after_ms: Option<u64>,
     /// The call's [`Addressee::login`]. Checks of format 3 lack this field and `intent`.
     pub(crate) login: Option<[u8; 32]>,
     /// The intent id that the route built. If the call has another id, it is a later occurrence of
     /// a guessed intent.
     pub(crate) intent: Option<String>,
-    /// The caller's key, if the upstream got another in its place.
+    /// The caller's idempotency key, if the gateway sent the upstream a different key instead.
     pub(crate) replaced_key: Option<String>,
 }
 
@@ -134,8 +134,8 @@ impl CheckRule {
             } else {
                 values(name)?
             };
-            // Refuse a value that is empty or only dots, with which the check would find another
-            // resource.
+            // Refuse a value that is empty or consists only of dots, because the check's path would
+            // then lead to another resource.
             Ok(value.filter(|text| !text.trim_matches('.').is_empty()))
         };
         let encoded = |name: &str| {

@@ -64,8 +64,9 @@ pub fn run(version: &'static str) -> ExitCode {
     })
 }
 
-/// Prints a usage error or the help, and exits. A PEM key in place of its file's name begins with
-/// dashes, so clap would quote the key as an unknown flag.
+/// Prints a usage error or the help, and exits. If the user passes a PEM key instead of its file
+/// name, this hides clap's message: the key begins with dashes, so clap would print it as an
+/// unknown flag.
 fn exit_with(error: &clap::Error) -> ! {
     if error.use_stderr() && error.to_string().contains("-----BEGIN") {
         let message = "an argument is the content of a PEM file; give the file's name\n";
@@ -86,8 +87,9 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
     if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|value| value == "true") {
         crate::platform::die_with_parent()?;
     }
-    // Become the front before reading the settings: their file may be a pipe, which only one
-    // process can read.
+    // If the client has started this process, run as the front process, which starts the wrapper.
+    // Decide that before reading the settings: their file may be a pipe, which only one of the two
+    // processes could read.
     if !server.is_empty() && Front::of_this_process().is_none() {
         return Front::run().await;
     }
@@ -113,8 +115,8 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
 
 /// Starts logging to standard error. If nobody reads the log, its lines are dropped.
 fn start_log(filter: &str) -> Result<WorkerGuard> {
-    // Default to `warn`: an unknown word in the filter counts as a module's name, and would
-    // otherwise hide all other modules' errors.
+    // Put `warn` first, as the default level. An unknown word in the filter counts as a module's
+    // name, and without a default it would hide the errors of all other modules.
     let filter = EnvFilter::try_new(format!("warn,{}", filter.replace(' ', ""))).context("log")?;
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(4_096)
@@ -149,8 +151,8 @@ mod tests {
             let line = format!("epoch-gateway {arguments}").replace("ID", &id);
             let error = Cli::try_parse_from(line.split(' ')).err().expect(arguments);
             assert_eq!(error.exit_code(), 2, "{arguments}");
-            // Look only at the text before the usage, which names every required argument,
-            // whichever is wrong.
+            // Look only at the text before "Usage:". The usage line names every required argument,
+            // not only the wrong one.
             let text = error.to_string();
             let message = text.split("Usage:").next().unwrap();
             assert!(message.contains(cause), "{arguments}: {text}");

@@ -43,8 +43,8 @@ impl RemoteCluster {
             audience: settings.audience.clone(),
             signatures: settings.signatures.map_or(1, usize::from),
             file: settings.trust_file(&pin),
-            // Fetch again soon, because a gateway may start before its cluster and should serve
-            // soon after it.
+            // Refetch the trust bundles after a short time. A gateway may start before its cluster
+            // does, and should begin to serve soon after the cluster is up.
             refetch_after: Duration::from_secs(2),
             ..TrustSettings::default()
         };

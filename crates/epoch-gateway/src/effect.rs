@@ -72,8 +72,8 @@ impl EffectTable {
             }
         }
         if settings.idempotent_for().is_some() {
-            // An upstream that honours idempotency keys answers 409 while the key is in use.
-            // Repeating a call is harmless there.
+            // An upstream that honours idempotency keys answers 409 while another request with the
+            // same key is running. Sending a call to such an upstream again is harmless.
             listed.entry("409".to_owned()).or_insert(Effect::NotDone);
         }
         Ok(Self(Arc::new(listed)))
@@ -101,9 +101,10 @@ impl EffectTable {
 
     /// The effect of an HTTP answer to a call that was sent again.
     ///
-    /// A redirect or a 4xx ends the call only if it is the result for the idempotency key. Any
-    /// other may come from a proxy, or from before the upstream has looked the key up, and would
-    /// hide the effect of the first try. A 402, a declined payment, comes after that look-up.
+    /// A redirect or a 4xx ends the call only if it is the upstream's result for the idempotency
+    /// key. Any other redirect or 4xx may come from a proxy, or may be sent before the upstream has
+    /// looked the key up, so it says nothing about the effect of the first try. A 402 (a declined
+    /// payment) counts as the key's result, because it is sent after that look-up.
     pub(crate) fn of_repetition(&self, head: &Parts) -> Effect {
         if !(head.status.is_client_error() || head.status.is_redirection()) {
             return self.of_answer(head);
@@ -139,8 +140,9 @@ fn default_effect(code: &str) -> Effect {
     }
     match code.parse::<i32>().unwrap_or(0) {
         200..=299 => Effect::Done,
-        // Servers send these before they act. Some send 400, 402 or 409 after a first step, and 302
-        // or 303 can lead to a result or to a login.
+        // Servers send these statuses before they act. The list omits 400, 402 and 409, which some
+        // servers send after doing part of the work. It also omits 302 and 303, which can redirect
+        // either to a result or to a login.
         301 | 307 | 308 | 401 | 403..=408 | 411..=417 | 421..=423 | 425 | 426 | 428 | 429 | 431 => {
             Effect::NotDone
         }

@@ -64,7 +64,7 @@ pub(crate) struct Gate {
     pub(crate) ledger: Ledger,
     cluster: Box<dyn Cluster>,
     last_probe: LastProbe,
-    /// The last certificate whose barrier was raised for a read.
+    /// The last certificate for which the gateway has raised a barrier before a read.
     admitted_reader: Mutex<Option<String>>,
     /// Tracks the actions that have no result yet. A drain closes the tracker.
     running: TaskTracker,

@@ -33,8 +33,8 @@ pub(crate) enum Ledger {
 }
 
 impl Ledger {
-    /// Opens the ledger. Only if `will_serve` is true may this create a ledger, and does it require
-    /// the guard's latest step.
+    /// Opens the ledger. If `will_serve` is true, this may create a new ledger, and it requires a
+    /// PostgreSQL guard to have the latest SQL step. Otherwise it does neither.
     pub(crate) async fn open(settings: &Settings, will_serve: bool) -> anyhow::Result<Self> {
         let place = settings.ledger().context(WrongSettings)?;
         if !is_url(&place) {
@@ -45,7 +45,8 @@ impl Ledger {
         let pool = Pool::new(&place, settings.schema.as_deref()).context(WrongSettings)?;
         let ledger = Self::Postgres(pool);
         let reached = match will_serve {
-            // Also list the intents, which fails on a guard that lacks the step for failed calls.
+            // Also list the intents, as a version check. That fails if the guard lacks the
+            // migration that records failed calls.
             true => {
                 let any = Scope::parse("probe")?;
                 ledger
@@ -131,8 +132,8 @@ impl Ledger {
         }
     }
 
-    /// Stores an outcome. `None` if the call has ended before, or if a resolution finds it in
-    /// flight.
+    /// Stores a call's outcome. Returns `None` if the call has already ended, or if `finish` is a
+    /// resolution of a doubt but the call is still in flight.
     pub(crate) async fn finish(&self, finish: Finish) -> Result<Option<Finished>> {
         match self {
             Self::Sqlite(committer) => committer.write(move |batch| batch.finish(&finish)).await,
@@ -257,7 +258,8 @@ impl Ledger {
         }
     }
 
-    /// The latest refusals. They are a JSON array, because the two guards have a type each.
+    /// The latest refusals, as a JSON array. JSON is used because the SQLite and PostgreSQL guards
+    /// have different types for a refusal.
     pub(crate) async fn refusals(&self, limit: u64) -> Result<serde_json::Value> {
         match self {
             Self::Sqlite(committer) => {

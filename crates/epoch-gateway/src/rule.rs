@@ -198,8 +198,9 @@ impl Rule {
     /// Which earlier calls this write can be a retry of.
     fn matching(&self, write: &Write<'_>, has_intent: bool) -> Matching {
         let mut matching = Matching::default();
-        // Leave out the addressee if there is no intent. Nothing is replayed then, and gateways of
-        // format 3 can compare the plain digest.
+        // Leave out the addressee if there is no intent. Nothing is replayed then, and older
+        // gateways, of ledger format 3, can still compare the call's digest, which they compute
+        // without an addressee.
         matching.addressee = write.credentials.addressee.digest.filter(|_| has_intent);
         let uses_key = self.intent.is_none() || self.intent_uses("header.idempotency-key");
         // With `{digest}`, two equal requests may be a retry or two actions, and the ledger decides
@@ -223,8 +224,9 @@ impl Rule {
             .is_some_and(|template| template.uses(variable))
     }
 
-    /// Whether the upstream must get the intent's key in place of the caller's, which an SDK
-    /// generates anew for each call.
+    /// Whether the gateway must replace the caller's idempotency key by one derived from the
+    /// intent. An SDK generates a new key for each call, so the upstream could not recognise a
+    /// retry by the caller's key.
     pub(crate) fn replaces_key(&self) -> bool {
         self.intent.is_some() && self.settings.idempotent_for().is_some()
     }

@@ -30,8 +30,9 @@ impl Check {
         let text = String::from_utf8_lossy(epoch_core::without_bom(answer.body()));
         match answer.status().as_u16() {
             200 => {}
-            // A 404 proves absence, except for a search, which answers 200 when it has no hit, and
-            // for an HTML page, which comes from a proxy whose API is down.
+            // A 404 proves absence, with two exceptions. A search answers 200 when it finds
+            // nothing, so its 404 means something else. And a 404 with an HTML page comes from a
+            // proxy whose API is down.
             404 if !self.is_search() && !text.trim_start().starts_with('<') => {
                 return Evidence::Absent;
             }
@@ -138,7 +139,8 @@ fn is_whole_list(json: &Value) -> bool {
     else {
         return json.is_array();
     };
-    // One flag for each member about paging: whether it says that the list is complete.
+    // For each member that concerns paging, such as `total` or `next`, whether it says that the
+    // list is complete.
     let says_all: Vec<_> = members
         .iter()
         .filter_map(|(name, value)| {

@@ -27,8 +27,8 @@ use crate::ledger::error::LedgerError;
 use crate::refusal::{Refusal, Result};
 use crate::stored;
 
-/// The bounds of the pause, which doubles each time, before a blocked write asks the ledger again.
-/// It has to poll, because the open call may be another gateway's.
+/// The bounds of the pause before a blocked write asks the ledger again. The pause doubles each
+/// time. The write has to poll, because the open call that blocks it may belong to another gateway.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -78,7 +78,8 @@ impl Gate {
         let id = entry.call.as_ref().map(|call| call.id).unwrap_or_default();
         let wait_until = uptime() + action.wait;
         let mut pause = PAUSE_MIN;
-        // A barrier's receipt also counts a fence that an earlier, blocked round has raised.
+        // Whether any pass through this loop has raised the fence. A barrier's receipt must report
+        // that, even if that pass was then blocked by an open call.
         let mut has_raised = false;
         while !self.running.is_closed() {
             // Create the permit before the commit, so that it expires before the call's lease.
@@ -148,8 +149,8 @@ impl Gate {
         Err(Refusal::not_forwarded("the gateway is shutting down"))
     }
 
-    /// Gets the ledger's decision. If that is based on an error that was stored as done, this
-    /// corrects the record and asks again.
+    /// Gets the ledger's decision. If the decision is based on an intent that is stored as done
+    /// although its answer was an error, this corrects the record and asks again.
     async fn decide(self: &Arc<Self>, action: &Action, entry: &Entry) -> Result<Matched> {
         let begin = async || {
             let begun = self.ledger.begin(entry, &action.matching, &*self.cluster);
@@ -177,8 +178,9 @@ impl Gate {
                 let cause = format!("the grant of epoch {epoch} has ended");
                 Err(Refusal::because(Reason::EpochSuperseded, cause))
             }
-            // The certificate is newer than the ledger's opening, and only the allowance for clock
-            // skew made it suspect. That is not worth an outage while the cluster is unreachable.
+            // The cluster is unreachable, but the certificate is dated after the ledger was opened.
+            // It needed confirming only because of the allowance for clock skew. That small risk is
+            // not worth an outage, so accept it.
             Err(_) if is_recent => Ok(()),
             Err(error) => Err(Refusal::not_forwarded(format!(
                 "the certificate is from before the ledger was opened, and the gateway cannot read \
@@ -188,7 +190,8 @@ impl Gate {
     }
 }
 
-/// Counts a replay, and returns its kind. A failure is logged with what `reopen` needs.
+/// Counts a replay, and returns its kind. For a replayed failure, it logs the scope and the intent
+/// id, which an operator needs for the `reopen` command.
 fn count_replay(action: &Action, permit: &Permit, is_failure: bool) -> Replay {
     metrics::counter!("epoch_gateway_writes_total", "result" => "replayed").increment(1);
     match &permit.intent {

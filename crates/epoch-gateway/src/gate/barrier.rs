@@ -44,7 +44,8 @@ impl Gate {
             certificate: certificate.clone(),
             ..Credentials::default()
         };
-        // A replaced worker may read, as it may after its barrier: none of its writes will pass.
+        // Allow the read even if the barrier is refused as superseded. None of a replaced worker's
+        // writes will pass, and it could also read if it had been replaced just after its barrier.
         if let Err(refusal) = self.barrier::<()>(credentials, wait).await
             && refusal.reason != Reason::EpochSuperseded
         {

@@ -30,7 +30,8 @@ use crate::refusal::{Refusal, Result};
 
 /// How often a call's lease is renewed. Several renewals can fail before the lease ends.
 const RENEW_EVERY: Duration = Duration::from_millis(CALL_LEASE_MS / 5);
-/// How long a late answer can still end a doubt, and how long a late commit is looked for.
+/// How long the gateway keeps waiting for the answer to a call that has timed out. It also bounds
+/// how long `withdraw` looks for a call whose commit was not confirmed.
 const LINGER: Duration = Duration::from_secs(300);
 
 impl Gate {
@@ -65,7 +66,8 @@ impl Gate {
         let in_doubt = self.record_outcome(call, Err(Failure::Lost(cause))).await;
         caller.reply(in_doubt);
 
-        // Nobody waits any more, but a late answer saves an operator from resolving the doubt.
+        // The caller no longer waits, but keep waiting for the answer. If it arrives, no operator
+        // has to resolve the doubt.
         let linger = action.idempotent_for.unwrap_or(LINGER);
         if let Ok(late) = timeout(linger, sending).await {
             drop(self.record_outcome(call, late).await);
@@ -163,8 +165,9 @@ impl Gate {
         });
     }
 
-    /// Closes a call that was never sent because its `begin` gave no answer. That commit may become
-    /// visible only later, as when PostgreSQL waits for a standby.
+    /// Closes a call that was never sent, because the ledger did not confirm the `begin` that
+    /// records it. That `begin` may still commit and become visible later, as when PostgreSQL waits
+    /// for a standby.
     pub(super) fn withdraw(self: &Arc<Self>, call: Uuid) {
         let gate = Arc::clone(self);
         let mut delays_drain = Some(self.unstored.token());

@@ -21,10 +21,11 @@ pub(crate) struct Permit {
     pub(crate) call: Uuid,
     /// The intent that the ledger has matched. The upstream's idempotency key is derived from it.
     pub(crate) intent: Option<(Scope, IntentId)>,
-    /// How often the call's intent has failed or was reopened. Each round has a key of its own.
+    /// The intent's round: how many times it has failed or been reopened. Each round has a
+    /// different idempotency key.
     pub(crate) round: u64,
-    /// Whether a gateway of format 4 began the call. If so, the call must keep the idempotency key
-    /// that that gateway chose.
+    /// Whether the call was begun by an older gateway, of ledger format 4. If so, the call must
+    /// keep the idempotency key that the older gateway chose.
     pub(crate) is_of_format_4: bool,
     /// Whether an earlier try of this call may have taken effect.
     pub(crate) is_repetition: bool,
@@ -67,7 +68,8 @@ impl Permit {
     }
 }
 
-/// What a transport reports: the upstream's answer and the ending that it shows, or a failure.
+/// What a transport reports: either the upstream's answer with the [`Ending`] to store for it, or a
+/// failure.
 pub(crate) type Sent<A> = Result<(A, Ending), Failure>;
 
 /// What the ledger stores of a call: its [`Effect`], with the answer where that can be replayed.
@@ -75,8 +77,8 @@ pub(crate) type Sent<A> = Result<(A, Ending), Failure>;
 pub(crate) enum Ending {
     Done(Vec<u8>),
     Failed(Vec<u8>),
-    /// The call is not done, but the upstream may keep the error under the idempotency key. So the
-    /// intent's round ends.
+    /// The call is not done, but the upstream may have stored the error under the idempotency key.
+    /// So the intent starts a new round, and its next call gets a new key.
     Rejected,
     NotDone,
     /// The call is in doubt, for this cause.

@@ -27,10 +27,12 @@ use super::{Action, Ending, Failure, Gate, Passed, Permit, Sent};
 use crate::ledger::error::LedgerError;
 use crate::refusal::Result;
 
-/// Stored in place of a call's check, to mark that it was sent under a key that every try repeats.
-/// The ledger lets only such a call be sent again.
+/// A marker that the ledger stores in place of a call's check. It says that every try of the call
+/// carries the same idempotency key. The ledger allows a call to be sent again only if it has this
+/// marker.
 pub(crate) const SETTLED_BY_RESENDING: &str = r#"{"resend":2}"#;
-/// The corresponding mark of a gateway of format 4, which chose idempotency keys differently.
+/// The same marker as written by older gateways, of ledger format 4, which chose idempotency keys
+/// differently.
 pub(crate) const SETTLED_BY_RESENDING_4: &str = r#"{"resend":1}"#;
 
 /// The pauses between tries double between these bounds.

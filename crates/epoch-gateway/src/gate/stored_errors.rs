@@ -32,8 +32,9 @@ impl Gate {
         if effect.is_none_or(|effect| effect == Effect::Done) {
             return Ok(false);
         }
-        // If the next id is used, the task has already counted the error and retried under that id.
-        // Sending this call would repeat that retry's effect.
+        // The library counts a task's equal calls in their intent ids. If the id with the next
+        // count has been used, the task has already retried this call under that id. Sending this
+        // call would then repeat the retry's effect.
         if let Some(next) = library_ids::next_count(intent.as_str())
             && self
                 .ledger

@@ -99,8 +99,8 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
     }
     let (check, answer) = find(ledger, &site, call, check).await?;
     let finding = format!("GET {} answered {}", check.path, answer.status());
-    // If the call has no cause, its gateway has not reported the doubt, and may still send the
-    // call.
+    // A miss is final only if the call has a `cause`. Without one, the call's gateway has not
+    // reported the doubt, and may still send the call.
     let is_miss_final = call.cause.is_some()
         && check
             .absent_after_ms
@@ -135,7 +135,8 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
     Ok(())
 }
 
-/// Returns the check that decides, and its answer. Fails on a hit that may be another call's.
+/// Sends the call's check, and returns the variant of the check whose answer counts, with that
+/// answer. Fails if the check finds an effect that another call may have caused.
 async fn find(
     ledger: &Ledger,
     site: &Site,
@@ -155,8 +156,9 @@ async fn find(
             return Ok((by_key.clone(), answer));
         }
     }
-    // Send the original check even after a miss by key, because the upstream may know the task's
-    // intent from the body.
+    // Even if the check with the gateway's idempotency key has found nothing, send the check with
+    // the caller's original key. The upstream may have read that key, the task's intent id, from
+    // the request's body.
     let answer = ask(site, &check).await?;
     match check.evidence(&answer) {
         Evidence::Present if by_key.is_some() => Err(CheckError::SharedKey),

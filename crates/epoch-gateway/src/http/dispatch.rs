@@ -42,8 +42,9 @@ impl Server {
                 whole(answer::refused(&refusal))
             }
         };
-        // On request, rename `Location`, for a library above an HTTP client that would otherwise
-        // follow the redirect and carry the certificate to any origin.
+        // If the request has `Epoch-Redirect: manual`, rename `Location` to `Epoch-Location`.
+        // Otherwise the caller's HTTP client could follow the redirect, and carry the certificate
+        // to any origin.
         if response.status().is_redirection()
             && head
                 .headers
@@ -72,8 +73,8 @@ impl Server {
         if is_own {
             return Box::pin(self.own(&site, head, &path[1..].join("/"))).await;
         }
-        // Accept the barrier's path under any prefix. An ingress may route by prefix, so clients
-        // append that path to their whole URL.
+        // Accept `.epoch/barrier` under any path prefix. An ingress may route by prefix, so clients
+        // append the barrier's path to the gateway's whole URL.
         if matches!(&path[..], [.., folder, name] if folder == ".epoch" && name == "barrier") {
             return Box::pin(self.own(&site, head, "barrier")).await;
         }

@@ -13,8 +13,8 @@ use super::request::header;
 use super::site::Site;
 use crate::refusal::{Refusal, Result, excerpt};
 
-/// Whether a browser sent the request. A browser sends `Origin` with every write, but a same-origin
-/// read shows only in its `User-Agent`.
+/// Whether a browser sent the request. A browser sends `Origin` with every write, but its
+/// same-origin reads can be recognised only by their `User-Agent`.
 fn is_from_browser(head: &Parts) -> bool {
     let agent = head.headers.get("user-agent");
     head.headers.contains_key("origin")
@@ -22,11 +22,13 @@ fn is_from_browser(head: &Parts) -> bool {
 }
 
 pub(super) fn check(site: &Site, head: &Parts) -> Result<()> {
-    // Only a local gateway checks every request. Elsewhere, workers use host names that the gateway
-    // cannot know, such as a Kubernetes Service's.
+    // Only a local gateway checks the `Host` of every request. Other gateways check only browsers'
+    // requests, because workers use host names that the gateway cannot know, such as the name of a
+    // Kubernetes Service.
     let is_local =
         site.is_loopback && (site.tools.is_some() || site.settings.certificate_file.is_some());
-    // With TLS, the browser refuses the gateway's certificate for the page's name.
+    // With TLS no check is needed: the gateway's certificate does not match the attacking page's
+    // host name, so the browser refuses to connect.
     if site.tls.is_some() || !is_local && !is_from_browser(head) {
         return Ok(());
     }

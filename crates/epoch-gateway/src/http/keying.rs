@@ -19,7 +19,7 @@ use crate::rule::{Rule, hash};
 /// How one action gets its key.
 #[derive(Clone, Copy)]
 pub(crate) struct Keying {
-    /// Whether the intent's key replaces one that the caller has chosen.
+    /// Whether the key derived from the intent replaces a key that the caller has chosen.
     replaces_callers: bool,
     /// Whether the call may be sent again, and so needs a key even without an intent.
     is_needed: bool,
@@ -36,8 +36,8 @@ impl Keying {
     pub(crate) fn apply(self, headers: &mut HeaderMap, permit: &Permit) {
         let callers = headers.get("idempotency-key");
         let callers = callers.map(|key| String::from_utf8_lossy(key.as_bytes()));
-        // A task's key was made by one of epochd's libraries, and is the same in all scopes of a
-        // job.
+        // Check whether the caller's key is a task's intent id, which one of epochd's libraries
+        // made. Such a key is the same in all scopes of a job, so it must be replaced.
         let is_of_task = callers
             .as_ref()
             .is_some_and(|key| library_ids::is_of_task(key.trim_matches('"')))

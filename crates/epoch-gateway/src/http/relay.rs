@@ -72,8 +72,8 @@ impl Relay {
     }
 }
 
-/// Responds with the answer of `call`. If that has streamed anything, `tail` turns the answer's body
-/// into the last chunk.
+/// Responds with the answer of `call`. If `call` has already streamed part of the response, `tail`
+/// converts the body of its answer into the last chunk.
 pub(crate) async fn respond<F>(
     call: impl FnOnce(Relay) -> F,
     tail: fn(Bytes) -> Bytes,

@@ -182,8 +182,8 @@ impl<'a> Content<'a> {
     pub(crate) fn of(head: &Parts, bytes: &'a [u8]) -> Result<Self> {
         let kind = media_type(&head.headers)?;
         let mut is_opaque = bytes.is_empty();
-        // `curl -d` sends JSON with a form's content type. Without `=`, such a body has no field
-        // when read as a form either.
+        // `curl -d` sends JSON with a form's content type. Such a body is not parsed as a form if
+        // it contains no `=`, because an upstream that reads it as a form finds no field in it.
         let is_mislabelled = || bytes.starts_with(b"{") && !bytes.contains(&b'=');
         let (is_form, digest) = if kind == "application/json" || kind.ends_with("+json") {
             let digest = json::digest(without_bom(bytes));

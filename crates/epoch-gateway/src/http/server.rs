@@ -117,8 +117,9 @@ impl Server {
                     let server = Arc::clone(self);
                     connections.spawn(async move {
                         if let Err(error) = server.converse(&mut stream).await {
-                            // In HTTP/1.0, which nginx speaks, only a TCP reset shows that an
-                            // answer was truncated.
+                            // If an answer broke off, close with a TCP reset. In HTTP/1.0, which
+                            // nginx speaks, nothing else tells the peer that the answer was
+                            // truncated.
                             if error.downcast_ref().is_some_and(hyper::Error::is_user) {
                                 drop(stream.set_zero_linger());
                             }

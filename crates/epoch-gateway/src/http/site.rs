@@ -30,7 +30,8 @@ pub(crate) struct Site {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) tasks: Arc<Tasks>,
     pub(super) tls: Option<TlsAcceptor>,
-    /// The result of [`Site::files`] from before those files were read.
+    /// The change times of the TLS and header files (see [`Site::files`]), taken before those files
+    /// were read.
     pub(super) files: Vec<Option<(i64, i64)>>,
     pub(super) is_loopback: bool,
     pub(super) logins: Arc<Logins>,
@@ -89,8 +90,8 @@ impl Site {
         })
     }
 
-    /// Builds the site for new settings. Refuses a change that needs a restart, so that it does not
-    /// seem to be in effect.
+    /// Builds the site for new settings. Refuses a change that needs a restart, so that nobody
+    /// believes that the change has taken effect.
     pub(super) fn reloaded(&self, new: Settings) -> Result<Self> {
         macro_rules! fixed {
             ($($name:ident)*) => {$(

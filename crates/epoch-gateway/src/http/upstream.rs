@@ -61,7 +61,8 @@ pub(crate) struct Upstream {
 }
 
 impl Upstream {
-    /// Looks the upstream's name up, so that the first write does not spend its permit on that.
+    /// Resolves the upstream's host name in advance, so that the first write's permit does not
+    /// expire during the lookup.
     pub(crate) async fn look_up(&self) {
         if let Err(error) = self.pool.addresses.look_up().await {
             tracing::warn!(%error, "the upstream's name does not resolve");
@@ -166,7 +167,8 @@ impl Upstream {
         {
             set(headers, "location", location);
         }
-        // Clients follow links for their next page, and most take only absolute ones.
+        // Rewrite `Link` only if `public_url` is set. Clients follow these links to get the next
+        // page, and most accept only absolute URLs.
         if !self.public_url.is_empty()
             && let hyper::header::Entry::Occupied(mut links) = headers.entry(hyper::header::LINK)
         {

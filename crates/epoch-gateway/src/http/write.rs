@@ -88,8 +88,9 @@ pub(crate) fn with_ending(
     mark_failure(&mut head, effect);
     let ending = ending(effect, &head, &body);
     if is_repetition {
-        // The upstream is replaying this very call. Remove its mark, which the caller would read as
-        // the replay of an earlier call.
+        // The upstream has marked its answer as a replay, because the gateway has sent this same
+        // call before. Remove that header, or the caller would think that it got the answer of an
+        // earlier call.
         head.headers.remove("idempotent-replayed");
     }
     (Answer::from_parts(head, body), ending)

@@ -55,8 +55,9 @@ impl LedgerFile {
         // The marker is a hidden file, so that `rm ledger.db*` spares it.
         let name = path.file_name().unwrap_or_default().display();
         let marker = folder.join(format!(".{name}.used"));
-        // The marker is made after the ledger, and read before it. In the other order, another
-        // process's first start could look like a loss.
+        // Read the marker before looking for the ledger, because a first start creates the ledger
+        // and then the marker. If they were read the other way round, another process's first start
+        // could look like a lost ledger.
         let was_used = marker.try_exists()?;
         if !when_unlocked(|| SqliteLedger::exists(path)).await? {
             if was_used {

@@ -82,8 +82,8 @@ impl Committer {
         Ok(committer)
     }
 
-    /// Tests whether the ledger can commit. After a failed write, the probe writes more than any
-    /// call does, because a small write may still fit.
+    /// Tests whether the ledger can commit. After a failed write, the probe writes more data than
+    /// any call does, because a nearly full disk may still have room for a small write.
     pub(super) async fn probe(&self) -> Result<()> {
         let has_failed = self.has_failed.swap(false, Ordering::Relaxed);
         let bytes = if has_failed { 2 * OUTCOME_BYTES_MAX } else { 1 };
@@ -167,9 +167,9 @@ fn commit(ledger: &mut SqliteLedger, turn: &File, jobs: &mut [Job]) -> Result<()
         ledger.checkpoint()?;
     }
     let writes = jobs.iter().any(|job| job.writes);
-    // SQLite's waiters poll, so a busy process would starve the others. Instead, the process that
-    // holds the lock on `turn` goes next. That lock is only for fairness, so its errors do not
-    // matter.
+    // Take turns with other processes: whichever holds the file lock on `turn` gets SQLite's write
+    // lock next. SQLite itself only polls for its lock, so a busy process would starve the others.
+    // The lock on `turn` is only for fairness, so its errors are ignored.
     if writes {
         drop(turn.lock());
     }

@@ -47,8 +47,10 @@ pub(crate) async fn pass<T: Transport>(
             revision,
             effect,
         }) => {
-            // Hide the revision of a failed call. Released libraries count each result that has a
-            // revision, so a retry of their task would send the call after the failed one again.
+            // Hide the revision of a failed call. The released client libraries number a task's
+            // equal calls, and count every result that has a revision. If they counted the failure,
+            // the call that follows it would get a different number when the task is retried, and
+            // would be sent a second time.
             let is_hidden = is_counted && effect == Effect::Failed;
             result::answered(&response, revision.filter(|_| !is_hidden), effect)
         }
@@ -77,7 +79,8 @@ async fn send<T: Transport>(
         rejected => return Ok((rejected, Ending::NotDone)),
     };
     let kind = text_at(&response, "result.resultType").unwrap_or_default();
-    // The client will repeat the call with the input, and must not get this as a replay.
+    // The tool needs more input, and the client will repeat the call with that input. Record the
+    // call as not done, so that the repeat is forwarded instead of replayed.
     if kind == "input_required" {
         return Ok((Response::Message(response), Ending::NotDone));
     }
@@ -94,8 +97,8 @@ async fn send<T: Transport>(
     }
     let code = result::failure_code(&response);
     let ending = match effects.of(&code) {
-        // If there was a task, the tool has run, even if the server's error for the result request
-        // suggests otherwise.
+        // If the server created a task, the tool has run. So a JSON-RPC error from fetching the
+        // task's result does not count as "not done".
         Effect::NotDone if task.is_none() || code == IS_ERROR => Ending::NotDone,
         Effect::Done => Ending::Done(result::encode(&response)),
         Effect::Failed => Ending::Failed(result::encode(&response)),

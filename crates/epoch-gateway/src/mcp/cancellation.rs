@@ -58,8 +58,9 @@ impl Tasks {
         let followed = self.0.lock().get(&task).and_then(Weak::upgrade);
         match followed {
             Some(is_cancelled) => is_cancelled.store(true, Ordering::Relaxed),
-            // An unknown task may belong to a read-only tool, so forward the cancellation. If the
-            // task is another gateway's call, that call ends in doubt.
+            // This process does not follow the task. It may belong to a read-only tool, so forward
+            // the cancellation. If it belongs to a fenced call at another gateway instead, that
+            // call ends in doubt.
             None if tools.has_reads() => return None,
             None => {}
         }

@@ -36,8 +36,8 @@ use crate::addressee::Addressee;
 use crate::gate::Gate;
 use crate::settings::{Settings, WrongSettings};
 
-/// How long the server has to exit after the end of its input, and again after SIGTERM. Clients
-/// give the wrapper 2 s for each.
+/// How long the server has to exit after its input is closed, and again after SIGTERM. MCP clients
+/// allow the wrapper 2 s for each of these two steps.
 const EXIT_WITHIN: Duration = Duration::from_millis(1_500);
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// How long to wait for the end of the server's log. A daemon that the server has started may keep
@@ -46,8 +46,8 @@ const LAST_LOG_WITHIN: Duration = Duration::from_millis(250);
 /// The log target for all submodules, so that the log names this module as a whole.
 const LOG_TARGET: &str = module_path!();
 
-/// Runs the server until it, the client or the front ends, or a signal comes. Returns the server's
-/// exit code.
+/// Runs the server until a signal arrives, or until the server, the client or the front process
+/// ends. Returns the server's exit code.
 pub(crate) async fn wrap(
     settings: &Settings,
     program: &OsStr,

@@ -116,7 +116,8 @@ async fn pass_unfenced(
     }
 }
 
-/// Ends a session, but only after its calls. The caller need not wait for those.
+/// Ends a session at the server, but only after the session's open calls have ended. The caller
+/// does not have to wait for those calls.
 pub(crate) async fn delete(site: Arc<Site>, head: Parts) -> hyper::Response<Body> {
     let is_busy = site.sessions.open_call(&head.headers).is_some();
     let deleting = async move {

@@ -24,8 +24,9 @@ const POLL_WITHIN: Duration = Duration::from_secs(15);
 /// about the task.
 const NO_SUCH_TASK: &[&str] = &["-32600", "-32601", "-32602"];
 
-/// Polls a task, and returns the response that the call would have had without it. `None` if the
-/// task was cancelled or lost. A failed poll is repeated until the gate gives the call up.
+/// Polls a task until it ends, and returns the response that the call would have got if the server
+/// had not used a task. Returns `None` if the task was cancelled or lost. A failed poll is repeated
+/// until the gate gives up on the call.
 pub(super) async fn follow<T: Transport>(
     transport: &mut T,
     call: &Message,

@@ -1,4 +1,5 @@
-//! One life of the gateways, with its faults: handovers, failed commits, and the crash at its end.
+//! One run of the gateways from start to crash, with its faults: handovers, failed commits, and the
+//! crash itself.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,7 +28,8 @@ pub(super) fn certificate(scope: &str, epoch: u64) -> String {
         scope: scope.parse().unwrap(),
         epoch: Epoch::new(epoch).unwrap(),
         holder: "worker".parse().unwrap(),
-        // Issued long before the ledger's start, so that every grant needs its confirmation.
+        // Date the certificate long before the ledger's start, so that the gateway must confirm
+        // every grant with the cluster.
         valid_s: START_S - 3_600..START_S + 3_600,
     };
     key().sign(&grant.claims().unwrap()).unwrap()

@@ -49,7 +49,8 @@ impl Job {
                 is_twin: false,
             };
             if path == SCALE {
-                // Sizes recur, but never twice in a row: that would be a retry.
+                // Reuse sizes, but never the same size twice in a row, because the second write
+                // would count as a retry.
                 size = (size + rng.usize(1..3)) % 3;
                 step.value = size;
             }

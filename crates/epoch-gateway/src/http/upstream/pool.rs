@@ -35,8 +35,9 @@ use super::early_answer::ReadsOn;
 use crate::clock::uptime;
 use crate::gate::{Failure, Permit};
 
-/// A write reuses only a connection that has been idle for less than this. A write that races with
-/// the upstream's close ends in doubt, and gunicorn closes after 2 s of idleness.
+/// A write reuses a connection only if it has been idle for less than this. If the upstream closes
+/// the connection just as a write is sent, the call ends in doubt. gunicorn closes connections
+/// after 2 s of idleness.
 const WRITE_IDLE_MAX: Duration = Duration::from_millis(750);
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// The time-out for connecting. It is shorter than a permit's life, so that a new connection can
@@ -67,7 +68,8 @@ impl Pool {
         })
     }
 
-    /// Writes the request at most once. hyper hands it back only if it has written nothing.
+    /// Writes the request at most once. hyper returns a failed request, which can then be tried on
+    /// another connection, only if it has written none of it.
     pub(super) async fn send(
         self: &Arc<Self>,
         mut request: Outgoing,

@@ -21,7 +21,8 @@ use crate::mcp::transport::{Request, Response, Transport};
 pub(super) struct Piped {
     pub(super) pipes: Arc<Pipes>,
     pub(super) tasks: Arc<Tasks>,
-    /// Carries the response that names a task to the client, while the call goes on.
+    /// A channel for an early response to the client. The response names the call's task, and is
+    /// sent while the call goes on.
     pub(super) early: mpsc::Sender<Bytes>,
     pub(super) front: Front,
     pub(super) run: Option<RunFolder>,

@@ -84,7 +84,8 @@ impl Pipes {
         written.map_err(|error| Failure::Lost(format!("the server has stopped reading: {error}")))
     }
 
-    /// Sends a request under an id of the gateway's, so that no other response can pass for its own.
+    /// Sends a request under an id that the gateway has chosen, so that the response to a client's
+    /// request cannot be mistaken for the response to this one.
     pub(super) async fn exchange(
         &self,
         message: &[u8],
@@ -114,7 +115,8 @@ impl Pipes {
         let mut output = BufReader::new(output);
         while let Some(line) = read_line(&mut output, bytes_max).await {
             if line.len() > bytes_max {
-                // The oversized message's id is unknown, so only an exit can end the wait for it.
+                // The oversized message may be the response that a call waits for, but its id is
+                // unknown. So stop reading, which ends the wait of every call.
                 tracing::error!(
                     bytes_max,
                     "a message of the server is too large; raise body_max"
@@ -143,8 +145,9 @@ impl Pipes {
     }
 }
 
-/// Copies the server's log to standard error. If the server wrote to the client's pipe itself, it would
-/// die of its next log line once the client has left, in the middle of a call.
+/// Copies the server's log to standard error. The server does not write there directly, because
+/// that is a pipe to the client. Once the client had left, the server's next log line would kill
+/// it, possibly in the middle of a call.
 pub(super) async fn relay_log(mut log: ChildStderr) {
     if tokio::io::copy(&mut log, &mut tokio::io::stderr())
         .await

@@ -13,7 +13,8 @@ use uuid::Uuid;
 
 use crate::clock::uptime;
 
-/// The first word of the lease's file and of a call's. A deadline on the boot clock follows.
+/// The first word in the lease file and in each call's file. It is followed by a deadline on the
+/// boot clock.
 const FORMAT: &str = "epoch-lease-1";
 
 #[derive(Clone)]
@@ -31,7 +32,8 @@ impl RunFolder {
         text.starts_with(FORMAT).then_some(Self { lease })
     }
 
-    /// Whether `run` has reported the loss of its grant. The command lives for another second.
+    /// Whether `epochctl run` has reported the loss of its grant. After that report, its command
+    /// keeps running for another second.
     pub(super) fn is_lost(&self) -> bool {
         fs::read_to_string(&self.lease).is_ok_and(|text| text == format!("{FORMAT} 0\n"))
     }

@@ -31,7 +31,8 @@ use crate::mcp::{call, read_barrier, result};
 use crate::refusal::{self, Refusal};
 use crate::settings::{Settings, read_text};
 
-/// The time for a call's two commits, which `epochctl run` adds to its wait and its time-out.
+/// The time allowed for a call's two ledger commits. `epochctl run` spares the wrapper for this
+/// long, in addition to the call's wait and time-out.
 const COMMITS_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Wrapper<'a> {

@@ -121,8 +121,8 @@ impl Gateway {
             header,
             ..
         } = *call.action;
-        // The request names its step only if the route builds the intent from it, so that other
-        // requests can be equal.
+        // Put the step's number in the request only if the route builds the intent id from it.
+        // Under every other naming, requests of different steps must be able to be equal.
         let step = if naming == Naming::Route { step } else { 0 };
         let content = &call.request.content;
         let mut headers = format!("Content-Disposition: {header}\nTraceparent: {}", call.trace);
@@ -182,7 +182,8 @@ impl Gateway {
         let is_replay = String::from_utf8_lossy(&response).contains("REPLAYED");
         let response: Value = serde_json::from_slice(&response).unwrap();
         let meta = &response["result"]["_meta"];
-        // The replay of a call that an operator has resolved has `isError`, and says that it was done.
+        // If an operator has resolved a call as done, its replay has `isError` set, although it
+        // reports a success. Such a replay is marked as `omitted`, and does not count as an error.
         let is_error = (response["result"]["isError"] == true || response["error"].is_object())
             && meta["epochd/outcome"] != "omitted";
         Told::of(meta["epochd/reason"].as_str(), is_error, is_replay)

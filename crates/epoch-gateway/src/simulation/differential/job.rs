@@ -101,8 +101,8 @@ pub(super) struct Action {
     /// The request's value. Values recur, and some actions differ only in their header.
     pub(super) value: usize,
     pub(super) header: usize,
-    /// If the first version of the action's request has a mistake, the behaviour that this version
-    /// always gets.
+    /// Set if the worker's first version of the request has a mistake. It is how the upstream
+    /// always answers that version.
     pub(super) mistake: Option<Behaviour>,
     /// Whether the worker goes on without correcting the mistake.
     pub(super) is_given_up: bool,
@@ -143,8 +143,9 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Action> {
         };
         let in_scope = || job.iter().filter(|other| other.scope == action.scope);
         let request = |action: &Action| (action.api, action.naming, action.value, action.header);
-        // Under `{digest}`, an equal request right after a success is its retry, by definition. An action
-        // that is stuck does not come between them, because it has not written.
+        // Under `{digest}`, an equal request right after a success counts as a retry, so such an
+        // action is given a different header. When looking for the previous action, skip those that
+        // can be stuck, because they may not have written.
         let last = in_scope().rfind(|other| !other.can_be_stuck());
         let is_retry = last.is_some_and(|last| {
             action.naming == Digest && !last.is_given_up && request(last) == request(&action)

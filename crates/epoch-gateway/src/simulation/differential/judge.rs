@@ -32,8 +32,8 @@ fn is_success(served: &Served) -> bool {
 struct Known {
     is_done: bool,
     is_in_doubt: bool,
-    /// For the correct request and for the mistaken one: whether it may have acted despite its last
-    /// error.
+    /// Whether the request may have had an effect despite its last error. Index 0 is for the
+    /// correct request, and index 1 for the request with the mistake.
     may_have_acted: [bool; 2],
 }
 

@@ -206,7 +206,9 @@ impl Worker<'_> {
         // Without epochd, the only idempotency keys are those that the job chooses itself.
         let own_key = intent.as_deref().filter(|_| action.naming == Naming::Key);
         let served = std::mem::take(&mut self.gateway.upstream.lock().served);
-        // The judge decides whether a call may be withheld. Neither API may remember such a call's key.
+        // If the gateway has withheld the call, its upstream has not seen the call's key. So make
+        // the direct call on a copy of the second upstream, which then does not remember the key
+        // either. The judge decides whether withholding the call was right.
         let mut forgetful = served.is_empty().then(|| self.direct.clone());
         let direct = forgetful.as_mut().unwrap_or(&mut self.direct);
         direct.serve(&request, own_key);
