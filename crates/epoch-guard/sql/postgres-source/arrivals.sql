@@ -34,8 +34,9 @@ CREATE SEQUENCE epoch_guard.arrival_cutoff MINVALUE 0;
 
 CREATE SEQUENCE epoch_guard.examined_triggers MINVALUE -9223372036854775808;
 
--- Examines new triggers, for protect() and `epochctl guard install`. If rows have arrived, it raises
--- the generation to invalidate all cached certificates, because those skip the check of cutoffs.
+-- Examines new triggers, for protect() and `epochctl guard install`. If rows have arrived without their
+-- fences, it raises `config.generation`. That invalidates all cached certificates, which would
+-- otherwise pass without being checked against the new cutoff.
 CREATE FUNCTION epoch_guard.note_tables(renewed oid[] DEFAULT '{}') RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -61,7 +62,8 @@ BEGIN
     IF cardinality(unseen) = 0 THEN
         RETURN false;
     ELSIF NOT EXISTS (SELECT FROM epoch_guard.migration WHERE version = 15) THEN
-        -- This transaction's snapshot predates step 15, so every trigger would wrongly look unseen.
+        -- This transaction's snapshot is from before SQL step 15, which created `seen_trigger`. Every
+        -- trigger would wrongly look unseen.
         RETURN false;
     END IF;
     filled := ARRAY(SELECT u.target FROM unnest(unseen) u
@@ -82,9 +84,9 @@ BEGIN
 END $$;
 
 -- Whether the table may have rows that are older than its trigger. A table that was created as a
--- partition of a protected table has none. Such a table is recognised in pg_attribute: a user column
--- and a system column still have rows from the same command, whereas ATTACH PARTITION updates the user
--- columns' rows.
+-- partition of a protected table has no such rows. The query recognises that case in pg_attribute: the
+-- entries for a user column and for a system column were written by the same command. ATTACH PARTITION,
+-- in contrast, rewrites the entries of the user columns.
 CREATE FUNCTION epoch_guard.has_earlier_rows(unseen epoch_guard.unseen_triggers) RETURNS boolean
 LANGUAGE sql AS $$
     SELECT pg_relation_size(unseen.target) > 0 AND NOT EXISTS (

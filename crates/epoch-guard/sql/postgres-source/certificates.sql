@@ -41,8 +41,9 @@ BEGIN
     parts := epoch_guard.parts_of(certificate, 'epoch+jwt');
     payload := epoch_guard.decode_object(parts[1].payload);
 
-    -- A restored cluster has new keys, so an older certificate's key is unknown. Its unverified
-    -- incarnation is used only to choose the clearer refusal.
+    -- If the key is unknown, the cluster may have been restored since, which replaces all keys. The
+    -- certificate's incarnation is not verified yet, and is read here only to choose the clearer
+    -- refusal.
     IF NOT config.keys ? parts[1].kid THEN
         PERFORM epoch_guard.refuse_if_void(
             epoch_guard.as_uuid(payload #> '{fence,incarnation}'), trusted);

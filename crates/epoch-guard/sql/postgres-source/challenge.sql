@@ -28,8 +28,8 @@ DECLARE
     config epoch_guard.config;
     cutoff bigint;
 BEGIN
-    -- Give no challenge on a standby, which is read-only: the answer would predate a later promotion. A
-    -- certificate that the fence has cached needs no challenge either.
+    -- Return no challenge on a standby, which is read-only, because an answer given now would not count
+    -- after the standby's promotion. Also return none if the fence has cached the certificate.
     IF current_setting('transaction_read_only') = 'on' OR EXISTS (
         SELECT FROM epoch_guard.fence f, epoch_guard.config c
         WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified)
@@ -50,8 +50,9 @@ CREATE FUNCTION epoch_guard.challenge_for(cutoff bigint) RETURNS text LANGUAGE s
         sha256(int8send(epoch_guard.start_id()) || int8send(cutoff))), 22)
 $$;
 
--- Calls standing_at() with the right cutoff. An answer must match the latest challenge, so it is
--- checked against `cutoff`. Any other certificate is checked only against its own scope's cutoff.
+-- Calls standing_at() with the right cutoff. A certificate that answers a challenge must match the
+-- latest challenge, so it is checked against `cutoff`. Any other certificate is checked only against
+-- the cutoff of its own scope.
 CREATE FUNCTION epoch_guard.standing(payload jsonb, config epoch_guard.config, cutoff bigint)
 RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
@@ -64,7 +65,8 @@ END $$;
 -- Returns a grant's standing, which says whether a successor may exist that the fence does not show:
 --   ended      the grant had already ended at the last reseed
 --   unproven   the grant may have been replaced, and its successor's fence may have been lost
---   restarted  like unproven, but only if the last clean restart really started a copy of the files
+--   restarted  the certificate predates a clean restart, so a fence can have been lost only if the
+--              server was restarted on a copy of its files
 --   good       no successor's fence can have been lost
 CREATE FUNCTION epoch_guard.standing_at(payload jsonb, config epoch_guard.config, cutoff bigint)
 RETURNS text LANGUAGE plpgsql AS $$
@@ -96,8 +98,8 @@ BEGIN
     RETURN 'good';
 END $$;
 
--- Refuses a grant whose standing is 'ended' or 'unproven'. 'restarted' passes, so after a clean restart
--- only the clients that call challenge() prove their grants.
+-- Refuses a grant whose standing is 'ended' or 'unproven'. The standing 'restarted' is accepted. So
+-- after a clean restart, a grant has to prove that it is held only if its client calls challenge().
 CREATE FUNCTION epoch_guard.require_standing(
     standing text, claims epoch_guard.claims, cutoff bigint, facts jsonb
 ) RETURNS void LANGUAGE plpgsql AS $$

@@ -28,7 +28,7 @@ CREATE TABLE epoch_guard.config (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
     -- The generation rises with each change of this row, which invalidates all cached certificates.
     generation bigint NOT NULL DEFAULT 1,
-    -- Only an upgrade from step 6 reads these two columns: see is_seeded().
+    -- These two columns are read only when a guard is upgraded from SQL step 6: see is_seeded().
     database_id bigint NOT NULL DEFAULT epoch_guard.database_id(),
     timeline text NOT NULL DEFAULT epoch_guard.timeline(),
 
@@ -39,13 +39,14 @@ CREATE TABLE epoch_guard.config (
     skew interval NOT NULL DEFAULT '30 seconds' CHECK (skew BETWEEN '0' AND '1 day'),
     max_future interval NOT NULL DEFAULT '24 hours' CHECK (max_future BETWEEN '0' AND '366 days'),
     intent_age interval NOT NULL DEFAULT '7 days' CHECK (intent_age BETWEEN '0' AND '100 years'),
-    -- A new guard sets this to unlimited(). The column's default stays, because an upgrade cannot alter
-    -- the table while writers use it.
+    -- A new guard sets this to unlimited(). The column's default is still 10000, because an upgrade
+    -- cannot alter the table while writers use it.
     intents_per_scope bigint NOT NULL DEFAULT 10000 CHECK (intents_per_scope >= 1),
     outcome_bytes integer NOT NULL DEFAULT 65536 CHECK (outcome_bytes >= 0),
     refusals bigint NOT NULL DEFAULT 10000 CHECK (refusals >= 0),
 
-    -- Set by a reseed. A lower epoch of this incarnation passes only if it is listed in `reseeded`.
+    -- The floor that a reseed sets (reseed.sql). An epoch of this incarnation that is below the floor
+    -- passes only if it is listed in `reseeded`.
     floor_incarnation uuid,
     floor_epoch bigint,
 
@@ -80,8 +81,9 @@ CREATE SEQUENCE epoch_guard.generation;
 CREATE FUNCTION epoch_guard.publish_generation() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    -- Ignore other tables. Default privileges can let a role attach this function to its own table,
-    -- whose column types could run that role's code with the owner's rights.
+    -- Do nothing if the trigger fires for another table. Default privileges can let any role attach
+    -- this function to a table that the role owns. That table's column types could then run the role's
+    -- code with the rights of the guard's owner.
     IF TG_RELID = 'epoch_guard.config'::regclass THEN
         PERFORM setval('epoch_guard.generation', NEW.generation);
     END IF;

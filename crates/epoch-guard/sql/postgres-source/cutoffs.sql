@@ -4,8 +4,8 @@
 -- rollback undoes that. A certificate from before the cutoff needs a proof (challenge.sql).
 -- Otherwise a replaced holder would pass, because its successor's fence is gone.
 --
--- A cutoff is a time in milliseconds since 1970. This file has those of the whole database, and
--- arrivals.sql those of single tables. For events that leave no trace here, see reseed.sql.
+-- A cutoff is a time in milliseconds since 1970. This file has the cutoffs for the whole database, and
+-- arrivals.sql has the cutoffs for single tables. For events that leave no trace here, see reseed.sql.
 
 -- The cutoff after a restored dump, a copy or logical replication. It is a sequence, as are the next
 -- two objects, because its value must survive the rollback of a refused write.
@@ -25,9 +25,9 @@ CREATE UNLOGGED TABLE epoch_guard.witness (copy_id bigint NOT NULL);
 -- The database copies and WAL timelines in which the guard has run before.
 CREATE TABLE epoch_guard.lineage (copy_id bigint NOT NULL, timeline text);
 
--- Returns the latest cutoff of any scope, to which challenges and proofs refer. It also looks for
--- arrived rows (arrivals.sql), because restoring a table's dump creates its triggers without a call of
--- protect().
+-- Returns the latest cutoff of any scope. Challenges and proofs refer to this cutoff. The function also
+-- looks for rows that have arrived without their fences (arrivals.sql), because restoring a table's
+-- dump creates its triggers without a call of protect().
 CREATE FUNCTION epoch_guard.cutoff(config epoch_guard.config) RETURNS bigint LANGUAGE plpgsql AS $$
 BEGIN
     IF epoch_guard.examine_triggers('{}') THEN
@@ -40,9 +40,9 @@ BEGIN
         epoch_guard.database_cutoff(config), pg_sequence_last_value('epoch_guard.arrival_cutoff'));
 END $$;
 
--- Returns the cutoff of one scope. Call it after cutoff(). If only overrides have written in the scope,
--- the first override's time counts as a cutoff too, unless a reseed has followed: those rows also
--- arrived without a fence.
+-- Returns the cutoff of one scope. Call it after cutoff(). If the scope has been written only through
+-- overrides, those rows were also written without a holder's fence. So the time of the first override
+-- counts as a cutoff too, unless a reseed has followed it.
 CREATE FUNCTION epoch_guard.scope_cutoff(scope text, config epoch_guard.config) RETURNS bigint
 LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
@@ -74,7 +74,8 @@ BEGIN
             due := CASE WHEN ms <> epoch_guard.last_cutoff(true) THEN due END;
         ELSIF (epoch_guard.copy_id(), epoch_guard.timeline_if_known())
             IN (SELECT * FROM epoch_guard.lineage) THEN
-            -- There was no promotion, so any fences were lost before the server started.
+            -- This database has run on this timeline before, so there was no promotion. If any fences
+            -- were lost, that happened before the server started.
             ms := epoch_guard.to_ms(pg_postmaster_start_time() + config.skew);
         END IF;
         PERFORM epoch_guard.raise_cutoff(due, ms) WHERE due IS NOT NULL;
@@ -106,8 +107,8 @@ BEGIN
         CASE WHEN NOT trust_failover THEN pg_sequence_last_value('epoch_guard.recovery_cutoff') END);
 END $$;
 
--- Raises a cutoff to `ms`, and in any case above all earlier cutoffs. So no earlier proof counts, even
--- if the clock went back.
+-- Raises a cutoff to `ms`, or higher if that is needed to exceed all earlier cutoffs. So no earlier
+-- proof counts, even if the clock went back.
 CREATE FUNCTION epoch_guard.raise_cutoff(kind regclass, ms bigint) RETURNS bigint
 LANGUAGE sql AS $$
     SELECT setval(kind, greatest(ms, epoch_guard.last_cutoff() + 1, r.cutoff + 1, a.last_value + 1))

@@ -87,8 +87,8 @@ DECLARE
     payload CONSTANT bytea := coalesce(done.payload_sha256, (
         SELECT f.payload_sha256 FROM epoch_guard.failure f WHERE f.scope = scope AND f.intent = intent
             AND f.outcome IS NOT NULL AND epoch_guard.is_live(f.failed_at) LIMIT 1), (
-        -- An intent whose call was in doubt can be reopened too, because the upstream may have cached
-        -- the faulty answer under the call's key.
+        -- An intent can also be reopened if its call was in doubt, because the upstream may have cached
+        -- a faulty answer under the call's idempotency key.
         SELECT c.payload_sha256 FROM epoch_guard.call c WHERE c.scope = scope AND c.intent = intent LIMIT 1));
 BEGIN
     IF epoch_guard.has_open_call(scope, intent) THEN
@@ -171,8 +171,9 @@ BEGIN
     RETURN latest;
 END $$;
 
--- Returns the stored error of an equal request on which the upstream may have acted, or NULL. The
--- result is empty if that request went to another upstream or had other credentials.
+-- Returns the stored error of an earlier, equal request on which the upstream may have acted, or NULL
+-- if there is none. Returns an empty bytea if that request went to another upstream or had other
+-- credentials.
 CREATE FUNCTION epoch_guard.failed_outcome(scope text, intent text, request bytea, addressed bytea) RETURNS bytea
 LANGUAGE plpgsql AS $$
 #variable_conflict use_variable

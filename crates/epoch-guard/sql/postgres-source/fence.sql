@@ -14,8 +14,8 @@ CREATE TABLE epoch_guard.fence (
     scope text COLLATE "C" PRIMARY KEY,
     -- The transaction that was last admitted: see require_admission().
     admitted_by xid8,
-    -- When the scope was last used, as now_ms(). The name misleads, but an upgrade cannot rename a
-    -- column while writers use the table.
+    -- When the scope was last used, in the unit of now_ms(). The column's name is misleading, but an
+    -- upgrade cannot rename a column while writers use the table.
     admitted_in bigint,
     -- How many writes and intents were admitted.
     revision bigint NOT NULL DEFAULT 0,
@@ -44,9 +44,9 @@ CREATE VIEW epoch_guard.fences AS
 
 -- Verifies the certificate, locks the scope's fence, and raises it or refuses. It repeats
 -- epoch_core::decide_advance, in this order:
---   1. A certificate that the fence knows only takes the lock.
---   2. Any other must verify (certificates.sql), and be for this scope.
---   3. It waits for the lock (stalled_holders.sql). If that wait runs out, `raised` is NULL.
+--   1. If the fence has cached the certificate, the function only takes the lock.
+--   2. Any other certificate must verify (certificates.sql), and be for this scope.
+--   3. The function waits for the lock (stalled_holders.sql). If that times out, `raised` is NULL.
 --   4. An epoch below the fence is refused. Without a fence, the floors decide (forgetting.sql).
 --   5. If fences may have been lost, the grant must prove that it is held (challenge.sql).
 --   6. A higher epoch raises the fence. An equal one must be of the same grant.
@@ -132,7 +132,8 @@ BEGIN
         PERFORM FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE NOWAIT;
         locked := epoch_guard.take_fence(fence);
     ELSE
-        -- A grant that will be refused below may not terminate another holder's transaction.
+        -- The second argument says whether this wait may terminate a stalled holder's transaction. A
+        -- grant that will be refused below must not do that.
         locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
     END IF;
     fence := locked.fence;
@@ -190,8 +191,8 @@ BEGIN
             format('epoch %s was admitted here for another grant', claims.epoch),
             'stop and call an operator: disks or machines were rolled back', facts);
     ELSE
-        -- Cache another certificate of the same grant. The cache keeps up to 16, and expires with the
-        -- earliest.
+        -- Cache another certificate of the same grant. The cache keeps up to 16 certificates, and all
+        -- of them expire when the earliest one does.
         IF fence.verified_under <> generation
             OR fence.verified_until <= clock_timestamp() THEN
             fence.verified := '{}';

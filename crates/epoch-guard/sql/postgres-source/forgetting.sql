@@ -19,9 +19,10 @@ CREATE TABLE epoch_guard.floor (
     epoch bigint NOT NULL
 );
 
--- An upper bound for all floors: an epoch, and the hash of an incarnation. A certificate above the
--- bound skips the table `floor`. Sequences are used because no snapshot hides their values, and reading
--- them does not make a SERIALIZABLE writer conflict with a sweep.
+-- An upper bound for all floors, in two sequences: an epoch, and the hash of an incarnation. For a
+-- certificate above the bound, the guard need not read the table `floor`. Sequences are used because
+-- every transaction sees their latest values, whatever its snapshot, and because reading them does not
+-- make a SERIALIZABLE writer conflict with a sweep.
 CREATE SEQUENCE epoch_guard.floor_epoch_bound MINVALUE 0;
 
 CREATE SEQUENCE epoch_guard.floor_incarnation_bound MINVALUE -9223372036854775808;
@@ -96,9 +97,9 @@ LANGUAGE sql STABLE AS $$
     WHERE starts_with(scope, r.prefix) ORDER BY r.prefix DESC LIMIT 1
 $$;
 
--- Refuses a grant that a forgotten fence may have superseded. Call it after inserting the scope's
--- fence. That insert waits for any sweep that is deleting the old fence, so the sweep's floor has
--- committed by then.
+-- Refuses a grant if the scope's deleted fence may have had a higher epoch. Call it after inserting the
+-- scope's fence. That insert waits for any sweep that is deleting the old fence, so the sweep's floor
+-- has committed by then.
 CREATE FUNCTION epoch_guard.require_above_floors(claims epoch_guard.claims, facts jsonb)
 RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -159,14 +160,15 @@ CREATE FUNCTION epoch_guard.agreed_now_ms() RETURNS bigint LANGUAGE sql AS $$
     SELECT least(epoch_guard.now_ms(), coalesce(pg_sequence_last_value('epoch_guard.newest_epoch') >> 10, 0))
 $$;
 
--- Forgets the scopes that are due among one batch of fences. A scope stays while it has an open call or
--- any intent. Intents are left to their own sweep, because a scope can have any number of them.
+-- Examines one batch of fences, and deletes the scopes that have been unused for as long as their rule
+-- says. A scope stays while it has an open call or any intent. Intents are left to their own sweep,
+-- because a scope can have any number of them.
 CREATE FUNCTION epoch_guard.sweep_fences(page bigint, config epoch_guard.config) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();
-    -- Before step 17, `admitted_in` was NULL or a hash instead of a time. Such a fence counts as last
-    -- used when step 17 was applied.
+    -- Before SQL step 17, `admitted_in` held NULL or a hash instead of a time. A fence with such a
+    -- value counts as last used when that step was applied.
     upgraded_ms CONSTANT bigint :=
         (SELECT epoch_guard.to_ms(applied_at) FROM epoch_guard.migration WHERE version = 17);
     unused text[];
@@ -178,7 +180,8 @@ BEGIN
                 CASE WHEN f.admitted_in >> 44 = 0 THEN f.admitted_in ELSE upgraded_ms END)
             <= now_ms - (SELECT after_ms FROM epoch_guard.rule_for(f.scope))
         FOR UPDATE SKIP LOCKED);
-    -- Unlike NOT EXISTS, these subqueries cannot be planned as joins that read a whole table.
+    -- Use subqueries here instead of NOT EXISTS, which the planner could turn into joins that read a
+    -- whole table.
     forgotten := ARRAY(
         SELECT u.scope FROM unnest(unused) u (scope)
         WHERE (SELECT true FROM epoch_guard.intent i WHERE i.scope = u.scope LIMIT 1) IS NULL

@@ -38,8 +38,8 @@ CREATE TABLE epoch_guard.guess (
     PRIMARY KEY (scope, stem)
 );
 
--- Returns the number and the id of the occurrence of a guessed intent that this call is. This mirrors
--- src/sqlite/ledger/guess.rs.
+-- Decides which occurrence of its guessed intent this call is, and returns that occurrence's number and
+-- id. This mirrors src/sqlite/ledger/guess.rs.
 CREATE FUNCTION epoch_guard.occurrence(
     fence epoch_guard.fence, call jsonb, OUT number bigint, OUT intent text
 ) LANGUAGE plpgsql AS $$
@@ -62,8 +62,8 @@ BEGIN
         AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL)
         AND NOT EXISTS (SELECT FROM epoch_guard.failure f
             WHERE f.scope = fence.scope AND f.acted_revision = fence.revision) THEN
-        -- No call since the latest occurrence is done, failed or open, so this call is a retry of that
-        -- occurrence.
+        -- Since the latest occurrence, no other call has succeeded or failed, and none is open. So this
+        -- call is a retry of that occurrence.
         skips := 0;
     ELSIF writer = fence.epoch OR coalesce(known.epoch, 0) < writer THEN
         skips := NULL;

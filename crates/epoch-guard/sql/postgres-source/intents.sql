@@ -59,7 +59,8 @@ BEGIN
                 recorded_at = fresh.recorded_at, payload_sha256 = fresh.payload_sha256, outcome = fresh.outcome;
             EXIT;
         EXCEPTION WHEN serialization_failure THEN
-            -- If a sweep has just deleted the row, the second try inserts.
+            -- The insert fails if a sweep has just deleted the old row. In that case a second try
+            -- succeeds.
             IF try = 2 THEN
                 RAISE;
             END IF;
@@ -126,6 +127,7 @@ BEGIN
             ORDER BY i.number LIMIT 128 FOR UPDATE SKIP LOCKED));
     END IF;
 EXCEPTION WHEN serialization_failure THEN
-    -- A sweep has deleted some of these rows since this transaction's snapshot.
+    -- A sweep has deleted some of these rows since this transaction's snapshot. Ignore that: a later
+    -- call deletes the rest.
     RETURN;
 END $$;
