@@ -46,7 +46,7 @@ impl Ledger {
         let ledger = Self::Postgres(pool);
         let reached = match will_serve {
             // Also list the intents, as a version check. That fails if the guard lacks the
-            // migration that records failed calls.
+            // SQL step that records failed calls.
             true => {
                 let any = Scope::parse("probe")?;
                 ledger
