@@ -96,8 +96,8 @@ impl From<&Command> for EncodedCommand {
 }
 
 impl Batch<EncodedCommand> {
-    /// Encodes the batch for a state of `format`. A batch that raises the format is already encoded
-    /// in the higher format, so a node that cannot read that format stops exactly at this batch.
+    /// Encodes the batch for a state of `format`. A batch that raises the format is itself encoded
+    /// in the new format, so a node that cannot read that format stops exactly at this batch.
     #[must_use]
     pub fn encode(&self, format: Format) -> Vec<u8> {
         let formats = self.commands.iter().map(|command| command.format);

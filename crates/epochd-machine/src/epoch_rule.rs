@@ -1,15 +1,16 @@
 //! The epoch rule: a hybrid logical clock per scope.
 //!
-//! Invariant: a new epoch is above both the scope's last epoch and the floor of the replicated time.
-//! Without the first bound, two grants in one millisecond would share an epoch. Without the second, a
-//! scope whose row was dropped or lost would start again below the fences of its resources.
+//! Invariant: a new epoch is above both the scope's last epoch and the floor of the replicated
+//! time. Without the first bound, two grants in one millisecond would share an epoch. Without the
+//! second, a scope whose row was dropped or lost would get epochs below those that its resources
+//! have already seen.
 
 use epoch_core::Epoch;
 use epoch_core::epoch_time::floor_at;
 
-/// The epoch of a new grant: above the scope's last one, and above every epoch of every scope
-/// that was granted at an earlier time. The second part keeps epochs rising when the
-/// state that held `last` is lost to a restore or a rolled-back disk.
+/// The epoch of a new grant. It is above the scope's `last` epoch, and above every epoch that any
+/// scope was granted at an earlier time. The second bound keeps epochs rising even if `last` is
+/// lost in a restore or a disk rollback.
 ///
 /// Returns `None` if there is no such epoch below 2^53, which happens from the year 2248 on. An
 /// epoch never wraps.

@@ -96,13 +96,14 @@ pub struct GrantEvent {
     pub kind: GrantEventKind,
     /// The scope of the grant.
     pub scope: Scope,
-    /// The scope's epoch after the event. If a grant has merely ended, this is that grant's epoch.
+    /// The scope's epoch after the event. If the event only ends a grant, this is the ended grant's
+    /// epoch.
     pub epoch: Epoch,
     /// The epoch of the grant that the event ended, if any.
     pub ended: Option<Epoch>,
     /// Why that grant ended. It is set only once the history has begun.
     pub cause: Option<Cause>,
-    /// The number of the task's attempt that replaced the ended grant's holder.
+    /// If a higher attempt of the holder's task ended the grant, the number of that attempt.
     pub replaced_by: Option<AttemptNumber>,
     /// The request id that a new grant answers.
     pub request_id: Option<RequestId>,

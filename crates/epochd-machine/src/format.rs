@@ -5,9 +5,10 @@
 //! operator raises it.
 //!
 //! A format only adds to the previous one: fields or kinds of rows and commands, audit actions,
-//! reasons, or higher bounds. So raising it changes no existing byte or hash. A new part is proposed
-//! only once the state's format has it, and its `format` method makes the decoder refuse it in older
-//! data. [`Format::DRILL`] is the worked example.
+//! reasons, or higher bounds. So raising the format changes no existing byte or hash. An addition
+//! is proposed only once the state's format includes it. The `format` method of its row or command
+//! makes the decoder refuse the addition in data of an older format. [`Format::DRILL`] is the
+//! worked example.
 
 use std::error::Error;
 use std::fmt;
@@ -31,8 +32,9 @@ impl Format {
     /// task](crate::AttemptTerms), and be [opened with its first
     /// grant](crate::commands::OpenAndAcquire).
     pub const FOURTH: Self = Self(4);
-    /// In format 5, request ids order a grant's [record writes](crate::commands::WriteRecord). A
-    /// reissue keeps a record whose lifetime has ended under its holder.
+    /// In format 5, request ids order a grant's [record writes](crate::commands::WriteRecord). If a
+    /// record's lifetime ends while its scope is held, a reissue of that grant keeps the record
+    /// too.
     pub const FIFTH: Self = Self(5);
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::FIFTH;
@@ -40,8 +42,8 @@ impl Format {
     /// raised. It adds [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);
 
-    /// Returns this format if a value `uses` a feature that it added, and otherwise the first
-    /// format.
+    /// Returns this format if `uses` is true, and otherwise the first format. `uses` says whether a
+    /// value needs a feature that this format added.
     pub(crate) fn if_used(self, uses: bool) -> Self {
         if uses { self } else { Self::FIRST }
     }
@@ -89,7 +91,7 @@ impl fmt::Display for Readable {
     }
 }
 
-/// Data in a format that this version cannot read. It is not damage.
+/// Data in a format that this version cannot read. This does not mean that the data is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this cluster is at format {format}, this version reads {readable}: use {} one",

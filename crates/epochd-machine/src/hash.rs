@@ -48,7 +48,7 @@ impl fmt::Debug for StateHash {
 }
 
 impl State {
-    /// The hash of everything that equality compares, in constant time.
+    /// Returns, in constant time, a hash of everything that `==` compares.
     #[must_use]
     pub fn hash(&self) -> StateHash {
         let hash = RowHasher::digest(self.cluster_id, |hasher| {

@@ -155,7 +155,7 @@ impl LoadError {
 #[derive(Debug)]
 pub struct Loader {
     pub(crate) state: State,
-    /// The origins that plain grants share.
+    /// For each leadership, the `GrantOrigin` that is shared by all its grants with default values.
     pub(crate) origins: BTreeMap<Leadership, Arc<GrantOrigin>>,
     /// The header, whose `sections` count down the rows that are still to come.
     header: StateHeader,

@@ -1,9 +1,9 @@
 //! The ordered map and set that hold the state. Both are B+ trees whose nodes are copied on write,
 //! so a clone takes constant time.
 //!
-//! This crate implements them itself for two measured reasons. A node's memory follows its number
-//! of entries, whereas nodes of a fixed size stay half empty under rising keys. And a [`search`]
-//! among scopes does not follow a pointer for each comparison.
+//! This crate implements them itself for two measured reasons. A tree node's memory is proportional
+//! to its number of entries, whereas nodes of a fixed size stay half empty when keys are inserted
+//! in rising order. And a [`search`] among scopes does not follow a pointer for each comparison.
 //!
 //! A map also records which entries were written in its current period, at a cost of two bits for
 //! each entry ([`marks`]).
@@ -98,9 +98,10 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         self.root.get(key).map(|(_, value)| value)
     }
 
-    /// Brings what a lookup or change of these keys will read into the processor's cache. In a
-    /// large map, one lookup waits for each cache miss in turn; here those of many keys overlap.
-    /// From 100,000 scopes on, that takes about an eighth off the time to apply a full batch.
+    /// Loads into the processor's cache the memory that a lookup or change of these keys will read.
+    /// In a large map, a single lookup waits for each cache miss in turn, whereas here the misses
+    /// of many keys overlap. With 100,000 scopes or more, that cuts the time to apply a full batch
+    /// by about an eighth.
     pub(crate) fn prefetch(&self, keys: &[&K]) {
         if keys.len() > 1 && self.len >= PREFETCH_FROM_LEN {
             self.root.prefetch(keys);

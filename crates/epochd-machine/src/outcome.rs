@@ -171,8 +171,8 @@ pub enum Outcome {
 }
 
 /// The batch was made under a different leadership from the one that wrote it to the log, so it
-/// changed nothing. Callers' commands are proposed again. Expiries are dropped, because only the
-/// leadership that made them could tell whether they are due.
+/// changed nothing. Callers' commands are proposed again. Expiries are not, because only the
+/// leadership that proposed them could tell whether they are due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the batch was made under another leadership; nothing changed")]
 pub struct ForeignLeadership;
@@ -296,8 +296,8 @@ pub enum CommandError {
     WriteOvertaken {
         /// The highest id of the grant's writes.
         highest: u64,
-        /// A write with an id above this one has never taken effect. For lower ids, that is
-        /// unknown.
+        /// The highest id that the record has forgotten. If the refused write's id is higher, that
+        /// write has never taken effect. Otherwise it is unknown whether it has.
         forgotten: u64,
     },
     /// No such epoch was granted.

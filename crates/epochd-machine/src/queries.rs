@@ -15,8 +15,8 @@ use crate::{
 /// The most rows that one page looks at, so that a page stays quick even if its filter rarely
 /// matches.
 const SCANNED_MAX: usize = 10_000;
-/// A page of a session's items ends early once it has counted this many waits that are queued ahead
-/// of the session's own.
+/// Listing a session's wait means counting the waits ahead of it in its queue. A page ends early
+/// once it has counted this many in total.
 const AHEAD_MAX: usize = 100_000;
 
 /// One page of a list.

@@ -1,7 +1,7 @@
 //! Quoting text for the audit log.
 //!
-//! Audit records are hashed state, so every build must write the same bytes. `{:?}` would not: it
-//! follows the Unicode tables of the compiler.
+//! Audit records are part of the state's hash, so every build must write the same bytes. `{:?}`
+//! would not: it follows the Unicode tables of the compiler.
 
 mod escaped;
 

@@ -94,8 +94,9 @@ impl State {
         Ok((state, logged))
     }
 
-    /// Begins the new incarnation's history: it names where this state's history ended, and ends
-    /// this state's grants. The result is empty if this state has no history.
+    /// Begins the new incarnation's history. Its first leaves record where this state's history
+    /// ended, and the end of each of this state's grants. The result is empty if this state has no
+    /// history.
     fn next_history(&self, time_ms: u64) -> Appender {
         let mut history = Appender::default();
         let Some(edge) = self.history() else {

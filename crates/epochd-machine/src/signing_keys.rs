@@ -15,7 +15,8 @@ pub const CERTIFICATE_LIFE_S: u64 = 12 * 3_600;
 /// How long a key stays in the bundle after it stopped signing, in seconds. By then its last
 /// certificate has expired, even with clock skew.
 pub(crate) const VERIFIES_S: u64 = CERTIFICATE_LIFE_S + 600;
-/// The maximum number of keys of one node in a bundle, so that those of all nodes fit.
+/// The maximum number of keys of one node in a bundle, so that the keys of all nodes fit into one
+/// bundle.
 pub const KEYS_OF_NODE_MAX: usize = 3;
 const _: () = assert!(KEYS_OF_NODE_MAX * BUNDLE_NODES_MAX <= BUNDLE_KEYS_MAX);
 
@@ -59,9 +60,11 @@ pub enum NodeNeeded {
         /// When another node's key starts signing, in seconds since 1970, if there is one.
         until_s: Option<u64>,
     },
-    /// The other nodes are too few to sign the next bundle, because removed nodes still count.
+    /// The other nodes are too few to sign the next bundle, because the majority is counted over
+    /// all nodes in the bundle, including removed ones.
     ToRenew {
-        /// The removed nodes' keys. Retiring them lowers the majority.
+        /// The removed nodes' keys. Retiring them lowers the number of signatures that a majority
+        /// needs.
         retire: Vec<KeyId>,
     },
     /// The other nodes are too few to sign the bundle that is due now, which drops retired keys.
@@ -121,7 +124,8 @@ impl State {
         let keys = self.next_keys(current, now_s);
         let terms = current.terms();
         let same = keys.iter().eq(current.keys());
-        // A root-signed bundle may have a shorter lifetime than its successors.
+        // Use this bundle's actual lifetime, because a root-signed bundle may have a shorter one
+        // than its successors.
         let life_s = terms.expires_at_s.saturating_sub(terms.issued_at_s);
         let old = now_s >= terms.issued_at_s.saturating_add(life_s / 3);
         if same && !old {
@@ -161,8 +165,8 @@ impl State {
             key: offer.key.clone(),
             since_s: now_s.saturating_add(current.terms().max_age_s),
         });
-        // Offers beyond the limit wait for a later bundle. If there were no valid next bundle at
-        // all, retired keys would stay in use.
+        // Leave offers beyond the limit for a later bundle. With too many keys, the next bundle
+        // would be invalid, and so retired keys would stay in use.
         let mut keys: Vec<_> = kept.chain(new).take(BUNDLE_KEYS_MAX).collect();
         keys.sort_by(|a, b| {
             let order = |key: &BundleKey| (key.node, key.since_s, *key.key.as_bytes());
@@ -171,8 +175,8 @@ impl State {
         keys
     }
 
-    /// Each node's signing key. Once a key has started signing, the node erases its older ones, so
-    /// they cannot take over if it is retired.
+    /// Each node's signing key. Once a key has started signing, its node erases its older keys. So
+    /// if that key is retired later, no older key takes over.
     fn signing<'b>(&self, bundle: &'b Bundle, now_s: u64) -> BTreeMap<NodeId, &'b BundleKey> {
         let newest = self.newest_begun(now_s);
         let keys = bundle.keys().iter();
@@ -184,7 +188,8 @@ impl State {
         sign.map(|key| (key.node, key)).collect()
     }
 
-    /// The newest key of each node that has begun to sign while it was in a bundle of the chain.
+    /// For each node, the newest key that reached its start time while it was listed in a bundle of
+    /// the chain.
     fn newest_begun(&self, now_s: u64) -> BTreeMap<NodeId, (u64, [u8; 32])> {
         let mut newest = BTreeMap::new();
         let mut chain = self.bundles_after(0).map(SignedBundle::bundle).peekable();
@@ -213,8 +218,9 @@ impl State {
         self.signing_without(|_key| false).next_bundle
     }
 
-    /// Returns why removing this node now would stop the signing, provided that waiting or retiring
-    /// old keys would avoid that.
+    /// Returns why the cluster still needs this node for signing, so that it cannot be removed yet.
+    /// Returns `None` if the node is not needed. It also returns `None` if the other nodes could
+    /// not sign the next bundle, but neither waiting nor retiring old keys would change that.
     #[must_use]
     pub fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
         let with = self.signing_without(|_key| false);

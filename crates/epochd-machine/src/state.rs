@@ -19,8 +19,8 @@ pub struct State {
     pub(crate) group: u32,
     pub(crate) now_ms: u64,
     pub(crate) rows: Box<Tables>,
-    /// The origin that the latest leadership's plain grants share. It is a cache, not part of the
-    /// state: `apply` sets it before use.
+    /// The `GrantOrigin` that is shared by all of the latest leadership's grants with default
+    /// values. It is a cache, not part of the state: `apply` sets it before use.
     pub(crate) origin: Arc<GrantOrigin>,
 }
 
@@ -129,7 +129,8 @@ impl State {
     /// the key of each removed row until [`take_changes`](Self::take_changes) is called. A written
     /// row is only marked in its map.
     ///
-    /// Comparing with an old clone instead would keep a second copy of every changed leaf alive.
+    /// The alternative, finding the changes by comparing with an old clone, would keep a second
+    /// copy of every changed tree leaf in memory.
     pub fn track_changes(&mut self) {
         self.rows.track_changes();
     }

@@ -112,7 +112,8 @@ milliseconds! {
 }
 
 impl LockDelay {
-    /// While no grant can be made, a scope with waiters is delayed by this much at a time.
+    /// The length of the delay that reserves a free scope for its waiters while no epoch can be
+    /// issued. The delay is repeated until a grant is possible.
     pub(crate) const FOR_WAITERS: Self = Self(1_000);
 }
 

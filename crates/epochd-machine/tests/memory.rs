@@ -76,7 +76,8 @@ fn a_held_scope_of_64_bytes_takes_at_most_280() {
     for index in 0..SCOPES / 100 {
         let acquire = |session: &SessionId| {
             let number = index * 100 + u64::from(session.offset);
-            // Multiplying by an odd number spreads the names: no order helps or hurts.
+            // Multiplying by an odd number scrambles the names, so that their order of insertion
+            // does not bias the result.
             let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             Command::Acquire(Acquire {
                 scope: Scope::parse(&format!("{spread:016x}/{:0>47}", "")).unwrap(),

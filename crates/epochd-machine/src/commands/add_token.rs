@@ -35,7 +35,8 @@ impl CommandKind for AddToken {
             &target,
             |Applying { state, .. }| {
                 let known = state.labelled(&self.principal, &self.label);
-                // A retry carries a later expiry than the original. Keep the original token.
+                // The same hash means that this is a retry. Keep the stored token, although the
+                // retry carries a later expiry.
                 if known.is_some_and(|known| known.hash == self.hash) {
                     return Ok(Outcome::Done { changed: false });
                 }

@@ -29,8 +29,9 @@ impl CommandKind for OfferKey {
             return Ok(Outcome::Done { changed: false });
         }
         let endorsed = self.offer.check(current, |kid| !state.is_retired(kid));
-        // A key that nobody asked for must be approved with the root key. Otherwise someone who has
-        // stolen a node's key could replace it with their own.
+        // If no rotation was requested for this node, its new key must be approved with the root
+        // key. Otherwise someone who has stolen the node's key could replace it with a key of their
+        // own.
         let endorsed = endorsed.map_err(|_untrusted| CommandError::OfferInvalid)?
             && state.is_rotation_wanted(node);
         let of_another = |other: &OfferRow| other.node != node && other.key == *key;
@@ -66,8 +67,8 @@ impl CommandKind for OfferKey {
 
 stored_value!(Arc<KeyOffer> as String, |offer| offer.to_text().to_owned(), |text| KeyOffer::parse(&text).map(Arc::new));
 
-/// Makes room for the offer of a node that is in the bundle, by dropping the offer of a node that
-/// is not.
+/// Makes room for `node`'s offer by dropping the offer of a node that has no key in the bundle.
+/// Fails if `node` has no key in the bundle either.
 fn make_room(state: &mut State, node: NodeId) -> Result<(), CommandError> {
     let nodes = state.bundle_nodes();
     if !nodes.contains(&node) {

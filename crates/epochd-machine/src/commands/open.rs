@@ -118,7 +118,8 @@ impl Open {
         let running: Vec<_> = cx.state.sessions_of_task(&task).collect();
         if highest < attempt.number && !running.is_empty() {
             // The new session takes the place of the replaced ones, so it adds nothing to the
-            // quota. Otherwise stuck attempts could fill the quota, and keep out their own retries.
+            // quota. Otherwise stuck attempts could fill the quota, and so block the later attempts
+            // that should replace them.
             cx.state.check_session_quota(principal, 0)?;
             cx.replace_sessions(&running, attempt.number)?;
         } else if running.len() < TASK_SESSIONS_MAX {

@@ -63,7 +63,8 @@ impl CommandKind for OpenAndAcquire {
             first_sent_ms: self.first_sent_ms,
             open_id: self.open.open_id,
         });
-        // A retry gets its grant again, if the acquire's own checks still allow that.
+        // If this is a retry, and the first try's grant is still current, run the acquire again: it
+        // repeats its checks, and returns that grant.
         let is_granted = || {
             let status = cx
                 .state

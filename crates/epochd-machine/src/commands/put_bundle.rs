@@ -43,7 +43,8 @@ impl PutBundle {
         if (terms.cluster, terms.incarnation) != (state.cluster_id, state.incarnation) {
             return Err(CommandError::BundleInvalid);
         }
-        // A retry may arrive after later bundles.
+        // Look for this bundle in the whole chain, because a retry may arrive after later bundles
+        // were added.
         if state
             .rows
             .bundles
@@ -52,7 +53,8 @@ impl PutBundle {
         {
             return Ok(Outcome::Done { changed: false });
         }
-        // Nodes can sign only the bundle that is due, so even a majority of stolen keys adds no key.
+        // Without the root key's signature, accept only the bundle that is due. So even someone who
+        // has stolen a majority of the nodes' keys cannot add another key.
         if !by_root && state.due_bundle(terms.issued_at_s).as_ref() != Some(new) {
             return Err(CommandError::BundleInvalid);
         }
@@ -63,7 +65,8 @@ impl PutBundle {
         let follows = old
             .as_ref()
             .is_none_or(|old| signed.check_successor(old, &old.terms().root).is_ok());
-        // A new verifier starts at a root-signed bundle, knowing only the root key.
+        // A root-signed bundle must also verify with the root key alone, because a new verifier
+        // starts at that bundle and knows no other key.
         if !follows || (by_root && signed.check_first(&terms.root).is_err()) {
             return Err(CommandError::BundleInvalid);
         }
@@ -80,8 +83,10 @@ impl PutBundle {
     }
 }
 
-/// Drops the offers and rotations that a new bundle has fulfilled or voided. A root-signed bundle
-/// may have dropped the key that endorsed an offer; that offer's node is then asked for a new one.
+/// Drops the offers and rotation requests that a new bundle has fulfilled or made invalid. A
+/// root-signed bundle invalidates every endorsed offer that it leaves out, because it may have
+/// dropped the key that endorsed the offer. The offer's node, if it is in the bundle, is then asked
+/// for a new key.
 fn settle_offers(state: &mut State, old: Option<&Bundle>, new: &Bundle, by_root: bool) {
     let rows = &mut state.rows;
     for OfferRow {

@@ -7,7 +7,7 @@ use crate::{
     stored_struct,
 };
 
-/// Raises the format by one. The proposer has checked that every node can read the new one.
+/// Raises the format by one. The proposer has checked that every node can read the new format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaiseFormat {
     /// The operator who sent the command, if known.

@@ -37,7 +37,8 @@ impl CommandKind for Release {
             .state
             .current_grant(&self.scope, &self.session, self.epoch)
         {
-            // Nobody has held the scope since, so this is a retry.
+            // The grant has ended, and no later epoch of the scope is known, so treat this as a
+            // retry of the release.
             Err(CommandError::Superseded { epoch: None }) => {
                 return Ok(Outcome::Released { released: false });
             }

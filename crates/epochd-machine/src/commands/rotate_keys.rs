@@ -47,7 +47,8 @@ impl CommandKind for RotateKeys {
                     return Err(CommandError::KeyLimit);
                 }
                 for &node in &nodes {
-                    // Do not ask a node that has an endorsed offer: that already is a new key.
+                    // Skip a node that has an endorsed offer, because that offer already contains a
+                    // new key.
                     if !state
                         .rows
                         .offers

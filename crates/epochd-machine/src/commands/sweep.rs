@@ -1,9 +1,9 @@
-//! Ending what ended sessions still own.
+//! Cleaning up the grants, waits and request ids of sessions that have ended.
 
 use crate::{Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Stored, proto};
 
-/// Ends as many grants, waits and request ids of ended sessions as one log entry may. The leader proposes
-/// it while [there are any](crate::State::needs_sweep).
+/// Removes grants, waits and request ids that belong to ended sessions, up to the limit for one log
+/// entry. The leader proposes this command while [any remain](crate::State::needs_sweep).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sweep;
 

@@ -7,9 +7,9 @@ use crate::{
     IntentDigest, Outcome, RecordTtl, ScopeRecord, State, Value, epoch_rule, stored_struct,
 };
 
-/// Writes or deletes a scope's record. Checking the grant, intent, order and revision is one step
-/// with the write itself, so the old holder's write is refused from the very entry that hands the
-/// scope over.
+/// Writes or deletes a scope's record. The checks of the grant, intent, order and revision are
+/// atomic with the write. So once a log entry has handed the scope over, every write by the old
+/// holder is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteRecord {
     /// The scope.
@@ -25,8 +25,7 @@ pub struct WriteRecord {
     pub expected_revision: Option<u64>,
     /// Identifies the caller's action, so that a retry is recognised.
     pub intent: Option<IntentDigest>,
-    /// Whether the intent id identifies only this one call, in which case no later grant will
-    /// repeat it.
+    /// Whether the intent id identifies only this call. If so, no later grant will use the same id.
     pub is_call_id: bool,
     /// The value's lifetime.
     pub ttl: Option<RecordTtl>,
@@ -54,8 +53,8 @@ impl CommandKind for WriteRecord {
             if done.intent != intent {
                 return Err(CommandError::IntentReused);
             }
-            // This is a new call that repeats a known intent. Record its request id, so that its
-            // duplicates change nothing even after the intent is forgotten.
+            // This is a new call that repeats a known intent. Record the call's request id, so that
+            // duplicates of the call change nothing even after the intent is forgotten.
             if in_order.is_ok() {
                 state.forget_write(scope, self.epoch, self.request_id);
             }
@@ -79,7 +78,8 @@ impl CommandKind for WriteRecord {
         if self.ttl.is_some() && cx.wall_ms.is_none() {
             return Err(CommandError::ClockUntrusted);
         }
-        // Use the revision of an expired row too, because time may not have passed it yet.
+        // Take the last revision from the row even if the record has expired. Replicated time may
+        // not have passed that revision yet, and the new revision must be higher.
         let last = state.rows.records.get(scope).map(|row| row.revision);
         let revision = epoch_rule::next(last, state.now_ms);
         let revision = revision.ok_or(CommandError::EpochExhausted)?;
@@ -118,7 +118,7 @@ impl CommandKind for WriteRecord {
 }
 
 impl WriteRecord {
-    /// The intents of `old` that are still replayed.
+    /// The intents in `old` for which a repeated write is still recognised as a replay.
     fn live_intents(&self, state: &State, old: &ScopeRecord) -> Vec<DoneIntent> {
         let mut intents = old.intents.to_vec();
         if state.format() >= Format::FOURTH {
@@ -131,8 +131,8 @@ impl WriteRecord {
         intents
     }
 
-    /// The highest request id that the record `new` does not remember, among this write and the
-    /// same grant's writes in `old`.
+    /// Looks at the request ids of this write and of the same grant's writes in `old`, and returns
+    /// the highest id that is missing from the record `new`.
     fn forgotten_id(&self, old: Option<&ScopeRecord>, new: &ScopeRecord) -> Option<RequestId> {
         let own = old.filter(|old| old.epoch == self.epoch);
         let earlier = own.into_iter().flat_map(|old| old.intents.iter());

@@ -12,7 +12,8 @@ use super::width::{GROWTH, MERGE_BELOW, SPLIT_AT};
 #[derive(Clone)]
 pub(super) enum Node<K: MapKey, V> {
     Leaf(Arc<Sorted<K, V>>),
-    /// A child's key is at most its lowest key, and above all keys of the children before it.
+    /// Each child is stored under a key that is at most the lowest key in that child, and above all
+    /// keys in the children before it.
     Branch(Arc<Sorted<K, Self>>),
 }
 
@@ -31,7 +32,8 @@ impl<K: MapKey, V: Clone> Node<K, V> {
     }
 
     /// Descends for all keys together, level by level. The loops that miss the cache are short and
-    /// do not branch on what they read, so the processor runs ahead into the next key's miss.
+    /// do not branch on what they read, so the processor can start loading for the next key while
+    /// it still waits for the previous one.
     pub(super) fn prefetch(&self, keys: &[&K]) {
         keys.iter().for_each(|key| K::Search::touch_key(key));
         let mut paths: Vec<_> = keys.iter().map(|key| (*key, self)).collect();
@@ -294,8 +296,8 @@ impl<K: MapKey, T> Sorted<K, T> {
         self.search.touch();
     }
 
-    /// Prefetches what the keys point to. Cloning or dropping a name is an atomic operation, so the
-    /// cache misses would otherwise come one at a time.
+    /// Prefetches the names that the keys point to. Cloning or dropping a name updates its
+    /// reference count atomically, so without a prefetch the cache misses could not overlap.
     fn touch_keys(&self) {
         for (key, _) in &self.entries {
             K::Search::touch_key(key);

@@ -1,5 +1,5 @@
-//! Finding a key in one node. In a large state, the time goes to cache misses that wait for each
-//! other, not to comparisons.
+//! Finding a key in one node. In a large state, most of the time is spent on cache misses that
+//! happen one after another, not on comparisons.
 
 use std::cmp::Ordering;
 use std::hint::black_box;
@@ -8,8 +8,9 @@ use epoch_core::Scope;
 
 use super::width::SPLIT_AT;
 
-/// The longest shared prefix that a node stores. If the names share more, their heads are equal,
-/// and the names themselves are compared. With this bound, a node's header fits into 256 bytes.
+/// The longest shared prefix that a node stores. If the names share a longer prefix, their heads
+/// (the next four bytes) may be equal, and then the whole names are compared. With this bound, a
+/// node's header fits into 256 bytes.
 const PREFIX_BYTES_MAX: usize = 40;
 
 /// How a node searches its entries, and what it keeps for that.
@@ -52,10 +53,12 @@ impl<K: Ord> Search<K> for Direct {
     }
 }
 
-/// Like `partition_point`, but in strides, whose reads need not wait for each other.
+/// Like `partition_point`, but scans in fixed strides, so that no read has to wait for the result
+/// of the previous one.
 pub(super) fn count_while<K, T>(entries: &[(K, T)], holds: impl Fn(&K) -> bool) -> usize {
     const STRIDE: usize = 4;
-    // Iterator adapters would be compiled for each of the hundreds of callers' closures.
+    // Use plain loops: iterator adapters would be compiled anew for each caller's closure, and
+    // there are hundreds of those closures.
     let mut count = 0;
     while let Some((key, _)) = entries.get(count + STRIDE - 1)
         && holds(key)
@@ -70,7 +73,8 @@ pub(super) fn count_while<K, T>(entries: &[(K, T)], holds: impl Fn(&K) -> bool) 
     count
 }
 
-/// Searches scopes mostly without reading their names, each of which is an allocation of its own.
+/// Searches a node's scopes by four bytes of each name. It rarely has to read the names themselves,
+/// each of which is a separate allocation.
 #[derive(Clone)]
 pub(crate) struct ByHeads {
     /// A prefix that all names in the node share.

@@ -1,7 +1,8 @@
 //! How many entries a node of a map's tree has.
 
 /// A node with this many entries is split. Wider nodes make a tree lower, but the first change
-/// after a clone copies whole nodes. It is small in tests, so that small states have deep trees.
+/// after a clone copies whole nodes. The value is small in tests, so that small states have deep
+/// trees.
 pub(super) const SPLIT_AT: usize = if cfg!(test) { 8 } else { 32 };
 /// A node with fewer entries is merged with a neighbour. The value is at least 2, so that every
 /// node has a neighbour.

@@ -1,4 +1,5 @@
-//! The characters that [`Quoted`](super::Quoted) escapes. This table is hashed state: never change it.
+//! The characters that [`Quoted`](super::Quoted) escapes. Never change this table: it affects the
+//! state's hash.
 //!
 //! They are those that Rust 1.95 escapes in the `Debug` form of a string: the quote, the backslash,
 //! and what Unicode 17 has as unprintable, unassigned or extending a grapheme.

@@ -1,8 +1,8 @@
 //! The operator that the root key's holder adds during a restore.
 //!
 //! The change is part of the incarnation's first snapshot, and not a command. So no node ever
-//! serves with the backup's access, and no operator of the backup has to agree. The change uses
-//! only rows of the first format.
+//! serves with the backup's original permissions and tokens, and no operator of the backup has to
+//! agree. The change uses only rows of the first format.
 
 use epoch_core::Principal;
 

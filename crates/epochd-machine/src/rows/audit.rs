@@ -10,7 +10,8 @@ use crate::{
     stored_struct, stored_value,
 };
 
-/// How many of the newest audit records are kept: this many of operators, and this many of tenants.
+/// How many of the newest audit records are kept. The limit applies separately to operators'
+/// records and to tenants' records.
 pub const AUDIT_KEPT: usize = if cfg!(test) { 32 } else { 1_024 };
 /// Longest target, in bytes of UTF-8.
 pub const TARGET_BYTES_MAX: usize = 600;
@@ -32,8 +33,8 @@ pub struct AuditRecord {
     pub target: AuditTarget,
     /// Why the action was refused, if it was.
     pub refused: Option<Reason>,
-    /// Whether the principal is a tenant, which may not operate. Tenants' records push out only
-    /// each other.
+    /// Whether the principal is a tenant, meaning that it lacks the `operate` permission. A
+    /// tenant's record can evict only tenants' records from the audit log.
     pub by_tenant: bool,
 }
 
@@ -207,7 +208,8 @@ impl State {
         let newest_first = self.rows.audit.iter_below(u64::MAX);
         let later = newest_first.take_while(|(at, _)| *at > number);
         let mut done = later.filter(|(_, record)| record.refused.is_none());
-        // Removing a rule counts too, because its tokens may then match another rule.
+        // Removing an identity rule can widen access too, because the JWTs that matched it may then
+        // match another rule.
         let widening = [
             PermissionGrant,
             TokenAdd,
@@ -228,8 +230,9 @@ impl State {
         target: &str,
         refused: Option<Reason>,
     ) {
-        // A tenant can only revoke, or have an action refused. Any other action is an operator's, so do
-        // not check the permission: the action may have just removed the operator's own permission.
+        // A record can be a tenant's only if it is a revoke or a refused action. Treat any other
+        // action as an operator's without checking the permission, because the action may have just
+        // removed the operator's own permission.
         let is_open_to_tenants = action == AuditAction::Revoke || refused.is_some();
         let by_tenant =
             is_open_to_tenants && !self.may_operate(by) && self.format() >= Format::FOURTH;

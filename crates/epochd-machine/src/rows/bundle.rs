@@ -1,4 +1,5 @@
-//! The chain of trust bundles, from the last one that the root key signed, keyed by sequence number.
+//! The chain of trust bundles, keyed by sequence number. It starts at the latest bundle that the
+//! root key signed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Identity rules: which JWTs of an outside issuer authenticate as which principal.
 //!
-//! The state checks only the size of a rule's texts. The node interprets them, and decides which
-//! new rules are safe, so that a stricter version still reads old rows.
+//! The state machine checks only the size of a rule's texts. The node interprets the texts, and
+//! decides whether a new rule is safe. That way, a later version with stricter checks can still
+//! read old rows.
 
 use std::fmt;
 use std::sync::Arc;

@@ -58,8 +58,8 @@ impl RowKind for TokenIssuer {
     }
 }
 
-/// A state's rules, issuers and keys. It shares their memory, so a node can verify a signature
-/// without holding the state's lock.
+/// A state's rules, issuers and keys. The view is a cheap copy that shares the state's memory, so a
+/// node can verify a signature without holding the state's lock.
 #[derive(Debug, Clone)]
 pub struct IdentityView {
     /// See [`State::identity_version`].

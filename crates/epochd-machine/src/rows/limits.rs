@@ -91,7 +91,7 @@ impl RowKind for Limits {
             limit.into_iter().fold(&mut *hasher, RowHasher::u32);
         }
         // Hash these fields without presence flags, so that the rows of earlier formats keep their
-        // hash. The two cannot be confused, because they differ in length.
+        // hash. The two fields cannot be confused, because they differ in length.
         self.record_bytes
             .into_iter()
             .fold(&mut *hasher, RowHasher::u64);

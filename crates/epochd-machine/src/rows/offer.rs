@@ -77,8 +77,8 @@ impl State {
         self.rows.offers.get(&node).map(|offer| offer.key.id())
     }
 
-    /// Whether a node has lost its keys that are in the bundle. That is the only reason for it to
-    /// offer an unendorsed key.
+    /// Whether a node has lost its private keys for the current bundle. This is inferred from an
+    /// unendorsed offer, which a node in the bundle makes for no other reason.
     #[must_use]
     pub fn has_lost_keys(&self, node: NodeId) -> bool {
         self.rows

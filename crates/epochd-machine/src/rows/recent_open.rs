@@ -1,8 +1,9 @@
 //! The recent calls that open a session and acquire a scope.
 //!
-//! Invariant: such a call tries its scope at most once. A duplicate can arrive after the session
-//! has ended, and then opens a new one. If it acquired too, one call would yield two epochs, and
-//! the scope would be held for a TTL by a session that nobody knows.
+//! Invariant: such a call tries to acquire its scope at most once. A duplicate can arrive after the
+//! session has ended, and then opens a new session. If the duplicate acquired the scope too, one
+//! call would yield two epochs, and the scope would be held for a TTL by a session that nobody
+//! knows.
 //!
 //! Each call carries the time of its first try. The call may acquire only while that time is close
 //! to replicated time, which never goes back. So the call's row is needed only for that long.
@@ -17,8 +18,8 @@ use crate::{
 /// How far a call's first try may lie from replicated time, in milliseconds. It covers the error of a
 /// caller's clock, and its retries during an election.
 pub const FIRST_SENT_WITHIN_MS: u64 = 10_000;
-/// The most calls that are remembered. This bounds memory, and is far above what a cluster commits
-/// while a call is recent.
+/// The most calls that are remembered. This bounds memory, and is far above the number of calls
+/// that a cluster can commit during the time for which one call must be remembered.
 const RECENT_OPENS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
 
 /// Identifies one call, with all its retries. Keys sort oldest first.

@@ -24,8 +24,8 @@ pub const INTENTS_KEPT: usize = 16;
 /// How long a repeated intent is recognised as a replay, in milliseconds of replicated time: 7
 /// days. Before format 4, this counts from the record's deletion.
 pub const INTENT_KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
-/// How many bytes each row counts for in the size limits, besides its contents. `INTENT_BYTES` is
-/// the same for each intent.
+/// The fixed overhead that the size limits charge for each row, in addition to its contents.
+/// `INTENT_BYTES` is the corresponding charge for each intent.
 const ROW_BYTES: usize = 64;
 const INTENT_BYTES: usize = 40;
 
@@ -73,8 +73,8 @@ stored_value!(Value as Vec<u8>, |value| value.0.to_vec(), |bytes| {
 pub struct IntentDigest {
     /// The digest of the intent id.
     pub id: [u8; 16],
-    /// The digest of the action: 1 and the value for a write, 2 and the value for a write with a
-    /// TTL, and 0 for a delete.
+    /// The digest of the action. The hashed bytes are a tag followed by the value, if there is one.
+    /// The tag is 1 for a write, 2 for a write with a TTL, and 0 for a delete.
     pub payload: [u8; 16],
 }
 
@@ -124,9 +124,9 @@ pub(crate) struct DoneIntent {
     pub(crate) revision: Epoch,
     /// False for a delete that found no value.
     pub(crate) had_effect: bool,
-    /// Whether the intent id identifies only one call, in which case no later grant will repeat it.
+    /// Whether the intent id identifies only one call. If so, no later grant will use the same id.
     pub(crate) is_call_id: bool,
-    /// The request id of the write, if the grant that last wrote the record made it.
+    /// The write's request id. It is kept only for writes by the grant that last wrote the record.
     pub(crate) request_id: Option<RequestId>,
 }
 
@@ -151,8 +151,8 @@ pub struct ScopeRecord {
     pub expires_ms: Option<u64>,
     /// When the record's removal is next tried, if a grant has kept it beyond its expiry.
     pub(crate) postponed_to_ms: Option<u64>,
-    /// The epoch of a reissued grant that keeps the record beyond its expiry, as the grant before
-    /// it did.
+    /// If a grant was keeping this record beyond its expiry and was then reissued, the epoch of the
+    /// reissued grant, which keeps the record too.
     pub(crate) kept_for: Option<Epoch>,
 }
 
@@ -264,7 +264,7 @@ impl RowKind for ScopeRecord {
 pub(crate) struct RecordIndex {
     /// Each owner's deleted records by revision, and so by time.
     pub(crate) deleted: OrdSet<(Option<Principal>, Epoch, Scope)>,
-    /// The records that end, by the time at which their removal is due.
+    /// The records that will be removed, ordered by the time at which their removal is due.
     due: OrdSet<(u64, Scope)>,
     pub(crate) total: RecordUsage,
     by_owner: OrdMap<Option<Principal>, RecordUsage>,

@@ -35,8 +35,8 @@ const _: () = assert!(size_of::<ScopeRow>() == 48);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ScopeStatus {
-    /// Nobody holds the scope. Unless the lock delay is 0, nobody can acquire it either, and it
-    /// counts against the limit of the principal that lost it.
+    /// Nobody holds the scope. If the lock delay is not 0, nobody can acquire the scope either, and
+    /// the delay counts against the limit of the principal that lost the scope.
     Free(LockDelay, Option<Principal>),
     Held(CurrentGrant),
 }
@@ -56,15 +56,16 @@ pub(crate) struct CurrentGrant {
     pub(crate) origin: Arc<GrantOrigin>,
 }
 
-/// The part of a grant that many grants have in common. All grants of one leadership that have only
-/// default values here share one allocation.
+/// The part of a grant that many grants have in common. Within one leadership, all grants with
+/// default values in these fields share one allocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GrantOrigin {
     pub(crate) leadership: Leadership,
     pub(crate) terms: GrantTerms,
     /// The grant that was transferred to make this one.
     pub(crate) before: Option<(SessionKey, Epoch)>,
-    /// The highest request id among the grant's record writes that the record does not remember.
+    /// The highest request id of this grant's record writes, among the ids that the record itself
+    /// does not remember.
     pub(crate) forgotten_write: Option<RequestId>,
 }
 
@@ -306,7 +307,8 @@ impl TableIndex<ScopeRow> for ScopeIndex {
 }
 
 impl State {
-    /// Puts a scope's row, or removes it if time alone keeps the next epoch above it.
+    /// Stores a scope's row. If the scope is available, and replicated time already guarantees a
+    /// higher next epoch, the row is not needed, and is removed instead.
     pub(crate) fn put_scope(&mut self, scope: &Scope, row: ScopeRow) -> Option<ScopeRow> {
         let needless = row.is_available() && epoch_rule::forgettable(row.epoch, self.now_ms);
         self.replace_scope(scope, (!needless).then_some(row))

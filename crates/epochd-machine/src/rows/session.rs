@@ -1,5 +1,5 @@
 //! Sessions, keyed by the log position of their open. A session that has ended keeps its row until
-//! all that it owns is swept.
+//! all the rows that it owns have been removed ("swept").
 
 use std::sync::Arc;
 
@@ -245,8 +245,8 @@ impl RowKind for SessionState {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SessionIndex {
-    /// The live sessions, by principal and open id. Each principal has its own open ids, so none
-    /// can find another's session.
+    /// The live sessions, by principal and open id. Each principal has its own open ids, so no
+    /// principal can find another's session by its open id.
     pub(crate) open_ids: OrdMap<(Option<Principal>, OpenId), SessionKey>,
     /// Live sessions, by the first bytes of their public hash.
     hashes: OrdSet<(u64, SessionKey)>,

@@ -1,9 +1,9 @@
 //! The highest attempts of tasks.
 //!
-//! Invariant: a task has live sessions, all of one attempt, or else at most a row here. The
-//! sessions or the row give the task's highest attempt, and a lower attempt is refused. Without the
-//! row, an old attempt that wakes up after a later one has finished would get the highest epoch,
-//! and overwrite the finished job's result.
+//! Invariant: all live sessions of a task belong to one attempt, and a task has a row here only
+//! while it has no live session. The sessions or the row give the task's highest attempt, and a
+//! lower attempt is refused. Without the row, an old attempt that wakes up after a later one has
+//! finished would get the highest epoch, and overwrite the finished job's result.
 //!
 //! Attempt 1 leaves no row, because there is no lower attempt to refuse. So most jobs leave nothing
 //! behind.
@@ -105,8 +105,8 @@ impl TaskIndex {
         }
     }
 
-    /// The oldest row of the principal that has the most rows. So a busy tenant evicts only its own
-    /// tasks.
+    /// The task to evict next: the oldest row of the principal that has the most rows. So a tenant
+    /// that creates many tasks evicts its own, and not those of smaller tenants.
     fn next_to_evict(&self) -> Option<TaskKey> {
         let (_, largest) = self.by_count.last()?;
         let mut rows = self.by_owner.iter_from(|(owner, ..)| owner >= largest);

@@ -109,7 +109,8 @@ impl RowKind for WaitRow {
                 let row = state.rows.scopes.get(scope);
                 let holds = row.and_then(ScopeRow::holder) == Some(wait.session);
                 LoadError::unless(!holds, "a session waits for a scope that it holds")?;
-                // Only a scope without epochs left stays free while it has a queue.
+                // A scope that has a queue must be held or in its lock delay, unless it has no
+                // epochs left.
                 let exhausted = epoch_rule::next(state.last_epoch(scope), state.now_ms).is_none();
                 let taken = row.is_some_and(|row| !row.is_available());
                 LoadError::unless(taken || exhausted, "a session waits for a free scope")?;

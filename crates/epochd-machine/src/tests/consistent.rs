@@ -91,8 +91,9 @@ fn bounds(state: &State) -> CheckResult {
             .values()
             .all(|row| row.intents.len() <= INTENTS_KEPT);
     ensure!(within, "a limit is exceeded: {counts:?}");
-    // The operators' and the tenants' shares each keep their newest records. So no record is
-    // missing after the later of the two shares' oldest records.
+    // The audit log keeps the newest operators' records and, separately, the newest tenants'
+    // records. Find the oldest record of each kind: from the later of these two on, no record may
+    // be missing.
     let audit = &state.rows.audit;
     let oldest =
         [false, true].map(|by_tenant| audit.values().find(|record| record.by_tenant == by_tenant));

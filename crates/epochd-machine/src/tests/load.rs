@@ -211,7 +211,7 @@ fn a_key_or_request_id_that_is_there_twice_is_refused() {
         vec![other_scope(), wait("z", 4, 0, 1)],
         vec![other_scope(), wait("z", 3, 1, 5)],
     ]);
-    // Duplicate ids that lie further apart than the runs in which the loader works.
+    // Two grants with the same request id, with thousands of rows between them.
     cases.push(
         (10..4_900)
             .chain([11])

@@ -85,7 +85,8 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
     let Transition { batch, events, .. } = *step;
     // A new wait has the same outcome as its retry, but comes with an event.
     let began_wait = step.outcomes.contains(&Outcome::Waiting) && !events.is_empty();
-    // Even a repeated change of permissions cancels the forbidden waits that an earlier entry has left.
+    // A change of permissions has an effect even when it is repeated: it cancels the forbidden
+    // waits that an earlier entry has left over.
     let is_leftover = |event: &StateEvent| match event {
         StateEvent::WaitEnded { scope, session, .. } => {
             !step.before.session_may_acquire(*session, scope)
@@ -93,7 +94,8 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
         _ => false,
     };
     let ended_leftovers = !events.is_empty() && events.iter().all(is_leftover);
-    // The grant keeps the request id of a new call that repeats an intent.
+    // A replayed record write with a request id has an effect too: the id is stored in the grant's
+    // row.
     let is_ordered_replay = |result: (&Command, &Outcome)| match result {
         (Command::WriteRecord(write), Outcome::RecordWritten { .. }) => write.request_id.is_some(),
         _ => false,

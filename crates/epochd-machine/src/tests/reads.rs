@@ -76,7 +76,7 @@ fn held_scopes_are_paged_by_prefix_in_byte_order() {
             (names(&page), page.next)
         });
     }
-    // The cursor need not be held, or have the prefix.
+    // The cursor may be any name: it need not be a held scope, and need not have the prefix.
     let after = |name| names(&state.list("a/", None, Some(&scope(name)), 100));
     assert_eq!(after("a/2"), ["a/3"]);
     assert_eq!(after("A"), ["a/1", "a/3"]);
@@ -216,8 +216,8 @@ fn everyone_may_do_everything_until_the_first_permission() {
     assert!(found.contains("may not acquire"), "{found}");
 }
 
-/// This case needs a Rust test: so many removed records exceed the tests' byte limit, so no script
-/// can create them.
+/// This case needs a Rust test. A script cannot create this many deleted records, because they
+/// exceed the byte limit that applies in tests.
 #[test]
 fn many_removed_records_are_forgotten_over_several_batches() {
     let mut machine = TestMachine::new();

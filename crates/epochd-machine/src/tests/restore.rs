@@ -79,7 +79,7 @@ fn sessions_end_and_epochs_records_and_delays_stay() {
     let old = &scenario.machine.state;
     check_restore(old).unwrap();
 
-    // A clock that is behind the backup does not take time back.
+    // If the restoring clock is behind the backup's time, replicated time does not go back.
     let new = restored(old, 9, ROOT, 999).unwrap();
     assert_eq!(new.now_ms(), 1_000);
     let counts = new.counts();

@@ -128,7 +128,8 @@ impl<'a> RandomRun<'a> {
             6..200 => 1,
             _ => 0,
         };
-        // The clock guard assumes a correct clock for the first batch that carries a time.
+        // Set the clock back only after a batch has carried the time, because the design assumes
+        // that the clock is correct for the first such batch.
         if self.random.one_in(150) && self.time_is_logged {
             self.wall_ms -= self.random.below(1_200_000);
         }

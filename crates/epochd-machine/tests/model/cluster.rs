@@ -1,4 +1,5 @@
-//! Checks P1 with three nodes whose disks can be silently rolled back.
+//! Checks promise P1 (epochs are unique and rising) with three nodes whose disks can be silently
+//! rolled back.
 //!
 //! Raft is reduced to votes, log replacement, and when a leader answers.
 //! The epochs come from the real state machine.
@@ -13,10 +14,11 @@ use stateright::{Model, Property};
 use crate::machine::EpochSource;
 use crate::rule::SafetyRule;
 
-/// The quiet second, in ticks of half a second.
+/// How long a node takes no part in Raft after its start (the "quiet second"), in ticks of half a
+/// second.
 const QUIET: u64 = 2;
-/// How many ticks a leader keeps sending after its last acknowledgement. 900 ms is between one
-/// tick and two.
+/// How many ticks a leader keeps sending after its last acknowledgement. The real limit, 900 ms, is
+/// between one tick and two.
 const SILENCE_AFTER: u64 = 1;
 const NODES: usize = 3;
 const FIRST: Leadership = Leadership { term: 1, node: 1 };
@@ -33,8 +35,8 @@ pub(crate) struct ClusterBounds {
     pub(crate) rollbacks: u64,
     pub(crate) late_appends: u64,
     pub(crate) late_votes: u64,
-    /// How many answers may wait for a slow flush. If any may, heartbeats keep the leader in
-    /// contact meanwhile.
+    /// How many answers may wait for a slow flush. If this is above 0, heartbeats keep the leader
+    /// in contact meanwhile.
     pub(crate) late_answers: u64,
 }
 
@@ -203,7 +205,7 @@ impl ClusterModel {
         let mut walls: Vec<u64> = acquires.map(|acquire| acquire.wall_ms).collect();
         walls.push(wall_ms);
         if !self.has(SafetyRule::RowDrop) {
-            // As if the scope had never been there: only the time is left.
+            // Keep only the latest time, as if the scope's row had been dropped.
             walls = walls.into_iter().max().into_iter().collect();
         }
         let given = state.acquires.iter().filter(|acquire| acquire.given);
@@ -470,7 +472,7 @@ impl Model for ClusterModel {
             ClusterStep::DelayVote { node, voter } => {
                 state.late_votes += 1;
                 let vote = state.vote(node, voter);
-                // The time limit is one tick: a late vote is a lost one.
+                // With the rule, a vote must arrive within one tick, so a delayed vote is lost.
                 state.delayed_vote = (!self.has(SafetyRule::VoteLimit)).then_some(vote);
             }
             ClusterStep::ArriveVote => {

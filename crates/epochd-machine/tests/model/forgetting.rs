@@ -1,7 +1,9 @@
-//! Checks P5 at a database's guard that forgets a fence behind a floor, while its clock jumps, and
-//! the cluster is restored or has all its disks rolled back.
+//! Checks promise P5 (no late write) for a database's guard that deletes old fences, and keeps a
+//! floor in their place. Meanwhile the guard's clock jumps, and the cluster is restored or has all
+//! its disks rolled back.
 //!
-//! The epochs come from the real state machine. Against a fence, the guard is the real `decide_advance()`.
+//! The epochs come from the real state machine. Where a fence exists, the real `decide_advance()`
+//! makes the guard's decision.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +82,8 @@ pub(crate) struct ModelCertificate {
     issued: u64,
 }
 
-/// An incarnation and an epoch, unless a flaw measures something else.
+/// The guard's floor: an incarnation and an epoch. Some flaws leave out the incarnation, or use the
+/// certificate's issue time instead of the epoch.
 type ModelFloor = Option<(usize, u64)>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -98,7 +101,8 @@ pub(crate) struct ForgettingState {
     floor: ModelFloor,
     /// The value to which a second transaction has yet to raise the floor.
     floor_due: ModelFloor,
-    /// A request whose certificate has been verified, and the floor that it has read too early.
+    /// A request whose certificate has been verified, and a floor. The floor is set only with the
+    /// flaw `ReadBeforeInsert`, which reads it too early, at the time of that verification.
     request: Option<(ModelCertificate, ModelFloor)>,
     /// The newest grant that the guard has ever accepted.
     newest: Option<ModelGrant>,
@@ -204,8 +208,8 @@ impl Model for ForgettingModel {
     }
 
     fn actions(&self, state: &ForgettingState, actions: &mut Vec<ForgettingStep>) {
-        // Real guards wait for more than the epoch's age. Waiting longer only removes possible
-        // steps, so the model covers them.
+        // Real guards have further conditions for deleting a fence, besides the age of its epoch.
+        // Those conditions only remove possible steps, so the model covers the real guards too.
         let is_old = |fence: ModelGrant| epoch_time::ms_of(fence.epoch) < state.guard_clock;
         let steps = [
             (ForgettingStep::Tick, state.tick < self.ticks),

@@ -1,9 +1,10 @@
-//! Checks P5 where a fence and its floor cannot change together: in an object store, or at a git
-//! server without the hook. Every read and every conditional write is a step of its own.
+//! Checks promise P5 (no late write) where a fence and its floor cannot change together: in an
+//! object store, or at a git server without the hook. Every read and every conditional write is a
+//! step of its own.
 
 use stateright::{Model, Property};
 
-/// The epoch of each request, and whether it writes. The others are barriers.
+/// The epoch of each request, and whether it writes. A request that does not write is a barrier.
 const REQUESTS: [(u8, bool); 4] = [(1, true), (1, false), (2, true), (3, true)];
 const PRUNES: u8 = 2;
 

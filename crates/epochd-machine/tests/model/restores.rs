@@ -1,5 +1,5 @@
-//! Checks P5 with one guarded resource, and a backup that is restored twice while the original
-//! cluster keeps running.
+//! Checks promise P5 (no late write) with one guarded resource, and a backup that is restored twice
+//! while the original cluster keeps running.
 //!
 //! The epochs come from the real state machine; the guard is the real `decide()`, over real
 //! certificates.
@@ -18,8 +18,8 @@ use uuid::Uuid;
 use crate::machine::{EpochSource, TICK, notation};
 use crate::rule::SafetyRule;
 
-/// By how many ticks of half a second the clock of each cluster is ahead: the first one's, and
-/// those of the machines that its backup is restored on.
+/// How far each cluster's clock is ahead, in ticks of half a second: first the original cluster,
+/// and then the two clusters that are restored from its backup.
 const AHEAD: [u64; 3] = [0, 4, 0];
 
 #[derive(Debug)]

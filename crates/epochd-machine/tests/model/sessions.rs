@@ -1,4 +1,4 @@
-//! Checks P6 with one session and two nodes that lead in turn.
+//! Checks promise P6 (no early loss of a session) with one session and two nodes that lead in turn.
 //!
 //! Replication is not modelled: an entry is committed if its proposer leads. The real state machine
 //! decides whether the batch takes effect.
@@ -32,7 +32,8 @@ pub(crate) struct LeaseState {
     tick: u64,
     /// The leader that a quorum follows.
     leader: Leadership,
-    /// The leases of each node that leads, or does not know yet that it was deposed.
+    /// Each node's lease for the session. A node has one while it leads, or while it does not know
+    /// yet that it was deposed.
     leases: [Option<LeaderLease>; 2],
     /// Expiries that wait to be proposed, each with the leadership that queued it.
     queued: BTreeSet<Leadership>,

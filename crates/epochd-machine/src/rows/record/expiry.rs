@@ -16,9 +16,9 @@ use super::{DoneIntent, INTENT_KEPT_MS, ScopeRecord};
 use crate::{Format, State, stored_value};
 
 const TTL_MS: RangeInclusive<u64> = 1_000..=365 * 24 * 3_600 * 1_000;
-/// While a grant keeps a record beyond its expiry, the pause between tries to remove the record
-/// doubles, within these bounds. Removing the record when the grant ends would instead cost every
-/// release a lookup.
+/// The bounds of the pause between two tries to remove an expired record that a grant still keeps.
+/// The pause doubles with each try. The alternative, removing the record when the grant ends, would
+/// add a lookup to every release.
 const POSTPONED_MS_MIN: u64 = 1_000;
 const POSTPONED_MS_MAX: u64 = 600_000;
 
@@ -66,8 +66,9 @@ impl ScopeRecord {
         ms_of(self.revision.get())
     }
 
-    /// When the record ends: at the end of its TTL or, if it is deleted, with the last intent that
-    /// a later grant could repeat.
+    /// When the record ceases to exist. A record with a value lasts until its TTL is over. A
+    /// deleted record lasts until it has no intent left that a later grant could repeat, or until
+    /// its TTL is over if that is sooner.
     fn end_ms(&self) -> Option<u64> {
         if self.value.is_some() {
             return self.expires_ms;
@@ -85,8 +86,8 @@ impl ScopeRecord {
 
 impl State {
     /// Whether `record` is gone at `time_ms`. A record never vanishes while it is in use: a grant
-    /// that began before the record's end keeps it, and so do that grant's reissues. Later grants
-    /// do not, so an expired record never comes back.
+    /// that began before the record expired keeps the record alive, and so do that grant's
+    /// reissues. Grants that begin later do not, so an expired record never comes back.
     #[must_use]
     pub fn has_expired(&self, scope: &Scope, record: &ScopeRecord, time_ms: u64) -> bool {
         let Some(end_ms) = record.end_ms().filter(|end_ms| *end_ms <= time_ms) else {

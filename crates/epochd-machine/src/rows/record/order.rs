@@ -3,7 +3,8 @@
 //! **Invariant: a write takes effect only if its request id is above that of every earlier write of
 //! the grant.** Each id stays with its intent in the record. Before the record forgets an intent,
 //! or is removed, the id moves to the grant's row. So the highest id is known for as long as the
-//! grant lasts, and the number of remembered intents decides only how a duplicate is answered.
+//! grant lasts, and a duplicate never takes effect. Whether its intent is still remembered affects
+//! only the answer that the duplicate gets.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ impl State {
         let held = self.rows.scopes.get(scope).and_then(ScopeRow::held);
         let record = self.rows.records.get(scope);
         let own = record.filter(|record| record.epoch == epoch);
-        // An intent that has ended is not replayed, although it is still in the row.
+        // Count the request id of an expired intent as forgotten: the intent is still in the row,
+        // but is not replayed.
         let intents = own.into_iter().flat_map(|record| record.intents.iter());
         let ended = intents.filter(|done| done.end_ms() <= self.now_ms);
         let ended = ended.filter_map(|done| done.request_id).max();
@@ -47,8 +49,9 @@ impl State {
         }
     }
 
-    /// Stores a request id that the record does not remember in the row of the grant `epoch`, if
-    /// that grant is current.
+    /// If the grant `epoch` is current, stores `id` in that grant's row as its highest forgotten
+    /// request id, unless a higher id is stored there. Call it for an id that the record does not
+    /// remember.
     pub(crate) fn forget_write(&mut self, scope: &Scope, epoch: Epoch, id: Option<RequestId>) {
         let row = id.and_then(|_| self.rows.scopes.get(scope));
         let held = row

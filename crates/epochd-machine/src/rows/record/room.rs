@@ -1,8 +1,9 @@
 //! How much room records take, and how much each principal has.
 //!
-//! Without a limit of its own, an owner may take half of what all others leave. So no tenant can
-//! fill the cluster, and a sole tenant can use as much as the whole limit before format 4. Records
-//! without a principal count as one owner's.
+//! An owner that has no explicit limit may use half of the room that all other owners leave free.
+//! So no tenant can fill the cluster, and a sole tenant can still use 256 MiB, which was the
+//! cluster's whole limit before format 4. All records without a principal count as belonging to one
+//! owner.
 
 use epoch_core::{Principal, Scope};
 
@@ -127,9 +128,9 @@ impl State {
         Ok(())
     }
 
-    /// Chooses the owner against whose limit a record counts, normally its writer. A delete leaves
-    /// the record with its previous owner. So does a write that does not grow the record, if the
-    /// writer has no room. Neither is ever refused.
+    /// Chooses the owner against whose limit a record counts, normally its writer. In two cases the
+    /// record stays with its previous owner: a delete, and a write that does not grow the record
+    /// while its writer has no room. Neither is ever refused.
     fn owner_with_room(
         &self,
         scope: &Scope,
@@ -155,8 +156,9 @@ impl State {
         }
     }
 
-    /// While an owner is above its limit, forgets about `bytes_max` of its oldest deleted records.
-    /// Otherwise deletes, which are never refused, could fill the memory.
+    /// While an owner is above its limit, forgets its oldest deleted records, until roughly
+    /// `bytes_max` bytes are freed. Otherwise deletes, which are never refused, could fill the
+    /// memory.
     fn make_room(&mut self, owner: &Option<Principal>, bytes_max: usize) {
         let limit = self.record_limit(owner);
         let mut freed = 0;

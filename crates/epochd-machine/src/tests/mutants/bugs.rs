@@ -284,7 +284,8 @@ pub(super) fn opens_sessions_for_another_principal(step: &mut Mutation<'_>) {
     step.apply();
 }
 
-/// Hides a table from the entry, unless one of its commands `edits` it.
+/// Applies the entry as if `table` were empty, unless `edits` is true for one of the entry's
+/// commands.
 fn apply_without<R: RowKind>(
     step: &mut Mutation<'_>,
     table: fn(&mut Tables) -> &mut Table<R>,

@@ -158,7 +158,7 @@ impl PermissionModel {
         }
     }
 
-    /// Usage may exceed a lowered limit, but may not grow beyond one.
+    /// Checks that no usage grows beyond its limit. Usage may be above a limit that was lowered.
     fn stays_within_limits(&self, step: &Transition<'_>) -> CheckResult {
         let Transition { before, after, .. } = step;
         // Allow one spare session, because a higher attempt does not wait until the session that it

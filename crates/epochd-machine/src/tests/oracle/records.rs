@@ -129,7 +129,8 @@ impl RecordModel {
         Ok(())
     }
 
-    /// From format 5 on, a reissue keeps what the grant before it has kept.
+    /// Follows a new grant. From format 5 on, a reissued grant keeps the expired record that the
+    /// previous grant was keeping.
     fn granted(&mut self, step: &Transition<'_>, scope: &Scope, epoch: Epoch) {
         let reissued = step.events.iter().find_map(|event| match event {
             StateEvent::Grant(change) if (&change.scope, change.epoch) == (scope, epoch) => {

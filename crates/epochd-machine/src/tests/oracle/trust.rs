@@ -87,7 +87,8 @@ impl TrustModel {
                 self.leaving.remove(kid);
                 self.endorsed.retain(|_, offered| offered != kid);
                 self.unendorsed.retain(|_, offered| offered != kid);
-                // Only a new retirement of a key in the bundle reduces the signers.
+                // Check the signers only if this command has just retired a key of the bundle,
+                // because no other retirement reduces their number.
                 let bundle = self.bundle.as_ref();
                 if *retired && bundle.is_some_and(|bundle| bundle.find(*kid).is_some()) {
                     self.can_sign(now_s)?;
@@ -119,7 +120,7 @@ impl TrustModel {
                     Some(kid) if bundle.is_some_and(|its| !its.nodes().contains(&node)) => {
                         self.endorsed.insert(node, kid);
                     }
-                    // Admission endorses only the key of a node that is not in the bundle.
+                    // The node is already in the bundle, so admitting it does not endorse its key.
                     Some(kid) => drop(self.unendorsed.insert(node, kid)),
                     None => {}
                 }
@@ -149,7 +150,8 @@ impl TrustModel {
         };
         let has_begun = |key: &BundleKey| key.since_s <= now_s;
         let order = |key: &BundleKey| (key.since_s, *key.key.as_bytes());
-        // A newer key that left the chain before its start time erased nothing.
+        // A key is erased once a newer key of its node starts to sign. A newer key that was dropped
+        // from the bundle before its start time does not count.
         let is_erased = |key: &BundleKey| {
             (0..self.chain.len()).any(|place| {
                 let next = self.chain.get(place + 1);
@@ -236,7 +238,8 @@ impl TrustModel {
             }
             Some(before) => {
                 ensure!(*root == before.terms().root, "another root signed it");
-                // A node whose offer the root key left out must offer again.
+                // If the root-signed bundle leaves out a node's offered key, that node must offer a
+                // key again.
                 let passed = std::mem::take(&mut self.endorsed).into_iter();
                 let passed = passed
                     .filter(|(node, kid)| new.find(*kid).is_none() && new.nodes().contains(node));

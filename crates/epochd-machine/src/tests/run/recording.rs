@@ -19,10 +19,11 @@ pub(super) struct RunRecording {
     tick: u64,
     /// When each acquire was first sent.
     first_sent: BTreeMap<(SessionId, Option<RequestId>, Scope), u64>,
-    /// All answers, across rollbacks. A retry counts from its first try, because a rollback can
-    /// make an ended grant current again.
+    /// All answers, across rollbacks. The answer to a retry is recorded with the send time of the
+    /// first try, because a rollback can make an ended grant current again.
     answered: Vec<AnsweredGrant>,
-    /// All epochs that were granted or burnt, across rollbacks, in the order of the log.
+    /// All epochs that were granted, or used up by a revoke, across rollbacks, in the order of the
+    /// log.
     applied: Vec<AnsweredGrant>,
     pub(super) surviving: SurvivingRecording,
 }
@@ -84,7 +85,7 @@ impl RunRecording {
     fn epoch_applied(&mut self, state: &State, event: &GrantEvent) {
         let session = match (event.kind, &event.who) {
             (GrantEventKind::Granted | GrantEventKind::Transferred, Some((_, session))) => *session,
-            // A burnt epoch counts as granted to a session that cannot exist.
+            // Record the epoch that a revoke uses up as granted to a session that cannot exist.
             (GrantEventKind::Revoked, _) => SessionId {
                 open_id: OpenId(Uuid::max()),
                 index: event.cursor.index,
