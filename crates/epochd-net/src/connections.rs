@@ -3,8 +3,8 @@
 //! A connection is *unproven* until a call on it has been admitted. Until then it may belong to a
 //! stranger who opens many and sends nothing. So unproven connections are limited in number, and
 //! stay open only while they complete requests. At the limit, a new connection evicts the one that
-//! has been idle longest, so that strangers cannot lock out real clients. Proven connections never
-//! fill a listener either, so that a health probe always gets in.
+//! has been idle longest, so that strangers cannot lock out real clients. Proven connections may
+//! never take all of a listener's slots, so that a health probe can always connect.
 //!
 //! - `serve.rs`: HTTP on each connection. `coalesce.rs` joins its writes, and `executor.rs` runs its calls.
 //! - `budget.rs`: how many sockets each listener may have.

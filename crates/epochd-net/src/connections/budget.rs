@@ -1,7 +1,8 @@
 //! One budget of open files for a node's listeners.
 //!
-//! A node that cannot open its next log file must stop. So connections get only what a reserve
-//! leaves, and each listener has a share of its own: clients cannot lock out peers or the scraper.
+//! A node that cannot open its next log file must stop. So some files are reserved, and connections
+//! get only the rest. Each listener has a share of its own, so that clients cannot lock out peers
+//! or the metrics scraper.
 
 use rustix::process::{Resource, getrlimit};
 

@@ -1,7 +1,8 @@
 //! Sending the replies that are ready at the same time in one write.
 //!
-//! The HTTP/2 library flushes after each message of 256 bytes or more, and a grant is longer. The
-//! replies of one batch would cost a system call each, here and at the client.
+//! The HTTP/2 library flushes after each message of 256 bytes or more, and a grant is longer.
+//! Without coalescing, the replies of one batch would cost a system call each, here and at the
+//! client.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,8 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The most bytes that wait for a flush.
 const BUFFER_BYTES_MAX: usize = 32 << 10;
 
-/// A buffered stream whose flush first lets the other ready tasks run, for as long as they add to
-/// the buffer. It uses no timer, so a lone reply is not held back.
+/// A buffered stream. Before it flushes, it lets the other ready tasks run, for as long as they
+/// keep adding to the buffer. It uses no timer, so a lone reply is not held back.
 #[derive(Debug)]
 pub(crate) struct Coalescing<S> {
     stream: S,

@@ -26,11 +26,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Connections {
     table: Mutex<ConnectionTable>,
-    /// A permit for each socket. The table forgets an evicted connection before its socket closes.
+    /// A permit for each socket. The table cannot serve as this count, because it forgets an
+    /// evicted connection before the socket closes.
     sockets: Arc<Semaphore>,
     pub(super) large_replies: Quota,
-    /// Limits loss streams, so that keepalives still get sockets. Over HTTP/1.1, each loss stream
-    /// occupies one.
+    /// Limits the streams that notify clients of lost grants, so that sockets remain for
+    /// keepalives. Over HTTP/1.1, each of these streams occupies a socket.
     loss_streams: Quota,
     pub(crate) metrics: ConnectionMetrics,
 }

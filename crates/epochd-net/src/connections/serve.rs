@@ -29,9 +29,10 @@ const CROWDED_ABOVE: usize = 100_000;
 /// caller that ignores the GOAWAY of a crowded connection gets that far.
 const STREAMS_MAX: u32 = 1 << 18;
 const _: () = assert!(2 * CROWDED_ABOVE < STREAMS_MAX as usize);
-/// How much a caller may send on one connection before this node reads it. The HTTP/2 library
-/// closes a connection whose unread small messages take half of this, at 256 bytes each. That is
-/// 8,192 messages here, more than arrive between two reads.
+/// How many bytes a caller may send on one connection before this node reads them. The HTTP/2
+/// library counts each small unread message as 256 bytes, and closes the connection once they add
+/// up to half of this window. With this value that takes 8,192 messages, which is more than can
+/// arrive between two reads.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// Both the interval and the time-out of HTTP/2 pings.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -169,7 +170,7 @@ mod tests {
                     callers.push(caller.unwrap());
                     calls.push(call);
                 }
-                // A call that crosses the GOAWAY may fail.
+                // A call that is sent while the server's GOAWAY is still on its way may fail.
                 answer = &mut call => assert!(answer.is_err()),
             }
         }

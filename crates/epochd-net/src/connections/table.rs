@@ -1,4 +1,5 @@
-//! Which connections of a listener are open, and which must close. Time is an argument.
+//! Which connections of a listener are open, and which must close. The table reads no clock:
+//! callers pass in the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +17,9 @@ pub(super) const UNPROVEN_MAX: usize = 1_024;
 pub(super) const IN_FLIGHT_MAX: usize = 32_768;
 /// How long an unproven connection may go without completing a request.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(10);
-/// A new connection does not count as idle for this long. Otherwise callers that keep every slot
-/// busy with endless requests would get each new connection evicted before its first call.
+/// A new connection does not count as idle for this long. Without this grace period, callers could
+/// keep every slot busy with endless requests. Each new connection would then be the only idle one,
+/// and be evicted before its first call.
 const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(1);
 
 /// The connections of one listener, by id. Operations on the id of a closed connection do nothing.
@@ -251,7 +253,7 @@ mod tests {
         let (mut table, []) = table(2 * UNPROVEN_MAX);
         let first: Vec<_> = (0..UNPROVEN_MAX).map(|ms| table.open(at(ms))).collect();
         assert!(first.iter().all(|slot| slot.evicted.is_none()));
-        // The first has completed a request since, and the second has one in flight.
+        // The first connection completes a request, and the second has a request in flight.
         table.begin(first[0].id);
         table.end(first[0].id, true, at(UNPROVEN_MAX));
         table.begin(first[1].id);

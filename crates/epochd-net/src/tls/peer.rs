@@ -96,7 +96,8 @@ fn configs(
     (chain, key): KeyedChain,
     ca: &Path,
 ) -> Result<PeerConfigs, TlsError> {
-    // Each file is read once, so that both sides use exactly what is checked here.
+    // Each file is read once, so that the TLS client and the TLS server both use exactly what is
+    // checked here.
     let cas = files::certificates(ca)?;
     let roots = files::roots_of(ca, cas.clone())?;
     let peers = PeerVerifier::new(name.cluster_id, roots.clone());

@@ -1,7 +1,8 @@
 //! Reloading certificates when their files change, or on SIGHUP.
 //!
 //! The files are polled every second. File-system notifications would be no simpler, and would miss
-//! folders that are swapped by a symbolic link, as in Kubernetes, and network file systems.
+//! changes on network file systems, and folders that are swapped by a symbolic link, as in
+//! Kubernetes.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;

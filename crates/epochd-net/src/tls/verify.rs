@@ -31,7 +31,7 @@ pub(crate) fn refusal(failure: &(dyn std::error::Error + 'static)) -> Option<Str
         if let Some(error) = error.downcast_ref() {
             return Some(describe(error));
         }
-        // An I/O error's `source` skips the error that it wraps.
+        // Use `get_ref` for an I/O error, because its `source` skips the error that it wraps.
         cause = match error.downcast_ref::<io::Error>() {
             Some(error) => error.get_ref().map(|inner| inner as _),
             None => error.source(),
