@@ -1,4 +1,5 @@
-//! Scheduled backups: one in each interval, counted from 1970 in UTC, so hourly ones fall on the hour.
+//! Scheduled backups: one in each interval. Intervals are counted from 1970 in UTC, so hourly
+//! backups fall on the hour.
 //!
 //! The schedule has no state except the backup folder. A backup is due while the folder has none
 //! from the current interval. So a restart changes nothing, and nodes that share a folder share the

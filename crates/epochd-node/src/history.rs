@@ -37,8 +37,8 @@ impl Node {
         let is_due = |state: &epochd_machine::State| {
             state.format() >= Format::THIRD && state.history().is_none()
         };
-        // Some builds read format 3 but do not know the history, and would stop at its first
-        // command. They are the ones that report no version.
+        // Wait until every peer reports a version. Builds that report none may read format 3
+        // without knowing the history, and would stop at the command that begins it.
         let all_can = || {
             self.consensus
                 .other_members()

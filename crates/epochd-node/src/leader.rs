@@ -17,8 +17,8 @@ use crate::node::Node;
 /// allowance for slow disks and links.
 const SERVE_WITHIN: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(100);
-/// The pause before the view is read again, because a change may be signalled just before the view
-/// shows it.
+/// After consensus signals a change, its view of the cluster is read at once, and again after this
+/// pause. The signal may come just before the view shows the change.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 const RETRY: Duration = Duration::from_millis(50);
 

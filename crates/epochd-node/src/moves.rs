@@ -15,7 +15,8 @@ use crate::node::Node;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// On the leader, records moves as they are proven. Never returns.
+/// On the leader, records each node's move once the node has been reached at its new peer address.
+/// Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     loop {
         clock::next_tick(CHECK_INTERVAL).await;
@@ -47,7 +48,8 @@ impl Node {
     }
 }
 
-/// The moves of members whose new addresses are free once these moves are made.
+/// Keeps only the moves that can be made together: those of members whose new addresses no other
+/// member would have afterwards.
 fn without_conflicts(
     mut moves: BTreeMap<NodeId, Addresses>,
     members: &BTreeMap<NodeId, Member>,

@@ -64,7 +64,7 @@ pub struct Node {
     pub traces: Traces,
     /// The queue of commands for the next log entry.
     pub proposer: Proposer,
-    /// Keeps a write from entering the log behind the removal of its credential.
+    /// Keeps a write from entering the log after the command that removes the write's credential.
     pub access_gate: AccessGate,
     /// Leadership checks for reads.
     pub reads: LeadershipChecks<()>,

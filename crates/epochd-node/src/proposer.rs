@@ -29,8 +29,10 @@ use crate::planted;
 /// How long commands that are not urgent wait for an urgent one before they start a batch anyway.
 const PATIENCE: Duration = Duration::from_millis(1);
 /// On slow disks or links, a batch waits for the previous batch's callers to send their next
-/// commands. Most do so at once, and would otherwise miss this batch and wait for two commits. The
-/// wait is at most a commit's time divided by this number, and within `RETURN_WITHIN`.
+/// commands. Most callers do so at once. Without the wait, they would just miss this batch, and
+/// have to wait for two commits. The wait lasts at most one commit's time divided by this number.
+/// It is capped at the upper bound of `RETURN_WITHIN`, and skipped if it would be below the lower
+/// bound.
 const RETURN_PART: u32 = 4;
 const RETURN_WITHIN: RangeInclusive<Duration> =
     Duration::from_micros(400)..=Duration::from_millis(20);
@@ -40,8 +42,8 @@ const RETURN_WITHIN: RangeInclusive<Duration> =
 pub enum Urgency {
     /// The command starts a batch at once.
     Now,
-    /// The command joins the next batch. Its caller will have to wait anyway, and a batch of its
-    /// own would delay the next command.
+    /// The command does not start a batch, but joins the next one. Its caller will have to wait
+    /// anyway, and a batch for this command alone would delay the next command.
     WithNext,
 }
 

@@ -50,8 +50,9 @@ impl Default for Denials {
 }
 
 impl Denials {
-    /// Logs a denial and keeps it. Of one principal's consecutive rate-limited calls, only the
-    /// first is kept, because they would push out all other denials.
+    /// Logs a denial, and keeps it in memory. If one principal is rate-limited several times in a
+    /// row, only the first of those denials is kept, because the rest would push out all other
+    /// denials.
     pub fn record(
         &self,
         principal: Option<&Principal>,

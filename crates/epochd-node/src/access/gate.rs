@@ -1,4 +1,4 @@
-//! Keeps a write from entering the log behind the removal of its credential.
+//! Keeps a write from entering the log after the command that removes the write's credential.
 //!
 //! A credential is checked against the applied state, which lags the proposer's queue. So while a removal
 //! is in that queue, other writes wait, and are checked afterwards.

@@ -18,12 +18,13 @@ use crate::node::Node;
 /// Clients keep retrying for longer than this.
 pub const COOL_DOWN: Duration = Duration::from_secs(5);
 /// The least time between two fetches for keepalives of live sessions. Fetches for unauthenticated
-/// callers do not count towards it, so they cannot delay a holder's new key.
+/// callers do not restart this cool-down, so those callers cannot delay the fetch of a key that a
+/// session's holder needs.
 const HOLDER_COOL_DOWN: Duration = Duration::from_secs(1);
-/// How long after a fetch's start an unauthenticated caller waits for it. After that, the caller is
-/// told to retry.
+/// How long an unauthenticated caller waits for a fetch, counted from the fetch's start. After
+/// that, the caller is told to retry.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
-/// How long after a fetch's start a session's holder waits for it.
+/// How long a session's holder waits for a fetch, counted from the fetch's start.
 const HOLDER_AWAITS_FOR: Duration = Duration::from_secs(5);
 /// The most unknown key ids that are remembered for one fetch. A caller with any further id is told
 /// to retry.
@@ -155,8 +156,8 @@ impl Node {
         let known = stored();
         let fetched = self.fetch_keys(issuer, BACKGROUND_FETCH_WITHIN).await?;
         if stored() != known {
-            // Discard this result: an operator has had the keys fetched meanwhile, perhaps to
-            // withdraw one.
+            // Discard this result. An operator's command has changed the stored keys during the
+            // fetch, perhaps to withdraw a key.
             return Ok(());
         }
         let keys = self

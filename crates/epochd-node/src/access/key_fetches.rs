@@ -28,9 +28,10 @@ pub(super) struct FetchState {
     pub(super) begun_for_holder: Option<Instant>,
     /// Cancelled when the running fetch ends.
     pub(super) running: Option<CancellationToken>,
-    /// Ids of keys and signatures that were presented since the latest fetch began.
+    /// The ids that the next fetch is to look for, from tokens that were refused since the latest
+    /// fetch began. Each identifies an unknown key, or a signature that did not verify.
     pub(super) wanted: BTreeSet<String>,
-    /// The ids that were presented before the last successful fetch began.
+    /// The ids that were in `wanted` when the last successful fetch began.
     pub(super) looked_for: BTreeSet<String>,
     /// The keys that fetches have added lately, and when.
     new_keys: BTreeMap<IssuerKey, Instant>,
@@ -38,8 +39,8 @@ pub(super) struct FetchState {
 }
 
 impl FetchState {
-    /// Adds recently seen keys back to the `fetched` ones. An issuer's replica or cache may lack a
-    /// new key for a while, and that must not count as withdrawing the key.
+    /// Adds recently seen keys back to the `fetched` ones. A fetch may reach a replica or cache of
+    /// the issuer that does not have a new key yet. That must not count as a withdrawal of the key.
     pub(super) fn with_new_keys(&mut self, known: &[IssuerKey], fetched: IssuerKeys) -> IssuerKeys {
         self.new_keys
             .retain(|key, added| known.contains(key) && added.elapsed() < REFRESH_INTERVAL);

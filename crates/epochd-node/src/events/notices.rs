@@ -58,8 +58,9 @@ enum Subscribed {
 }
 
 impl NoticeStreams {
-    /// Sends a notice to the session's subscribers. If a later notice implies this one
-    /// (`is_implied`), it is dropped when it would fill up a stream.
+    /// Sends a notice to the session's subscribers. `is_implied` means that a later notice implies
+    /// this one. In that case, this notice is not sent to a stream whose buffer is at least half
+    /// full.
     fn send(
         &mut self,
         session: SessionKey,
@@ -226,7 +227,7 @@ impl NoticeSubscription {
     }
 
     /// Tracks the losses of a session whose owner is not known yet, without sending them. If a loss
-    /// happens before [`Self::add`], then `add` ends the stream.
+    /// happens before [`Self::add`], then `add` closes the stream.
     pub fn claim(&self, session: &SessionId) {
         let mut streams = self.register(session);
         let entry = streams.sessions.entry((session.into(), self.stream));

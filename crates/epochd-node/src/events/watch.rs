@@ -31,8 +31,8 @@ const BATCH_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// A reader with more unread events than this must take turns with other such readers.
 const UNREAD_WITHOUT_TURN_MAX: usize = 64;
-/// If a node's readers together wake more often than this, each pauses between its reads. Many
-/// watches of a busy prefix would otherwise saturate the node.
+/// If the node's readers, taken together, wake more often than once in this interval, each of them
+/// pauses between its reads. Many watches of a busy prefix would otherwise saturate the node.
 const READ_INTERVAL: Duration = Duration::from_micros(50);
 
 /// What the ring keeps of a [`GrantEvent`].
@@ -52,7 +52,7 @@ pub struct WatchEvent {
     pub ended: Option<Epoch>,
     /// Why the grant in `ended` ended.
     pub cause: Option<Cause>,
-    /// The number of the task's attempt that replaced the ended grant's holder.
+    /// If a higher attempt of the holder's task ended the grant, the number of that attempt.
     pub replaced_by: Option<AttemptNumber>,
     /// See [`GrantEvent::who`].
     pub who: Option<Arc<(Holder, SessionId)>>,
@@ -134,8 +134,8 @@ impl Watches {
     pub fn publish(&self, index: u64, events: Vec<GrantEvent>) {
         let mut ring = self.ring();
         ring.applied = index;
-        // Reserve the full capacity once: growing would leave the smaller buffers resident, whereas
-        // pages that are never used take no memory.
+        // Reserve the full capacity at once. That costs nothing, because pages take no memory until
+        // they are used, whereas growing in steps would leave the outgrown buffers resident.
         let room = events_max() + 1 - ring.events.len();
         ring.events.reserve_exact(room);
         let latest = events.last().map(|event| event.cursor);

@@ -205,8 +205,8 @@ fn checkpoint_of(node: &Node, edge: &Edge) -> Checkpoint {
 
 fn sign(node: &Node, checkpoint: &Checkpoint) -> Result<Vouched> {
     let state = node.state.read();
-    // Prefer the older key for as long as it signs, because witnesses must be configured with a new
-    // key first.
+    // During a key rotation, keep using the older key for as long as it signs certificates, because
+    // witnesses accept a new key only after they were configured with it.
     let key = node.keys.signer(&state).or_else(|| node.keys.voter(&state));
     drop(state);
     let key = key.context("it has no signing key")?;

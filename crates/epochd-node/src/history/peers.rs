@@ -87,8 +87,8 @@ pub(super) async fn fetch(node: &Node) {
 enum Fetched {
     Some,
     None,
-    /// A peer has the leaves, but this node cannot store them. Callers should still be sent to
-    /// another node.
+    /// A peer has the leaves, but this node cannot store them. The leaves do not count as lost, so
+    /// clients that need them should still be sent to another node.
     Unwritable,
 }
 

@@ -1,9 +1,10 @@
 //! The periods in which a known rollback of the cluster's disks has erased history.
 //!
-//! After a rollback, the remaining history shows no hole, so without these periods it would
-//! confidently name wrong holders. Only the leader sees the proof of a rollback, but any node
-//! answers history queries, even after a restart. So pings spread the periods, and each node stores
-//! them. The periods only grow, so they need no consensus, and work at every format.
+//! After a rollback, the remaining history shows no gap. Without these periods, queries would name
+//! the wrong holders, with no warning. Only the leader sees the proof of a rollback, but any node
+//! answers history queries, even after a restart. So the periods are passed on in the answers to
+//! pings, and each node stores them. Periods are only ever added or extended, so they need no
+//! consensus, and work at every format.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

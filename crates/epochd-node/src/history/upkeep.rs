@@ -14,8 +14,8 @@ use crate::node::Node;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A clock step larger than this may be a mistake, so pruning does not trust it at once.
 const JUMP_MS: u64 = 60_000;
-/// How long pruning waits after a clock step, so that an operator can correct it. With a short age
-/// limit, it waits a thirtieth of that limit instead.
+/// How long pruning waits after a clock step, so that an operator can correct it. If a thirtieth of
+/// the history's age limit is shorter, pruning waits only that long.
 const STEADY_MS_MAX: u64 = 3_600_000;
 /// The disk space that the history leaves free, or half of the disk if that is less. The reserve
 /// matters because a node stops if its Raft log has no room.
@@ -74,8 +74,8 @@ pub(super) async fn tend(node: &Node) {
     }
 }
 
-/// The time that pruning uses. Pruning cannot be undone, so it trusts the time only after that has
-/// advanced in step with the boot clock for a while.
+/// The time that pruning uses. Pruning cannot be undone, so the wall time is trusted only after it
+/// has advanced in step with the boot clock for a while.
 #[derive(Default)]
 struct SteadyTime {
     /// When the machine booted, according to the last reading of the time.
@@ -97,8 +97,8 @@ impl SteadyTime {
 fn is_low_on_space(data_dir: &Path, was_low: bool) -> bool {
     Capacity::of(&data_dir.join(History::FOLDER)).is_some_and(|disk| {
         let reserve = RESERVE_BYTES.min(disk.total_bytes / 2);
-        // Once the disk is low, require a margin, so that pruning one segment does not clear the
-        // condition.
+        // If the disk was already low on space, require a quarter more free space, so that pruning
+        // a single segment does not clear the condition.
         disk.free_bytes < reserve + u64::from(was_low) * reserve / 4
     })
 }

@@ -12,8 +12,8 @@ use crate::node::Node;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// How many failures in a row are reported. A single failure may be just a race with another
-/// leader's checkpoint.
+/// A failure is reported only once this many have happened in a row. A single failure may be just a
+/// race with another leader's checkpoint.
 const REPORT_AFTER_FAILURES: u32 = 3;
 /// The size limit of a witness's answer. It has room for several post-quantum cosignatures.
 const ANSWER_BYTES_MAX: usize = 32 << 10;
@@ -69,8 +69,8 @@ pub(super) async fn run(node: &Node, number: usize, url: &Url) {
         let host = url.origin().ascii_serialization();
         let lasting = failure.filter(|_| failures >= REPORT_AFTER_FAILURES);
         let is_forked = lasting.as_ref().is_some_and(anyhow::Error::is::<Forked>);
-        // Confirm the leadership first, because a deposed leader may merely lack its successor's
-        // entries.
+        // Confirm the leadership before recording a fork. A deposed leader may disagree with the
+        // witness only because it lacks its successor's entries.
         if is_forked && !is_fork_recorded && node.reads.confirm().await.is_ok() {
             // A witness does not say where the logs diverge, so mark the whole history as
             // unreliable.
@@ -87,7 +87,7 @@ pub(super) async fn run(node: &Node, number: usize, url: &Url) {
 }
 
 impl Witness<'_> {
-    /// Has the witness cosign a checkpoint, and returns its signature lines.
+    /// Asks the witness to cosign a checkpoint, and returns the witness's signature lines.
     async fn cosign(&mut self, signed: &Signed) -> Result<String> {
         let (mut status, mut answer) = self.submit(signed).await?;
         if status == StatusCode::CONFLICT {
@@ -161,7 +161,8 @@ impl Witness<'_> {
             .timeout(ANSWER_WITHIN)
             .redirect(redirect::Policy::none());
         if self.url.scheme() == "http" {
-            // Load no CAs, or building the client would fail on a system that has none.
+            // Plain HTTP needs no CAs. Do not load the system's CAs, because building the client
+            // would then fail on a system that has none.
             builder = builder.tls_certs_only([]);
         }
         // Building the client blocks, because it reads the system's CAs.

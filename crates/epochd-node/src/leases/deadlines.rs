@@ -20,14 +20,15 @@ use std::time::Duration;
 
 use super::pieces::discard;
 
-/// The most keys whose ends are being proposed at one time. They fit into one batch.
+/// The most keys that one tick returns as due. The commands for that many keys fit into one batch.
 pub(crate) const DUE_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy)]
 struct KeyDeadline {
     /// The deadline, less the sum of all pauses.
     at: Duration,
-    /// Whether the key's end has been proposed. A proposal cannot be withdrawn.
+    /// Whether the command that ends this session, wait or delay has been proposed. A proposal
+    /// cannot be withdrawn.
     ending: bool,
 }
 
@@ -74,7 +75,7 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         Some((deadline.at + self.paused, deadline.ending))
     }
 
-    /// Whether the key's end has been proposed.
+    /// Whether the command that ends this key's session, wait or delay has been proposed.
     pub(crate) fn is_ending(&self, key: &K) -> bool {
         self.all.get(key).is_some_and(|deadline| deadline.ending)
     }
@@ -141,9 +142,9 @@ impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
         (due, paused)
     }
 
-    /// Records the result of proposing these keys' ends. If they took effect, the keys are removed,
-    /// unless they have a new deadline by now. If not, they are due again at once, and stay marked
-    /// as ending, because the proposal may still take effect.
+    /// Records the result of proposing the commands for these due keys. If the commands took
+    /// effect, the keys are removed, unless they have a new deadline by now. Otherwise the keys are
+    /// due again at once, and stay marked as ending, because the proposal may still take effect.
     pub(crate) fn settle(&mut self, keys: &[K], took_effect: bool) {
         self.is_unsettled = false;
         for key in keys {

@@ -54,7 +54,7 @@ pub(crate) async fn run(
         tokio::select! {
             biased;
             _ = queue.recv_many(&mut batch, 1) => {}
-            // A new leader sends its first update at once, because it may not last.
+            // A new leader sends its first update at once, because its leadership may be short.
             _ = serving.changed() => {}
             () = clock::next_tick(IDLE) => {}
         }
@@ -81,8 +81,8 @@ pub(crate) async fn run(
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
             if queue.len() <= 1 {
-                // The pause did not gather a batch, so it only slows a lone caller down. Reset the
-                // pacer.
+                // At most one keepalive arrived during the pause, so pausing only slows a lone
+                // caller down. Reset the pacer.
                 pacer = Pacer::default();
             }
         }

@@ -1,14 +1,15 @@
 //! When each lock delay ends. A lock delay keeps a scope from being granted for a while after its
 //! holder has lost it, so that the holder's last writes can drain at a resource without a guard.
 //!
-//! **Invariant: the end that a node knows is never earlier than the true one.** Otherwise the next
-//! holder could start while the last one still writes. A node can learn an end in three ways, and
-//! each errs on the late side: it counts from when it applies the delay's start; or a leader
-//! reports the time left; or it becomes leader without either, and starts the delay over.
+//! **Invariant: the end time that a node has for a delay is never earlier than the true one.**
+//! Otherwise the next holder could start while the previous holder still writes. A node gets an end
+//! time in one of three ways, and each errs on the late side. It counts from when it applies the
+//! entry that starts the delay. Or a leader tells it how much time is left. Or, if it becomes
+//! leader without either, it starts the delay over.
 //!
-//! Every node tracks the ends, so that an election does not start each delay over. Only the leader
-//! proposes them. A delay is identified by its scope and the lost epoch, so that an old timer
-//! cannot end a later delay of the same scope.
+//! Every node tracks the end times, so that an election does not start each delay over. Only the
+//! leader proposes the command that ends a delay. A delay is identified by its scope and the lost
+//! epoch, so that an old timer cannot end a later delay of the same scope.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -26,10 +27,11 @@ pub(crate) type DelayId = (Scope, Epoch);
 /// The lock delays that one node knows.
 #[derive(Debug, Default)]
 pub(crate) struct LockDelays {
-    /// The lost epoch and the end of each delay whose start this process knows. The end is never
-    /// earlier than the true one.
+    /// For each delay that this process can time, the lost epoch and the end time. The end time is
+    /// never earlier than the true one.
     until: BTreeMap<Scope, (Epoch, Duration)>,
-    /// The last scope whose delay a leader has reported to this process.
+    /// The leader reports its delays in pieces, ordered by scope. This is the last scope that this
+    /// process has received.
     reported_to: Option<Scope>,
     /// Whether `until` has been complete at some point, with an entry for every delay.
     is_whole: bool,
@@ -79,8 +81,8 @@ impl LockDelays {
         self.forget_ended(after, delays);
     }
 
-    /// Forgets delays in the range of this `piece` that the state no longer has. They ended in a
-    /// part of the log that this node has skipped.
+    /// Forgets the delays that sort into the range of `piece` but are missing from it, and so from
+    /// the state. They ended in a part of the log that this node has skipped.
     fn forget_ended(&mut self, after: &str, piece: &[(Scope, Epoch, LockDelay)]) {
         let last = piece.last().map(|(scope, ..)| scope);
         let is_running = |scope: &Scope| {
@@ -171,15 +173,15 @@ impl LockDelays {
         }
     }
 
-    /// Records the ends of delays as the leader reports them. The delays may have begun before this
-    /// process started.
+    /// Records the end times of delays, as the leader reports them. The delays may have begun
+    /// before this process started.
     pub(crate) fn record_ends(&mut self, ends: Vec<(Scope, Epoch, Duration)>) {
         for (scope, epoch, until) in ends {
             let (known_epoch, known_until) = self.until.entry(scope).or_insert((epoch, until));
             // If the epochs differ, the report is about another delay, which this node will learn
             // of from the log.
             if *known_epoch == epoch {
-                // Neither end is earlier than the true one, so the earlier of the two is more
+                // Neither end time is earlier than the true one, so the earlier of the two is more
                 // accurate.
                 *known_until = until.min(*known_until);
             }

@@ -12,8 +12,8 @@ use epochd_consensus::clock;
 
 use crate::bounds;
 
-/// The rows in one piece of work, or one message. Tiny in tests, so that the simulation needs
-/// several.
+/// The rows in one piece of work, or one message. The number is tiny in tests, so that even the
+/// simulation's small states need several pieces.
 pub(crate) fn piece_rows() -> usize {
     if bounds::are_tiny() { 2 } else { 4_096 }
 }

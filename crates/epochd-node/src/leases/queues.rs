@@ -56,8 +56,8 @@ pub struct Queues {
     /// When each wait or unclaimed grant without an attached call is given up.
     pub(crate) abandoned: Deadlines<WaitId>,
     callers: BTreeMap<WaitId, Callers>,
-    /// For each session that had unclaimed grants, the log index up to which it knows all its
-    /// grants.
+    /// For each session that had unclaimed grants, a log index. The session has shown that it knows
+    /// of all its grants up to that index.
     claimed: BTreeMap<SessionKey, u64>,
 }
 

@@ -82,7 +82,8 @@ impl Leases {
     ///
     /// The session gets its full TTL plus a second, so that its holder can find this leader. But
     /// frequent elections must not keep a dead holder's session alive, so the lease ends at most
-    /// one and a half TTLs after its last renewal. Both bounds honour every acknowledged keepalive.
+    /// one and a half TTLs after its last renewal. With either bound, the lease lasts at least one
+    /// TTL after every acknowledged keepalive.
     pub(crate) fn load(&mut self, session: SessionKey, ttl: Ttl, renewed: Option<Duration>) {
         let begun = self.begun;
         let ttl = ttl_of(ttl);
@@ -356,7 +357,7 @@ mod tests {
         assert_eq!(renew(&mut leases, marked(12_100, Some(1))), stalled);
         leases.opened(SESSION, ms(12_200));
         assert_eq!(renew(&mut leases, marked(12_200, None)), Ok(()));
-        // The new process restarts its marks.
+        // The restarted worker counts its progress marks from the beginning again.
         assert_eq!(renew(&mut leases, marked(14_200, Some(1))), Ok(()));
         assert_eq!(renew(&mut leases, marked(14_300, Some(1))), stalled);
     }

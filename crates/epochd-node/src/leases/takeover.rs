@@ -157,7 +157,8 @@ impl Takeover {
             }
             let last_renewal = recovered_times.get(&key).copied();
             leases.load(key, session.ttl, last_renewal);
-            // An unknown renewal can be no later than this leadership's beginning.
+            // If the last renewal is unknown, use this leadership's beginning: the renewal cannot
+            // have been later.
             renewed.push((key, last_renewal.unwrap_or(self.begun)));
         }
         renewals.fill_own(self.leadership, &renewed, last.is_none());

@@ -1,11 +1,11 @@
 //! The task that drives the timers. It passes them the events of applied entries, and on the leader
 //! proposes the end of each session, wait and lock delay that is due.
 //!
-//! **Invariant: an end takes effect only under the leadership whose timer ran out.** Only that
-//! leadership knows which keepalives it has acknowledged, and which callers are attached. If a
-//! later leadership of this node could write the proposal, it might expire a session that was
-//! renewed in between. So ends bypass the proposer's queue, in a batch that names its leadership
-//! and is void under another.
+//! **Invariant: a timer's command takes effect only under the leadership whose timer ran out.**
+//! Only that leadership knows which keepalives it has acknowledged, and which callers are attached.
+//! If a later leadership of this node could write the command, it might expire a session that was
+//! renewed in between. So these commands bypass the proposer's queue, in a batch that names its
+//! leadership and has no effect under another.
 //!
 //! A timer never changes the state itself: a session lives until its expiry is applied.
 
@@ -113,8 +113,9 @@ fn needs_sweep(node: &Node) -> bool {
     due_ms.is_some_and(is_late) || node.state.read().needs_sweep()
 }
 
-/// Ends the grants and waits of sessions that have ended, one log entry at a time. An entry ends
-/// only a bounded number of them, so a large session ends at once, but its rows are removed later.
+/// Removes the grants and waits of sessions that have ended, one log entry at a time. An entry
+/// removes only a bounded number of them. So a large session ends at once, but its rows are removed
+/// later.
 async fn sweep(node: &Node, leadership: Leadership) {
     while node.serving() == Some(leadership) && needs_sweep(node) {
         let begun = clock::boot();
@@ -208,7 +209,8 @@ fn give_up(node: &Node, wait: &WaitId, has_history: bool) -> Option<Command> {
     }))
 }
 
-/// Proposes the ends in a batch of their own. If that fails, the next tick tries again.
+/// Proposes the commands for the timers that are `due`, in a batch of their own. If that fails, the
+/// next tick tries again.
 async fn propose_ends(node: Arc<Node>, leadership: Leadership, due: DueTimers) {
     let commands = due.commands(&node);
     let took_effect =

@@ -27,8 +27,8 @@ pub(super) fn summary(
     })
 }
 
-/// The seconds that a token has left, if it is due for renewal. An expired token is not due, or a
-/// token that was meant to lapse would mark the cluster as degraded for good.
+/// The seconds that a token has left, if it is due for renewal. An expired token does not count as
+/// due. Otherwise a token that was meant to lapse would mark the cluster as degraded for good.
 fn left_s_if_due(token: &Token, now_ms: u64) -> Option<u64> {
     let expires_ms = token.expires_ms?.get();
     let left_s = expires_ms.checked_sub(now_ms)? / 1_000;
@@ -36,8 +36,9 @@ fn left_s_if_due(token: &Token, now_ms: u64) -> Option<u64> {
     health::is_due_for_renewal(left_s, lifetime_s).then_some(left_s)
 }
 
-/// Whether `new` replaces `old`: it was added in the second half of `old`'s life, and outlives it.
-/// A token of the same principal that was added earlier more likely belongs to another host.
+/// Whether `new` is the replacement for `old`: it was added in the second half of `old`'s life, and
+/// outlives `old`. If the principal got `new` earlier than that, the token more likely belongs to
+/// another host.
 fn succeeds(new: &Token, old: &Token) -> bool {
     old.expires_ms.is_some_and(|end_ms| {
         new.created_ms >= old.created_ms.midpoint(end_ms.get()) && !new.has_expired(end_ms.get())

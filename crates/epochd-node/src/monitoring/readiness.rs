@@ -75,8 +75,8 @@ impl Unready {
             Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority | Self::Removed => {
                 Reason::NoLeader
             }
-            // `NoQuorum`, because no quorum can count on such a node. `NotReady` would make
-            // `/readyz` answer 412.
+            // Report `NoQuorum`, because such a node cannot be relied on as part of a quorum. With
+            // `NotReady`, `/readyz` would answer 412.
             Self::Behind | Self::Unlinked(_) | Self::Learner(_) => Reason::NoQuorum,
             Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,

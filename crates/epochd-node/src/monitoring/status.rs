@@ -27,8 +27,8 @@ impl Node {
         let view = self.consensus.view_now();
         let unready = self.readiness().err();
         let now_ms = self.now_ms();
-        // Release the state's lock before taking it again: with an apply queued between
-        // two read locks, the node would deadlock.
+        // Release each read lock on the state before taking the next. If an apply began to wait for
+        // the write lock between two nested read locks, the node would deadlock.
         let format = self.state.read().format();
         let tasks_percent = self.state.read().remembered_tasks() * 100 / epochd_machine::TASKS_MAX;
         let records_near_limit = record_room::near_limit(&self.state.read(), caller);
@@ -113,8 +113,9 @@ impl Node {
         nodes.collect()
     }
 
-    /// The voters that have no key in the trust bundle. Voters and keys are read under one lock,
-    /// because a promotion endorses the key before the node votes.
+    /// The voters that have no key in the trust bundle. Voters and keys are read under one lock. A
+    /// promotion endorses the node's key and then makes it a voter, so separate reads could see the
+    /// new voter without its key.
     fn voters_without_keys(&self) -> Vec<NodeId> {
         let state = self.state.read();
         if state.bundle().is_none() {

@@ -27,9 +27,9 @@ pub(super) const BATCH_WEIGHT_MAX: usize = 4_096;
 /// The most scopes that one connection normally adds to an entry. A larger share would hardly raise
 /// its throughput.
 const USUAL_PART: usize = 128;
-/// A busy connection's base share of an entry, in scopes, while a quiet connection writes. This
-/// many take about as long as an entry's fixed cost. A connection counts as busy if it has more
-/// commands waiting than this.
+/// A busy connection's base share of an entry, in scopes, while a quiet connection writes.
+/// Processing this many scopes takes about as long as an entry's fixed overhead. A connection
+/// counts as busy if it has more commands waiting than this.
 const SMALL_PART: usize = 8;
 /// How long a connection still counts as busy after its backlog is gone, and how long shares stay
 /// small after a quiet connection has written.
@@ -40,8 +40,8 @@ const BACKLOG_ENTRIES: usize = 64;
 /// Roughly how many microseconds one command adds to its entry's time. On slow disks or links, each
 /// connection's share grows by the number of commands that take as long as one commit.
 const COMMAND_US: u128 = 100;
-/// This much of a measured commit time is not blamed on disks or links. It may be time spent
-/// waiting for a CPU, which a busy connection causes itself.
+/// This much of a measured commit time is not attributed to slow disks or links. It may be time
+/// spent waiting for a CPU, and a busy connection causes such waiting itself.
 const SCHEDULING: Duration = Duration::from_millis(3);
 
 /// Where a command comes from. Sources take turns to fill an entry.
@@ -193,8 +193,8 @@ impl<C> Turns<C> {
         batch
     }
 
-    /// Each connection's share of the next entry. While quiet connections write, a busy one gets
-    /// about as much as all of them together.
+    /// Each connection's share of the next entry. While quiet connections write, a busy connection
+    /// gets about as much as all the quiet ones together.
     fn part(&mut self, now: Instant, commit_time: Duration) -> usize {
         let is_recent = |at: Instant| now.duration_since(at) < REMEMBERED_FOR;
         self.busy.retain(|_, at| is_recent(*at));

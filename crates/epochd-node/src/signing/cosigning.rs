@@ -176,7 +176,7 @@ fn check_clock(node: &Node, issued_at_s: u64) -> Result<(), Status> {
     Ok(())
 }
 
-/// Whether the claims are those of an epoch that a revocation has just used up.
+/// Whether the claims name an epoch that a recent revoke has issued, and that nobody holds.
 fn is_revoked(node: &Node, claims: &Claims) -> bool {
     let index = claims.position().index;
     claims.grant().is_none()

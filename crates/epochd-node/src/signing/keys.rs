@@ -97,7 +97,7 @@ impl Keys {
         self.newest(state, |key| key.since_s <= now_s)
     }
 
-    /// The key that signs the next bundle: this node's newest in the current bundle.
+    /// The key that signs the next bundle: this node's newest key in the current bundle.
     pub(crate) fn voter(&self, state: &State) -> Option<Arc<SigningKey>> {
         self.newest(state, |_key| true)
     }

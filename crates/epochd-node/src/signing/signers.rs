@@ -1,8 +1,9 @@
 //! Which keys really sign certificates.
 //!
-//! Once the root key has added a key for a node that lost its own, the state looks as it does after
-//! a rotation: the old key seems to sign until the new one is old enough. Only that node's report
-//! shows otherwise. Without it, an operator could retire or remove the last real signer.
+//! If a node has lost its key, the root key can add a new one for it. The state then looks as it
+//! does after an ordinary rotation: the old key seems to sign until the new key is old enough. Only
+//! the node's own report shows that the old key is lost. Without that report, an operator could
+//! retire or remove the last key that really signs.
 
 use epochd_machine::{KeyStatus, SigningKeyInfo};
 
@@ -34,8 +35,8 @@ impl Node {
     /// Whether a key that should sign has been lost by its node. `None` if only that node can tell,
     /// and it has not reported yet.
     fn is_lost(&self, key: &SigningKeyInfo, all: &[SigningKeyInfo]) -> Option<bool> {
-        // Trust a node's report only if the key has a successor. Otherwise the key may simply have
-        // begun to sign since that report.
+        // A node's report that it cannot sign proves a lost key only if a newer key is waiting to
+        // take over. Otherwise the key may simply have begun to sign since that report.
         let is_successor =
             |next: &SigningKeyInfo| next.node == key.node && next.status == KeyStatus::Aging;
         if key.status != KeyStatus::Signing || !all.iter().any(is_successor) {

@@ -46,7 +46,8 @@ pub(crate) async fn run(node: Arc<Node>) {
             Ok(Some(offer)) => offer_key(&node, offer).await,
             other => other.map(drop),
         };
-        // A leader renews the bundle even if its own keys fail. Otherwise retired keys stay trusted.
+        // A leader renews the bundle even if the work on its own keys has failed. Otherwise retired
+        // keys would stay trusted.
         let maintained = maintain_bundle(&node).await;
         let why = offered
             .and(maintained)
@@ -77,7 +78,8 @@ async fn maintain_bundle(node: &Arc<Node>) -> Result<()> {
             let _applied = node.commit(leadership, Vec::new()).await?;
         }
     }
-    // A new node's key waits for its promotion, not for the root key.
+    // Only a voter's unendorsed key needs the root key. A new node's key is endorsed when the node
+    // is promoted.
     let is_voter = node.consensus.view_now().voters.contains(node.id);
     let state = node.state.read();
     let unendorsed = state

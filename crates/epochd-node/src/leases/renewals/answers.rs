@@ -5,8 +5,8 @@
 //! If the answers prove nothing, the result is empty, and every session gets a full TTL.
 //!
 //! Each acknowledged renewal was stored by a majority, which shares a node with the majority that
-//! answers. That node still has the renewal, has received a whole table since, or has forgotten it
-//! in a restart. In the last case, the renewal is no later than that restart.
+//! answers. That node either still has the renewal, or has since received a whole table, or has
+//! forgotten the renewal in a restart. In the last case, the renewal is no later than that restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,8 +38,9 @@ pub(super) struct RecoveryAnswer {
 }
 
 impl RecoveryAnswer {
-    /// Whether the node has the renewals of `last`. A later membership of the same leader counts
-    /// too: that leader may have sent renewals under a membership that it never committed.
+    /// Whether the node has the renewals from the source `last`. Renewals from the same leadership
+    /// under a later membership count too, because that leader may have sent them under a
+    /// membership that it never committed.
     pub(super) fn is_informed(&self, last: RenewalSource) -> bool {
         self.source
             .is_some_and(|source| source.leadership == last.leadership && source >= last)
@@ -72,7 +73,8 @@ pub(super) fn last_renewed(
     };
     let spans = informed().filter_map(|answer| answer.complete);
     let forgotten_until = restart.and_then(|restart| forgotten_until(restart, spans));
-    // Nobody could renew without a leader, so that time does not count against a session.
+    // The time without a leader does not count against a session, because nobody could renew during
+    // it.
     let leaderless = now.saturating_sub(source_alive).saturating_sub(SILENCE_MAX);
 
     let mut renewed = BTreeMap::new();
@@ -88,8 +90,9 @@ pub(super) fn last_renewed(
 /// The answers do not add up to a majority of the voters.
 struct TooFewAnswers;
 
-/// Forms a majority with as few restarted nodes as possible, earliest restart first. Returns the
-/// latest restart in it, or `None` if it needs no restarted node.
+/// Picks a majority from the answers. It uses as few restarted nodes as possible, and prefers those
+/// that restarted earliest. Returns the latest restart time among the picked nodes, or `None` if
+/// the majority needs no restarted node.
 fn latest_restart_in_majority(
     answers: &[RecoveryAnswer],
     is_majority: impl Fn(&BTreeSet<NodeId>) -> bool,
@@ -112,7 +115,8 @@ fn latest_restart_in_majority(
     Ok(latest)
 }
 
-/// The latest time of a renewal that a `restart` may have erased; `None` if it erased none.
+/// An upper bound on the times of the renewals that were lost when a node restarted at `restart`.
+/// `None` if no renewal was lost.
 ///
 /// A node whose complete span reaches beyond the restart still has the renewals that the restarted
 /// node forgot, except for updates from before that span.

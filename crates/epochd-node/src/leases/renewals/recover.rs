@@ -3,9 +3,10 @@
 //!
 //! **Invariant: a session's time is computed from all informed answers, or not at all.** An answer
 //! is informed if it has the last leader's renewals. A session's latest renewal may be in just one
-//! of them, so the others alone could expire it early. Large tables come in pages. The answers'
-//! pages are read in step, and a session is computed only once every answer's pages cover it. If a
-//! page cannot be fetched, the recovery is given up, and the remaining sessions get a full TTL.
+//! of those answers, so using only the others could expire the session early. Large tables come in
+//! pages. The answers' pages are read in step, and a session is computed only once every answer's
+//! pages cover it. If a page cannot be fetched, the recovery is given up, and the remaining
+//! sessions get a full TTL.
 //!
 //! Every wait here is bounded: a failed recovery only lets dead sessions live longer, but the
 //! cluster serves nobody until the first pages are in.
@@ -32,8 +33,8 @@ use super::sequence::CompleteSpan;
 use super::source::{RenewalSource, RenewalTimes};
 use crate::node::Node;
 
-/// How long a new leader waits for more answers if it has a majority's, but some of those lack the
-/// last leader's renewals.
+/// How much longer a new leader waits for answers if a majority has answered, but some of those
+/// answers lack the last leader's renewals.
 const STRAGGLERS_WITHIN: Duration = Duration::from_millis(300);
 
 /// How many times one peer is asked. After an outage, the first call can fail on what is left of
@@ -123,8 +124,8 @@ impl RenewalRecovery {
         })
     }
 
-    /// Collects answers until those that pass the given test are a majority, or until no more can
-    /// come.
+    /// Collects answers until a majority of the voters has given answers that pass the given test,
+    /// or until no more answers can come.
     async fn gather(
         &mut self,
         node: &Arc<Node>,
@@ -164,8 +165,8 @@ async fn first_answer(
     let answer = lease_client(node, peer, address)?.recall(request).await?;
     let answer = answer.into_inner();
     let now = clock::boot();
-    // Count from when the request was sent, so that network delay shrinks the span instead of
-    // widening it.
+    // Compute the end of the complete span from the time when the request was sent, so that network
+    // delay shrinks the span instead of widening it.
     let until = answer
         .complete_until_ago_ms
         .and_then(|ago_ms| asked.checked_sub(Duration::from_millis(ago_ms)));

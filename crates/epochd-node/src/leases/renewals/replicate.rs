@@ -114,7 +114,8 @@ impl PeerUpdate {
         );
         let mut response = match sending.await {
             // A peer whose version lacks this service counts towards the majority. That is safe,
-            // because it cannot be part of a recovery's majority either.
+            // because that peer cannot answer a new leader's recovery either, and so never counts
+            // towards the recovery's majority.
             Err(status) if status.code() == Code::Unimplemented => return Ok(peer),
             response => response?,
         };

@@ -9,8 +9,8 @@
 //! A skipped number shows a gap, so the span begins after the last gap. The span's end is harder to
 //! know: the latest update may have been delayed, and others may have been sent since. But if the
 //! leader began update `n` after it had this follower's answer to `n - 1`, then all later updates
-//! began after `n - 1` arrived here. That arrival ends the span, and needs no clock but the
-//! follower's.
+//! began after `n - 1` arrived here. So the arrival time of `n - 1` is the span's end, and only the
+//! follower's clock is needed to measure it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

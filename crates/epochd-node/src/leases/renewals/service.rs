@@ -1,9 +1,9 @@
 //! The follower's side: stores the leader's updates, and answers a new leader's recovery.
 //!
-//! **Invariant: a node stores nothing from a leader older than its vote on disk.** The table
-//! refuses deposed leaders too, but it forgets them in a restart. A late update could then make the
-//! node look as if it had never restarted, and hide the fact that it has lost a later leader's
-//! renewals.
+//! **Invariant: a node stores nothing from a leadership that is older than the vote on the node's
+//! disk.** The renewal table refuses deposed leaders too, but a restart erases its memory of them.
+//! A late update from a deposed leader could then make the node look as if it had never restarted,
+//! and hide the fact that it has lost a later leader's renewals.
 //!
 //! An update is stored in the table before the answer is sent, because the leader counts each
 //! answer toward the majority that lets it acknowledge keepalives.
@@ -69,8 +69,8 @@ impl RenewalServer {
         let source = source.map(|source| source_of(&source));
         let source = source.filter(|source| source.leadership.node == from);
         let source = source.ok_or(SourceRefusal::NotTheCaller)?;
-        // A newer leader is accepted even before this node follows it. A node follows no leader
-        // during the quiet second after its start, and the leader may fail within that second.
+        // Accept a newer leader even before this node follows it. For a second after its start, a
+        // node follows no leader, and the leader may fail within that second.
         if self.0.consensus.view_now().voted > source.leadership {
             return Err(SourceRefusal::OlderThanVote.into());
         }

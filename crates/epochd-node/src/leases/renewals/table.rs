@@ -48,9 +48,9 @@ pub(super) enum UpdateResult {
 /// How much of the whole table a node has received in pieces.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Filling {
-    /// The number of the update that announced the pieces. It identifies stale pieces: one that the
-    /// leader read for an earlier process of this node has another number, and may lack later
-    /// renewals.
+    /// The number of the update that announced the pieces. It serves to reject stale pieces. A
+    /// piece that the leader prepared before this node restarted carries another number, and may
+    /// lack later renewals.
     pub(super) begun_by: u64,
     /// The last session received.
     pub(super) after: Option<SessionKey>,
@@ -113,8 +113,9 @@ impl RenewalTable {
     /// The latest of the `earlier` leaderships that may have served. They are ordered latest first.
     ///
     /// The winner of a contested election can be deposed before it serves, and its first batch can
-    /// still commit later. For its own leaderships, this process knows which have served, because a
-    /// leadership that serves becomes the table's source.
+    /// still commit later. So a leadership in the log may never have served. This process can tell
+    /// only for the leaderships that it won itself: each of them became the table's source if it
+    /// served.
     pub(super) fn last_to_serve(&self, earlier: &[Leadership]) -> Option<Leadership> {
         earlier.iter().copied().find(|&leadership| {
             let is_own = self
@@ -264,9 +265,10 @@ impl RenewalTable {
         free(self.previous.take());
     }
 
-    /// Estimates when the source was last alive. An update may be delayed, for example while this
-    /// process is paused, so its arrival proves nothing. Delay is measured against the previous
-    /// timely update, because clocks drift.
+    /// Estimates when the source was last alive. An update's arrival time does not show that,
+    /// because the update may have been delayed, for example while this process was paused. So the
+    /// delay is subtracted. It is measured against the latest update that was not delayed, because
+    /// the two clocks drift apart over longer times.
     fn track_source(&mut self, transit: Transit) {
         let timely = *self.timely.get_or_insert(transit);
         let Some(between_sends) = transit.sent.checked_sub(timely.sent) else {

@@ -158,7 +158,7 @@ fn beside_a_restarted_node(informed: RecoveryAnswer) -> Duration {
 fn a_restart_renews_nothing_if_a_follower_has_every_update_from_before_it() {
     for (updates, renewed) in [
         ([(2, 1_200), (3, 1_400), (4, 1_500)], 1_000),
-        // Update 5 may have been sent before the restart.
+        // The follower cannot rule out that an update 5 was sent before the restart.
         ([(2, 1_100), (3, 1_200), (4, 1_500)], 1_300),
         // Update 2 is missing.
         ([(3, 1_200), (4, 1_400), (5, 1_500)], 1_200),
@@ -211,7 +211,8 @@ fn a_node_passes_over_its_own_leaderships_that_never_served() {
     assert_eq!(renewals.last_to_serve(&led), Some(first));
     assert_eq!(renewals.last_to_serve(&led[..2]), None);
     assert_eq!(after_restart(5), Some(first));
-    // A restarted process cannot know whether its predecessor or another node has served.
+    // A restarted process cannot know which leaderships have served, neither this node's from
+    // before the restart nor another node's.
     assert_eq!(after_restart(7), Some(next(5)));
     let other = elected(stored_at(20), Leadership { term: 4, node: 1 });
     assert_eq!(other.last_to_serve(&led), Some(next(7)));
