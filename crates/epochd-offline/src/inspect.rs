@@ -156,7 +156,8 @@ fn inspect_snapshots(
     let files = snapshot::files(&RealFs, &folder.join("snapshots"));
     let files = report.check(files.context("the snapshots cannot be listed"));
     for path in files.unwrap_or_default() {
-        // Verify the hash first, because that distinguishes damage from a row of a newer version.
+        // Verify the hash before loading. Otherwise a row that only a newer version can read could
+        // not be told apart from corruption.
         let verified = snapshot::verify(&RealFs, &path);
         let loaded = verified.and_then(|meta| {
             let path = path.clone();
@@ -204,7 +205,8 @@ fn inspect_state_cache(
         Ok(None) => {}
         Err(why) => {
             let what = format!("{} cannot be used by the next start", original.display());
-            // What a crash can leave behind is not damage.
+            // A state cache that is unusable because of a crash gets a note, and does not count as
+            // damage.
             let by_crash = matches!(
                 why,
                 Unusable::Marked | Unusable::Table(TableError::NoBase(_))

@@ -125,8 +125,9 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         // The new time must also be later than the start of every earlier incarnation that is known
         // here.
         now_ms: now_ms.max(begun_ms),
-        // Start at an index of at least the time in milliseconds. No earlier log position repeats
-        // then, because no incarnation wrote an entry every millisecond.
+        // Start the log at an index that is at least the time in milliseconds. That is above every
+        // index of the earlier incarnations, because none of them wrote as much as one entry per
+        // millisecond.
         index: meta.index.saturating_add(1).max(begun_ms),
     };
     let (mut restored, logged) = state.restored(&start)?;
@@ -189,7 +190,8 @@ fn read_root_key(path: &Path) -> anyhow::Result<RootKey> {
 }
 
 /// Refuses flags that would set the cluster's time so far ahead that it grants nothing
-/// (`CLOCK_POISONED`). That time never goes back, and the root key would remember the incarnation.
+/// (`CLOCK_POISONED`). That could not be undone: the cluster's time never goes back, and the root
+/// key's file would record the incarnation, so that every later one must be higher.
 fn check_not_ahead(args: &RestoreArgs, known_ms: u64) -> anyhow::Result<()> {
     let limit_ms = known_ms.saturating_add(AHEAD_MS_MAX);
     let times = [

@@ -45,7 +45,7 @@ pub(super) struct PlannedOperator {
 }
 
 impl OperatorArgs {
-    /// Checks the flags against the backup, so that a mistake costs no incarnation.
+    /// Checks the flags against the backup, so that a mistake does not use up an incarnation.
     pub(super) fn plan(
         &self,
         backup: &State,
