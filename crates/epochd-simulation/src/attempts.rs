@@ -1,4 +1,5 @@
-//! What the job queue's attempts saw, and the checks of P7 and of their leases.
+//! What the job queue's attempts saw, and the checks of their leases and of promise P7 (the newest
+//! attempt wins).
 
 use epoch_core::{SessionHash, TaskAttempt};
 use epoch_lab::{
@@ -19,7 +20,8 @@ pub(crate) struct Attempts {
     /// after its session was closed.
     pub(crate) ends: Vec<(TaskAttempt, SessionHash, Millis)>,
     answered: Vec<AttemptSuccess>,
-    /// The opens and grants again, with their log indexes as the times.
+    /// A second copy of the answered opens and grants, in which each call's log index replaces its
+    /// times.
     logged: Vec<AttemptSuccess>,
 }
 
@@ -33,8 +35,9 @@ impl Attempts {
         self.answered.push(success);
     }
 
-    /// Checks that a higher attempt ends the lower attempts and gets them refused, and that nothing
-    /// else ends or refuses an attempt.
+    /// Checks that once a higher attempt begins, the lower attempts' sessions end and their opens
+    /// are refused. Also checks that no attempt is refused, or loses its session early, for any
+    /// other reason.
     pub(crate) fn check(&self, ttl: Millis) -> Result<(), String> {
         let replacements = Replacements::of(self.opens.iter().cloned());
         let is_newest = |attempt: &TaskAttempt, at: Millis| {

@@ -175,7 +175,8 @@ impl Caller {
                     holder: tenant,
                     ttl: Some(duration::from_ms(self.ttl)),
                     open_id: Some(open_id.to_string()),
-                    // Tenants report no progress, so every fourth session stalls.
+                    // Every fourth session gets a stall limit. It will stall, because tenants
+                    // report no progress.
                     stall_limit: (open_id.0.as_u128() % 4 == 3).then(|| duration::from_ms(1_000)),
                     holder_key: has_key.then(|| URL_SAFE_NO_PAD.encode([1; 32])),
                     ..v1::OpenRequest::default()

@@ -116,7 +116,7 @@ pub(crate) struct NodeMachine {
     keys: TempDir,
     pub(crate) disk: SimFs,
     pub(crate) flush: Millis,
-    /// What is added to a flush that begins in this step.
+    /// The extra time that a flush takes if it begins in this step.
     pub(crate) flush_jitter: Millis,
     pub(crate) disk_hangs: bool,
     /// Whether this process may have seen its disk fail.
@@ -286,8 +286,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
     let stop = CancellationToken::new();
     let node = Node::start(foundation, config, &tasks, &stop).await;
     let node = node.unwrap_or_else(|error| SimulatedProgram.stop(&format!("{error:#}")));
-    // The simulated node does not ask its peers for its address first, so it often starts at an
-    // outdated address.
+    // Unlike `epochd`, the simulated node does not ask its peers for its own address before it
+    // listens. So it often starts at an outdated address.
     let own = node.consensus.take_own_addresses();
     let listen = |address| UnboundedReceiverStream::new(network.listen(node.id, address));
 

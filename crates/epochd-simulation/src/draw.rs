@@ -82,9 +82,9 @@ fn node(random: &mut Rng, nodes: NodeId) -> Target {
     }
 }
 
-/// Picks a node to remove, or a node that is broken during a removal. It is mostly a follower, as
-/// in real clusters. [`node`] would mostly pick the leader for both roles, so the broken node would
-/// be the removed one.
+/// Picks a node to remove, or a node to break during a removal. It mostly picks a follower, as
+/// happens in real clusters. [`node`] is not used, because it would mostly pick the leader for both
+/// roles, so that the broken node would also be the removed one.
 fn member(random: &mut Rng) -> Target {
     match random.u8(0..5) {
         0 => Target::Leader,
@@ -188,14 +188,15 @@ fn begin_with_elections(random: &mut Rng, scenario: &mut Scenario) {
     scenario.faults.splice(..0, faults);
 }
 
-/// Sometimes adds one rare fault. The promises cover each of these faults only if none of the
-/// others occurs.
+/// Sometimes adds rare faults of one kind. It never mixes kinds, because the promises cover each
+/// kind alone, but not a combination.
 fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
     let nodes = scenario.nodes;
     let faults = &mut scenario.faults;
     match random.u8(0..12) {
         0 | 1 => {
-            // The model cannot follow a log that is rolled back.
+            // Run no tenants, because the model that checks their calls cannot follow a log that is
+            // rolled back.
             scenario.may_contradict = true;
             scenario.tenants = 0;
             for _ in 0..random.u8(1..=3) {
@@ -260,7 +261,8 @@ fn add_lasting_faults(random: &mut Rng, scenario: &mut Scenario) {
     for _ in 0..random.u64(1..=scenario.nodes / 2) {
         let mut kind = machine_fault(random, scenario.nodes);
         let mut at = during(random).start;
-        // An operator mostly changes the members because something is broken, and may blame the wrong node.
+        // Usually begin this fault before a change of members. An operator mostly changes the
+        // members because some node is broken, and may blame the wrong one.
         if let Some(change) = scenario.change_of_members()
             && random.u8(0..4) > 0
         {

@@ -125,7 +125,8 @@ fn fits(
     may_forget: bool,
 ) -> bool {
     match cause {
-        // The library releases the grant of an acquire that it has given up.
+        // A release is possible even if the worker never got the grant: when the client library
+        // gives up on an acquire, it releases the resulting grant.
         Cause::Released => release != Some(Release::NotSent),
         Cause::Ttl => {
             seen.timed_out.contains(&session) && (may_forget || release != Some(Release::Confirmed))

@@ -1,4 +1,5 @@
-//! A client that takes more scopes than one log entry may end, and then closes its session or dies.
+//! A client that takes more grants than one log entry can release, and then closes its session or
+//! dies.
 
 use std::time::Duration;
 

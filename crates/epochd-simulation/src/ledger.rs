@@ -235,8 +235,8 @@ impl Ledger {
         }
     }
 
-    /// Whether a watch has exactly the events from its start on, and no event from after its
-    /// token's removal.
+    /// Whether a watch has received exactly the model's events since the watch began, with none
+    /// missing, and no event from after its token was removed.
     fn is_whole(&self, watch: &Watch) -> bool {
         (watch.begun.0..=watch.begun.1).any(|start| {
             let steps = self.steps[start + 1..].iter();

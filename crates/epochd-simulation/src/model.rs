@@ -119,7 +119,8 @@ impl Model {
     pub(crate) fn read(&self, operation: &Operation) -> Option<Outcome> {
         match operation {
             Operation::Read(read) => Some(self.answer(read)),
-            // An acquire that waited is answered later, like a repeat of its request.
+            // An acquire that had to wait is answered later. It then gets the answer that a repeat
+            // of its request would get.
             Operation::Write(Write::Acquire {
                 session,
                 request,

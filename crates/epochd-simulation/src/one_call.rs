@@ -33,8 +33,8 @@ impl OneCallGrants {
         epochs.or_default().insert(epoch);
     }
 
-    /// Checks P3, that all copies of a call yield at most one epoch, and P2, that each answer has
-    /// that epoch.
+    /// Checks two promises: all copies of a call yield at most one epoch (P3), and each answer
+    /// carries that epoch (P2).
     pub(crate) fn check(&self) -> Result<(), String> {
         if let Some(((_, scope), _)) = self.logged.iter().find(|(_, epochs)| epochs.len() > 1) {
             return Err(format!(
@@ -54,7 +54,8 @@ impl OneCallGrants {
     }
 }
 
-/// The request that opens a session and acquires `scope`, as sent for the first time now.
+/// The part of an Open request that acquires `scope`. It gives the current time as the time of the
+/// first try.
 pub(crate) fn first_acquire(caller: &Caller, scope: &str) -> v1::FirstAcquire {
     v1::FirstAcquire {
         scope: scope.to_owned(),

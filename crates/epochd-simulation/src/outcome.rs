@@ -125,8 +125,9 @@ impl World<'_> {
         running.max_by_key(|machine| machine.seen.stored)?.node()
     }
 
-    /// Whether the cluster is required to serve: a majority of the voters is healthy, or would be
-    /// healthy without a membership change that the cluster should have refused.
+    /// Whether the cluster is required to serve. It is if a majority of the voters is healthy. It
+    /// also is if a majority was lost only through a membership change that the cluster should have
+    /// refused.
     fn must_serve(&self) -> bool {
         let mut unwell: BTreeSet<NodeId> =
             self.lost().chain(self.stopped.iter().copied()).collect();
@@ -134,8 +135,9 @@ impl World<'_> {
             return unwell.len() * 2 <= self.nodes.len();
         }
         unwell.extend(self.active.iter().flat_map(|active| &active.machines));
-        // If no healthy node has stored an entry of the first leader, the nodes cannot tell that
-        // from wiped disks, so they need not elect another leader.
+        // If there has been a leader, but no healthy node has stored any of its entries, the
+        // healthy nodes cannot tell whether their disks were wiped. So they are not required to
+        // elect another leader.
         let mut well = self.nodes.iter().filter(|(id, _)| !unwell.contains(id));
         if self.has_had_leader && well.all(|(_, machine)| machine.seen.stored.is_none()) {
             return false;

@@ -129,9 +129,9 @@ bugs! {
         ])
     };
     late_vote_counts: LateVoteCounts, "the disks of a majority", far(3_800, 7_000, [
-        // Node 2 must be paused between its request for a vote and the answer. To fix that timing,
-        // node 3 answers the transfer's ping before it dies, because a call on a broken connection
-        // fails at no fixed time.
+        // Node 2 must be paused between its request for a vote and the answer. To make that timing
+        // repeatable, node 3 is killed only after it has answered the transfer's ping. A ping on a
+        // broken connection would fail at an unpredictable time.
         TransferLeader.of(Leader, 3_000..3_001),
         Kill.of(Node(3), 3_220..3_700),
         Cut(2).of(Node(3), 3_220..6_000),

@@ -17,19 +17,20 @@ use crate::tenants::BURST;
 use crate::{Millis, recording};
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// If flushes take at least this long, the manual allows calls to fail although the verdict is
-/// `degraded`.
+/// If flushes take at least this long, the manual allows calls to fail while the health verdict is
+/// only `degraded`.
 const FAILING_FLUSH: Millis = 3_000;
 
-/// How long a job may take. Each of its calls is forwarded, and may wait for another entry and a purge.
+/// How long a job may take. Each of its calls is forwarded, and may have to wait for an earlier log
+/// entry and for a purge of the log.
 pub(crate) fn job_within(commit_time: Millis) -> Millis {
     ANSWER_WITHIN + 24 * commit_time
 }
 
-/// The damage from lasting faults, which decides the verdicts that a node may report.
+/// The effects of the faults that never end. They decide which health verdicts a node may report.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Damage {
-    /// Whether no lasting fault disables a node. If one does, the verdict `healthy` is wrong.
+    /// Whether all nodes work. If a lasting fault disables one, the verdict `healthy` is wrong.
     pub(crate) is_whole: bool,
     /// The flush time of a slow disk that writes may need, or 0.
     pub(crate) needed_flush: Millis,

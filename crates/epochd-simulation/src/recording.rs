@@ -93,7 +93,7 @@ pub(crate) struct Recording {
     pub(crate) expiries: usize,
     /// The node that began to lead last, and whether it has granted since.
     newest_leader: (NodeId, bool),
-    /// Whether a node has applied a grant in this step that none had before.
+    /// Whether, in this step, a node was the first to apply some grant.
     has_granted: bool,
     /// The state at each log index.
     hashes: BTreeMap<u64, StateHash>,
@@ -198,8 +198,9 @@ impl Recording {
     }
 
     /// Checks after a step of `node` that no leadership begins twice, and that no leader grants
-    /// after a later leader has granted. P1 depends on both rules. They are checked directly
-    /// because P1 itself would break only if two clocks then stamped the same millisecond.
+    /// after a later leader has granted. Promise P1 (epochs are unique and rising) depends on both
+    /// rules. They are checked directly, because breaking one of them breaks P1 only if two clocks
+    /// also happen to stamp the same millisecond.
     pub(crate) fn check_leader(
         &mut self,
         node: NodeId,
@@ -216,7 +217,8 @@ impl Recording {
         }
         match (std::mem::take(&mut self.has_granted), self.newest_leader) {
             (true, (newest, _)) if newest == node => self.newest_leader.1 = true,
-            // A follower may apply an entry before its leader does.
+            // Blame only a node that was leading, because a follower may be the first to apply a
+            // grant, even before its leader.
             (true, (newest, true)) if before.is_some() => {
                 return Err(format!(
                     "node {node} grants after its successor, node {newest}"

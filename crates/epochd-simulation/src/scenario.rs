@@ -78,7 +78,7 @@ pub(crate) enum FaultKind {
     /// Without such a backup, they are restored from the newest snapshot on the target's disk.
     Restore,
     Pause,
-    /// A thread that is about to propose loses its core for this long.
+    /// A thread that is about to propose gets no CPU time for this long.
     Stall(Millis),
     /// The machine is cut off from the other nodes, and from every second worker.
     Isolate,
@@ -160,7 +160,7 @@ pub(crate) struct Scenario {
     /// The number of tenants' clients, which use the whole API. If there are any, the cluster has
     /// permissions, and an operator who changes them.
     pub(crate) tenants: u64,
-    /// Whether a client holds more scopes than one log entry may end.
+    /// Whether a client holds more grants than one log entry can release.
     pub(crate) has_hoarder: bool,
     /// Whether a job queue opens sessions for the attempts of its tasks, and workers get a grant in one call.
     pub(crate) has_jobs: bool,

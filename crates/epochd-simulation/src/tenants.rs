@@ -21,7 +21,8 @@ use crate::{MachineId, Millis, recording};
 const TENANTS: [&str; 2] = ["ann", "bob"];
 /// With this many records of 4 KiB, an append is large enough to use the bulk connection.
 pub(crate) const BURST: usize = 24;
-/// How long a client dozes: longer than the time in which a session must claim a grant.
+/// How long a client sleeps in `doze`. It is longer than the time within which a session must claim
+/// a grant.
 const DOZE: Millis = 12_000;
 
 /// What the tenants' clients know of each other.
@@ -491,8 +492,8 @@ async fn permit_operator(caller: &Caller) {
             .map(str::to_owned)
             .into(),
     };
-    // Try the nodes in turn. Random choices could miss the only node that answers until the run has
-    // ended.
+    // Try the nodes in turn. If only one node answers, random choices could keep missing it until
+    // the run has ended.
     for node in (1..=caller.nodes).cycle() {
         let mut client = PermissionServiceClient::new(caller.connection(node, OPERATOR));
         if caller

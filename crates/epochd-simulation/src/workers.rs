@@ -61,7 +61,8 @@ pub(crate) async fn work(caller: Caller, work: Work) {
         network, machine, ..
     } = caller;
     let holder: Holder = format!("{OPERATOR}/{machine}").parse().unwrap();
-    // A session that the cluster has not ended yet is taken over, as by a restarted worker.
+    // Always use the same open id, as a restarted worker does, so that the worker resumes its old
+    // session if the cluster has not ended it yet.
     let open_id = OpenId(Uuid::from_u64_pair(machine, 1));
     loop {
         let options = OpenOptions::new(Duration::from_millis(work.ttl));
@@ -209,8 +210,9 @@ pub(crate) async fn replace(
                 continue;
             }
         };
-        // An interrupted call has used up a node id. A simulated node's address follows from its
-        // id, so this member has the wrong address: remove it, and try again.
+        // The member got a higher id than expected, because an interrupted call has used up an id.
+        // A simulated node's address follows from its id, so this member has the wrong address:
+        // remove it, and try again.
         if client
             .remove_member(v1::RemoveMemberRequest { node })
             .await

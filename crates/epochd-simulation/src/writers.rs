@@ -12,8 +12,8 @@ use crate::scenario::Work;
 use crate::writes::{Effect, Writer};
 use crate::{Millis, recording};
 
-/// A worker begins no write later than this after its first write, so that a slow cluster still
-/// sees handovers.
+/// A worker stops writing this long after its first write under a grant, so that scopes still
+/// change hands on a slow cluster.
 const BEGUN_WITHIN: Millis = 1_000;
 
 /// Writes the grant's record a random number of times. `helper` is a second process that writes
