@@ -30,8 +30,8 @@ use crate::FileSystem;
 
 /// The queue of leaves is due to be written once it has this many bytes.
 const QUEUE_BYTES_DUE: usize = 128 << 10;
-/// The queue is dropped if it reaches this size, which means that the disk hangs. The leaves from a
-/// replay of the whole Raft log fit below it.
+/// The queue is dropped if it reaches this size, which means that the disk hangs. The limit is
+/// large enough for all the leaves that a replay of the whole Raft log produces.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
 /// One append counts as at most this many bytes towards the queue's limit. A single log entry can
 /// end millions of grants, on all nodes at once, and must not overflow the queue.
@@ -55,7 +55,8 @@ pub struct Report {
     pub since_ms: Option<u64>,
     /// Whether the last pruning was caused by the size limit rather than by age.
     pub is_full: bool,
-    /// The numbers of the leaves that the history lacks and would keep, latest first.
+    /// The ranges of leaf numbers that are missing from the history and are within its bounds,
+    /// latest first.
     pub lacking: Vec<Range<u64>>,
     /// How many of the lacking leaves come after the oldest leaf that the history has.
     pub missing: u64,
@@ -65,7 +66,8 @@ pub struct Report {
     pub damage: Option<String>,
 }
 
-/// A node's history. Only [`append`](Self::append) and [`report`](Self::report) never wait for the disk.
+/// A node's history. All operations may wait for the disk, except [`append`](Self::append) and
+/// [`report`](Self::report).
 #[derive(Debug)]
 pub struct History {
     queue: Mutex<Queue>,
