@@ -79,8 +79,8 @@ impl CliError {
         Self::refused(Reason::CertificateInvalid, message).with_next_step("do not accept it")
     }
 
-    /// The message and the next step. The next step is not repeated if the message has it, as a node's
-    /// message does.
+    /// The message and the next step. If the message already contains the next step, as a node's
+    /// messages do, the step is not appended again.
     pub(crate) fn text(&self) -> String {
         match self.message.contains(&self.next_step) {
             true => self.message.clone(),
@@ -92,8 +92,9 @@ impl CliError {
         Self { code, ..self }
     }
 
-    /// Replaces the next step, also where a node has appended it to the message. An empty `next_step`
-    /// leaves the message whole, for a message that ends with better advice of its own.
+    /// Replaces the next step, and removes the old one from the message if a node appended it there. If
+    /// `next_step` is empty, the message stays unchanged: use that for a message that already ends with
+    /// better advice.
     pub(crate) fn with_next_step(mut self, next_step: impl Display) -> Self {
         let next_step = next_step.to_string();
         if !next_step.is_empty() {
@@ -122,7 +123,7 @@ impl From<Error> for CliError {
 
 impl From<Denied> for CliError {
     fn from(denied: Denied) -> Self {
-        // The guard's message ends with its own next step.
+        // The guard's message already says what to do next, so add no advice.
         Self::refused(denied.reason(), denied).with_next_step("")
     }
 }

@@ -44,8 +44,8 @@ pub(crate) fn read_text(given: &str, what: &str, bytes_max: usize) -> CliResult<
     let bytes = if given == "-" || given.starts_with('@') {
         read_named(given, what, bytes_max)?
     } else if given.len() < 256 && Path::new(given).is_file() {
-        // Signed texts are hundreds of bytes long, so a short text that names a file means a forgotten
-        // `@`.
+        // Signed texts are hundreds of bytes long. So if the argument is short and is a file's name,
+        // the user forgot the `@`.
         let message = format!("{given:?} is a file, and not the {what} itself");
         return Err(CliError::usage(message, format!("give @{given}")));
     } else {
@@ -60,8 +60,8 @@ pub(crate) fn read_certificate(given: &str) -> CliResult<String> {
     read_text(given, "certificate", TextKind::Certificate.bytes_max())
 }
 
-/// Reads at most `bytes_max` + 2 bytes: one more for a line end, and one to reveal input that is too
-/// long.
+/// Reads at most `bytes_max` + 2 bytes. One extra byte allows for a line end, and the other reveals
+/// input that is too long.
 pub(crate) fn read(source: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(bytes_max as u64 + 2).read_to_end(&mut bytes)?;

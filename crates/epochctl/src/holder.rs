@@ -10,8 +10,8 @@ pub(crate) fn of_this_process() -> String {
     format!("{}:{}", host.escape_default(), std::process::id())
 }
 
-/// Makes `name` a holder that the caller may use. A cluster with permissions accepts only holders
-/// that begin with the caller's principal. `name` must itself be a valid holder.
+/// Turns `name` into a holder name that the caller may use. A cluster with permissions accepts only
+/// holder names that begin with the caller's principal. `name` must itself be a valid holder name.
 pub(crate) async fn for_caller(client: &Client, name: &str) -> Result<Holder, Error> {
     let principal = match client.who_am_i(v1::WhoAmIRequest {}).await {
         Ok(caller) => caller.principal.filter(|_| !caller.open),
@@ -19,7 +19,7 @@ pub(crate) async fn for_caller(client: &Client, name: &str) -> Result<Holder, Er
         // If the credential is refused, opening the session reports that.
         Err(_) => None,
     };
-    // The longest principal leaves no room for a suffix, and is then the holder by itself.
+    // If the principal is too long for `name` to be appended, the principal alone is the holder.
     let names = principal
         .into_iter()
         .flat_map(|who| [format!("{who}/{name}"), who]);

@@ -40,7 +40,8 @@ impl Wanted<'_> {
         self.reworded(error, state.flatten())
     }
 
-    /// In the refusal of several scopes, the node's message begins with the scope that caused it.
+    /// The scope that was refused. If several scopes were requested, the node's message begins with
+    /// that scope.
     fn refused_scope(&self, error: &CliError) -> &Scope {
         let is_named = |scope: &&Scope| error.message.starts_with(&format!("{scope}: "));
         self.scopes.iter().find(is_named).unwrap_or(&self.scopes[0])
@@ -94,8 +95,8 @@ impl Wanted<'_> {
     }
 }
 
-/// The scope's state, if the caller may read it. The node would refuse any other caller, but it would
-/// also count and audit that refusal. So the permission is checked first.
+/// The scope's state, if the caller may read it. The permission is checked before the read, because the
+/// node would record a denied read in its metrics and its audit log.
 async fn readable_state(client: &Client, scope: &Scope) -> Option<v1::ScopeState> {
     let caller = client.who_am_i(v1::WhoAmIRequest {}).await.ok()?;
     let allows_read = |permission: &v1::Permission| {

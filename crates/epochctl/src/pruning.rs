@@ -73,7 +73,8 @@ impl PruneArgs {
         };
         let malformed =
             || CliError::local("the cluster's answer is malformed", "check the endpoints");
-        // Read the time before the list, so that a grant which the list misses is above the floor.
+        // The prune raises the floor only over epochs older than this time. Read the time before
+        // listing the held scopes, so that a grant made after the listing has an epoch above the floor.
         let now_s = epoch_clock::unix_ms() / 1_000;
         let chain = SuppliedChain::fetch(&client, 0).await.map_err(unknown)?;
         let terms = chain.bundles.last().ok_or_else(malformed)?.bundle().terms();

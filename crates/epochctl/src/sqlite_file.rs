@@ -33,8 +33,8 @@ pub(crate) fn open_to_read(cli: &Globals, path: &Path) -> Result<Connection, Box
     Ok(connection)
 }
 
-/// Opens an existing database for writing. It never creates one: after a mistyped path, the settings
-/// would go to a file that no writer reads.
+/// Opens an existing database for writing. It never creates a database, because with a mistyped path,
+/// the settings would go into a new file that no writer reads.
 pub(crate) fn open_to_write(cli: &Globals, path: &Path) -> Result<Connection, Box<dyn Error>> {
     let path = path.canonicalize()?;
     header(&path)?;

@@ -1,4 +1,4 @@
-//! Cleaning up when a signal ends a command that does not wait for signals itself.
+//! Cleans up when a signal ends a command that has no signal handling of its own.
 
 use epochctl_supervisor::signals::CaughtSignals;
 
@@ -17,7 +17,8 @@ pub(crate) fn before_termination(cleanup: impl FnOnce() + Send + 'static) -> Cli
     Ok(())
 }
 
-/// Runs `work`, which cleans up when it is dropped. A terminating signal drops it and ends the process.
+/// Runs the future `work`, which must clean up when it is dropped. On a terminating signal, this drops
+/// `work` and ends the process.
 #[expect(clippy::exit, reason = "stands in for the signal's own action")]
 pub(crate) async fn dropped_at_termination<T>(work: impl Future<Output = T>) -> CliResult<T> {
     let mut signals = CaughtSignals::terminating()?;

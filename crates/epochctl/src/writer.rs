@@ -13,8 +13,8 @@ use crate::exit::{CliError, CliResult};
 use crate::files;
 use crate::output::pairs;
 
-/// How often to poll for the bundles, which `run` fetches while its command starts. After these 2 s,
-/// the command fetches them itself.
+/// How many times to poll for the trust bundles, which `run` fetches while its command starts. If they
+/// have not arrived after these polls (2 s), this process fetches them itself.
 const BUNDLE_POLLS: u32 = 400;
 const BUNDLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -81,8 +81,8 @@ impl WriterArgs {
         })
     }
 
-    /// Verifies the token under the bundles of `--bundle`, or else those that `run` keeps, or else
-    /// those fetched from the cluster.
+    /// Verifies the token under the trust bundles from the first available source: `--bundle`, the file
+    /// that `run` keeps, or the cluster.
     async fn verify_token(
         &self,
         cli: &Globals,

@@ -1,5 +1,5 @@
-//! `cargo test` builds a package's program only if the package has an integration test. With this
-//! one, the program is ready before the system tests start.
+//! `cargo test` builds a package's program only if the package has an integration test. This test
+//! exists so that the program is ready before the system tests start.
 
 use std::process::Command;
 

@@ -20,10 +20,11 @@ use crate::exit::{CliError, CliResult};
 use crate::local_run::{create_folder, find_program, unwritable};
 use crate::output::{aligned, remark};
 
-/// The longest measurement. It keeps a run within the 24 h TTL of its sessions, which get no
-/// keepalives.
+/// The upper limit of `--duration`. The bench's sessions get no keepalives, so a run must end within
+/// their TTL of 24 h.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
-/// The longest added delay. With a longer delay, no cluster starts before the bench gives up waiting.
+/// The upper limit of `--flush` and `--round-trip`. With a longer delay, the bench would give up before
+/// a cluster had started.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

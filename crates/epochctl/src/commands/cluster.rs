@@ -81,7 +81,8 @@ pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> C
                 .raise_format(v1::RaiseFormatRequest { format })
                 .await?;
         }
-        // If the call was retried, its answer may say that nothing was raised.
+        // If the call was retried, its answer may say that nothing was raised although an earlier try
+        // raised the format. So also compare with the format from before the call.
         answer.raised |= status.format < format;
         return cli.printer.result(&answer, || match answer.raised {
             true => format!("raised to format {format}"),

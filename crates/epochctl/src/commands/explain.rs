@@ -37,8 +37,8 @@ struct Fate {
     finding: Finding,
     grant: Option<HistoryGrant>,
     next: Option<HistoryGrant>,
-    /// Whether `next` is certainly the direct successor. A gap in the history could hide an earlier
-    /// one.
+    /// Whether `next` is certainly the grant that directly followed. It is not certain if a gap in the
+    /// history could hide a grant in between.
     next_is_certain: bool,
 }
 

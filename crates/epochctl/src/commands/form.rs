@@ -15,7 +15,7 @@ use crate::exit::{CliError, CliResult};
 use crate::files;
 use crate::output::{pairs, remark};
 
-/// The most that is read of a ticket's file. A ticket is far smaller.
+/// The most bytes that are read from a ticket's file. A ticket is far smaller.
 const TICKET_FILE_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, clap::Subcommand)]
@@ -175,7 +175,7 @@ impl From<FormError> for CliError {
     fn from(error: FormError) -> Self {
         match error {
             FormError::Unfinished(why) => Self::unavailable(format!("--wait is over: {why}"), "run this again to continue"),
-            // The refusal's message ends with the next step.
+            // The refusal's message already says what to do next, so add no advice.
             FormError::Refused(refusal) => Self::usage(refusal, ""),
             FormError::Cluster(error) => match error.reason() {
                 Some(Reason::Unauthenticated | Reason::PermissionDenied) => Self::from(error)

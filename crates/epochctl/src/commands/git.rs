@@ -150,7 +150,7 @@ fn pusher(writer: &VerifiedWriter) -> Pusher {
     }
 }
 
-/// Reads the certificate again, which `run` may have replaced.
+/// Reads the certificate again, because `run` may have replaced it with a fresh one.
 async fn renewed(cli: &Globals, args: &WriterArgs) -> Option<Pusher> {
     let writer = args.verify(cli).await.ok()?;
     Some(pusher(&writer))

@@ -19,8 +19,8 @@ use crate::output::remark;
 use crate::times;
 
 const LIMIT_DEFAULT: u32 = 100;
-/// How far the cluster's time may be ahead of this machine's before a note says so. Synchronised clocks
-/// never differ by that much.
+/// If the cluster's time is ahead of this machine's clock by more than this, a note is printed.
+/// Synchronised clocks never differ by that much.
 const AHEAD_MS_MAX: u64 = 5_000;
 
 #[derive(Debug, clap::Args)]
@@ -124,8 +124,8 @@ impl HistoryQuery {
             let next_step = "swap them, or name the day, as in 'today 03:12'";
             return Err(CliError::usage("--until is before --since", next_step));
         }
-        // Read the refusals before the grants, so that the grants include the one that caused each
-        // refusal.
+        // Read the refusals before the grants, so that every grant that caused one of these refusals is
+        // among the grants read.
         let mut refusals = self.sources.read(cli).await?;
         let limit = self.limit.unwrap_or(LIMIT_DEFAULT) as usize;
         let mut answer = self.ask(&cli.client()?, limit).await?;
@@ -201,7 +201,7 @@ impl HistoryQuery {
     }
 
     /// Whether `refusal` matches the query. With `--at`, a refusal outside that time also matches if it
-    /// concerns a shown grant, or happened during one.
+    /// concerns a grant that is shown, or happened while such a grant was held.
     fn selects(&self, refusal: &RecordedRefusal, answer: &HistoryAnswer) -> bool {
         let scope = refusal.scope.as_str();
         let holder = refusal.holder.as_deref();

@@ -133,7 +133,7 @@ async fn fetch_pin(client: &Client) -> CliResult<Pin> {
 }
 
 async fn bundle(cli: &Globals, after: u64, check: Option<Pin>) -> CliResult {
-    // A check needs the whole chain: only its beginning is signed by the root key.
+    // Checking needs the whole chain, because the root key signs only the chain's beginning.
     let first = if check.is_some() { 0 } else { after };
     let chain = SuppliedChain::fetch(&cli.client()?, first).await?;
     let now_ms = epoch_clock::unix_ms();

@@ -14,7 +14,7 @@ use crate::{beforehand, escape};
 
 /// How often `replace` checks the new node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a command that has succeeded may wait for data that it needs only for a note.
+/// After a command has succeeded, how long it may wait for data that it needs only to print a note.
 const ADVICE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]

@@ -210,8 +210,8 @@ impl ObjectReadArgs {
         let Some(writer) = VerifiedWriter::of_run(cli, &scope).await? else {
             return Ok((guard, scope));
         };
-        // Check the fence first, so that a grant's later reads skip `advance` and its probe of the
-        // store.
+        // Check first whether the fence is already at this grant. Then only the grant's first read
+        // calls `advance`, which probes the store.
         let listing = guard.list(&scope).await?;
         if listing.is_none_or(|listing| !listing.state.is_at(&writer.certificate)) {
             match guard.advance(&scope, &writer.certificate).await {

@@ -152,8 +152,8 @@ impl PermissionCommand {
     }
 }
 
-/// The error for a removal that found nothing. That is an error so that a misspelt name does not look
-/// like success.
+/// The error for a removal that found nothing to remove. The command fails in that case, so that a
+/// misspelt name does not look like success.
 fn not_found(message: &str) -> CliError {
     CliError::refused(Reason::NotFound, message)
         .with_next_step("see `epochctl permission list` for what there is")

@@ -15,8 +15,8 @@ use crate::exit::{CliError, CliResult};
 use crate::output::{remark, remark_if_unknown, revision_text};
 use crate::{files, times};
 
-/// The most that is read of a value, in case the input is endless. It is more than a node accepts, so
-/// that the node reports the real limit.
+/// The most bytes of a value that are read, in case the input is endless. This is more than a node
+/// accepts, so that a value that is too long is refused by the node, whose error gives the real limit.
 const VALUE_BYTES_MAX: usize = 16 * 1_024;
 
 #[derive(Debug, clap::Subcommand)]
@@ -140,7 +140,8 @@ fn intent(given: Option<IntentId>) -> (String, impl FnOnce(epoch_client::Error) 
     let id = given.map_or_else(call_id, |id| id.to_string());
     let advice = format!("the outcome is unknown; retry with --intent {id}");
     let failed = |error: epoch_client::Error| match error.reason() {
-        // The record has forgotten the intent, so a retry could write twice.
+        // The record no longer remembers the intent id, so a retry could write twice. Do not advise
+        // one.
         Some(Reason::RequestIdTooOld) => error.into(),
         _ => remark_if_unknown(advice)(error),
     };

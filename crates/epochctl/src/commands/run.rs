@@ -47,7 +47,7 @@ impl RunArgs {
         let session = tokio::select! {
             biased;
             signal = signals.next_number() => {
-                // The cluster may have opened the session already.
+                // The cluster may have opened the session already, so await the reply and clean up.
                 let cleanup = async {
                     if let Ok(session) = opening.await {
                         session.release(None).await;

@@ -106,7 +106,8 @@ fn validity(now_ms: u64, duration: Duration) -> Validity {
     Validity {
         issued_at_s,
         expires_at_s: issued_at_s.saturating_add(duration.as_secs()),
-        // Of two statements from the same second, the higher id wins. UUIDv7 rises with time.
+        // If two statements are issued in the same second, the one with the higher id wins. A later
+        // UUIDv7 is higher.
         jti: uuid::Uuid::now_v7().to_string(),
     }
 }

@@ -69,8 +69,8 @@ impl TaskArgs {
         Ok(())
     }
 
-    /// Suggests `--principal`. An operator who finds nothing has most likely searched their own tasks
-    /// by mistake.
+    /// Suggests `--principal`. An operator who finds no task has most likely forgotten that flag, and
+    /// so has searched only their own tasks.
     fn remark_on_principal(&self) {
         if self.principal.is_none() {
             remark("each principal has its own tasks; for another one's, give --principal");

@@ -13,7 +13,8 @@ use crate::times;
 pub(crate) async fn run(cli: &Globals) -> CliResult {
     let answer = cli.client()?.who_am_i(v1::WhoAmIRequest {}).await;
     let answer = answer.map_err(|error| match error.reason() {
-        // The node's message has a more exact next step than the reason's general one.
+        // The node's message already says what to do next, more precisely than the general advice for
+        // this reason.
         Some(Reason::Unauthenticated) => CliError::from(error).with_next_step(""),
         _ => error.into(),
     })?;

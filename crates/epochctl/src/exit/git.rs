@@ -74,7 +74,7 @@ impl From<PushError> for CliError {
             E::IntentHadOtherOptions | E::IntentHadOtherRefs | E::IntentLacksRefs { .. } => {
                 Self::refused(Reason::IntentReused, error)
             }
-            // The hook's message ends with the next step.
+            // The hook's message already says what to do next, so add no advice.
             E::RefusedByHook { reason, .. } => Self::refused(reason, error).with_next_step(""),
             E::AtomicUnsupported => Self::refused(Reason::Unimplemented, error)
                 .with_next_step("set receive.advertiseAtomic there, or use another server"),

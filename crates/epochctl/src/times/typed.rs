@@ -124,8 +124,8 @@ fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Period, String> {
     Ok((start, length_ms.unwrap_or(day_ms)))
 }
 
-/// The time `clock` on the first of `days` on which that time has already passed, or else on the last
-/// of `days`.
+/// Finds the first of `days` on which the time of day `clock` has already passed, and returns that
+/// moment. If there is no such day, the last of `days` is used.
 fn latest_past(
     days: &[Date],
     clock: Option<Time>,
@@ -142,9 +142,9 @@ fn latest_past(
     Ok(time.compatible().unwrap_or(Timestamp::MAX))
 }
 
-/// Whether `word` is certainly a zone. It is not if it is a signed number that may be something else,
-/// as in `03:00-03:30`, `3pm -4` or `today -1`. A minus begins an offset only in the forms that
-/// programs print. `clock_ms` is the precision of the time of day, if `text` has one.
+/// Whether `word` is certainly a zone. A signed number may be something else, as in `03:00-03:30`,
+/// `3pm -4` or `today -1`. A minus begins an offset only in the forms that programs print. `clock_ms`
+/// is the precision of the time of day, if `text` has one.
 fn is_clearly_zone(word: &str, text: &str, clock_ms: Option<i64>) -> bool {
     let Some(digits) = word.strip_prefix(['+', '-']) else {
         return true;
@@ -250,7 +250,8 @@ fn zone(word: &str, now: &ZonedDateTime) -> Option<TimeZone> {
         .map(TimeZone::fixed)
 }
 
-/// The day that a text names, or the latest two that it fits.
+/// The day that a text names. If the text is ambiguous, such as a date without a year, returns the
+/// latest two days that match.
 fn days(text: &str, today: Date) -> Option<Vec<Date>> {
     let formats = DATES.split('|');
     let mut formats =

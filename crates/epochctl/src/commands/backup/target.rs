@@ -24,8 +24,8 @@ impl<'a> BackupTarget<'a> {
             // A dangling symbolic link also occupies the name.
             let writable = match path.symlink_metadata() {
                 Ok(_taken) => Err(io::ErrorKind::AlreadyExists.into()),
-                // The trial file is deleted at once, because a signal during the download would leave
-                // it behind.
+                // Test the folder with a temporary file, and delete that file at once. If it were kept,
+                // a signal during the download would leave it behind.
                 Err(_) => files::temporary_for(path).map(drop),
             };
             return writable
@@ -49,7 +49,8 @@ impl<'a> BackupTarget<'a> {
                 .and_then(|mut file| file.write_all(bytes).map(|()| file))
                 .and_then(|file| files::persist_new(file, path))
                 .map_err(unwritable(path)),
-            // A closed pipe is an error here, unlike in other commands: the reader has no whole backup.
+            // A closed pipe is an error here, unlike in other commands: the pipe's reader did not get
+            // the whole backup.
             Self::Stdout => write_stdout(bytes).map_err(|error| {
                 let message = format!("the backup on stdout is cut short: {error}");
                 CliError::local(message, "discard it, and check where it goes")

@@ -23,8 +23,8 @@ impl<T: TryFrom<u64> + PartialOrd + Display> Counts<T> {
     }
 }
 
-/// Whether the commas separate thousands. They count as such only if a group has a leading zero, as in
-/// 1,000.
+/// Whether the commas separate the thousands of one number, and not the items of a list. That is
+/// assumed only if a group of digits has a leading zero, as in 1,000.
 fn is_one_number(parts: &[String]) -> bool {
     parts.split_first().is_some_and(|(first, groups)| {
         (1..=3).contains(&first.len())

@@ -94,9 +94,9 @@ impl Removal {
     }
 }
 
-/// Whether `view` proves that the node of `of` was removed. Only the leader's own view counts, because
-/// a follower may not know a new member yet. The ids are compared because the peer's address may belong
-/// to another cluster by now.
+/// Whether `view`, a peer's status, proves that the node which reported the status `of` was removed.
+/// The peer must be the leader, because a follower may not know a new member yet. The cluster ids are
+/// compared because the peer's address may belong to another cluster by now.
 fn shows_removal(view: &v1::StatusResponse, of: &v1::StatusResponse) -> bool {
     (&view.cluster_id, &view.incarnation) == (&of.cluster_id, &of.incarnation)
         && view.leader == Some(view.node)

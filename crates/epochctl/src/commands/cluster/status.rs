@@ -17,8 +17,8 @@ use crate::times;
 const SCREEN_COLUMNS: usize = 80;
 /// A terminal has 24 rows, of which one is left for the prompt.
 const SCREEN_ROWS: usize = 23;
-/// The facts that are dropped, in this order, if the findings need their room. A problem with any of
-/// these facts is shown as a finding anyway.
+/// The rows of the summary that are dropped, in this order, if the findings would not fit on the screen
+/// otherwise. A problem in any of these rows is shown as a finding anyway.
 const DISPENSABLE_FACTS: [&str; 8] = [
     "history since",
     "history",
@@ -56,7 +56,8 @@ pub(crate) async fn status(cli: &Globals) -> CliResult {
 
 /// Assesses the health of the cluster if the answering node does not report `tolerated_failures`. Such
 /// a node is of an earlier version, and does not know which peers lag. During a rolling upgrade, an
-/// upgraded node supplies that. Otherwise the number of tolerated failures stays unknown.
+/// upgraded node is asked which peers lag. If there is no such node, the number of tolerated failures
+/// stays unknown.
 async fn assess_older(cli: &Globals, status: &mut v1::StatusResponse) -> v1::Health {
     let Some(newer) = newer_view(cli, status).await else {
         return v1::Health {
@@ -195,8 +196,8 @@ fn history(history: Option<&v1::HistoryStatus>) -> String {
     format!("{entries} entries, {size} of {max}{full}{fetching}")
 }
 
-/// The table of nodes. If it is too wide, the peer and admin addresses omit a host that equals the
-/// client address's.
+/// Formats the table of nodes. If the table is too wide, the peer and admin addresses are shown without
+/// their host where it is the same as in the client address.
 fn nodes(nodes: &[v1::Node]) -> String {
     let with = |address: fn(&v1::Node, &str) -> String| {
         table(

@@ -13,9 +13,10 @@ use crate::exit::CliResult;
 /// that has just failed.
 pub(super) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Fetches the most informative status. With one endpoint, that is the endpoint's own. With several, it
-/// is the leader's, because only the leader learns of a rollback. If the leader does not answer, it is
-/// the status of a node that knows the leader, or else of the first node that answers.
+/// Fetches the most informative status. With one endpoint, that is the endpoint's own status. With
+/// several endpoints, it is the leader's status, because only the leader learns of a rollback. If the
+/// leader does not answer, it is the status of a node that knows the leader, or else of the first node
+/// that answers.
 pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     let mut client = cli.connect(cli.endpoints())?;
     let mut status = without_retries(&client).await?;

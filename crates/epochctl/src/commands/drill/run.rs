@@ -86,7 +86,8 @@ impl RunningArgs {
             || self.holder.is_some()
     }
 
-    /// The error for a line that lacks required flags. It names all of them, each with its purpose.
+    /// The error for a command line that lacks required flags. It names all of them, each with its
+    /// purpose.
     fn incomplete(&self) -> CliError {
         let required = [
             (
@@ -137,8 +138,8 @@ impl RunningArgs {
     }
 }
 
-/// The chosen drills, without duplicates. Each comes with whether the user named it, and not only
-/// `all`.
+/// The chosen drills, without duplicates. The flag beside each drill is true if the user gave its name,
+/// and false if only `all` selected it.
 fn chosen(names: &[String], on_running: bool) -> CliResult<Vec<(&'static Drill, bool)>> {
     let names = names
         .iter()

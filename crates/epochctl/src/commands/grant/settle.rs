@@ -47,8 +47,9 @@ fn has_ended(reason: Option<Reason>) -> bool {
 
 /// Whether the session holds the grant. `None` if the check fails.
 async fn is_held(client: &Client, request: ReleaseRequest) -> Option<bool> {
-    // Certify is the only suitable call. Reading the scope needs the verb `read`, and reading the
-    // session would claim its other grants.
+    // Certify is the only suitable call for this check. Reading the scope needs the permission `read`.
+    // Reading the session would mark its other grants as claimed, so that they would not be released as
+    // unclaimed.
     let certifying = client.certify(v1::CertifyRequest {
         scope: request.scope,
         epoch: request.epoch,

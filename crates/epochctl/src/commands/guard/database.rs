@@ -45,8 +45,8 @@ impl DatabaseArgs {
         Self { database, schema }
     }
 
-    /// The SQLite file, if `--database` names a file. Other text may be a mistyped URL with a
-    /// password, which no message may repeat.
+    /// The SQLite file, if `--database` names an existing file. Any other value may be a mistyped URL
+    /// with a password, so no message may quote it.
     pub(super) fn file(&self) -> Option<&Path> {
         Some(Path::new(epoch_core::trimmed(&self.database))).filter(|path| path.is_file())
     }
@@ -111,7 +111,8 @@ impl DatabaseArgs {
             .map(|failure| failure.message.as_str())
             .collect::<Vec<_>>()
             .join("; ");
-        // Prefer a server's refusal to an unreachable host, because its next step is more specific.
+        // Report a server's refusal rather than an unreachable host, because a refusal comes with more
+        // specific advice.
         let first = failures
             .into_iter()
             .min_by_key(|failure| failure.code == UNAVAILABLE);
@@ -209,8 +210,8 @@ impl GuardConnection {
         self.first_row(sql, arguments).await.map(drop)
     }
 
-    /// Runs a query that selects one JSON value, and returns the first row's. Returns null if there is
-    /// no row.
+    /// Runs a query that selects one JSON value, and returns the value in the first row. Returns null
+    /// if there is no row.
     pub(super) async fn json(&mut self, sql: &str, arguments: &[&str]) -> CliResult<Value> {
         let sql = format!("SELECT coalesce(value::text, 'null') FROM ({sql}) result (value)");
         let Some(row) = self.first_row(&sql, arguments).await? else {
@@ -221,8 +222,8 @@ impl GuardConnection {
     }
 
     async fn first_row(&mut self, sql: &str, arguments: &[&str]) -> CliResult<Option<PgRow>> {
-        // Use an unnamed statement: behind PgBouncer, another client would find a statement's name
-        // taken.
+        // Use an unnamed prepared statement. Behind PgBouncer, clients share server connections, so a
+        // named statement would clash with another client's statement of the same name.
         let mut query = sqlx::query(AssertSqlSafe(self.schema.apply(sql))).persistent(false);
         for argument in arguments {
             query = query.bind(*argument);
@@ -265,7 +266,7 @@ impl From<GuardError> for CliError {
     fn from(error: GuardError) -> Self {
         match error {
             GuardError::Refused { refusal, .. } => refused(*refusal),
-            // These messages end with their own next step.
+            // These errors' messages already say what to do next, so add no advice.
             error => Self {
                 reason: error.reason().as_str(),
                 ..Self::local(error_chain(&error), "")

@@ -149,7 +149,8 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
 
 /// The privileges that `set_privileges` is about to revoke, as one text for each role.
 async fn excess_privileges(connection: &mut GuardConnection) -> CliResult<Vec<String>> {
-    // Before step 7, the view also lists harmless privileges, which that step leaves alone.
+    // Before the guard's migration step 7, the view also lists the harmless privileges SELECT and
+    // EXECUTE. That step does not revoke them, so leave them out.
     let sql = "SELECT jsonb_agg(line) FROM (
         SELECT string_agg(DISTINCT privilege, ', ') || ' from ' || grantee AS line
         FROM epoch_guard.excess_privileges WHERE privilege NOT IN ('SELECT', 'EXECUTE')

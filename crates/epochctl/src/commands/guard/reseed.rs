@@ -12,8 +12,8 @@ use crate::exit::CliResult;
 use crate::output::pairs;
 use crate::paging::PagingArgs;
 
-/// The prefix followed by this text names a scope that nobody holds. Revoking it yields a current epoch
-/// and an audit record.
+/// Appended to the prefix, this text gives the name of a scope that nobody holds. Revoking that scope
+/// yields a current epoch and an audit record.
 const MARKER: &str = "epochd-reseed";
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,8 @@ impl ReseedArgs {
             scope: format!("{prefix}{MARKER}"),
             ..v1::RevokeRequest::default()
         };
-        // Get the floor before the list: a grant made in between is above the floor.
+        // The revoke's epoch becomes the floor. Get it before listing the held scopes, so that a grant
+        // that the list misses has an epoch above the floor.
         let revoked = client.revoke(marker).await?;
         let epoch = revoked.epoch;
         let request = v1::ListRequest {

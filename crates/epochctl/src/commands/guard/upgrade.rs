@@ -1,6 +1,6 @@
-//! The part of an upgrade that locks tables which writers use. Each lock gets a transaction of its
-//! own and a short wait, so writers pause briefly and never deadlock. `guard status` names what is
-//! left undone.
+//! The part of an upgrade that must lock tables that writers are using. Each lock is taken in a
+//! separate transaction, with a short time-out, so writers pause only briefly and never deadlock.
+//! `guard status` lists any work that is left undone.
 
 use std::time::Duration;
 

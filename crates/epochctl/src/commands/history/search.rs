@@ -12,7 +12,7 @@ use crate::output::remark;
 use crate::paging::PAGE_ROWS_MAX;
 use crate::times;
 
-/// How many grants one step of the search for a neighbour reads.
+/// How many grants are read at a time in the search for the previous or the next grant.
 const NEIGHBOURS_MAX: usize = 32;
 
 /// The answers of all pages merged into one, with the grants oldest first.
@@ -38,14 +38,16 @@ impl FoundGrants {
             && holes.all(|gap| gap.until_ms < from_ms)
     }
 
-    /// Whether a known rollback may have erased grants or their ends from this time on.
+    /// Whether a known rollback may have erased a grant, or the record of a grant's end, at or after
+    /// `from_ms`.
     pub(crate) fn is_rolled_back(&self, from_ms: u64) -> bool {
         let mut gaps = self.list.gaps.iter();
         gaps.any(|gap| gap.rolled_back() && gap.until_ms >= from_ms)
     }
 
     /// Whether the history has every later grant of `grant`'s scope. A restore or a rollback revives
-    /// grants that had already ended, so successors of such a grant may precede its logged end.
+    /// grants that had already ended, so a later grant may have begun before the end that the log
+    /// records for a revived grant.
     pub(crate) fn has_successors_of(&self, grant: &HistoryGrant) -> bool {
         self.has_whole_log(grant.end_ms.unwrap_or(self.list.now_ms))
             && !self.is_rolled_back(grant.start_ms)
@@ -113,7 +115,8 @@ async fn merged(
                 false => truncated = true,
             }
         }
-        // Each page may come from another node, so keep the shortest reach and all gaps.
+        // Each page may come from a different node. So keep the latest of the nodes' start times of the
+        // history, and the gaps of all nodes.
         page.since_ms = page.since_ms.max(list.since_ms);
         list.gaps.retain(|gap| !page.gaps.contains(gap));
         page.gaps.extend(list.gaps);
@@ -151,7 +154,7 @@ pub(super) async fn previous(
 }
 
 /// The first grant with a holder after `grant`. Nodes list the latest grants first, and millions may
-/// follow `grant`, so the search bisects on the end of the queried period.
+/// follow `grant`, so this does a binary search for the end time of the period to query.
 pub(crate) async fn next(
     client: &Client,
     grant: &HistoryGrant,
@@ -172,8 +175,8 @@ pub(crate) async fn next(
             found.truncated,
         ) {
             (Some(_), true) if until_ms - low_ms > 1 => high_ms = until_ms,
-            // The page is full of grants from one millisecond, or of revokes in a row, so read more at
-            // once.
+            // Narrowing the period does not help: the page is full of grants from one millisecond, or
+            // of consecutive revokes. So read a larger page.
             (_, true) => limit *= 2,
             (None, false) if until_ms < high_ms => low_ms = until_ms,
             (first, false) => return Ok(first),
@@ -188,7 +191,8 @@ mod tests {
 
     use super::*;
 
-    /// Epoch 3 ends between the pages. The second page is from a node with less history.
+    /// Searches a history of four pages. The grant of epoch 3 ends between two page requests. The
+    /// second page is from a node with less history.
     async fn four_pages(limit: usize) -> FoundGrants {
         let grants: [&[_]; 4] = [&[(3, None)], &[], &[(3, Some(90)), (2, Some(80))], &[]];
         let fetch = async |_, page: Option<String>| {

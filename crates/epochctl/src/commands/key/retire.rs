@@ -48,7 +48,8 @@ impl KeyRetireArgs {
         let live = beforehand::live_keys(&client, &kids).await;
         let mut retired = Vec::new();
         let mut refusal = None;
-        // Continue after a refusal, so that one refused key does not keep the other stolen keys valid.
+        // Continue if the cluster refuses to retire one key, so that the other keys, which may be
+        // stolen, are still retired.
         for (kid, existed) in kids.iter().zip(live) {
             let request = v1::RetireRequest { kid: kid.clone() };
             match client.retire_key(request).await {

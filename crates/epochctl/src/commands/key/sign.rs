@@ -83,7 +83,8 @@ fn next_keys(
     }
     let mut keys = newest.keys().to_vec();
     keys.retain(|key| !remove.contains(&key.key.id()));
-    // A new key signs only once every resource can know it, unless no other key could sign meanwhile.
+    // A new key begins to sign only once every resource has had time to learn it. But if no other key
+    // can sign now, the new key begins at once.
     let since_s = match keys.iter().any(|key| key.since_s <= now_s) {
         true => now_s.saturating_add(newest.terms().max_age_s),
         false => now_s,

@@ -44,9 +44,9 @@ impl ObjectDeleteArgs {
         })
     }
 
-    /// Prints a note if objects remain below a deleted key that ends with a slash. A store that version
-    /// 0.1.0 wrote may hold an object `site/` beside the folder `site/`, or the intent of a delete that
-    /// missed the folder.
+    /// Prints a note if a deleted key ends with a slash and objects remain below it. This can happen in
+    /// a store written by version 0.1.0: the store may hold an object `site/` beside the folder
+    /// `site/`, or the recorded intent of an earlier delete that left the folder in place.
     async fn remark_on_remaining_folders(&self, guard: &ObjectGuard, write: &Write<'_>) {
         let folders: Vec<_> = self
             .names

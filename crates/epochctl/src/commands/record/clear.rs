@@ -103,8 +103,9 @@ impl RecordClearArgs {
         }
     }
 
-    /// Deletes in rounds of `--parallel` records. A session remembers only its latest request ids, so
-    /// no acquire may lag far behind the others.
+    /// Deletes the records in rounds of `--parallel` at a time. Each round finishes before the next
+    /// begins, because a session remembers only its latest request ids, and would refuse an acquire
+    /// that lagged far behind the others.
     async fn delete_all(
         &self,
         session: &Session,
@@ -146,7 +147,8 @@ async fn delete(session: Session, scope: Scope, revision: u64) -> Result<(), epo
     };
     let deleted = grant.delete_record(options).await;
     match grant.release().await {
-        // If the release is retried, it may find the next holder. That refusal is not a failure.
+        // If the release is retried, the scope may already have its next holder. The resulting refusal
+        // is not a failure.
         Err(error) if error.reason() != Some(Reason::EpochSuperseded) => Err(error),
         _ => deleted.map(drop),
     }

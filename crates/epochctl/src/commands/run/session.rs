@@ -26,8 +26,8 @@ pub(super) struct RunSession<'a> {
     client: &'a Client,
     args: &'a RunArgs,
     session: Session,
-    /// Whether this process may have a wait in the queue. If not, any wait of this session belongs to
-    /// the worker's next process.
+    /// Whether this process may have queued a wait for the scope. If it has not, any queued wait of
+    /// this session belongs to the worker's next process.
     may_wait: AtomicBool,
 }
 
