@@ -58,7 +58,8 @@ impl Api {
 
     /// Reserves memory for a reply of many rows. Await it before building the reply.
     pub async fn reserve_large_reply(&self) -> Result<()> {
-        // An unknown caller is denied later, and must not use up the quota.
+        // Reserve nothing for an unknown caller, who must not use up the quota. The access check denies
+        // that caller later.
         if let Some(connection) = &self.connection
             && let Some(caller) = self.known_caller()
             && !self.large_reply.reserve(connection, caller.as_ref()).await

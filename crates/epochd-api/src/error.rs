@@ -112,8 +112,8 @@ impl ApiError {
         });
         if let Some(members) = problem.as_object_mut() {
             for (name, text) in self.details {
-                // These details are JSON numbers in every other reply too. They are below 2^53, so
-                // JSON represents them exactly.
+                // Write these details as JSON numbers, as every other reply does. They are below 2^53,
+                // so JSON represents them exactly.
                 let number = text
                     .parse::<u64>()
                     .ok()

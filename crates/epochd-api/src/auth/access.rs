@@ -121,8 +121,8 @@ impl Api {
         if is_stale {
             return self.admit_locally(rpc, target).await;
         }
-        // If the local state would deny a credential, decide only after catching up: the token or
-        // the permission may be in entries that this node lacks.
+        // If this node's state would deny the caller, decide only after catching up with the leader:
+        // the token or the permission may be in entries that this node lacks.
         let admitted = match self.has_credential() && !self.is_permitted(rpc, target) {
             true => None,
             false => Some(self.admit(rpc, target)?),
@@ -221,8 +221,9 @@ impl Api {
         })
     }
 
-    /// Enforces the principal's rate limit. Calls that only keep or give up what a session has are
-    /// exempt. Operators' and metrics calls are exempt too, so that a limit can always be undone.
+    /// Enforces the principal's rate limit. Calls on the caller's own session, which only renew, read
+    /// or give up what the session has, are exempt. Calls that need `operate` or `metrics` are exempt
+    /// too, so that an operator can always lift a limit.
     fn check_rate(&self, state: &State, rpc: Rpc, caller: AdmittedAs) -> AccessDecision {
         if let Some(who) = &caller
             && !matches!(
@@ -264,9 +265,9 @@ impl Api {
         (state.is_open() || known.is_some()).then_some(known)
     }
 
-    /// Marks a known caller's connection as authenticated, which protects it from eviction. A
-    /// follower calls this before it forwards a request, because only the leader admits that
-    /// request, and the reply may take as long as the request waits in a queue.
+    /// Marks a known caller's connection as authenticated, which protects it from eviction. A follower
+    /// must call this before it forwards a request. The request's own access check runs only on the
+    /// leader, and the reply may come only after a long wait in a queue.
     pub(crate) fn prove_connection_if_known(&self) {
         if let Some(connection) = &self.connection
             && !connection.is_proven()

@@ -91,8 +91,9 @@ impl Api {
         }
     }
 
-    /// Fetches a missing key for keepalives of existing sessions, on the leader. Their leases could
-    /// expire during the cool-down that applies to fetches for unknown callers.
+    /// On the leader, fetches an issuer's missing key for keepalives of existing sessions. These
+    /// fetches have a shorter cool-down of their own, because the sessions' leases could expire during
+    /// the cool-down that applies to unknown callers.
     pub(crate) async fn look_for_holders_key(
         &self,
         mut sessions: impl Iterator<Item = &SessionId>,

@@ -56,8 +56,8 @@ impl Api {
             reissue: request.reissue,
         };
         let acquire = epochd_consensus::plant!(RetryReissues, acquire => crate::planted::retry(acquire, &self.node));
-        // A request that will only join the queue goes into the log with the next command. An entry
-        // of its own would delay the release that it waits for.
+        // A request that will only join the queue is not urgent, so it shares a log entry with the next
+        // command. A separate entry would delay the release that the request is waiting for.
         let will_queue =
             wait.ms() > 0 && !request.reissue && self.node.state.read().held(&scope).is_some();
         let urgency = if will_queue {
@@ -75,8 +75,8 @@ impl Api {
             };
             match outcome {
                 Outcome::Granted { grant, .. } if self.claim(&grant) => break grant,
-                // The grant timed out unclaimed and is being released. Propose again to learn the
-                // outcome.
+                // The session did not claim the grant in time, so the grant is being released. Propose
+                // the acquire again to learn the outcome.
                 Outcome::Granted { .. } => {}
                 // A batched call may not wait. The wait stays queued, and the client resumes it
                 // with an unbatched call.
@@ -200,7 +200,8 @@ impl Api {
         let grants = loop {
             match self.propose(acquire.clone()).await? {
                 Outcome::GrantedMany { grants, .. } => {
-                    // As in `acquire`, propose again if a grant timed out unclaimed.
+                    // As in `acquire`, propose again if a grant is being released because it was not
+                    // claimed in time.
                     if grants.iter().all(|grant| self.claim(grant)) {
                         break grants;
                     }

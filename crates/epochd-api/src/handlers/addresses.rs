@@ -53,8 +53,8 @@ impl Api {
         if changed {
             check_wildcards(all.values().chain([&new])).map_err(ApiError::invalid)?;
             check_free(node, &new, &all).map_err(ApiError::invalid)?;
-            // Skip the checks if the node already answers at the new addresses. Recording those is
-            // safe, so a change can always be undone.
+            // Skip the checks if the node already answers at the new addresses. Recording such
+            // addresses is always safe, and it lets an operator undo an earlier change.
             let called_at = view.members.get(&node).map(|member| &member.addresses);
             if restart_needed || called_at != Some(&new) {
                 self.check_all_follow_moves(view)?;

@@ -60,7 +60,8 @@ impl Api {
     ) -> Result<v1::TransferLeaderResponse> {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)?;
-        // Without this check, a deposed leader could answer that it leads already.
+        // Without this check, a deposed leader could wrongly answer that no transfer is needed because
+        // it is the leader.
         self.confirm_read(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)
             .await?;
         let wanted = (request.node != 0).then_some(request.node);
@@ -104,8 +105,8 @@ impl Api {
         let to = to.ok_or_else(|| ApiError::field("format", "it is from 1 to 255"))?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RAISE_FORMAT, AccessTarget::Nothing)?;
-        // A lower format is no error: a set-up script may ask for one that a new cluster is already
-        // past.
+        // Asking for a format below the current one is no error, because a set-up script may name a
+        // format that is older than a new cluster's.
         if to < self.node.state.read().format() {
             return Ok(v1::RaiseFormatResponse { raised: false });
         }
@@ -136,8 +137,8 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// Lists audit records. Denials are kept on each node, so this node answers for its own.
-    /// Operators' actions are replicated, so the leader answers for those.
+    /// Lists audit records. Each node keeps its own denials, so a request for denials is answered by
+    /// this node. Operators' actions are replicated, so a request for them is answered by the leader.
     pub(crate) async fn audit(&self, request: v1::AuditRequest) -> Result<v1::AuditResponse> {
         let limit = parse::rows("limit", request.limit)?;
         let before = page::decode(request.page.as_deref())?;

@@ -72,7 +72,7 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::REVOKE, AccessTarget::Scope(&scope))?;
         let mut revoked = self.propose(Revoke { by, scope, epoch }).await;
-        // The standard message for this reason advises a worker. Replace it with advice for an
+        // The standard advice for this reason is meant for a worker. Replace it with advice for an
         // operator.
         if let Err(error) = &mut revoked
             && error.reason == Reason::EpochSuperseded

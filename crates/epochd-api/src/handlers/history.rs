@@ -202,16 +202,17 @@ impl Api {
         if self.node.state.read().history().is_some() {
             return Ok(());
         }
-        // Without a leader, report that instead: a node that has just started may not have applied
-        // the format raise yet.
+        // If there is no leader, report that error and not the format: a node that has just started may
+        // not have applied the format raise yet.
         self.node.leader()?;
         self.require_format(Format::THIRD, "format", "the history of grants")?;
         let why = "the history begins once every node is up and runs this version";
         Err(ApiError::verbatim(Reason::NoLeader, why.to_owned()))
     }
 
-    /// Refuses an incomplete answer while this node fetches history from its peers. `NoLeader`
-    /// makes the client try another node. `was_fetching` covers a fetch that ended during the read.
+    /// Refuses an incomplete answer while this node fetches history from its peers. `NoLeader` makes
+    /// the client try another node. `was_fetching` says whether a fetch was running when the read
+    /// began, because it may have ended since.
     fn refuse_while_fetching(&self, was_fetching: bool) -> Result<()> {
         let why = "this node is still fetching its history: ask another node, or try again shortly";
         match was_fetching || self.node.history.is_fetching() {
@@ -263,8 +264,8 @@ fn query(filter: &WatchFilter, request: &v1::ListHistoryRequest) -> Result<Query
     })
 }
 
-/// Reads about [`LEAVES_BYTES`] of leaves. The reply starts at `first`, or at the nearest end of
-/// the unbroken range that this node has.
+/// Reads about [`LEAVES_BYTES`] of leaves. The reply starts at `first`. If `first` is outside the
+/// unbroken range of leaves that this node has, the reply starts at the nearest end of that range.
 fn leaves_from(
     view: &View,
     first: u64,

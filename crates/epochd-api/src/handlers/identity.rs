@@ -17,8 +17,8 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
-    /// Adds or replaces an identity rule. If the issuer's keys come from discovery and its source
-    /// is new or given again, the leader fetches them first.
+    /// Adds or replaces an identity rule. If the issuer's keys come from discovery, and the issuer is
+    /// new or the request names its key source, the leader fetches the keys first.
     pub(crate) async fn put_identity_rule(
         &self,
         request: v1::PutIdentityRuleRequest,
@@ -54,8 +54,8 @@ impl Api {
         Ok(v1::PutIdentityRuleResponse { replaced })
     }
 
-    /// Refuses a put that would wrongly change the keys that other rules of the same issuer rely
-    /// on. Call it while the access gate is closed, or two concurrent puts could both find the
+    /// Refuses to store a rule that would wrongly change the keys that other rules of the same issuer
+    /// rely on. Call it while the access gate is closed, or two concurrent calls could both find the
     /// issuer unknown.
     pub(crate) async fn check_shared_keys(&self, put: &PutIdentityRule) -> Result<()> {
         if put.source.is_some() {
@@ -65,9 +65,10 @@ impl Api {
         shared_keys::check(put, &known).map_err(|why| ApiError::field("issuer", why))
     }
 
-    /// Waits until all earlier proposals are applied. A put that timed out may still be in the log,
-    /// where a check of the state would miss it. So this commits a command behind it, which changes
-    /// nothing because no issuer has a blank name.
+    /// Waits until all earlier proposals are applied. An earlier `PutIdentityRule` that timed out may
+    /// be in the log but not applied yet, so a check of the state would miss it. This function
+    /// therefore commits one more command and waits for it. That command changes nothing, because it
+    /// names an issuer with a blank name, and no such issuer exists.
     async fn await_earlier_proposals(&self) -> Result<()> {
         let issuer = TokenIssuer {
             name: IdentityText::parse(" ").in_field("issuer")?,
@@ -79,8 +80,8 @@ impl Api {
         Ok(())
     }
 
-    /// Fetches an issuer's keys when its rule is put, so that a broken source fails the operator's
-    /// call and not every workload's login later.
+    /// Fetches an issuer's keys when an operator stores a rule for it. If the source of the keys is
+    /// broken, the operator's call then fails, instead of every workload's login later.
     async fn first_keys(&self, issuer: &TokenIssuer) -> Result<IssuerKeys> {
         let why = match self.node.fetch_keys(issuer, fetch::FETCH_WITHIN).await {
             Ok(keys) if keys.is_empty() => keys::KeySetError::NoUsableKey.to_string(),

@@ -47,7 +47,8 @@ impl Api {
         let notified = Arc::new(Notified::new(subscription));
         let receiver = self.clone();
         let of_receiver = Arc::clone(&notified);
-        // Replies keep the order of the requests. A follower that forwards relies on that.
+        // Replies keep the order of the requests. A follower that forwards keepalives relies on that
+        // order.
         let replies = in_batches(requests.map(|received| received.map(Keepalive::try_from)))
             .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&notified)))
             .buffered(BATCHES_IN_FLIGHT_MAX)
@@ -66,8 +67,8 @@ impl Api {
     }
 
     /// Takes a permit from the quota of keepalive streams. A stream that a follower forwards needs
-    /// none. Callers without a permission share a small quota, because this node may not have
-    /// applied their permission yet.
+    /// none. Callers without a permission are not refused, because this node may not have applied their
+    /// permission yet. They share a small quota.
     fn reserve_keepalive_stream(&self) -> Result<Option<QuotaPermit>> {
         if self.forwarded {
             return Ok(None);
@@ -106,7 +107,8 @@ impl Api {
         let unsettled = notified.subscribe(&self, wanted);
         let mut results = self.renew_all(keepalives).await.into_iter();
         let replies = sessions.into_iter().map(|session| {
-            // A malformed id is not echoed: it may be long, or part of a real one.
+            // Do not echo a malformed session id: it may be long, or contain part of a real id, which
+            // is a secret.
             let (session, result) = match session? {
                 Ok(session) => (Some(session), results.next().unwrap_or_else(missing_reply)),
                 Err(malformed) => (None, Err(malformed)),
@@ -186,7 +188,7 @@ impl Api {
             return refused(ApiError::not_leader());
         };
         // Renew the leases first, so that no session expires while a majority records the renewals.
-        // Acknowledge them only once the majority has.
+        // Acknowledge the keepalives only after the majority has recorded them.
         let results: Vec<_> = {
             let state = self.node.state.read();
             let mut leases = self.node.leases();
@@ -255,9 +257,9 @@ fn in_batches<T>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = Vec
     })
 }
 
-/// Returns the refusal that all results share, unless it concerns the sessions themselves. The
-/// whole call then fails with it, so that clients and load balancers try another node or
-/// credential, as they do after a single keepalive.
+/// If all results are the same refusal, and it is not about the sessions themselves, returns that
+/// refusal. The whole call then fails with it, so that clients and load balancers try another node or
+/// credential, as they do when a single keepalive fails.
 fn refusal_of_call(results: &[Result<v1::KeepAliveResponse>]) -> Option<&ApiError> {
     let first = results.first()?.as_ref().err()?;
     let is_same = |result: &Result<_>| matches!(result, Err(error) if error.reason == first.reason);

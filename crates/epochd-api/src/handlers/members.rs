@@ -1,7 +1,7 @@
 //! Listing, adding, promoting and removing members, on the leader.
 //!
-//! A change that would leave the cluster without a reachable majority is refused. Each change is planned
-//! on the committed membership: the next leader may drop a newer one.
+//! A change that would leave the cluster without a reachable majority is refused. Each change is based
+//! on the committed membership, because the next leader may discard an uncommitted one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -107,8 +107,8 @@ impl Api {
         .await
     }
 
-    /// Runs one change of members or signers at a time, each on the result of the previous one. The change
-    /// completes even if its caller disconnects.
+    /// Runs a change of the members or the signing keys. Such changes run one at a time, so each sees
+    /// the result of the previous one. The change completes even if its caller disconnects.
     pub(crate) async fn exclusively<
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
@@ -291,8 +291,8 @@ impl Api {
         })
     }
 
-    /// Whether the remaining nodes are too few to sign the next trust bundle, so that the root key
-    /// must.
+    /// Whether the remaining nodes are too few to sign the next trust bundle, in which case the root
+    /// key must sign it.
     fn needs_root(&self) -> bool {
         !self.node.state.read().can_renew_bundle()
     }
@@ -377,10 +377,9 @@ impl Api {
         Ok(())
     }
 
-    /// Checks that a majority of `voters` stores new entries, and that `newcomer` does too. Being
-    /// reachable and up to date is not enough, because a node whose disk hangs can be both. If a
-    /// change relied on such a node, no further entry could be committed, not even one that undoes
-    /// the change.
+    /// Checks that a majority of `voters`, and also `newcomer`, can store new log entries. Being
+    /// reachable and up to date is not enough, because a node whose disk hangs can be both. If a change
+    /// relied on such a node, no further entry could be committed, not even one that undoes the change.
     async fn check_majority(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -420,8 +419,8 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// Returns what a node's signatures are still needed for. Returns `None` for an unreachable
-    /// node, which signs nothing anyway.
+    /// Returns the reason why the cluster still needs this node's signatures, if it does. Returns
+    /// `None` for an unreachable node, which signs nothing anyway.
     fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
         let consensus = &self.node.consensus;
         if node != self.node.id && !consensus.is_reachable(node) {
@@ -431,9 +430,9 @@ impl Api {
             return Some(NodeNeeded::ToSign { until_s: None });
         }
         let needed = self.node.state.read().needed_of(node)?;
-        // Do not wait for a stalled node to sign a bundle. But keep it if it is the only node that
-        // can sign certificates: repairing it would end the outage, and removing it would make that
-        // impossible.
+        // Do not wait for a stalled node to sign a bundle. But keep it if it is the only node that can
+        // sign certificates: repairing that node would end the outage, and a removed node cannot be
+        // repaired.
         let is_last_signer = matches!(needed, NodeNeeded::ToSign { .. });
         (is_last_signer || !consensus.is_left_behind(node)).then_some(needed)
     }

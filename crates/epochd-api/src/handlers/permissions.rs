@@ -182,8 +182,8 @@ impl Api {
     }
 }
 
-/// Converts a request's limits. A proposal may use only the fields of the cluster's current
-/// `format`.
+/// Converts the limits in a request to the state machine's type. The result has only the fields that
+/// the cluster's current `format` supports, because a proposal may contain no others.
 fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
     let Some(limits) = limits.filter(|limits| **limits != v1::Limits::default()) else {
         return Limits::default();

@@ -133,13 +133,15 @@ impl Api {
         if let Ok(grant) = current {
             self.claim(&grant);
         }
-        // Before format 4, a call's id is stored like any other intent id.
+        // Before format 4, an intent id that was generated for a single call is stored like any other
+        // intent id.
         write.is_call_id &= self.node.state.read().format() >= Format::FOURTH;
         epochd_consensus::plant!(RecordWritesUnordered => write.request_id = None);
         match self.propose(write.clone()).await {
-            // Before format 4, a full cluster refuses a delete whose intent is larger than the
-            // value. That refusal proves that the delete is not a replay, so propose it again
-            // without the intent, which needs no room.
+            // Before format 4, a delete stores its intent id. If that takes more space than the deleted
+            // value frees, a cluster at its record limit refuses the delete. The refusal proves that
+            // the delete is not a replay, so propose it again without the intent id. It then needs no
+            // space.
             Err(error) if error.reason == Reason::RecordLimit && write.value.is_none() => {
                 write.intent = None;
                 self.propose(write).await

@@ -37,12 +37,13 @@ impl Api {
         Ok(())
     }
 
-    /// Marks the history as unreliable from the latest time that is known to have survived.
+    /// Marks the history as unreliable, starting at the latest time that is known to have survived the
+    /// rollback.
     async fn mark_history(&self, scope: &Scope, lost: Epoch) {
         let lost_ms = start_ms(lost.get(), u64::MAX);
         let mut known = self.node.lost_periods().into_iter();
-        // Skip a rollback that is already recorded. Otherwise each further proof of it would
-        // lengthen its gap.
+        // Skip a rollback that is already recorded. Otherwise each further certificate that proves the
+        // same rollback would lengthen the gap in the history.
         if known.any(|period| (period.since_ms..=period.until_ms).contains(&lost_ms)) {
             return;
         }
@@ -67,7 +68,8 @@ impl Api {
             let keys: KeySet = keys.map(|key| key.key.clone()).collect();
             Verifier::new(state.cluster_id(), keys)
         };
-        // Verify without the state's lock, which would block applies.
+        // Verify without holding the state's lock, because holding it would keep log entries from being
+        // applied.
         let certificate = verifier.verify(seen, self.node.now_ms()).ok()?;
         let state = self.node.state.read();
         let is_own =

@@ -25,11 +25,11 @@ use crate::transport::forward::forward_unless_leader;
 
 /// How often a Close checks whether all of its session's scopes have been freed.
 const SWEPT_POLL: Duration = Duration::from_millis(20);
-/// How long a Close waits for its session's scopes to be freed. It is less than a follower waits
-/// for a forwarded call.
+/// How long a Close waits for its session's scopes to be freed. This is shorter than a follower's
+/// time-out for a forwarded call.
 const SWEPT_WITHIN: Duration = Duration::from_secs(4);
-/// How long a repeated Close waits for the scopes to be freed. It is less than a client waits for
-/// one try.
+/// How long a repeated Close waits for the scopes to be freed. This is shorter than a client's time-out
+/// for one try.
 const SWEPT_WITHIN_RETRY: Duration = Duration::from_secs(1);
 
 impl Api {

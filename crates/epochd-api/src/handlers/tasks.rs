@@ -112,9 +112,8 @@ impl Api {
         Ok(v1::ClearTaskResponse { cleared })
     }
 
-    /// Returns the principal under which the caller opened this task's sessions. In a cluster
-    /// without permissions, that is `None` if the caller opened them for a holder that it does not
-    /// own.
+    /// Returns the principal under which the caller opened this task's sessions. In a cluster without
+    /// permissions, the result is `None` if the sessions' holder name does not belong to the caller.
     fn callers_name_for(&self, state: &State, task: &Task) -> Option<Principal> {
         let has_task = |who: &Principal| {
             state

@@ -75,7 +75,7 @@ impl Api {
         }
     }
 
-    /// Retires a signing key, unless no node could sign certificates without it.
+    /// Retires a signing key. Refuses if that would leave no node able to sign certificates.
     pub(crate) async fn retire(&self, request: v1::RetireRequest) -> Result<v1::RetireResponse> {
         let kid = request.kid.parse().in_field("kid")?;
         forward_unless_leader!(self, request);
@@ -190,9 +190,9 @@ enum RootBundleError {
     UnknownKey { kid: KeyId, node: NodeId },
 }
 
-/// Catches an operator's mistakes that the state machine would accept: an old bundle, one from the
-/// future (no bundle could follow it until then), or a key that no node has (later bundles would
-/// lack its signature).
+/// Catches an operator's mistakes that the state machine would accept: an old bundle, a bundle dated in
+/// the future (no other bundle could follow it before that date), or a key that no node has (later
+/// bundles would lack that key's signature).
 fn check_root_bundle(
     state: &State,
     signed: &SignedBundle,

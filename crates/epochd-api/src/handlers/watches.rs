@@ -52,8 +52,8 @@ impl Api {
         let filter = filter(&request.scope, &request.prefix)?;
         let after = parse::optional("after", request.after.as_deref())?;
         // A new watch starts at the present, so catch up first: a lagging node would start before
-        // writes that the caller has seen. A resumed watch needs that only if the local state would
-        // deny it.
+        // writes that the caller has seen. A resumed watch needs to catch up only if this node's state
+        // would deny the caller access.
         let is_stale = after.is_some() && self.is_permitted(rpcs::WATCH, target(&filter));
         let caller = self
             .admit_current(rpcs::WATCH, target(&filter), is_stale)

@@ -6,8 +6,8 @@ use epoch_proto::v1;
 
 use crate::auth::needs::Rpc;
 
-/// The metric series for acquires that may wait in a queue. They are kept apart, because their long
-/// times would hide those of other acquires.
+/// The metric series for acquires that may wait in a queue. Such acquires are timed separately, because
+/// their long waits would hide the latency of other acquires.
 pub(crate) const WAITING_ACQUIRE: &str = "EpochService.Acquire/wait";
 
 /// Returns the metric series in which a request is timed.

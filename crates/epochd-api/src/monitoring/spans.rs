@@ -1,8 +1,8 @@
 //! What a trace says about a call.
 //!
-//! Architecture invariant: a span holds no part of a request but the names that the access check
-//! sees, and no part of a reply but the reason. Session ids, tokens and certificates stay out, and
-//! so do error messages, which may quote them.
+//! Architecture invariant: of a request, a span holds only the names that the access check sees. Of a
+//! reply, it holds only the reason of a refusal. Session ids, tokens and certificates stay out, and so
+//! do error messages, which may quote them.
 
 use epoch_core::Principal;
 use epoch_proto::http_status;
@@ -37,7 +37,8 @@ impl Api {
             let span = context.span();
             let reason = error.reason.as_str();
             span.set_attribute(KeyValue::new("epochd.reason", reason));
-            // A held scope or an ended wait is an answer, not a failure of this node.
+            // Only server errors mark the span as failed. A refusal because the scope is held, or
+            // because a wait has ended, is a normal answer.
             if matches!(http_status(error.reason), 500 | 503) {
                 span.set_status(Status::error(reason));
             }

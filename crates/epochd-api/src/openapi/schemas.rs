@@ -29,8 +29,8 @@ pub(super) fn described(mut object: Value, comment: &str) -> Value {
     object
 }
 
-/// Returns all schemas by name, except those of requests, where the route decides which fields are
-/// in the body. These schemas allow unknown fields, because later versions may add some.
+/// Returns all schemas by name. Requests are left out, because a request's route decides which fields
+/// are in its body. The returned schemas allow unknown fields, because later versions may add some.
 pub(super) fn shared(proto: &Proto) -> Value {
     let mut schemas = beyond_the_proto();
     let messages = proto.messages.iter();

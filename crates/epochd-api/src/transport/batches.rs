@@ -77,7 +77,7 @@ pub(crate) fn send_alone(why: &str) -> ApiError {
 }
 
 impl Api {
-    /// Whether an acquire with a wait may run in a batch, which is the case if it is likely to be
+    /// Whether an acquire that is willing to wait may run in a batch. It may if it is likely to be
     /// granted at once.
     pub(crate) fn may_batch_wait(&self, scope: &Scope) -> bool {
         let caller = self.known_caller().flatten();
@@ -182,8 +182,8 @@ impl CallStream {
         }
     }
 
-    /// Starts waiting calls in units, up to the number that is worth running at the current commit
-    /// time.
+    /// Starts the waiting calls, in groups called units. How many calls may run at once depends on how
+    /// long a commit currently takes.
     fn begin_calls(&mut self) {
         if self.waiting.is_empty() {
             return;

@@ -41,7 +41,8 @@ impl JsonBody {
             [b'{', ..] => parse_object(body),
             [0x1f, 0x8b, ..] => Err(invalid("it is compressed with gzip: send it uncompressed")),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(invalid("it is UTF-16: send UTF-8")),
-            // serde would accept an array as the fields in order, whatever the caller meant by it.
+            // Refuse an array too. serde would read its items as the fields in order, whatever the
+            // caller meant.
             _ => Err(invalid("it is not a JSON object")),
         }
     }

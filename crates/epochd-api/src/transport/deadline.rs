@@ -10,7 +10,7 @@ use super::call::{Call, Request, Response, is_grpc};
 use super::proxies::{BadTimeout, EarlyHead, early_reply};
 use crate::error::ApiError;
 
-/// How long a caller waits for the head of its reply, which is the response headers.
+/// How long a caller waits for the response headers, which are called the head of the reply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     within: Option<Duration>,
@@ -42,7 +42,8 @@ impl Deadline {
             Ok(head) => head.filter(|head| self.within.is_none_or(|within| head.after < within)),
             Err(bad) => return Status::from(ApiError::from(bad)).into_http(),
         };
-        // One timer serves for the early head or the deadline, whichever comes first.
+        // A single timer is used: it fires when the response headers are due early, or at the deadline,
+        // whichever comes first.
         let first = head.map(|head| head.after).or(self.within);
         match (run(first, &mut call).await, head) {
             (Some(response), _) => response,

@@ -220,7 +220,7 @@ impl PeerService {
         }
     }
 
-    /// Answers a request of the node `peer`, unless that was removed from the cluster.
+    /// Answers a request of the node `peer`, unless that node was removed from the cluster.
     pub async fn respond_to(mut self, peer: PeerName, mut request: Request) -> Response {
         if let Err(refusal) = self.node.consensus.check_not_removed(peer.node) {
             return refusal.into_http();

@@ -23,8 +23,8 @@ use crate::error::{ApiError, Result};
 /// How long a follower waits for the leader's reply. It is longer than a proposal may take, so that
 /// the leader's own time-out error arrives first.
 const TIMEOUT: Duration = OUTCOME_WITHIN.saturating_add(Duration::from_secs(1));
-/// When a forwarded call first checks whether its leader has vanished, and how often it checks
-/// after that.
+/// Two durations: how long a forwarded call waits before it first checks whether the leader has
+/// vanished, and the interval between further checks.
 const VANISHED_POLL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(20));
 
 /// The header with the id of the client's connection to the follower. The leader's proposer uses it
@@ -114,7 +114,8 @@ impl<'a> RemoteLeader<'a> {
         unary::decode(&reply.await?).map_err(leader_error)
     }
 
-    /// The future is boxed, so that it is compiled once, and keeps every handler's future small.
+    /// Forwards an encoded request. The future is boxed, so that it is compiled only once and every
+    /// handler's future stays small.
     fn forward_encoded(self, path: &'static str, request: Vec<u8>) -> BoxFuture<'a, Result<Bytes>> {
         let mut request = self.api.credential.forwarded_with(request);
         request.set_timeout(self.timeout);
@@ -132,9 +133,9 @@ impl<'a> RemoteLeader<'a> {
         })
     }
 
-    /// Runs a forwarded call, and gives up once the leader answers no ping and this node has
-    /// stopped following it. That is sooner than the connection would fail. Queued acquires do not
-    /// poll, because there may be thousands; they end when the connection fails.
+    /// Runs a forwarded call, and gives up once the leader no longer answers pings and this node has
+    /// stopped following it. That happens sooner than the connection would fail. Queued acquires skip
+    /// this check, because there may be thousands of them; they end when the connection fails.
     async fn unless_vanished<T>(&self, call: impl Future<Output = tonic::Result<T>>) -> Result<T> {
         let consensus = &self.api.node.consensus;
         let vanished = async {

@@ -56,7 +56,8 @@ pub(crate) fn from_query<R: Handled + DeserializeOwned>(method: MethodFilter) ->
     })
 }
 
-/// `prepare` is a function pointer, so that axum's machinery is not compiled for each RPC.
+/// Builds the route of an RPC. `prepare` is a function pointer, so that axum's generic code is not
+/// compiled again for each RPC.
 fn route<Input, Via>(method: MethodFilter, prepare: FromJson<Input>) -> MethodRouter<Api>
 where
     Input: FromRequest<Api, Via> + Send + 'static,
@@ -297,7 +298,7 @@ fn cacheable(api: &Api, response: Response) -> Response {
     ([(header::CACHE_CONTROL, policy)], response).into_response()
 }
 
-/// Serves `/readyz`, which succeeds if an acquire through this node would.
+/// Serves `/readyz`, which succeeds if this node could serve an acquire now.
 pub(crate) async fn ready(api: Api) -> Result<&'static str> {
     api.node.readiness()?;
     Ok("ok")

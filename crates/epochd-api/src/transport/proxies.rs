@@ -35,12 +35,12 @@ const TIMEOUT_HEADER: &str = "epochd-proxy-timeout";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(366 * 24);
-/// How long before the proxy's time-out the head is sent. The margin is small, so that HAProxy has
-/// already ended the call with a 504, at 50 s. gRPC clients retry a 504, but not a reply that is
-/// cut off after its head.
+/// How long before the proxy's time-out the head is sent. The margin is small so that HAProxy, which
+/// times out at 50 s, ends the call with a 504 before any head is sent. That is better because gRPC
+/// clients retry a 504, but not a reply that is cut off after its head.
 const MARGIN: Duration = Duration::from_secs(5);
-/// Headers that show that a request came through a proxy. By default nginx adds none of them, but
-/// it can be recognised by its use of HTTP/1.0.
+/// Headers that show that a request came through a proxy. By default nginx adds none of them, but a
+/// request through nginx can be recognised by its use of HTTP/1.0.
 const PROXY_HEADERS: [&str; 5] = [
     TIMEOUT_HEADER,
     "x-forwarded-for",
@@ -163,7 +163,8 @@ impl http_body::Body for LateBody {
 /// The proxy in front of a JSON request, if the request shows one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JsonProxy {
-    /// How long the proxy lets a reply's head take. `None` if there is no proxy.
+    /// How long the node may stay silent before the proxy gives up waiting for the response headers,
+    /// less a margin. `None` if there is no proxy.
     silence_max: Option<Duration>,
 }
 
@@ -207,7 +208,8 @@ impl JsonProxy {
                 "status": code.as_u16(),
                 "detail": detail,
             });
-            // Without `Retry-After`, `curl --retry` would soon pause for longer than a wait is kept.
+            // Send `Retry-After`. Without it, the pauses of `curl --retry` would soon grow longer than
+            // the time for which the cluster keeps the caller's place in the queue.
             let headers = [
                 (header::CONTENT_TYPE, "application/problem+json"),
                 (header::RETRY_AFTER, "1"),

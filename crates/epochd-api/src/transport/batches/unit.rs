@@ -1,7 +1,7 @@
 //! A unit: a group of batched calls that run in one task, under one timer.
 //!
-//! Invariant: a unit runs whether or not its client reads answers. A call that nobody polled could hold
-//! the access gate, and keep a credential from being removed.
+//! Invariant: a unit runs whether or not its client reads answers. Otherwise a call that is no longer
+//! polled could hold the access gate open, and so block the removal of a credential.
 
 use std::future::poll_fn;
 use std::pin::pin;
