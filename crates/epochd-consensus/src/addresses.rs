@@ -29,7 +29,7 @@ use crate::{Addresses, ConnectTries, Consensus, clock};
 
 impl Consensus {
     /// Asks the peers whether addresses have changed while this node was down. Returns at the first
-    /// answer, or once one ping to each has failed.
+    /// answer, or once every peer has been pinged without success.
     pub async fn ask_for_addresses(&self) {
         let mut asking = FuturesUnordered::new();
         for (peer, member) in self.other_members() {

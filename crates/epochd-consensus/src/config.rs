@@ -50,7 +50,8 @@ pub struct Config {
     pub bootstrap: Bootstrap,
     /// The node's data folder, which the caller has locked.
     pub paths: StorePaths,
-    /// When the caller got the folder's lock, by the boot clock. The quiet second counts from then.
+    /// When the caller got the folder's lock, by the boot clock. The quiet second, in which a new
+    /// process takes no part in Raft, is counted from that time.
     pub begun: Duration,
     /// Heartbeats and elections.
     pub timing: Timing,

@@ -132,14 +132,15 @@ impl Consensus {
             return Err(CommitError::Unknown);
         };
         if types::leadership(&response.log_id.leader_id) != batch.leadership {
-            // Another leadership's entry took this index: its outcomes are not this batch's.
+            // Another leadership's entry took this log index, so the outcomes do not belong to this
+            // batch.
             return Ok(Err(ForeignLeadership));
         }
         response.data.outcomes.ok_or(CommitError::Unknown)
     }
 
-    /// Raft's read index: whether a quorum confirms the leadership, in a round of heartbeats that
-    /// begins after this call. It waits for no flush.
+    /// Returns whether a quorum confirms the leadership, in a round of heartbeats that begins after
+    /// this call. This is Raft's read-index check. It does not wait for any flush.
     ///
     /// If it returns true, and the leadership has committed an entry, the state includes everything
     /// that was committed before the call.
@@ -179,8 +180,8 @@ mod tests {
     use crate::type_config::heartbeat;
     use crate::types::Vote;
 
-    /// The leader task may be past its shutdown check when openraft stops. It must not exit the
-    /// process with a failure then.
+    /// When openraft is stopped on request, the leader task may already have passed its check for a
+    /// shutdown. The task must not then exit the process with a failure.
     #[tokio::test]
     async fn a_requested_stop_is_no_failure() {
         let node = TestNode::start(1).await;

@@ -21,8 +21,9 @@ pub trait Host: Debug + Send + Sync {
     /// not known.
     fn skipped_to(&self, index: u64, state: &State);
 
-    /// Called when a background thread is about to store a state. The host must now flush what it
-    /// has derived from events, because a restart replays only the entries after that state.
+    /// Called when a background thread is about to store a state. The host must now flush to disk the
+    /// data that it has derived from events, because a restart replays only the entries after that
+    /// state.
     fn saving(&self);
 
     /// Called after entries were flushed to the log, with the time that took.
@@ -36,7 +37,7 @@ pub trait Host: Debug + Send + Sync {
 /// [`Sender`](crate::Sender) of each request.
 pub trait Dialer: Debug + Send + Sync {
     /// Returns a channel that connects on first use, and accepts only `node` at the other end. The
-    /// channel must record its tries to connect in the last argument.
+    /// channel must record each connection attempt in `tries`.
     fn dial(&self, node: NodeId, endpoint: Endpoint, tries: ConnectTries) -> Channel;
 
     /// Returns the reason if a call failed because one side did not accept the other's identity.

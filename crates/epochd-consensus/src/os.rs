@@ -66,7 +66,7 @@ pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
     }
 }
 
-/// Runs work that flushes.
+/// Runs blocking work that includes a disk flush.
 pub(crate) fn flushing<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
@@ -114,7 +114,8 @@ pub(crate) fn drop_in_background(value: impl Send + 'static) {
 
 type Job<T> = Box<dyn FnOnce(&mut T) + Send>;
 
-/// A thread that owns a `T`, and runs jobs on it in order. It ends with its last handle.
+/// A thread that owns a `T`, and runs jobs on it in order. The thread ends when its last handle is
+/// dropped.
 #[derive(Debug)]
 pub enum Worker<T> {
     /// A real thread.

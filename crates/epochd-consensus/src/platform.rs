@@ -1,7 +1,7 @@
 //! What differs between Linux and macOS.
 
-/// Lets the scheduler prefer every other thread to the calling one. Unlike sleeping, that costs
-/// nothing on an idle machine.
+/// Lowers the calling thread's priority, so that the scheduler prefers every other thread. Unlike
+/// sleeping, this does not slow the thread down on an idle machine.
 pub(crate) fn lower_priority() {
     const NICENESS: i32 = 10;
     // On macOS, this call would lower the priority of the whole process.

@@ -86,11 +86,12 @@ pub(crate) struct Protocol {
     campaigns: u32,
     /// When [`Self::campaign`] was last called.
     timer_checked: Option<Duration>,
-    /// When this node began to defer to voters that know the time. It matters only while this node
-    /// does not know the time itself.
+    /// When this node began to leave elections to the voters that know the time. This matters only
+    /// while this node does not know the time itself.
     defers_since: Duration,
-    /// How long this node leads without knowing the time before it yields. Doubles with each yield,
-    /// so that peers that cannot win do not keep the cluster without a leader.
+    /// How long this node may lead without knowing the time before it steps down for a voter that does
+    /// know it. The duration doubles each time, so that the cluster does not stay without a leader if
+    /// those voters cannot win.
     yields_after: Duration,
 }
 

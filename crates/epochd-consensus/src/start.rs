@@ -1,9 +1,9 @@
 //! Starts consensus: recovers the data folder, wires up the parts, and starts openraft.
 //!
-//! Invariant: openraft starts only on a folder that belongs to this node, whose state reaches its
-//! log, and whose formats this version can read. The position on disk is recorded before openraft
-//! can change it. Peers compare that position with what this node has acknowledged, and a position
-//! recorded later could hide a rollback.
+//! Invariant: openraft starts only on a folder that belongs to this node, whose stored state leaves no
+//! gap before the start of its log, and whose formats this version can read. The position on disk is
+//! recorded before openraft can change it. Peers compare that position with what this node has
+//! acknowledged, and a position recorded later could hide a rollback.
 
 use std::sync::Arc;
 
@@ -95,8 +95,8 @@ impl Consensus {
     /// Recovers the data folder and starts Raft. The node takes part in Raft once the returned
     /// tasks run.
     ///
-    /// If no stored state reaches the log, first fetches a peer's snapshot, however long that
-    /// takes.
+    /// If every stored state ends before the log begins, this first fetches a peer's snapshot, however
+    /// long that takes.
     ///
     /// # Errors
     /// Fails if the folder is damaged, belongs to another node, or has a newer format.
@@ -238,7 +238,8 @@ fn new_identity(bootstrap: &Bootstrap) -> NodeIdentity {
     }
 }
 
-/// Recovers log and state. Fetches a peer's snapshot if no stored state reaches the log.
+/// Recovers the log and the state. Fetches a peer's snapshot if every stored state ends before the log
+/// begins.
 async fn recover_or_fetch(
     config: &Config,
     identity: NodeIdentity,

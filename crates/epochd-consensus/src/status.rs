@@ -160,9 +160,9 @@ impl Consensus {
         })
     }
 
-    /// Whether a member with a key that signs has answered a ping since the boot time `since`. A
-    /// node signs only the grants that it has applied, so one that is lost or left behind does not
-    /// count.
+    /// Whether another member that can sign certificates has answered a ping since the boot time
+    /// `since`. A node signs only the grants that it has applied, so a node that is lost, or that
+    /// applies no new entries, does not count.
     pub fn a_peer_signs(&self, since: Duration) -> bool {
         self.other_members().into_keys().any(|peer| {
             self.answered_since(peer, since)
@@ -271,7 +271,8 @@ impl Consensus {
         self.peers.reports.lock().lost_periods = periods;
     }
 
-    /// The rollbacks of the cluster in each peer's last answer, however old that is.
+    /// The cluster rollbacks that each peer reported in its last answer to a ping, however old that
+    /// answer is.
     pub fn lost_periods_of_peers(&self) -> Vec<LostPeriod> {
         let reports = self.peers.reports.lock();
         let answers = reports.answers_since(Duration::ZERO);
@@ -353,8 +354,8 @@ impl Consensus {
         } else if self.is_stalled(node) {
             "stalled"
         } else if self.is_caught_up(node) {
-            // The report that the node is caught up can be newer than its report of an empty disk,
-            // so it comes first.
+            // Check this case before the empty disk, because the report that the node is caught up can
+            // be newer than its report of an empty disk.
             "up"
         } else if disk == Some(Disk::Empty) {
             "empty"

@@ -24,9 +24,9 @@ pub const QUIET: Duration = ms(1_000);
 /// A leadership ends once no quorum has acknowledged a message that it sent within this time. A
 /// vote counts as the first acknowledgement. Answers that arrive after the end do not count.
 pub const SILENCE_AFTER: Duration = ms(900);
-/// Each vote of an election must have been requested, or requested again, at most this long before
-/// the last one arrived. An early voter may have been rolled back since, while the old leader still
-/// had a quorum through the voters that had not voted yet.
+/// Each vote of an election must have been requested, or requested again, at most this long before the
+/// last vote arrived. A node that voted earlier than that may have been rolled back since. Meanwhile
+/// the old leader may still have had a quorum, made of that node and the voters that had not voted yet.
 pub(crate) const VOTES_APART_MAX: Duration = ms(80);
 /// A vote counts for this long after it was requested. A vote that took longer to arrive is
 /// requested again.
@@ -64,9 +64,9 @@ pub(crate) const FLUSH_HANGS_AFTER: Duration = ms(epoch_proto::health::FLUSH_HAN
 /// The flush time that is assumed for an older node, which reports none. It is high, so that only a
 /// leader whose flush takes several seconds resigns in favour of such a node.
 pub(crate) const FLUSH_ASSUMED: Duration = ms(1_000);
-/// A voter's disk is slow if its flush takes longer than this factor times the flush of a majority
-/// without that voter, plus [`SLOW_DISK_MARGIN`] and a round trip. Such a voter does not campaign,
-/// and resigns as leader.
+/// A voter's disk is slow if its flush time exceeds the sum of three terms: this factor times the flush
+/// time of a majority without that voter, [`SLOW_DISK_MARGIN`], and a round trip. Such a voter does not
+/// campaign, and resigns as leader.
 pub(crate) const SLOW_DISK_FACTOR: u32 = 4;
 /// A margin in the test for a slow disk, so that differences between fast disks do not move the
 /// leadership.
@@ -80,9 +80,9 @@ pub(crate) const CLOCKS_APART_MAX: Duration = ms(CLOCKS_APART_MS_MAX);
 pub(crate) const READING_VALID_FOR: Duration = ms(5_000);
 /// The wall clock has jumped if it moves by more than this against the boot clock.
 pub(crate) const JUMP_MIN: Duration = ms(500);
-/// A node that does not know the time defers to one that does for this long before it campaigns. If
-/// it becomes leader, it stays at least this long, so that the other node can catch up with its
-/// log.
+/// A node that does not know the time waits this long before it campaigns, so that a node that does
+/// know the time can be elected first. If the waiting node becomes leader anyway, it leads for at least
+/// this long, so that the other node can catch up with its log.
 pub(crate) const DEFER_FOR: Duration = ms(3_000);
 
 const _: () = assert!(
@@ -105,8 +105,9 @@ pub(crate) const PING_WITHIN: Duration = ms(900);
 pub(crate) const PAUSE_MIN: Duration = ms(250);
 /// How long a peer's answer to a ping stays valid.
 pub(crate) const ANSWER_VALID_FOR: Duration = ms(500);
-/// A verified process counts as ended after this many handshakes to it went unanswered. There are
-/// two handshakes in each [`PING_INTERVAL`]: a ping, and the answer to the next process's ping.
+/// A verified process counts as ended after this many handshakes to it went unanswered. This node sends
+/// the peer two handshakes in each [`PING_INTERVAL`]: one in its own ping, and one in its answer to the
+/// ping of the peer's new process.
 pub(crate) const ENDED_AFTER_HANDSHAKES: u32 = 8;
 /// A follower reports a live leader for this long after accepting a message from it. A leader that
 /// is found down is replaced after this time.
@@ -117,8 +118,8 @@ pub(crate) const LEADER_NAMED_FOR: Duration = ms(1_000);
 /// leader's last message up to a heartbeat later, so its lease ends later. Waiting longer is
 /// needless, because a refused vote request is retried anyway.
 pub(crate) const LEASES_APART: Duration = ms(60);
-/// The time between one voter's campaign and the next one's, on top of two commits: the candidate's
-/// flush, and the voters'.
+/// The time between one voter's turn to campaign and the next voter's turn. The time of two commits is
+/// added to it: one for the candidate's flush, and one for the voters' flushes.
 pub(crate) const TURN: Duration = ms(100);
 /// The election time-out doubles with each failed campaign, up to this many times.
 pub(crate) const DOUBLINGS_MAX: u32 = 3;
@@ -217,9 +218,9 @@ pub const OUTCOME_WITHIN: Duration = ms(5_000);
 /// openraft's that is in use.
 pub(crate) const CALL_WITHIN: Duration = ms(30_000);
 /// A leader is stuck if its entries or lease renewals reach no majority for this long, although its
-/// heartbeats do. After resigning, it does not campaign for the same time. Slow disks and links
-/// extend this time. The time until it resigns doubles with each failed leadership in a row,
-/// because a slow link looks the same.
+/// heartbeats do. After resigning, the node waits the same time before it campaigns again. Slow disks
+/// and links extend this time. The time until a leader resigns doubles with each of its failed
+/// leaderships in a row, because a link that is merely slow looks the same as one that is blocked.
 pub(crate) const STUCK_AFTER: Duration = ms(3_000);
 /// The apply loop yields to other tasks after this time.
 pub(crate) const APPLY_SLICE: Duration = ms(2);
@@ -257,8 +258,9 @@ pub(crate) const BEHIND_AFTER: Duration = ms(2_000);
 /// After a pause or a partition, old heartbeats arrive first. So commit indexes count again only
 /// once they have kept arriving for this long.
 pub(crate) const OLD_COMMITS_ARRIVE_WITHIN: Duration = ms(150);
-/// A node reports a voter as unreached after this time without an answer. That is within the quiet
-/// second, so answers of an earlier process do not count for a restarted node.
+/// A node reports a voter as unreached after this time without an answer. This is shorter than the
+/// quiet second, so by the time a restarted voter leaves its quiet second, the answers of its previous
+/// process no longer count.
 pub(crate) const LINK_DOWN_AFTER: Duration = ms(800);
 
 const _: () = assert!(
@@ -277,11 +279,11 @@ pub(crate) struct Keepalive {
 
 /// The time-out of a TCP connection to one address, not counting the DNS lookup.
 pub const CONNECT_WITHIN: Duration = ms(500);
-/// A try to connect counts as failed after this time, although it keeps running. It may be waiting
+/// A connection attempt counts as failed after this time, although it keeps running. It may be waiting
 /// for a name server that does not answer.
 pub(crate) const CONNECT_HANGS_AFTER: Duration = ms(1_000);
-/// The result of a try to connect counts for this long. After that, the peer may have closed the
-/// connection. A channel that fails is tried again within this time.
+/// The result of a connection attempt is used for this long. After that, the peer may have closed the
+/// connection. A channel that fails to connect is tried again within this time.
 pub(crate) const CONNECT_TRY_COUNTS_FOR: Duration = UPKEEP_INTERVAL;
 /// The time-out of the TLS handshake, which takes one round trip and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
@@ -321,8 +323,8 @@ pub(crate) const SEARCH_INTERVAL: Duration = ms(200);
 /// at 5 s each.
 pub(crate) const SEARCH_WITHIN: Duration = ms(13_000);
 
-/// How often changes to `peers.json` are written. What a crash forgets matters only if a peer's
-/// disk is rolled back within the same second.
+/// How often changes to `peers.json` are written. Changes that are lost in a crash matter only if a
+/// peer's disk is rolled back within the same second.
 pub(crate) const PEERS_WRITE_INTERVAL: Duration = ms(1_000);
 /// The pause before the log tries again to preallocate space on a full disk.
 pub(crate) const DISK_FULL_PAUSE: Duration = ms(100);

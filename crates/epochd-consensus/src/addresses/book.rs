@@ -89,8 +89,8 @@ impl AddressBook {
                 self.on_record(*node, record);
             }
         }
-        // Keep nodes above the roster's highest id: ids only rise, so such a node may have been
-        // added later.
+        // Keep a node whose id is above the roster's highest id. Ids only rise, so that node may have
+        // been added after this roster.
         let highest = roster.nodes.keys().next_back();
         let stays =
             |node: &NodeId| *node == me || roster.nodes.contains_key(node) || Some(node) > highest;
@@ -101,8 +101,8 @@ impl AddressBook {
         }
     }
 
-    /// Stores a known node's record, unless it is outdated. A record that fulfils or supersedes the
-    /// node's move ends that move.
+    /// Stores the record of a known node, unless the record is outdated. If the record has the
+    /// addresses of the node's pending move, or is newer than that move, the move is dropped.
     pub(super) fn on_record(&mut self, node: NodeId, record: Record) {
         let known = self.records.get_mut(&node);
         let Some(known) = known.filter(|known| record.since >= known.since && **known != record)

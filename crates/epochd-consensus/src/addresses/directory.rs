@@ -72,8 +72,9 @@ impl Directory {
         for (node, record) in news.iter().flat_map(|news| &news.records) {
             if self.book.records.get(node) != Some(record) {
                 self.book.on_record(*node, record.clone());
-                // Apply this node's last membership again, in case the peer's record is outdated: a
-                // snapshot may have skipped both that change and its reversal.
+                // Apply this node's last membership again, in case the peer's record is outdated. The
+                // addresses may have been changed and changed back, and if this node skipped both
+                // entries by installing a snapshot, it has seen neither change.
                 self.book.on_committed(&self.applied, self.me);
             }
         }
@@ -178,8 +179,9 @@ impl Directory {
         }
     }
 
-    /// The nodes that are using an unrecorded move, and have been reached at its peer address. If
-    /// this node is a majority by itself (`is_alone`), its own move needs no such proof.
+    /// The nodes that are using addresses from a move that is not recorded yet, and that have been
+    /// reached at the new peer address. If this node is a majority by itself (`is_alone`), its own move
+    /// counts without anyone having reached it.
     pub(super) fn proven_moves(&self, is_alone: bool) -> BTreeMap<NodeId, Addresses> {
         let proven = self.book.records.iter().filter_map(|(node, record)| {
             let in_use = self.in_use(*node)?;

@@ -1,8 +1,9 @@
 //! Announcing a commit without holding up the next entries.
 //!
-//! openraft follows each append with an empty one, to announce the commit, and sends that follower
-//! nothing else meanwhile. Under load that would double the calls, and make the next entries wait a
-//! round trip. So an empty append is delayed, and openraft gets a made-up success at once.
+//! After each append, openraft sends an empty append to announce the commit. Until the follower has
+//! answered it, openraft sends that follower nothing else. Under load that would double the calls, and
+//! make the next entries wait a round trip. So an empty append is delayed, and openraft gets a made-up
+//! success at once.
 //!
 //! Invariant: the made-up answer repeats what the follower has already acknowledged under the same
 //! vote, so it commits nothing. It confirms no leadership either, because [`PeerLink`] records only

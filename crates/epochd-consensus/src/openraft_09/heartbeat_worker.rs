@@ -1,9 +1,10 @@
 //! Heartbeats and leadership checks that wait for no disk.
 //!
-//! openraft's core task blocks during each flush, on the leader and on its followers. It also sends
-//! a follower nothing else during an append or a snapshot. With its heartbeats, a slow disk would
-//! look like a dead node, and cause elections. So the leader sends its own, without waiting for the
-//! previous answer, and a follower answers them without its core.
+//! openraft's core task blocks during each flush, on the leader and on its followers. It also sends a
+//! follower nothing else during an append or a snapshot. With openraft's own heartbeats, a slow disk
+//! would look like a dead node, and cause elections. So this module sends the heartbeats instead. The
+//! leader does not wait for the previous answer, and a follower answers without involving its core
+//! task.
 //!
 //! Invariant: a follower bypasses its core only if the core would accept the heartbeat too: its
 //! latest vote and the vote on its disk both name that leader, and its disk has the entry that the
@@ -95,9 +96,9 @@ impl Consensus {
         let members = view.members.iter();
         let members = members.filter(|(node, _)| **node != self.identity.me && is_chosen(**node));
         let sending = members.map(|(node, member)| {
-            // A restarted follower applies nothing until an append names an entry that it has. Name
-            // only an entry of this leadership: for an earlier leader's entry, the follower could
-            // not bypass its core.
+            // A restarted follower applies nothing until an append names an entry that the follower
+            // has, so each heartbeat names one. That entry must be from this leadership: if it were an
+            // earlier leader's, the follower could not answer without waiting for openraft's core.
             let last = matched.as_ref().and_then(|all| *all.get(node)?);
             let last = last.filter(|last| last.leader_id == *vote.leader_id());
             let link = PeerLink::new(self.peers.clone(), *node, member.addresses.peer.clone());

@@ -3,9 +3,9 @@
 //! Invariant: that entry has the same log id and contents on every node. So several nodes may write
 //! it at once, and their logs still match.
 //!
-//! openraft refuses to initialize the log once this node has voted. If the first candidate then
-//! fails before it has sent the entry, its voters could never campaign. So this module hands them
-//! the entry as if a leader had sent it.
+//! openraft refuses to initialize the log once this node has voted. If the first candidate then fails
+//! before it has sent the entry, the nodes that voted for it could never campaign. So on such a node,
+//! this module passes the entry to openraft as if a leader had sent it.
 
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;

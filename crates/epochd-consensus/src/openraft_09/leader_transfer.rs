@@ -1,12 +1,13 @@
 //! Leader transfer: moves the leadership without waiting for an election time-out.
 //!
-//! The leader lets running writes finish and holds back new ones. Once the successor has its whole
-//! log, it steps down and announces that. The successor campaigns at once, by the usual rules. If
-//! it does not win, an ordinary election follows.
+//! The leader lets running writes finish and holds back new ones. Once the successor has the whole log,
+//! the leader steps down and announces that it has done so. The successor campaigns at once, by the
+//! usual rules. If it does not win, an ordinary election follows.
 //!
-//! Invariant: the old leadership is silent before its end is announced. The announcement ends the
-//! leader's lease at the followers, and the successor counts only voters that report no leader. It
-//! still needs a quorum of votes, so a failed transfer costs time, but never a committed entry.
+//! Invariant: the old leader stops sending under its leadership before it announces the end of that
+//! leadership. The announcement ends the leader's lease at the followers, and the successor counts only
+//! voters that report no leader. It still needs a quorum of votes, so a failed transfer costs time, but
+//! never a committed entry.
 //!
 //! A leader that has a slow disk, or cannot replicate, starts a transfer by itself, without waiting
 //! for running writes.
@@ -131,8 +132,8 @@ impl Consensus {
         best_successor(candidates).ok_or(NoSuccessor::Nobody)
     }
 
-    /// Transfers the leadership to `to`. Returns the new leader, which is another voter if that one
-    /// campaigned first. Runs to completion even if the returned future is dropped.
+    /// Transfers the leadership to `to`. Returns the new leader, which may differ from `to` if another
+    /// voter campaigned first. Runs to completion even if the returned future is dropped.
     pub async fn hand_over(&self, to: NodeId) -> Result<NodeId, HandOverError> {
         let this = self.clone();
         let handing = tokio::spawn(async move { this.hand_over_now(to).await });
@@ -149,8 +150,8 @@ impl Consensus {
 
     async fn hand_over_now(&self, to: NodeId) -> Result<NodeId, HandOverError> {
         let leadership = self.leading().ok_or(HandOverError::NotLeader)?;
-        // `Behind` and `Busy` imply that this node is still the leader, so check that no concurrent
-        // transfer has deposed it.
+        // The errors `Behind` and `Busy` tell the caller that this node is still the leader. So return
+        // `NotLeader` instead if a concurrent transfer has deposed this node.
         let unless_deposed = |error| match self.leading() == Some(leadership) {
             true => error,
             false => HandOverError::NotLeader,
@@ -229,8 +230,8 @@ impl Consensus {
         protocol.has_slow_disk().then_some(ResignReason::SlowDisk)
     }
 
-    /// Waits until `node` is caught up, and has every entry that is in this leader's log now. The
-    /// entries alone are not enough: after a restart, it may take long to apply them.
+    /// Waits until `node` is caught up, and has every entry that is in this leader's log now. Storing
+    /// the entries is not enough, because after a restart the node may need a long time to apply them.
     async fn wait_for_catch_up(&self, node: NodeId, within: Duration) -> Result<(), HandOverError> {
         let mut metrics = self.raft.metrics();
         let last = metrics.borrow().last_log_index;

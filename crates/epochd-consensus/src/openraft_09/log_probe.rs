@@ -6,14 +6,15 @@
 //! this module fails the step's second append without sending it, and openraft goes on to the next
 //! step.
 //!
-//! The first append can still carry a MiB, which takes a second at 10 Mbit/s. So it is sent without
-//! the entries that the follower's pings report having. By Raft's log matching, a follower that
-//! accepts the last of those as the previous entry has them all. If the follower rejects it, the
-//! whole append is sent.
+//! The first append can still carry a MiB, which takes a second at 10 Mbit/s. So that append omits the
+//! entries that the follower already has according to its pings, and names the last omitted entry as
+//! the previous entry. If the follower accepts that append, Raft's log matching property shows that it
+//! has all the omitted entries. If the follower rejects that append, it is sent again with all its
+//! entries.
 //!
-//! Invariant: a ping's report can make an append fail or be shortened, but never count as
-//! acknowledged, and no two appends are failed in a row. So a wrong report from the follower can
-//! neither commit an entry nor stop replication.
+//! Invariant: what a ping reports can make this module fail or shorten an append, but never makes an
+//! entry count as acknowledged. This module also never fails two appends in a row. So a wrong report
+//! from the follower can neither commit an entry nor stop replication.
 
 use crate::type_config::{AppendRequest, last_log_id};
 use crate::types::LogId;

@@ -28,8 +28,8 @@ impl Consensus {
         }
     }
 
-    /// Ends openraft's own leader lease, so that it can vote for `candidate`. That lease is far
-    /// longer than the protocol's, which the caller has checked.
+    /// Ends the leader lease that openraft keeps, so that openraft can vote for `candidate`. That lease
+    /// is far longer than the one in this crate's protocol, which the caller has already checked.
     pub(crate) async fn end_lease(&self, candidate: Leadership) -> Result<(), RaftError<NodeId>> {
         let vote = (*self.peers.log.vote.borrow()).filter(Vote::is_committed);
         let followed = vote.map(|vote| leadership(vote.leader_id()));
@@ -48,8 +48,8 @@ async fn end_leadership(raft: &Raft, leadership: Leadership) -> Result<bool, Raf
 }
 
 /// Makes openraft adopt a vote for `id`, unless it has a higher one. The vote is delivered in an
-/// append, because vote requests are refused during the leader's lease. The append follows an entry
-/// that is in no log, so nothing is appended or truncated.
+/// append, because vote requests are refused during the leader's lease. As its previous entry, the
+/// append names an entry that is in no log, so nothing is appended or truncated.
 pub(super) async fn inject_vote(raft: &Raft, id: LeaderId) -> Result<bool, RaftError<NodeId>> {
     let request = AppendEntriesRequest {
         vote: Vote::new(id.term, id.node_id),

@@ -1,8 +1,9 @@
 //! openraft's network interface, on top of [`PeerLink`].
 //!
-//! Invariant: openraft sees a granted vote only once `protocol/votes.rs` has counted a quorum of
-//! fresh ones, or a higher vote has ended the campaign. openraft would count a vote of any age,
-//! even if its voter has been rolled back since and has voted for another.
+//! Invariant: a granted vote is held back from openraft until `protocol/votes.rs` has counted a quorum
+//! of recently confirmed votes, or a higher vote has ended the campaign. By itself, openraft would
+//! count a vote of any age, even if the voter's disk has been rolled back since and the voter has voted
+//! for another candidate.
 
 use epoch_core::{NodeId, error_chain};
 use openraft::error::{
@@ -54,12 +55,14 @@ impl PeerClient {
         if let Some(shortened) = log_probe::shortened(&request, reported) {
             let answer = self.appends.send(&self.link, shortened).await?;
             if answer.is_success() {
-                // Count an answer as progress even without entries: a leader whose search of the
-                // log takes many round trips is not stuck.
+                // Count the answer as progress even if the append had no entries. The search for the
+                // end of the follower's matching log can take many round trips, and the leader must not
+                // count as stuck meanwhile.
                 self.link.peers.progress.record(self.link.target);
             }
-            // Do not pass a conflict on: openraft would attribute it to the previous entry of its
-            // own, unshortened append.
+            // Do not pass a conflict on to openraft. openraft does not know that the append was
+            // shortened, and would conclude that the follower lacks the entry before the original
+            // append.
             if !matches!(answer, AppendEntriesResponse::Conflict) {
                 return Ok(answer);
             }
@@ -130,8 +133,9 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         request: VoteRequest<NodeId>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<NodeId>> {
-        // The request is repeated to keep a granted vote fresh. It is also repeated while the voter
-        // has not verified this process, or its leader's lease lasts.
+        // Repeat the request, so that a granted vote stays recent enough to count. Also repeat it while
+        // the voter refuses because it has not verified this process yet, or because its leader's lease
+        // has not expired.
         let link = &self.link;
         let id = *request.vote.leader_id();
         let has_won = || link.protocol().has_won(leadership(&id));

@@ -3,7 +3,7 @@
 //! A firewall, a dead name server or a lack of file descriptors can block new connections while old
 //! ones work. `network.rs` uses these records to move traffic to a connection that is still open.
 //!
-//! Invariant: a channel is given the result of a try to connect only while that result is recent.
+//! Invariant: a channel is given the result of a connection attempt only while that result is recent.
 //! An old error would fail a call to a peer that is back, and the peer may have closed an old
 //! connection.
 
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::clock;
 use crate::timing::{CONNECT_HANGS_AFTER, CONNECT_TRY_COUNTS_FOR};
 
-/// One channel's tries to connect.
+/// The record of one channel's attempts to connect.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectTries(Arc<Mutex<Outcomes>>);
 
@@ -48,10 +48,10 @@ impl ConnectTries {
 
     /// Connects on behalf of a channel, and records the result.
     ///
-    /// A channel stops polling this future once its calls are cancelled, and resumes at the next
-    /// call, which may be hours later. So each try runs in its own task, and an old result is
-    /// discarded. A try counts as running until the channel takes its result. Meanwhile the traffic
-    /// takes a detour, and `reconnect` polls the channel to finish the try.
+    /// A channel stops polling this future once its calls are cancelled, and resumes at the next call,
+    /// which may be hours later. So each try runs in its own task, and an old result is discarded. A
+    /// try counts as running until the channel takes its result. Meanwhile the channel's traffic uses
+    /// another connection to the peer, and `reconnect` polls the channel to finish the try.
     ///
     /// # Errors
     /// Returns the error of `connect`.

@@ -1,9 +1,9 @@
 //! Sends appends and vote requests to one peer, and filters the answers.
 //!
-//! Invariant: openraft sees an answer only after rollback detection has recorded it, and an
-//! acknowledgement only while the leadership lasts. So the leadership is checked twice, before the
-//! send and after the answer. A delayed append may reach a follower that was rolled back and has
-//! forgotten the next leader. Counting that answer would let two leaders commit.
+//! Invariant: openraft sees an answer only after rollback detection has recorded it, and it sees an
+//! acknowledgement only while the leadership lasts. So the leadership is checked twice, before the send
+//! and after the answer. A delayed append may reach a follower that was rolled back and has forgotten
+//! the next leader. Counting that answer would let two leaders commit.
 
 use bytes::Bytes;
 use epoch_core::NodeId;
@@ -136,8 +136,8 @@ impl PeerLink {
         may_lead.then_some(leadership).ok_or(Forbidden::Silent)
     }
 
-    /// Converts a vote from the peer into the form that openraft may see: one that resumes no
-    /// leadership of this node.
+    /// Converts a vote from the peer into a form that is safe to pass to openraft: the result cannot
+    /// make openraft resume an earlier leadership of this node.
     pub(crate) fn sanitize_vote(&self, vote: Vote) -> Vote {
         without_own_leadership(vote, self.peers.identity.me)
     }
@@ -163,8 +163,9 @@ impl PeerLink {
             .acknowledged(self.target, *request.vote.leader_id());
         let append = |route: Route, envelope: Envelope| async move {
             let mut client = client_on(route.channel);
-            // Use a unary call for large messages and detours: the open streams must stay on the
-            // heartbeats' own connection, and stay fast.
+            // Use a unary call if the message is large, or if it must use another kind of traffic's
+            // connection (a detour). The long-lived streams must stay on the heartbeats' connection,
+            // and must not be slowed down by large messages.
             if envelope.body.len() > SMALL_MESSAGE_BYTES_MAX || route.is_detour {
                 return Ok(Box::pin(client.append(envelope)).await?.into_inner());
             }

@@ -54,9 +54,9 @@ pub(crate) fn connect(
     Ok(dialer.dial(node, endpoint, tries))
 }
 
-/// What a connection carries. Each kind has its own, so that urgent messages never wait behind
-/// others. A kind whose connection cannot be opened shares that of [`Traffic::Peer`], or else of
-/// [`Traffic::Calls`].
+/// What a connection carries. Each kind of traffic has its own connection, so that urgent messages
+/// never wait behind others. If that connection cannot be opened, the traffic uses the connection of
+/// [`Traffic::Peer`], or else that of [`Traffic::Calls`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
     /// Consensus and pings.
@@ -106,8 +106,8 @@ fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a 
 pub(crate) struct Route {
     pub(crate) channel: Channel,
     pub(crate) address: String,
-    /// Whether the channel belongs to another kind of traffic. Do not open a stream on a detour,
-    /// because it would stay there.
+    /// Whether the channel belongs to another kind of traffic. If so, do not open a long-lived stream
+    /// on it: the stream would stay on that connection after the detour has ended.
     pub(crate) is_detour: bool,
 }
 

@@ -1,9 +1,9 @@
 //! Pings, sent and answered. Every node pings every other one all the time. Pings show who is
 //! reachable and has a leader, compare the clocks, and carry the `gossip`.
 //!
-//! Invariant: a ping is answered from memory, even in the quiet second, on a lost node, or while
-//! the disk hangs. Peers learn of these states from the answer, and could not tell them from a
-//! crash without it.
+//! Invariant: a ping is answered from memory, even in the quiet second, on a lost node, or while the
+//! disk hangs. Peers learn of these states from the answer, and without an answer they could not tell
+//! these states from a crash.
 
 use std::io;
 use std::time::Duration;
@@ -28,8 +28,8 @@ impl Consensus {
         loop {
             tick.tick().await;
             self.refresh_protocol();
-            // Ping at once after a change, so that the peers' status agrees with this node's
-            // readiness.
+            // If this node has just caught up or fallen behind, ping at once, so that the status that
+            // its peers show agrees with its own readiness.
             let has_changed = self.check_catch_up();
             for (peer, member) in self.other_members() {
                 if !has_changed && !self.protocol().is_ping_due(peer) {
@@ -48,8 +48,8 @@ impl Consensus {
         let mut protocol = self.protocol();
         let before = protocol.is_caught_up(self.identity.me);
         protocol.check_catch_up(applied);
-        // Call this for its side effect: the wait for links to the other voters must end even if
-        // nobody asks for this node's readiness.
+        // Call this for its side effect: it records when this node has had contact with all other
+        // voters. That must be recorded even if nobody asks for this node's readiness.
         protocol.awaited_link();
         protocol.is_caught_up(self.identity.me) != before
     }
@@ -79,8 +79,9 @@ impl Consensus {
         }
     }
 
-    /// Requests a peer's status between the regular pings. Carries no handshake, because
-    /// unanswered handshakes are counted to decide that a process has ended.
+    /// Requests a peer's status between the regular pings. The request carries no handshake: a peer's
+    /// process counts as ended after several unanswered handshakes, and these extra requests must not
+    /// add to that count.
     pub(crate) async fn request_status(&self, node: NodeId, address: &str) {
         let result = self.call_ping(node, address, None).await;
         self.peers.outages.record_ping(node, address, result);
@@ -145,7 +146,8 @@ impl Consensus {
         {
             tracing::debug!(peer = node, %error, "an introduction does not parse");
         }
-        // A peer sends `remembered` only to a node that it has found lost.
+        // A peer sends `remembered` only if it has found that this node's disk has lost acknowledged
+        // data.
         if let Some(Ok(remembered)) = answer.remembered.as_deref().map(decode) {
             self.protocol().rollback.mark_self_lost(node, &remembered);
         }

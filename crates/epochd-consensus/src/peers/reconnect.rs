@@ -1,7 +1,8 @@
 //! Retries the channels that cannot connect, and reports their peers meanwhile.
 //!
-//! A channel connects only when it is called, and one whose traffic takes a detour (`network.rs`)
-//! gets no calls. Without these pings, a detour would never end.
+//! A channel connects only when a call is made on it. While its traffic takes a detour through another
+//! connection (`network.rs`), the channel gets no calls. So this module sends pings on it, or the
+//! detour would never end.
 
 use epoch_core::NodeId;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;

@@ -1,8 +1,8 @@
 //! The status reports that pings carry: this node's own, and each peer's latest.
 //!
-//! These reports never decide whether a node may lead or vote; the part of a ping that does goes to
-//! the protocol. A peer's reports of stalls, saving and formats expire, because it may have crashed
-//! or been downgraded since.
+//! These reports never decide whether a node may lead or vote. The parts of a ping that affect those
+//! decisions are passed to the protocol instead. A peer's reports of stalls, saving and formats expire,
+//! because it may have crashed or been downgraded since.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

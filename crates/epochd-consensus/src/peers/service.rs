@@ -127,9 +127,9 @@ impl PeerServer {
         Ok((self.admit(envelope, vote, meta.last_log_id)?, meta))
     }
 
-    /// Stops the process if a current leader lacks an entry that this node has applied: its voters
-    /// must have lost that entry. openraft would not notice, because it assumes that applied
-    /// entries match.
+    /// Stops the process if a current leader lacks an entry that this node has applied. That can happen
+    /// only if the nodes that elected the leader have lost the entry. openraft would not notice,
+    /// because it assumes that applied entries match.
     fn stop_if_contradicted(&self, append: &AppendRequest) {
         let (applied, vote) = {
             let metrics = self.0.raft.metrics();
@@ -333,8 +333,8 @@ impl PeerService for PeerServer {
     }
 }
 
-/// Whether an append contradicts the committed entry `applied`: it has another entry at that index,
-/// or a later leader's entry before it.
+/// Whether an append contradicts the committed entry `applied`: the append has a different entry at
+/// that index, or has an entry of a later leader at a lower index.
 fn contradicts(request: &AppendRequest, applied: &LogId) -> bool {
     let named = request.entries.iter().map(|entry| entry.log_id);
     let mut named = request.prev_log_id.into_iter().chain(named);

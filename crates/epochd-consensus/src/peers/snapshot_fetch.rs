@@ -1,8 +1,9 @@
 //! Fetches a peer's snapshot before Raft starts, for a node whose snapshots and state cache all end
 //! before its log begins.
 //!
-//! Invariant: the fetched snapshot reaches the log's purge point, and the node keeps its own log
-//! and vote. So it still has all that it acknowledged. Starting empty instead would make it lost.
+//! Invariant: the fetched snapshot reaches the log's purge point, and the node keeps its own log and
+//! vote. So it still has all that it acknowledged. If it started with an empty folder instead, its
+//! peers would declare it lost.
 
 use std::collections::BTreeMap;
 

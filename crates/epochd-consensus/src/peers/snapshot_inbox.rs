@@ -30,6 +30,7 @@ pub(super) struct PartialSnapshot {
     /// The offset of the next chunk.
     pub(super) received: u64,
     pub(super) incoming: IncomingSnapshot,
-    /// The task that discards this snapshot once the node has applied as much from the log.
+    /// The task that discards this snapshot once the node has reached the snapshot's last entry by
+    /// applying the log.
     pub(super) _discarding: AbortOnDropHandle<()>,
 }

@@ -102,7 +102,8 @@ impl Consensus {
     }
 
     /// Frees the file and the memory of a partial snapshot that ends at `last`, once this node has
-    /// applied as much: the next leader may send its log instead.
+    /// applied the log up to `last`. That can happen because the next leader may send log entries
+    /// instead of the snapshot.
     fn discard_when_overtaken(&self, last: Option<LogId>) -> AbortOnDropHandle<()> {
         let mut metrics = self.raft.metrics();
         let inbox = self.inbox.clone();

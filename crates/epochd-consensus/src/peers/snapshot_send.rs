@@ -3,8 +3,9 @@
 //! The leader sends chunks. Each is one call, whose answer says how much of the file the follower
 //! has. So an interrupted transfer resumes where it stopped, even if openraft restarts it.
 //!
-//! Invariant: the leadership is checked before each chunk, and again before the final answer
-//! counts. That answer acknowledges entries like an append's, so the rule of `link.rs` applies.
+//! Invariant: the leadership is checked before each chunk, and again before the final answer counts.
+//! That answer acknowledges entries, just as the answer to an append does, so the invariant in
+//! `link.rs` applies.
 
 use epoch_core::NodeId;
 use epoch_proto::raft::{Envelope, SnapshotChunk, SnapshotPart, SnapshotProgress, snapshot_part};

@@ -38,8 +38,8 @@ struct OpenStream<Req, Res> {
 }
 
 impl<Req: Clone, Res> PeerStreams<Req, Res> {
-    /// Sends a request, which may arrive twice, and returns the reply. `open` calls the streaming
-    /// method, and `single` the unary one.
+    /// Sends a request and returns the reply. The peer may receive the request twice. `open` calls the
+    /// streaming method, and `single` calls the unary method.
     pub async fn send<C: Clone, Opening, Sending>(
         &self,
         peer: (NodeId, &str),

@@ -5,8 +5,9 @@
 //! the leader's commit index at its start, and a node that gets there quickly is caught up. Counting
 //! entries would not do: twenty of them can be 20 MB, and a snapshot can take minutes.
 //!
-//! Invariant: a node is behind until it is shown to be caught up, after a start and after each time
-//! without a leader. Only the commit index in heartbeats is needed, which older leaders send too.
+//! Invariant: after a start, and after each period without a leader, a node counts as behind until it
+//! is shown to be caught up. The check needs only the commit index in heartbeats, which leaders of
+//! earlier releases send too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Estimates real time from this node's clock and the other voters'.
 //!
-//! Invariant: the time is *known* only after this clock has agreed with a majority of the voters.
-//! It is then the lower of this clock and the median, and continues by the boot clock while no
-//! majority agrees.
+//! Invariant: the time is *known* only after this clock has agreed with a majority of the voters. The
+//! known time is then the lower of this clock and the median of the voters' clocks. While no majority
+//! agrees, the time is extrapolated with the boot clock.
 //!
-//! Epochs are computed from this time, and replicated time never goes back. If a leader trusted its
-//! own clock, one that is ahead would move all epochs into the future, and one that is behind could
+//! Epochs are computed from this time, and replicated time never goes back. If a leader trusted its own
+//! clock, a clock that is ahead would move all epochs into the future, and a clock that is behind could
 //! repeat an epoch after a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,8 +97,9 @@ impl Clocks {
             return true;
         }
         let slewed = micros(now.boot.saturating_sub(at)) * SLEW_PPM / 1_000_000;
-        // Update the offset only if some slewing is allowed. Between two quick calls the allowance
-        // rounds to zero, so let it accumulate.
+        // `slewed` is how far gradual clock correction may have moved the offset since its last update.
+        // Between two calls in quick succession it rounds to zero. Skip the update then, so that the
+        // elapsed time adds up.
         if slewed > 0 {
             self.offset = Some((before + moved.clamp(-slewed, slewed), now.boot));
         }

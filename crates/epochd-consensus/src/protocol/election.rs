@@ -38,9 +38,9 @@ pub(super) enum ElectionTimer {
 
 /// The time-out of the latest election.
 ///
-/// The time-out shrinks when slow flushes are forgotten, which happens on all voters at about the
-/// same moment. If their turns shrank with it, they would campaign together and spoil each other's
-/// elections, round after round.
+/// The time-out shrinks when the measurements of slow flushes expire, which happens on all voters at
+/// about the same moment. This struct keeps the voters' turns from shrinking with the time-out.
+/// Otherwise the voters would campaign together and spoil each other's elections, round after round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
     begun: Duration,
@@ -126,8 +126,8 @@ impl Protocol {
         begun.saturating_add(self.stretch(time_out))
     }
 
-    /// Deducts a pause of this process from the leader's silence: no message could arrive during
-    /// it.
+    /// If this process was paused, takes the length of the pause off the time since the leader's last
+    /// message, because no message could be received during the pause.
     fn deduct_pause(&mut self) {
         let last = self.timer_checked.replace(self.now.boot);
         if let Some(last) = last
@@ -141,8 +141,8 @@ impl Protocol {
 
     /// Whether this node is fit to lead, and a quorum would vote for it.
     ///
-    /// A node that does not know the time could issue no epoch, so it first defers to voters that
-    /// do.
+    /// A node that does not know the time could issue no epoch, so it first leaves the election to
+    /// voters that do know the time.
     pub(crate) fn may_campaign(&mut self) -> bool {
         let time = self.time();
         let defers = time.known.is_none()
@@ -167,10 +167,11 @@ impl Protocol {
         is_free && can_store_a_vote && status.last_log_id <= self.disk.last_log_id
     }
 
-    /// Whether this node should write the log's first entry. It requires that no peer has a later
-    /// entry, and that each reachable voter has an empty log and a higher id. The second condition
-    /// lapses after a few turns, because a voter with a lower id may be unable to campaign. If two
-    /// nodes write the entry at once, that is safe but costs an election.
+    /// Whether this node should write the log's first entry. There are two conditions. First, no peer
+    /// has an entry after the first one. Second, each reachable voter has an empty log and a higher id
+    /// than this node. The second condition lapses after a few turns, because a voter with a lower id
+    /// may be unable to campaign. If two nodes write the entry at once, that is safe but costs an
+    /// election.
     pub(crate) fn may_initialize(&self) -> bool {
         let mut voters = self.reachable_voters();
         let is_first =

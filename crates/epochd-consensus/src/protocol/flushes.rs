@@ -1,7 +1,7 @@
 //! Measures how long a flush takes on this node's disk.
 //!
-//! Invariant: a flush counts while it still runs. A disk that hangs completes nothing, so by its
-//! completed flushes it would look healthy forever.
+//! Invariant: the estimates include a flush that is still running. A disk that hangs completes nothing,
+//! so it would look healthy forever if only completed flushes counted.
 //!
 //! There are two estimates. [`Flushes::time`] is for time-outs, and rises at once.
 //! [`Flushes::usual_time`] is for operators, and ignores short outliers. While the log is idle,
@@ -117,8 +117,9 @@ impl Flushes {
         usual.max(long)
     }
 
-    /// Caps the time of a completed flush just below that of a hang, so that one long flush does
-    /// not keep the node out of elections. After two long flushes in a row, the time is not capped.
+    /// Caps the time of a completed flush just below [`FLUSH_HANGS_AFTER`], so that a single long flush
+    /// does not make the disk count as hanging, and so keep the node out of elections. After two long
+    /// flushes in a row, the time is not capped.
     fn cap_completed(&self, took: Duration) -> Duration {
         let last = self.all_samples.newest();
         let before = self.all_samples.second_newest();

@@ -53,8 +53,8 @@ impl Protocol {
         self.followed.filter(|_| is_named).map(|leader| leader.node)
     }
 
-    /// Whether this node must refuse `candidate` its vote: it leads, or another leader's lease
-    /// lasts.
+    /// Whether this node must refuse `candidate` its vote: either this node leads, or the lease of a
+    /// leader other than `candidate` has not expired yet.
     pub(crate) fn lease_blocks(&mut self, candidate: NodeId) -> bool {
         let is_leader = self.followed.is_some_and(|leader| leader.node == candidate);
         self.leads() || !is_leader && self.leader_message_within(self.lease())

@@ -4,8 +4,9 @@
 //! until the leader stops, and then they may be unable to elect a new one. So each answer to a ping
 //! names the voters that its sender does not reach.
 //!
-//! Invariant: a process waits for its links only once, after its start. Otherwise one node's firewall
-//! could take all followers out of their load balancer.
+//! Invariant: a process reports itself as not ready because of a missing link only after its start,
+//! until it has first had contact with the other voters. Otherwise one node's firewall could make all
+//! followers unready, and so take them out of their load balancer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

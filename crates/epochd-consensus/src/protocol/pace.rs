@@ -99,9 +99,9 @@ impl Protocol {
     /// Whether this node's disk is so slow that another voter should lead. That is the case if the
     /// other voter reaches a majority without this node, and that majority's disks are much faster.
     pub(crate) fn has_slow_disk(&self) -> bool {
-        // Count a probe only once it hangs, because nodes probe at different times. If all disks
-        // stall, the other nodes have noticed their own stall by then. None of them could be
-        // elected, so this leader stays.
+        // Count a probe of the idle disk only once it has run long enough to count as hanging, because
+        // nodes probe at different times. If all disks stall, the other nodes will have noticed their
+        // own stalls by then. None of them could be elected, so this node stays the leader.
         let flushes = &self.disk.flushes;
         let own = flushes.time_with_probes_from(FLUSH_HANGS_AFTER, self.now.boot);
         let faster_than =

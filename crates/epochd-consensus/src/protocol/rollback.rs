@@ -69,7 +69,8 @@ pub(crate) struct RollbackDetector {
     remembered: Remembered,
     /// Whether `remembered` has changed since [`Self::take_changed`].
     changed: bool,
-    /// Whether a process was found verified or lost since [`Self::take_verdict`].
+    /// Whether a verdict (verified or lost) has been reached on any process since
+    /// [`Self::take_verdict`].
     has_verdict: bool,
     /// Peers that have been logged as running twice.
     duplicates: BTreeSet<NodeId>,
@@ -228,9 +229,9 @@ impl RollbackDetector {
         reached.collect()
     }
 
-    /// Records a position that a verified peer reports, either its own or another node's. The
-    /// position counts only if `process` is verified here too: a later process may rightly have
-    /// started with less.
+    /// Records a position that a verified peer reports, either its own or another node's. The position
+    /// counts only if `process` is verified here too: a later process may legitimately have started at
+    /// a lower position.
     ///
     /// A reported position under this node's own leadership is ignored; there, only
     /// acknowledgements count. [`Self::acknowledged`] reads that position as "the peer has this
@@ -253,9 +254,9 @@ impl RollbackDetector {
         Some(position.last.filter(|_| position.vote == Some(vote))?.index)
     }
 
-    /// Records that a peer's process lacks the entry at `index`. If it had [`acknowledged`] that
-    /// entry before the request was sent, it is lost. openraft must not see that answer: it would
-    /// stop this leader for the follower's reverted log. Fails like [`Self::admit`].
+    /// Records that a peer's process lacks the entry at `index`. If the peer had [`acknowledged`] that
+    /// entry before the request was sent, the peer is lost. openraft must not see that answer, because
+    /// openraft stops a leader when a follower's log goes backwards. Fails like [`Self::admit`].
     ///
     /// A later acknowledgement proves nothing: it may have overtaken this answer on another stream.
     ///
@@ -325,8 +326,8 @@ impl RollbackDetector {
         std::mem::take(&mut self.changed).then(|| self.remembered.clone())
     }
 
-    /// Whether a process was found verified or lost since the last call. Such a verdict should be
-    /// stored at once.
+    /// Whether a verdict (verified or lost) has been reached on any process since the last call. A
+    /// verdict should be stored at once.
     pub(crate) fn take_verdict(&mut self) -> bool {
         std::mem::take(&mut self.has_verdict)
     }

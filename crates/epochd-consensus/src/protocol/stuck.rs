@@ -19,8 +19,8 @@ use super::Protocol;
 use crate::timing::{DOUBLINGS_MAX, FLUSH_HANGS_AFTER, STUCK_AFTER};
 use crate::types::{self, LogId};
 
-/// The count of failures is reset once a leadership has lasted this many times the time-out for
-/// being stuck.
+/// The count of failed leaderships is reset once a leadership has lasted for this multiple of the
+/// time-out after which a leader counts as stuck.
 const PROVEN_AFTER: u32 = 10;
 
 /// What a stuck leader fails to replicate.
@@ -36,7 +36,8 @@ pub(crate) enum Unreplicated {
 #[derive(Debug, Clone, Copy)]
 struct AwaitedEntry {
     log_id: LogId,
-    /// When the wait began, or was last excused.
+    /// When the wait for the commit began, or the last time at which slow disks or a voter that was
+    /// catching up explained the delay.
     since: Duration,
 }
 
@@ -103,15 +104,16 @@ impl Protocol {
             self.stuck.committed_since.get_or_insert(now);
         }
         crate::plant!(StuckLeaderStays => return None);
-        // One commit does not reset the failures: a leader's first entry is as small as a
-        // heartbeat.
+        // A single commit does not reset the count of failures. A leader's first entry is as small as a
+        // heartbeat, so it can get through where larger entries cannot.
         if let Some(since) = self.stuck.committed_since
             && now >= since + time_out * PROVEN_AFTER
         {
             self.stuck.failures = 0;
         }
         self.stuck.awaited = self.awaited_entry(raft_committed, progress);
-        // Earlier failures delay the resignation, but not the report.
+        // After earlier failed leaderships, this leader waits longer before it resigns. It still
+        // reports itself as stuck after the usual time.
         self.stuck.is_stuck = self.unreplicated_for(self.stretch(STUCK_AFTER)).is_some();
         self.unreplicated_for(time_out)
             .filter(|_| self.has_possible_successor())
@@ -137,8 +139,8 @@ impl Protocol {
         Some(awaited)
     }
 
-    /// Returns whether entries or renewals have failed to reach a majority for `time` or longer,
-    /// and which.
+    /// Returns what has failed to reach a majority for `time` or longer: the entries or the lease
+    /// renewals. Returns `None` if neither has.
     fn unreplicated_for(&self, time: Duration) -> Option<Unreplicated> {
         if let Some(awaited) = self.stuck.awaited
             && self.since(awaited.since) >= time
@@ -149,8 +151,8 @@ impl Protocol {
         (self.since(failing_since) >= time).then_some(Unreplicated::Renewals)
     }
 
-    /// The last time at which slow disks, or a voter that is catching up, excused the wait for
-    /// `entry`.
+    /// The last time at which the delay in committing `entry` was explained by slow disks, or by a
+    /// voter that was catching up. Time before that does not count towards being stuck.
     fn last_excused(&self, entry: LogId, progress: &BTreeMap<NodeId, Duration>) -> Duration {
         let is_slow = |flush: Duration| flush >= STUCK_AFTER / 2;
         let has_slow_disk = |voter| {

@@ -4,9 +4,9 @@
 //! campaign, vote or acknowledge. Either event may mean that the machine was rolled back, which the
 //! node cannot detect by itself.
 //!
-//! Within that second, a leader that this node had helped to depose falls silent (`leading.rs`),
-//! and every agreeing clock passes the time of any batch that the node has lost. Without the wait,
-//! an epoch could be issued twice.
+//! Within that second, any leader that this node had helped to depose stops sending (`leading.rs`).
+//! Also, every clock that agrees with the majority moves past the timestamp of any batch that the node
+//! has lost. Without the wait, an epoch could be issued twice.
 
 use std::collections::BTreeMap;
 

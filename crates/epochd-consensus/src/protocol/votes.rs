@@ -1,10 +1,10 @@
 //! When this node has won an election.
 //!
-//! Invariant: a candidate wins only with a quorum of votes that are all *fresh* at the same moment.
-//! A vote is fresh if it was requested within [`VOTE_COUNTS_FOR`], and at most [`VOTES_APART_MAX`]
-//! before the last of the other votes first arrived. The voter that granted an older vote may have
-//! been rolled back, finished its quiet second and voted again. Two leaders could then issue the
-//! same epoch.
+//! Invariant: a candidate wins only with a quorum of votes that are all *fresh* at the same moment. A
+//! vote is fresh if its latest request meets two conditions: it was sent within the last
+//! [`VOTE_COUNTS_FOR`], and it was sent no more than [`VOTES_APART_MAX`] before the first arrival of
+//! any other vote. The voter that granted an older vote may have been rolled back, finished its quiet
+//! second and voted again. Two leaders could then issue the same epoch.
 //!
 //! A voter answers only after its flush, so on a slow disk its vote is stale when it arrives. The
 //! candidate therefore repeats the request (`peers/client.rs`), and the second answer needs no
@@ -31,7 +31,8 @@ pub(super) struct OwnCampaign {
 struct GrantedVote {
     /// When the vote first arrived. By then, the voter had stopped acknowledging the old leader.
     first_arrived: Duration,
-    /// The send time of the latest granted request. The voter still had the vote after that.
+    /// When the latest request that the voter granted was sent. The voter's vote was still for this
+    /// node after that time.
     last_requested: Duration,
 }
 

@@ -15,8 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::protocol::voters::Voters;
 
-/// The state is hashed at every multiple of this index: often enough to find a divergence within
-/// seconds under load, rarely enough to cost nothing.
+/// The state is hashed at every log index that is a multiple of this number. That is often enough to
+/// find a divergence within seconds under load, and rarely enough that the cost is negligible.
 const INTERVAL: u64 = 1_024;
 /// How many hashes are kept for each node. A node that lags further is not compared until it has
 /// caught up.

@@ -123,8 +123,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let writing = self
             .background
             .run(&self.state, move |frozen, state_cache, pace| {
-                // Save the state cache first. Changes from before the snapshot must not enter the
-                // chain that begins at it, nor be missing from the old chain if the snapshot fails.
+                // Save the state cache first. The cache is a chain of changes on top of a snapshot.
+                // Changes from before the new snapshot must not enter the new chain, and the old chain
+                // needs them in case writing the snapshot fails.
                 background.save(&frozen, &snapshots, state_cache, pace);
                 snapshots.write(&frozen.state, &frozen.applied, pace)
             });

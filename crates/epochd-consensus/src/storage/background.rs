@@ -3,8 +3,9 @@
 //! Invariant: jobs run in the order in which their states were frozen. Each saves only the rows
 //! that changed since the one before, so another order would leave a gap in the state cache.
 //!
-//! Each job first calls [`Host::saving`], so that the node can flush its history. A restart does
-//! not replay the entries before a stored state, and could not rebuild their leaves.
+//! Each job first calls [`Host::saving`], so that the node can flush its history. A restart does not
+//! replay the entries before a stored state, so it could not rebuild the history's leaves for those
+//! entries.
 
 #[cfg(test)]
 mod tests;
@@ -26,8 +27,8 @@ use crate::storage::snapshots::{SnapshotStore, meta_of};
 use crate::timing::REST_MAX;
 use crate::{Host, clock};
 
-/// The thread rests this many times as long as it works. With two cores and a log that is flushed
-/// constantly, more background work raises every caller's latency.
+/// For each stretch of work, the thread rests this many times as long. With two cores and a log that is
+/// flushed constantly, more background work would raise every caller's latency.
 const REST_RATIO: u32 = 3;
 
 /// A handle to the thread, which owns the state cache.

@@ -49,8 +49,8 @@ pub(crate) struct LogStore {
     jobs: Arc<Worker<Log>>,
     reader: LogReader,
     was_new: bool,
-    /// A commit index that is handed to the log with the next job. The log writes it only along
-    /// with a flush, so it is not worth waking the thread for.
+    /// The commit index to store, which is passed to the log with the next job. The log writes it only
+    /// along with a flush, so waking the log's thread just for this would gain nothing.
     committed: Option<Bytes>,
     /// The leader's own entries that are not on disk yet. Replication reads them from here.
     unflushed: Arc<Mutex<VecDeque<LogEntry>>>,
@@ -207,8 +207,8 @@ fn ended() -> AnyError {
     AnyError::error("the log's thread has ended")
 }
 
-/// Syncs the log's mark, the file that names its last flushed frame, about once a second. That
-/// saves each flush from doing so.
+/// Syncs the log's mark about once a second. The mark is the file that names the log's last flushed
+/// frame. Syncing it here means that a flush of the log does not have to sync it too.
 fn sync_marks(marks: &epochd_store::MarkSyncer, host: &dyn Host) {
     loop {
         thread::sleep(UPKEEP_INTERVAL);
@@ -218,7 +218,7 @@ fn sync_marks(marks: &epochd_store::MarkSyncer, host: &dyn Host) {
     }
 }
 
-/// Keeps zeros ahead of the log's end, so that a flush does not make the file grow.
+/// Fills the file with zeros beyond the log's end, so that a flush does not make the file grow.
 fn fill_ahead(filler: &epochd_store::ZeroFiller, host: &dyn Host) {
     while filler.wait_until_due() {
         match filler.fill() {

@@ -1,9 +1,9 @@
 //! `peers.json`: what rollback detection remembers across restarts.
 //!
-//! A verdict is written at once, and a new position within [`PEERS_WRITE_INTERVAL`]. No
-//! acknowledgement waits for this file, which would cost each commit another flush. So after a
-//! crash it can be behind the peers, but never ahead: it may miss a rollback, but accuses no
-//! healthy node.
+//! A verdict is written at once, and a new position within [`PEERS_WRITE_INTERVAL`]. No acknowledgement
+//! waits for this file, which would cost each commit another flush. So after a crash, the positions in
+//! the file can be behind the peers' real ones, but never ahead. This node may then miss a rollback,
+//! but it never declares a healthy node lost.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -86,9 +86,9 @@ impl Retention {
         self.storage.snapshot_log_bytes.unwrap_or(default)
     }
 
-    /// Whether the log has grown by `growth` since `index`. All nodes have the same log and would
-    /// write at once, so a node waits while a peer is writing, but only until the log has grown by
-    /// twice that much.
+    /// Whether the log has grown by `growth` since `index`. All nodes have the same log, so they would
+    /// all write their states at the same time. A node therefore waits while a peer is writing, but
+    /// only until the log has grown by twice `growth`.
     fn is_due(&self, index: Option<u64>, growth: u64) -> bool {
         // Uncommitted entries count as growth, but the same state need not be written again.
         if self.consensus.state.last_applied().map(|id| id.index) <= index {

@@ -93,8 +93,8 @@ impl SnapshotStore {
 
     /// The newest snapshot, without its state.
     pub(crate) fn newest(&self) -> Option<StoredSnapshot> {
-        // The file's hash matched, so the metadata should decode. If it does not, there is no
-        // snapshot, and the log's purge point prevents the start.
+        // The file's hash matched, so the metadata should decode. If it does not, report no snapshot.
+        // If the log has been purged, the node then refuses to start.
         stored_snapshot(self.stored.fs(), self.stored.newest()?, None).ok()
     }
 
@@ -103,7 +103,7 @@ impl SnapshotStore {
         self.newest()?.applied.last_log_id
     }
 
-    /// The snapshot that a new chain of the state cache begins at.
+    /// The newest snapshot, as the base on which the state cache begins a new chain of changes.
     pub(crate) fn base(&self) -> Option<Base> {
         self.stored.newest().map(|file| Base::from(&file.meta))
     }
@@ -145,7 +145,8 @@ impl SnapshotStore {
     /// dropped.
     pub(crate) fn timed<T, W: FnOnce() -> T>(&self, write: W) -> impl FnOnce() -> T + use<T, W> {
         let mut running = self.writing_since.lock();
-        // A write that hangs outlives its call, and must not be hidden by the next one.
+        // If an earlier write is still running, keep its start time. A write that hangs outlives its
+        // call, and the next write must not hide the hang.
         let since = running.upgrade().unwrap_or_else(|| Arc::new(clock::boot()));
         *running = Arc::downgrade(&since);
         move || {
@@ -156,8 +157,8 @@ impl SnapshotStore {
     }
 
     /// How long the running write of an incoming snapshot has taken, if it hangs. The log is idle
-    /// meanwhile, so its flushes would not show the hang. Shorter times are not reported: a write
-    /// also builds the state, so they say little about the disk.
+    /// meanwhile, so its flushes would not show the hang. Times too short to count as a hang are not
+    /// reported. They say little about the disk, because the write also spends time building the state.
     pub(crate) fn hangs_for(&self, now: Duration) -> Option<Duration> {
         let since = self.writing_since.lock().upgrade()?;
         Some(now.saturating_sub(*since)).filter(|time| *time >= FLUSH_HANGS_AFTER)

@@ -16,7 +16,8 @@ use crate::test_node::{TestDialer, TestNode, blank, identity, log_id};
 use crate::type_config::{AppendResponse, heartbeat};
 use crate::types::{DiskPosition, LeaderId};
 
-/// Requests `node`'s vote for term 5 in the name of `asking`'s process, whatever state that is in.
+/// Requests `node`'s vote for term 5 in the name of `asking`'s process, whatever state that process is
+/// in.
 async fn ask_for_vote(node: &TestNode, asking: &TestNode) -> Result<(), Status> {
     let body = encode(&VoteRequest::new(Vote::new(5, asking.id), None)).unwrap();
     let envelope = asking.consensus.identity.envelope(node.id, body);

@@ -18,9 +18,9 @@ use crate::types::{DiskPosition, ProcessId};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PeerRecord {
-    /// The peer's verified process. It is stored with the position, so that after this node
-    /// restarts, it does not judge that process again, against entries that the process
-    /// acknowledged after its own start.
+    /// The peer's verified process. It is stored with the position, so that this node does not judge
+    /// the same process again after this node's own restart. That second verdict would compare the
+    /// process's starting position with entries that it acknowledged only after it started.
     pub(super) process: Option<ProcessId>,
     /// The highest position that verified processes have acknowledged or sent.
     pub(super) position: DiskPosition,
@@ -32,9 +32,9 @@ pub(super) struct PeerRecord {
     /// The latest mark received from the peer, and from which process. Handshakes echo it.
     #[serde(skip)]
     pub(super) echoed: Option<(ProcessId, u64)>,
-    /// How many handshakes were sent since the last one from the verified process arrived. It is a
-    /// count and not a time, because this process may have been paused while the peer's was
-    /// running.
+    /// How many handshakes were sent since the last one from the verified process arrived. This is a
+    /// count and not a time, because time also passes while this process is paused, even if the peer's
+    /// process is running normally.
     #[serde(skip)]
     pub(super) unanswered: u32,
     /// A process that was not judged because the verified one is alive.

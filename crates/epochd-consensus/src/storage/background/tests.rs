@@ -88,7 +88,8 @@ impl StoredNode {
         builder.build_snapshot().await.unwrap();
     }
 
-    /// Applies up to `index`, and checks that saving begins a chain at the snapshot `base`.
+    /// Applies entries up to `index`, and checks that saving the state cache begins a new chain of
+    /// changes on top of the snapshot `base`.
     async fn assert_begins(&self, base: Option<u64>, index: u64) {
         self.apply_to(index);
         let (saved, chain) = self.save().await.unwrap();

@@ -181,8 +181,8 @@ async fn acknowledges_after_its_flush(broken: bool) -> bool {
         while !gate.waiting.load(Ordering::SeqCst) {
             tokio::task::yield_now().await;
         }
-        // With the planted bug, wait until the write returns. Without it, the absence of an early
-        // return can only be sampled.
+        // With the planted bug, wait until the write returns. Without the bug, the write must not
+        // return, and the test can only check that a limited number of times.
         let looks = if broken { usize::MAX } else { 1_000 };
         for _ in (0..looks).take_while(|_| !acknowledged.is_finished()) {
             tokio::task::yield_now().await;

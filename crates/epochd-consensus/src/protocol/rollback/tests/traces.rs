@@ -48,8 +48,8 @@ impl ModelDisk {
             || message.vote == self.vote && message.last.is_none_or(|last| self.log.contains(&last))
     }
 
-    /// Whether this disk lacks something that consensus relies on: a vote, or an entry acknowledged
-    /// in the leadership that made it.
+    /// Whether this disk lacks something in `message` that consensus relies on: the vote, or an entry
+    /// that was acknowledged to the same leader that created it.
     fn breaks(&self, message: &DiskPosition) -> bool {
         let own_entry = message
             .last
