@@ -1,9 +1,10 @@
 //! An archive is JSON lines: a [`Head`], then one [`Leaf`] a line, up to the checkpoint's size.
 //!
-//! Invariant: the auditor trusts only the pin. The pin proves the bundles, and the newest bundle's
-//! nodes prove the checkpoint ([`Head::verify`]). The checkpoint's root proves the head's edge and
-//! all leaves ([`SignedHead::check_end`]). So no leaf is proved before the last one has been read: a
-//! reader that skips that final check accepts any leaves under a genuine head.
+//! Invariant: the auditor trusts only the pin. The bundles are verified under the pin, and the
+//! checkpoint under the nodes' keys in the newest bundle ([`Head::verify`]). The head's edge and all
+//! leaves are verified against the checkpoint's root ([`SignedHead::check_end`]). So no leaf is
+//! verified before the last one has been read: a reader that skips that final check accepts any leaves
+//! under a genuine head.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -139,8 +140,8 @@ impl SignedHead {
 /// Fails if the line is not a leaf.
 pub fn append_line<'a>(edge: &mut Edge, line: &'a [u8]) -> serde_json::Result<Leaf<'a>> {
     let leaf: Leaf<'_> = serde_json::from_slice(line)?;
-    // Require the object form. serde also reads a struct from an array, which would hide a signed
-    // leaf from `jq`.
+    // Require the object form. serde also reads a struct from an array, but a leaf in that form would
+    // pass the audit while a `jq` query for its fields would miss it.
     let mut bytes = serde_json::to_vec(&leaf)?;
     if bytes != line && serde_json::to_value(&leaf)? != serde_json::from_slice::<Value>(line)? {
         return Err(serde_json::Error::custom("its members are not an entry's"));

@@ -8,7 +8,8 @@ use crate::{Edge, Hash, Leaf};
 /// No block crosses a multiple of this many leaves.
 pub const BLOCK_LEAVES: u64 = 256;
 
-/// Consecutive leaves, and the edge before them. So any root within a block follows from it alone.
+/// Consecutive leaves, and the tree's edge before them. That is enough to compute the tree's root after
+/// any of these leaves.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Block {
     start: Edge,

@@ -99,7 +99,7 @@ pub enum HeadError {
     Edge,
 }
 
-/// Why no correct cluster can have logged a leaf.
+/// What is wrong with a leaf that a correct cluster could not have logged.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message describes its variant")]
 pub enum BrokenRule {

@@ -97,8 +97,8 @@ pub struct EndedGrant<'a> {
     pub grant: LoggedGrant<'a>,
     /// Why the grant ended.
     pub cause: Cause,
-    /// The principal that revoked the grant, if known, or the number of the task's attempt that
-    /// replaced it. Otherwise empty.
+    /// The principal that revoked the grant, if known. If a higher attempt of the holder's task
+    /// replaced the grant, this is that attempt's number. Otherwise it is empty.
     #[serde(borrow)]
     pub by: Cow<'a, str>,
 }
@@ -148,8 +148,9 @@ impl Cause {
     }
 }
 
-/// When an epoch was granted, but no later than `granted_by_ms`. The epoch rule puts the time into
-/// the epoch, and that time runs ahead only after 1,024 handovers of one scope in a millisecond.
+/// The time at which an epoch was granted, capped at `granted_by_ms`. The time is read from the epoch
+/// itself. An epoch's time is ahead of the real time only if its scope was granted more than 1,024
+/// times in one millisecond.
 #[must_use]
 pub fn start_ms(epoch: u64, granted_by_ms: u64) -> u64 {
     // Subtract 1, because a millisecond's first epoch is its floor plus 1, and its last epoch

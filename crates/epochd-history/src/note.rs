@@ -1,7 +1,7 @@
 //! Signed checkpoints and their keys (c2sp.org/signed-note, c2sp.org/tlog-cosignature).
 //!
-//! Invariant: a majority is counted in nodes, not in signatures or keys. A node has several keys
-//! during a rotation, and could otherwise sign a forged log for a cluster of three alone.
+//! Invariant: a majority is counted in nodes, not in signatures or keys. A node has several keys during
+//! a rotation. If keys were counted, one node alone could sign a forged log for a cluster of three.
 //!
 //! Parsing verifies nothing. A signature that is invalid, or of an unknown key, does not count.
 
@@ -40,7 +40,8 @@ impl NoteKey {
         Self { name, kind, public }
     }
 
-    /// Reads a witness's verifier key. Some witnesses publish theirs with the plain type.
+    /// Reads a witness's verifier key. The type of plain Ed25519 is accepted too, because some
+    /// witnesses publish their keys with it.
     #[must_use]
     pub fn of_witness(text: &str) -> Option<Self> {
         let (name, rest) = text.split_once('+')?;

@@ -90,7 +90,7 @@ impl Edge {
         self.size += 1;
     }
 
-    /// The root over the last `subtrees` and the next leaf.
+    /// The root of the tree that consists of this edge's last `subtrees` subtrees, followed by `leaf`.
     fn join(&self, subtrees: u32, leaf: Hash) -> Hash {
         let lefts = self.hashes.iter().rev().take(subtrees as usize);
         lefts.fold(leaf, Hash::after)

@@ -14,8 +14,8 @@ pub struct AuditedLog {
     pub period_ms: Option<(u64, u64)>,
     /// The backup that the log was restored from.
     pub backup: Option<BackupEnd>,
-    /// How many archived leaves of the previous log that backup lacked. `None` if there is no
-    /// archive of the previous log.
+    /// How many of the previous log's archived leaves were missing from the restored backup. `None` if
+    /// there is no archive of the previous log.
     pub lost: Option<u64>,
     /// When a restore began a later log, if the archives have one.
     pub replaced_ms: Option<u64>,

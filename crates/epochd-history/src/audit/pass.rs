@@ -1,8 +1,9 @@
 //! One pass over the archives, oldest first.
 //!
-//! Invariant: each archive continues the earlier ones. Within a log, its tree has the previous
-//! checkpoint's root at that checkpoint's size. A new log names a backup whose root an earlier log
-//! had. Otherwise a cluster could rewrite its past between two exports, and both archives would pass.
+//! Invariant: each archive continues the earlier ones. If it continues the same log, its tree, cut to
+//! the previous checkpoint's size, must have that checkpoint's root. If it begins a new log, it must
+//! name a backup whose root occurs in an earlier log. Otherwise a cluster could rewrite its past
+//! between two exports, and both archives would pass.
 //!
 //! Invariant: only signed leaves accuse the cluster. A [`Violation`] is held back until the whole
 //! archive has hashed to its signed root. Otherwise a damaged or edited file would look like proof
@@ -73,7 +74,8 @@ impl Pass {
         let previous_size = previous.as_ref().map_or(first, |end| end.size);
         let (mut log, first_unchecked) = match earlier {
             Some(log) if log.first <= first => (AuditedLog { head, ..log }, previous_size),
-            // An archive that reaches further back has all leaves of the earlier ones: start over.
+            // An archive that begins before the earlier archives contains all their leaves, so start
+            // the log's audit again from this archive.
             Some(_) | None => (AuditedLog::new(head), first),
         };
 
@@ -144,7 +146,8 @@ impl Pass {
         Ok(violation)
     }
 
-    /// Finds the backup of a new log in the earlier logs. Returns how many leaves it lacked.
+    /// Searches the earlier logs for the backup that a new log was restored from. Returns how many of
+    /// the earlier log's leaves the backup lacked.
     fn link_restore(&mut self, log: &AuditedLog) -> Result<u64, ArchiveError> {
         // Only leaf 0 names the backup.
         log.require_no_hole(0, log.first)?;
@@ -162,7 +165,8 @@ impl Pass {
         Ok(old.end().size - backup.size)
     }
 
-    /// Records in each earlier log when `new` began, unless another log replaced it sooner.
+    /// Records in each earlier log that it was replaced at the time when `new` began, unless another
+    /// log replaced it sooner.
     fn mark_replaced_by(&mut self, new: &AuditedLog) {
         let Some((begun_ms, _)) = new.period_ms else {
             return;
@@ -183,7 +187,8 @@ struct KnownRoots<'a> {
 }
 
 impl KnownRoots<'_> {
-    /// Returns a fork if another archive states a different root for the size of `edge`.
+    /// Returns a violation if the log has forked: another archive states a different root for a tree of
+    /// the same size as `edge`.
     fn fork_at(&self, edge: &Edge) -> Option<Violation> {
         let size = edge.size();
         if let Some(previous) = self.previous

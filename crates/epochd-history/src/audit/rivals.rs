@@ -1,5 +1,6 @@
-//! Finds two holders of one scope in different logs. A restore stops no old node, so two incarnations
-//! can grant side by side, each with a log that is valid alone.
+//! Finds two holders of one scope in different logs. A restore does not stop the old cluster's nodes,
+//! so the old and the restored cluster can both make grants at the same time, and each cluster's log is
+//! valid by itself.
 //!
 //! Invariant: when a log is read, every grant of an earlier log that could overlap it is in memory.
 //! Those are the grants that had not ended when their log was replaced. Dropping one of them would
@@ -35,8 +36,8 @@ struct LogTenures {
     last_ms: u64,
     /// The end that is assumed for grants whose end is not in the archives.
     assumed_end_ms: u64,
-    /// The grants that are still held, or that ended after `replaced_ms`. Keeping only these bounds
-    /// the memory.
+    /// The grants that are still held, or that ended after `replaced_ms`. Only these grants are kept,
+    /// so that memory use stays bounded.
     grants: BTreeMap<GrantKey, Tenure>,
 }
 
@@ -123,8 +124,9 @@ impl Rivals {
 }
 
 impl LogTenures {
-    /// Compares a later log's grant with this log's grants of the scope. Those never overlap each
-    /// other, so it suffices to check the last one that began before the later grant ended.
+    /// Compares a later log's grant with this log's grants of the scope. This log's grants never
+    /// overlap each other, so it suffices to check the last of them that began before the later grant
+    /// ended.
     fn rival_of(
         &self,
         origin: &str,

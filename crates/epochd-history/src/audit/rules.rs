@@ -2,10 +2,10 @@
 //! scope has one holder at a time, and each end matches its grant. Signatures prove only who wrote a
 //! log. These rules show whether the cluster kept its promises.
 //!
-//! Invariant: a scope's last epoch is either remembered, or at most the floor of the log's time. A new
-//! epoch must exceed the remembered one, or else the floor. So memory grows with the grants that are
-//! held at once, and not with those that have ended. If an epoch were forgotten sooner, its reuse
-//! would pass.
+//! Invariant: the log's current time gives a *floor*, which every new epoch must exceed. A scope's last
+//! epoch is remembered until the floor reaches it. A new epoch must exceed the scope's remembered epoch
+//! or, if there is none, the floor. So memory grows with the grants that are held at once, and not with
+//! those that have ended. If an epoch were forgotten sooner, the audit would not notice its reuse.
 //!
 //! A grant from before the first archived leaf is *inherited*: only its end shows that it was held.
 //! The first pass records such ends, and the second refuses any earlier grant of their scopes.
@@ -43,8 +43,8 @@ fn hash(grant: &LoggedGrant<'_>) -> Hash {
 }
 
 impl Rules {
-    /// Checks the next leaf. If `inherited` has new entries after the log's last leaf, the caller
-    /// must check all leaves again with it.
+    /// Checks the next leaf. The check may add entries to `inherited`. If any were added by the end of
+    /// the log, the caller must check all leaves again with the completed `inherited`.
     pub(crate) fn check(
         &mut self,
         number: u64,
