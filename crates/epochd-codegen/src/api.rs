@@ -8,7 +8,7 @@ use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{FieldDescriptorProto, FileDescriptorSet};
 
-/// JSON leaves an absent field out, except for these, which clients get as `null`.
+/// The fields that JSON writes as `null` when they are absent. Any other absent field is left out.
 const NULL_WHEN_ABSENT: &[&str] = &[
     "Grant.position",
     "GrantPermissionRequest.prefix",
@@ -42,7 +42,8 @@ pub(crate) fn generate(sources: &Path, out: &Path) -> Result<()> {
         .bytes(".epochd.raft.v1")
         .btree_map(".epochd.v1")
         .type_attribute(".epochd.v1", json)
-        // Programs rely on these traits. prost omits them if a message has a repeated message field.
+        // Users' programs rely on these traits, so derive them explicitly. prost omits them if a
+        // message has a repeated message field.
         .type_attribute(".epochd.v1.KeepAliveResponse", "#[derive(Eq, Hash)]");
     let files = reflected.file.iter();
     for file in files.filter(|file| file.package() == "epochd.v1") {
@@ -77,7 +78,8 @@ pub(crate) fn generate(sources: &Path, out: &Path) -> Result<()> {
             "#[serde(skip_serializing_if = \"Vec::is_empty\")]",
         );
     }
-    // JSON never has `peer_cas`: the list is never empty, so older clients would refuse every answer.
+    // Always leave `peer_cas` out of JSON. Older clients refuse unknown fields, and this list is never
+    // empty, so they would refuse every answer.
     builder = builder.field_attribute(
         "epochd.v1.MembersResponse.peer_cas",
         "#[serde(skip_serializing)]",

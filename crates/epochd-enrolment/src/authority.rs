@@ -92,8 +92,8 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Finds the CA that has `key` among the certificates in a text. During a rotation, it may not
-    /// be the first one.
+    /// Finds the CA that has `key` among the certificates in a text. During a rotation, that CA may not
+    /// be the first certificate.
     pub fn new(certificate: String, key: TlsKey) -> Result<Self, IssueError> {
         let own = Certificate::parse_all(&certificate).find(|ca| ca.is_for(&key));
         let issuer = Issuer::from_ca_cert_pem(&own.ok_or(IssueError::OtherKey)?.to_pem(), key.0)?;

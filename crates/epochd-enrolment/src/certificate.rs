@@ -149,7 +149,7 @@ impl Certificate {
         Some(chain)
     }
 
-    /// Whether a node has made this certificate for itself, to serve with until it gets a real one.
+    /// Whether a node has made this certificate for itself, to use until it is issued a real one.
     pub fn is_provisional(&self) -> bool {
         self.subject.strip_prefix("CN=") == Some(PROVISIONAL_SUBJECT)
     }

@@ -1,8 +1,10 @@
-//! What a waiting node and `epochctl cluster form` share: their messages, the secret that
-//! authenticates those, and what a new cluster is issued. `epochd init` issues the same things.
+//! The code that `epochctl cluster form` shares with a node that waits to be enrolled: their messages,
+//! the secret that authenticates the messages, and the issuing of a new cluster's certificates and
+//! tokens. `epochd init` issues those with the same code.
 //!
 //! Architecture invariant: no message holds a secret. A node makes its private keys itself, and gets
-//! only certificates for them. So a delivery is useless on any other disk.
+//! only certificates for them. So what is delivered to one node is useless to a node with any other
+//! disk.
 //!
 //! | File | Holds |
 //! | --- | --- |

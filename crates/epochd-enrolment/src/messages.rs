@@ -83,8 +83,8 @@ impl FromStr for ListedNode {
         let all = others.iter().flatten().chain([&client]);
         let ports: Option<Vec<_>> = all.map(|address| port_of(address)).collect();
         match ports.ok_or(ListedNodeError)?[..] {
-            // This is three nodes with commas between them. Read as one node's addresses, they
-            // would form a one-node cluster.
+            // The three addresses have the same port, so the user has listed three nodes with commas
+            // between them. Read as one node's addresses, they would form a one-node cluster.
             [peer, admin, client] if peer == client && admin == client => Err(ListedNodeError),
             _ => Ok(Self { client, others }),
         }

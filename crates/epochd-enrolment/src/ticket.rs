@@ -24,8 +24,8 @@ const SECRET_PREFIX: &str = "epochd-forming-secret-";
 const TICKET_PREFIX: &str = "epochd-ticket-";
 const KEY_BYTES: usize = 32;
 
-/// Why a text is not a valid ticket or secret. The error never quotes the text, which may be nearly
-/// right.
+/// Why a text is not a valid ticket or secret. The error never quotes the text, because it may be a
+/// real secret with a small mistake.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum TicketError {
@@ -52,7 +52,8 @@ pub enum MessageError {
     Randomness(#[from] NoRandomness),
 }
 
-/// A request with a nonce, which makes each request unique, and so also each answer's proof.
+/// A request with a nonce. The nonce makes each request unique, and therefore also the proof of each
+/// answer.
 #[derive(Serialize, Deserialize)]
 struct UniqueRequest {
     nonce: String,

@@ -19,14 +19,15 @@ use serde_json::Value;
 use crate::claims::shown;
 use crate::keys::{self, KeySetError};
 
-/// How long a call waits for both requests together. They may go to two hosts, and a silent name
-/// server costs 5 s for each.
+/// How long a call waits for both requests together. They may go to two hosts, and a name server that
+/// does not answer adds 5 s to each host's lookup.
 pub const FETCH_WITHIN: Duration = Duration::from_secs(12);
 /// The size limit of a fetched document. It has room for the maximum number of keys, each with a
 /// chain of certificates.
 const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 
-/// Why an issuer's keys could not be fetched. Show it with its sources.
+/// Why an issuer's keys could not be fetched. Print this error together with its chain of source
+/// errors.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum KeyFetchError {
@@ -89,8 +90,8 @@ impl IssuerDocumentError {
 /// `ISSUER=DIR`: the folder with the `token` that an issuer demands for discovery, and its
 /// `ca.crt`.
 ///
-/// This is a setting of the node and not part of a rule, so that no rule can choose a file, its
-/// receiver, or the CA that authenticates the receiver.
+/// This is a setting of the node and not part of a rule, so that no rule can choose which file is sent
+/// as a token, which server receives it, or which CA authenticates that server.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct IssuerCredentials {

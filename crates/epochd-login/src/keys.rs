@@ -1,8 +1,8 @@
 //! Parses an issuer's key set (RFC 7517) into the rows that the cluster stores.
 //!
-//! **Invariant: only an empty list withdraws all keys.** A list without a usable key is an error,
-//! so the stored keys stay. Otherwise one damaged answer of an issuer would end all its workers'
-//! leases.
+//! **Invariant: only an empty list withdraws all keys.** A list without a usable key is an error, so
+//! the stored keys stay. Otherwise one malformed answer from an issuer would lock out all workers that
+//! log in with its tokens, and their leases would expire.
 //!
 //! jsonwebtoken's `JwkSet` and `DecodingKey::from_jwk` do not fit. One malformed key can fail their
 //! whole set. They refuse padded base64, and repair neither a sign byte nor a short coordinate. And
@@ -22,7 +22,7 @@ const MODULUS_BYTES_MIN: usize = 256;
 /// The first byte of a curve point that has both coordinates (SEC 1).
 const UNCOMPRESSED_POINT: u8 = 4;
 
-/// Why a key set is refused. Show it with its sources.
+/// Why a key set is refused. Print this error together with its chain of source errors.
 #[derive(Debug, thiserror::Error)]
 pub enum KeySetError {
     /// The key set is not text.

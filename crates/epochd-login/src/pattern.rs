@@ -31,8 +31,9 @@ fn matches_field(pattern: &str, text: &str) -> bool {
     })
 }
 
-/// Whether a subject's pattern has a whole owner before its first `*`. Subjects begin with a kind,
-/// such as `repo:`, that all of an issuer's customers share.
+/// Whether a subject's pattern names a complete owner, such as `acme` in `repo:acme/*`, before its
+/// first `*`. The first part of a subject does not count as an owner: it is a kind, such as `repo:`,
+/// that all of an issuer's customers share.
 pub(crate) fn names_owner(pattern: &str) -> bool {
     let Some((fixed, _)) = pattern.split_once('*') else {
         return true;

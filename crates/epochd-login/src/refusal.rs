@@ -1,7 +1,7 @@
 //! Why a JWT is refused.
 //!
-//! A message repeats only values of the token itself, never those of a rule: anyone can get a
-//! validly signed token from a public issuer.
+//! A message quotes only values from the token itself, never values from a rule. Anyone can get a
+//! validly signed token from a public issuer, and must not learn the rules from a refusal.
 
 use epoch_core::Principal;
 use epochd_machine::IdentityText;
@@ -66,7 +66,7 @@ pub enum LoginRefusal {
 }
 
 impl LoginRefusal {
-    /// The issuer whose newer keys might verify the token, and an id of what is looked for.
+    /// The issuer whose newer keys might verify the token, and an id for the missing key.
     pub fn issuer_to_ask(&self) -> Option<(&IdentityText, &String)> {
         match self {
             Self::UnknownKey { issuer, id } | Self::Signature { issuer, id } => Some((issuer, id)),

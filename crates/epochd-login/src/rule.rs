@@ -79,9 +79,9 @@ pub fn check(rule: &IdentityRule) -> Result<(), IdentityRuleError> {
     Ok(())
 }
 
-/// Whether only an owner or an administrator can give a workload this claim. Most claims are not
-/// like that: anyone's repository can have `ref=refs/heads/main`. So an unknown claim does not
-/// count.
+/// Whether only an owner or an administrator can give a workload this claim. Most claims are not like
+/// that: anyone's repository can have `ref=refs/heads/main`. So this returns false for any claim that
+/// it does not know.
 fn excludes_strangers(wanted: &ClaimMatch) -> bool {
     let value = wanted.value.as_str();
     let path: Vec<_> = wanted.claim.as_str().split('/').collect();
@@ -99,7 +99,8 @@ fn excludes_strangers(wanted: &ClaimMatch) -> bool {
     is_assigned && !value.contains('*')
 }
 
-/// The most specific of an issuer's rules that the claims match, and its principal for them.
+/// Returns the most specific of an issuer's rules that the claims match, and the principal that this
+/// rule gives for these claims.
 pub(crate) fn choose<'a>(
     mut rules: Vec<&'a IdentityRule>,
     claims: &Value,

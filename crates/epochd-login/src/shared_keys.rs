@@ -1,8 +1,9 @@
-//! Decides whether putting one rule may change the issuer's keys, which other rules rely on too.
+//! Decides whether storing one rule may change the issuer's keys, which other rules rely on too.
 //!
-//! Keys are stored by the issuer's name, and two signers can have one name: many Kubernetes
-//! clusters call themselves `https://kubernetes.default.svc.cluster.local`. If a rule for the
-//! second signer brought its keys, that signer's tokens would pass the first one's rules.
+//! Keys are stored by the issuer's name, and two signers can have one name: many Kubernetes clusters
+//! call themselves `https://kubernetes.default.svc.cluster.local`. If a rule for the second signer
+//! could replace the stored keys with that signer's keys, the second signer's tokens would be accepted
+//! by the rules meant for the first.
 //!
 //! The leader checks this before it proposes. The state machine does not, because entries that are
 //! already in a log must keep applying with the same result.

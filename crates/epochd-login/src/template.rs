@@ -1,6 +1,6 @@
-//! A template for a principal, with `{claim}` placeholders. Different values never give the same
-//! principal: a separator follows each claim but the last, and that claim's value must not contain
-//! it.
+//! A template for a principal, with `{claim}` placeholders. Different claim values never give the same
+//! principal, because each placeholder except the last must be followed by a separator, and a claim's
+//! value must not contain the separator that follows it.
 
 use epoch_core::{NameError, Principal};
 use serde_json::Value;

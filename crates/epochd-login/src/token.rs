@@ -1,8 +1,9 @@
 //! A presented JWT with the result of checking it against the identity rules, and the cache of
 //! accepted tokens.
 //!
-//! A result counts only for the rules and keys that gave it, and the time is checked at each use.
-//! So neither the cache nor an open stream outlives a rule, a key or the token.
+//! A result is reused only while the rules and keys that produced it are unchanged, and the token's
+//! lifetime is checked at each use. So once a rule or a key is removed, or the token expires, neither
+//! the cache nor an open stream keeps accepting the token.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -18,8 +18,8 @@ use crate::{
     Format, GrantOrigin, Outcome, State, StateEvent, epoch_rule,
 };
 
-/// The most obsolete rows of each kind that one batch removes, so that no batch takes long. From
-/// format 4 on, a batch also removes as many as its own commands can leave behind.
+/// The most obsolete rows of each kind that one batch removes, so that no batch takes long. From format
+/// 4 on, the limit is raised by the number of rows that the batch's own commands can make obsolete.
 const FORGOTTEN_PER_BATCH_MAX: usize = 1_024;
 
 /// Applies the batch of a log entry.

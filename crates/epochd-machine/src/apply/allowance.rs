@@ -7,8 +7,8 @@ use crate::{Format, TASK_SESSIONS_MAX};
 
 /// How many grants and waits the commands of one entry may end in total.
 const ENDS_PER_ENTRY: usize = if cfg!(test) { 2 } else { 1_024 };
-/// Ending a session may always end this many of its grants and waits, so that a small session never
-/// waits behind a large one.
+/// When a session ends, this many of its grants and waits may always be ended, even if the entry's
+/// allowance is used up. So a small session never waits behind a large one.
 pub(crate) const ENDS_PER_SESSION: usize = if cfg!(test) { 1 } else { 4 };
 /// Removing this many spent request ids takes as long as ending one grant or wait.
 const SPENT_IDS_PER_END: usize = 8;
@@ -18,7 +18,8 @@ const SPENT_IDS_PER_END: usize = 8;
 pub(crate) struct Allowance {
     /// The remaining budget for grants, waits and spent request ids, in units of one spent id.
     spent_ids: usize,
-    /// The remaining budget for replacing the sessions of large attempts.
+    /// The remaining budget, in sessions, for ending replaced attempts of tasks. Only attempts with
+    /// many sessions use it up.
     sessions: usize,
 }
 

@@ -98,7 +98,8 @@ impl State {
         }
     }
 
-    /// The error for an epoch that is not a current grant of the scope with this row.
+    /// The error for an `epoch` that does not belong to the scope's current grant. `row` is the scope's
+    /// row, if it has one.
     pub(crate) fn why_not_current(&self, row: Option<&ScopeRow>, epoch: Epoch) -> CommandError {
         match row.map(|row| row.epoch) {
             last if self.is_above(last, epoch) => CommandError::EpochUnknown { epoch },
@@ -114,8 +115,8 @@ impl State {
         self.is_above(self.last_epoch(scope), epoch)
     }
 
-    /// Whether `epoch` is above every epoch issued in a scope whose last epoch is `last`. If the
-    /// scope has no row, any epoch that time has passed may have been issued and forgotten.
+    /// Whether `epoch` is above every epoch issued in a scope whose last epoch is `last`. If the scope
+    /// has no row, any epoch that is old enough for its row to have been removed may have been issued.
     fn is_above(&self, last: Option<Epoch>, epoch: Epoch) -> bool {
         last.map_or(!epoch_rule::forgettable(epoch, self.now_ms), |last| {
             epoch > last
@@ -170,8 +171,8 @@ impl State {
     }
 
     /// Checks that the session's principal may have `more` grants. Waits count as grants, so that a
-    /// handover never takes a principal over its limit. The lock delays that its sessions have left
-    /// behind count too.
+    /// handover never takes a principal over its limit. Scopes that are still in a lock delay after one
+    /// of the principal's sessions ended count too.
     pub(crate) fn check_grant_quota(&self, session: SessionKey, more: usize) -> Checked {
         let principal = self.principal_of(session);
         let (usage, limits) = self.quota(principal);

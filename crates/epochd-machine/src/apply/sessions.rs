@@ -91,8 +91,8 @@ impl Applying<'_> {
         }
     }
 
-    /// Ends what a session owns, as far as the allowance goes. If that was all, removes the session and
-    /// returns true.
+    /// Ends a session's grants and waits, as many as the entry's allowance covers. If none are left,
+    /// removes the session and returns true.
     fn clear_session(&mut self, session: SessionKey, ending: Ending) -> bool {
         // End the waits first, so that no scope is handed over to this session.
         let is_clear = self.clear_waits(session)
