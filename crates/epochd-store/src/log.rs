@@ -102,8 +102,9 @@ pub struct Purged {
     pub log_id: Bytes,
 }
 
-/// The segments that a purge has deleted, which are still open. Dropping this frees their blocks, and can
-/// take over a second for each GiB. So a caller with writes to do drops it on another thread.
+/// The segment files that a purge has deleted but that are still open. Dropping this value closes
+/// them and frees their disk blocks, which can take over a second per GiB. So a caller that has
+/// writes to do should drop it on another thread.
 #[derive(Debug, Default)]
 pub struct DeletedSegments(Vec<SegmentFile>);
 
@@ -329,8 +330,8 @@ impl Log {
         let written = self.write_frame(&payload);
         let offset = written.map_err(|error| self.poison(error))?;
         self.committed_is_dirty = false;
-        // The offset fits: a frame begins below the largest allowed `segment_bytes_max`, or right
-        // after a head.
+        // The offset fits in a `u32`, because a frame begins either below `segment_bytes_max` (at
+        // most 1 GiB) or right after the segment's head.
         Ok(u32::try_from(offset).unwrap_or(u32::MAX))
     }
 

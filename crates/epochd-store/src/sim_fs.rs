@@ -275,7 +275,8 @@ impl FolderHold for SimFolderLock {}
 
 impl Drop for SimFolderLock {
     fn drop(&mut self) {
-        // After a restart the folder has moved to another disk.
+        // The lookup fails after a restart, because the folder has then moved to the next process's
+        // disk.
         if let Ok(folder) = self.fs.disk().folder(&self.folder) {
             folder.is_locked = false;
         }

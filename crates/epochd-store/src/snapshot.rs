@@ -61,9 +61,9 @@ pub use write::{Written, write};
 
 /// Largest opaque part, in bytes: enough for a membership far larger than any in use.
 pub const META_BYTES_MAX: usize = 256 << 10;
-/// The largest file, in bytes, so that a peer that never stops sending cannot fill the disk. Four
-/// million grants and a million waits take less, even uncompressed and with the longest names and
-/// metadata.
+/// The size limit of a snapshot file, in bytes. It keeps a peer that never stops sending from
+/// filling the disk. A state with four million grants and a million waits takes less, even
+/// uncompressed and with the longest names and metadata.
 pub const FILE_BYTES_MAX: u64 = 16 << 30;
 
 /// Identifies the state that a snapshot holds.

@@ -2,8 +2,8 @@
 //! overlays these rows, and replays only the log after them. It is never the only copy: snapshots
 //! and the log hold the same data.
 //!
-//! Its folder, its metric, messages and log targets call it the "checkpoint". It has nothing to do with
-//! the signed checkpoints of the history.
+//! In its folder's name, its metric, messages and log targets, the state cache is called the
+//! "checkpoint". It has nothing to do with the signed checkpoints of the history.
 //!
 //! # Guarantees
 //!
@@ -18,18 +18,18 @@
 //! - A finished save survives a power failure. A power failure during a save may cost the whole
 //!   state cache, because sled reuses space that it has not synced yet.
 //! - Saves on top of a damaged file may be lost: sled can mistake damage for the end of the file,
-//!   and find the old tail again later. An older saved state is then loaded, or none. This ends
-//!   with the next chain, because each chain gets a new table.
+//!   and find the old tail again later. An older saved state is then loaded, or none. The next
+//!   chain is not affected, because each chain gets a new table.
 //!
 //! # Chains
 //!
 //! A chain starts at a snapshot, its base, or at the empty state. Each save appends the changes since
 //! the previous save, and the last change of a row wins. The next snapshot starts a new chain.
 //!
-//! One sled key for each row would need no base, but costs too much. For 1M held scopes (150 MB of
-//! rows) it took 660 MiB to 3 GiB of memory, 640 to 750 MB of disk, 10 s to write and 4 s to load;
-//! a snapshot loads in 0.7 s. Chunks under rising keys take about twice their size on disk, and 0.5 s
-//! for 100 MB.
+//! Storing each row under its own sled key would need no base snapshot, but costs too much. For 1M
+//! held scopes (150 MB of rows) it took 660 MiB to 3 GiB of memory, 640 to 750 MB of disk, 10 s to
+//! write and 4 s to load; a snapshot loads in 0.7 s. Chunks under rising keys take about twice
+//! their size on disk, and 0.5 s for 100 MB.
 //!
 //! The table is open only during a call, because an open one holds far more memory than its cache size:
 //! each of sled's 256 cache shards evicts only after 64 accesses, and never its last leaf. To open it
@@ -44,8 +44,9 @@
 //! | 0 | the head |
 //! | 1, number (8, big-endian) | a chunk of changed rows |
 //!
-//! A chunk has about 2 KiB, or one item of at most 6 KiB. A sled leaf holds up to 16 values, and from
-//! 128 KiB on it would go into a blob file, which sled never syncs.
+//! A chunk has about 2 KiB, or one item of at most 6 KiB. Chunks must be small: a sled leaf holds
+//! up to 16 values, and sled would put a leaf of 128 KiB or more into a blob file, which it never
+//! syncs.
 //!
 //! A chunk is a sequence of items, each after its length (2, little-endian). An item is the byte 0
 //! and a stored row, or the key of a removed row, which never begins with 0.
@@ -101,10 +102,10 @@ pub use self::save::Saved;
 use self::chain::StoredChain;
 use self::folder::Marker;
 
-/// How long sled may take for one step, before the allowance for the size of its file.
+/// The base time limit for one step in sled. A large sled file adds to the limit.
 const STEP_TIME: Duration = Duration::from_secs(30);
-/// A step gets one extra second for every so many bytes of sled's file, because opening reads that
-/// file, possibly from a slow disk.
+/// A step's time limit grows by one second per `STEP_BYTES_PER_S` bytes of sled's file, because
+/// opening the table reads that file, possibly from a slow disk.
 const STEP_BYTES_PER_S: u64 = 4 << 20;
 
 /// A node's state cache. Calls block.
@@ -143,7 +144,8 @@ impl StateCache {
             error = error_chain(&why),
             "the checkpoint is unusable; continuing without it"
         );
-        // A panic affects only this table. A hung or dead sled thread affects all of them.
+        // Turn the cache off only if a sled thread has hung or died, which affects every table in
+        // the process. A panic in a call affects only this table.
         if let Unusable::Gone(OffReason::Stalled(_) | OffReason::ThreadDied | OffReason::Earlier) =
             why
         {

@@ -71,7 +71,8 @@ pub(crate) fn damage_folder(folder: &Path, random: &mut SplitMix) {
             bytes[from..to].fill(0);
         }
         3 => {
-            // A sector that was never written.
+            // A sector whose write was lost, so it holds other data. Here that is a copy of another
+            // sector.
             let from = index_below(random, bytes.len()) / 512 * 512;
             let other = index_below(random, bytes.len()) / 512 * 512;
             let len = 512.min(bytes.len() - from).min(bytes.len() - other);
@@ -79,7 +80,8 @@ pub(crate) fn damage_folder(folder: &Path, random: &mut SplitMix) {
             bytes[from..from + len].copy_from_slice(&copied);
         }
         flips => {
-            // Most of the file is padding: half of the flips go where the rows begin.
+            // Most of the file is padding, so aim half of the bit flips at the first 64 KiB, where
+            // the rows begin.
             for _ in 0..flips {
                 let within = if random.below(2) == 0 {
                     bytes.len()

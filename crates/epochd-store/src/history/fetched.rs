@@ -34,16 +34,16 @@ impl History {
         })
     }
 
-    /// Stores the blocks that a peer's [`last_blocks`](Self::last_blocks) returned for the
-    /// `lacking` range.
+    /// Stores the blocks that a peer's [`last_blocks`](Self::last_blocks) returned. `lacking` is
+    /// the range of leaves that this node asked for.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] if the blocks do not hold this log's leaves; otherwise any
     /// I/O error from the disk.
     pub fn fill(&self, lacking: &Range<u64>, blocks: &[Bytes]) -> io::Result<()> {
         let foreign = || io::Error::new(io::ErrorKind::InvalidData, "they are of another tree");
-        // If the edge at the gap's end is gone, the gap has changed meanwhile, and there is nothing
-        // to do.
+        // If the history no longer has the tree's edge at the gap's end, the gap has changed in the
+        // meantime, so there is nothing to do.
         let Some(mut edge) = self.read(|view| view.edge_at(lacking.end))? else {
             return Ok(());
         };
@@ -58,8 +58,8 @@ impl History {
         }
         packed.reverse();
         self.with_folder(|folder| folder.insert(&packed))?;
-        // Check the segment before the gap too. It may belong to a fork, if it was not rolled back
-        // with the rest of the disk.
+        // Also check that the segment before the gap leads to the same edge. If the rest of the
+        // disk was rolled back but that segment was not, it may belong to a fork of the log.
         self.read(|view| {
             let last = edge.size().saturating_sub(1);
             match view.block(last)?.zip(view.segment_from(last)) {

@@ -1,13 +1,15 @@
-//! A Bloom filter over the grants that end in one block, so that a search reads few blocks.
+//! A Bloom filter over the grants that ended in one block. It lets a search skip most blocks.
 
 use bytes::Bytes;
 use epochd_history::{LoggedGrant, Query, Scopes};
 use serde::{Deserialize, Serialize};
 
-/// With this size and `PROBES` probes, a search reads about one block in a thousand in vain.
+/// The filter's size in bytes for each key. With this size and `PROBES` probes, about one block in
+/// a thousand is a false positive.
 const BYTES_PER_KEY: usize = 2;
 const PROBES: u64 = 6;
-/// A scope's prefixes up to each of its first this many slashes are keys too.
+/// How many prefixes of a scope are also keys in the filter. Each prefix ends at a slash: `a/b/c/d`
+/// gives `a/` and `a/b/`.
 const PREFIX_DEPTH: usize = 2;
 
 /// The hash of a scope, a prefix or a holder.
@@ -28,7 +30,7 @@ pub(super) fn keys_of(grant: &LoggedGrant<'_>) -> impl Iterator<Item = Key> {
         .map(key)
 }
 
-/// The filter keys that every grant matching the query has.
+/// The keys that a grant must have in the filter if it matches `query`.
 pub(super) fn keys_for(query: &Query) -> Vec<Key> {
     let scope = match &query.scopes {
         Scopes::One(scope) => Some(scope.as_str()),

@@ -19,12 +19,13 @@ use crate::{FileSystem, write_durably};
 
 /// A segment is closed at this size, or at a sixteenth of the history's size limit if that is less.
 const SEGMENT_BYTES_MAX: u64 = 2 << 20;
-/// A segment covers at most the age limit divided by this number.
+/// The time that one segment may span is the history's age limit divided by this number.
 const SEGMENTS_PER_AGE: u64 = 30;
-/// A flush closes the open segment only if it has at least this size, so that frequent flushes do
-/// not make many files.
+/// A flush closes the open segment only if the segment has at least this many bytes, so that
+/// frequent flushes do not create many files.
 const FLUSHED_BYTES_MIN: u64 = 256 << 10;
-/// While writes fail, the open segment grows up to this size. Then it is dropped.
+/// While the disk refuses writes, the open segment keeps growing in memory. At this size it is
+/// dropped.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
 /// The last damaged segment is kept under this name, for inspection.
 const DAMAGED: &str = "damaged";

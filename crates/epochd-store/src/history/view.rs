@@ -94,8 +94,8 @@ impl View {
         Ok(self.block(size)?.map(|block| block.edge_at(size)))
     }
 
-    /// Proves that the tree of `size` begins with that of `old`. Returns `None` if this node lacks
-    /// leaves that the proof needs.
+    /// Builds the proof that the tree with `size` leaves extends the tree with `old` leaves.
+    /// Returns `None` if this node lacks leaves that the proof needs.
     pub fn consistency(&self, old: u64, size: u64) -> Result<Option<Vec<Hash>>> {
         if old == 0 {
             return Ok(Some(Vec::new()));
@@ -114,9 +114,9 @@ impl View {
             .or_else(|error: Option<_>| error.map_or(Ok(None), Err))
     }
 
-    /// Visits the query's grants that ended in leaves below `before`, latest first. If `visit`
-    /// breaks off, or the search has read too many blocks, returns the `before` with which a next
-    /// call can continue.
+    /// Calls `visit` for each grant that matches the query and ended in a leaf below number
+    /// `before`, latest first. The search stops early if `visit` breaks off or too many blocks were
+    /// read. It then returns the value of `before` with which the next call can continue.
     pub fn search(
         &self,
         query: &Query,

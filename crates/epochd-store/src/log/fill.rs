@@ -13,8 +13,8 @@ use super::segment::ActiveSegment;
 use super::{DiskError, LogReader};
 use crate::fs::{File, FileSystem};
 
-/// A step of filling is due when fewer bytes than this are zeroed ahead of the log's end. That is
-/// half a second of small flushes.
+/// The filler writes more zeros when fewer than this many zeroed bytes lie ahead of the log's end.
+/// Small flushes use up this many bytes in half a second.
 const AHEAD_BYTES: u64 = 2 << 20;
 /// How many bytes one step fills. It is small, because a flush may have to wait for the step, or
 /// sync its bytes.
@@ -127,7 +127,8 @@ impl ZeroFiller {
         }
     }
 
-    /// Stops filling and waits for a running step, because the folder's next owner may write there.
+    /// Stops filling, and waits until a running step has finished. Otherwise that step could
+    /// overwrite what the folder's next owner writes.
     pub(super) fn close(&self) {
         self.state().file = None;
         self.changed.notify_all();

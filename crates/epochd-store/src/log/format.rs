@@ -108,8 +108,8 @@ pub(super) enum FrameFault {
 }
 
 impl FrameHeader {
-    /// Decodes the header in a frame's first sector. A header counts as valid or as damaged only if
-    /// its sector was written.
+    /// Decodes the header in a frame's first sector. If that sector was never written, the frame
+    /// counts as torn, whatever the header's bytes are.
     pub(super) fn decode(sector: &[u8], segment: u64) -> Result<Self, FrameFault> {
         check_sector_ends(sector)?;
         let (covered, mut rest) = sector.split_at(HEADER_CRC_AT);

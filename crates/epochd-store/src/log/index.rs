@@ -9,15 +9,16 @@ use bytes::Bytes;
 use super::Purged;
 use super::segment::SegmentFile;
 
-/// The bytes that a cached entry counts for in addition to its payload, so that empty entries count
-/// too.
+/// The overhead that each cached entry adds to the cache's size, on top of its payload. Without it,
+/// the cache could hold any number of empty entries.
 const CACHE_ENTRY_BYTES: u64 = 32;
 
 /// Where an entry is on disk. Keep it at 32 bytes: there is one for each unpurged entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryLocation {
     segment: u64,
-    /// Payload bytes of all entries since the log was opened, up to and including this one.
+    /// A running total of payload bytes, counted from the opening of the log up to and including
+    /// this entry.
     total_bytes: u64,
     /// Where the entry's frame begins in the segment.
     pub(super) frame_offset: u32,
@@ -35,12 +36,13 @@ pub(super) enum EntrySource {
 
 #[derive(Debug, Default)]
 pub(super) struct EntryIndex {
-    /// Index of the first entry; of the next entry if there is none.
+    /// The index of the first entry. If the log is empty, the index that the next entry will get.
     first: u64,
     locations: VecDeque<EntryLocation>,
     purged: Option<Purged>,
     segments: BTreeMap<u64, SegmentFile>,
-    /// Payload bytes of all entries below `first` since the log was opened.
+    /// The running total of payload bytes, counted from the opening of the log, of the entries
+    /// below `first`.
     bytes_before_first: u64,
     /// The payloads of the last `cache.len()` entries.
     cache: VecDeque<Bytes>,
@@ -89,7 +91,8 @@ impl EntryIndex {
         self.segments.remove(&number)
     }
 
-    /// The lowest segment, unless it holds an unpurged entry or is the `active` one.
+    /// The lowest segment, if it can be removed: it holds no unpurged entry, and is not the
+    /// `active` segment.
     pub(super) fn unused_segment(&self, active: u64) -> Option<(u64, PathBuf)> {
         let needed = self.locations.front().map_or(active, |entry| entry.segment);
         let (number, segment) = self.segments.first_key_value()?;
@@ -113,8 +116,8 @@ impl EntryIndex {
 
     /// Removes entry `from` and all later ones.
     pub(super) fn truncate(&mut self, from: u64) {
-        // `from` is below `first` only during a scan, if a later purge removed the segment that
-        // held the entries between them.
+        // `from` can be below `first` only while a scan replays the log. That happens if a later
+        // purge has removed the segment with the entries from `from` to `first`.
         self.first = self.first.min(from);
         while self.next() > from {
             self.locations.pop_back();
@@ -145,7 +148,8 @@ impl EntryIndex {
         count.min(self.locations.len())
     }
 
-    /// Payload bytes of the entries below `index`, since the log was opened.
+    /// The running total of payload bytes, counted from the opening of the log, of the entries
+    /// below `index`.
     pub(super) fn bytes_before(&self, index: u64) -> u64 {
         let last = self.count_below(index).checked_sub(1);
         last.map_or(self.bytes_before_first, |at| self.locations[at].total_bytes)

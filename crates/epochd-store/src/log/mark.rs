@@ -28,8 +28,8 @@ pub(super) struct SyncedMark {
     file: Arc<dyn File>,
 }
 
-/// Syncs the file `synced`. Call it about every second, from any thread: it never waits for an
-/// append, nor an append for it.
+/// Syncs the file `synced`. Call it about every second, from any thread. A sync and an append never
+/// wait for each other.
 #[derive(Clone, Debug)]
 pub struct MarkSyncer(Arc<dyn File>);
 
@@ -65,9 +65,10 @@ impl SyncedMark {
         write_durably(fs, &path, &bytes).during("create", &path)
     }
 
-    /// Opens the file, then writes and syncs the log's last frame number. If the previous process
-    /// died while writing a slot, it was this number's slot. That slot must be valid on disk before
-    /// the other is written, or a second crash could leave no valid slot.
+    /// Opens the file, then writes and syncs `frame`, the log's last frame number. The file has two
+    /// slots. If the previous process died during a write, it tore the slot that `frame` uses. That
+    /// slot must be valid on disk again before the other slot is written, or a second crash could
+    /// leave both invalid.
     pub(super) fn open(fs: &dyn FileSystem, folder: &Path, frame: u64) -> Result<Self, DiskError> {
         let path = folder.join(MARK_NAME);
         let file = fs.open(&path).during("open", &path)?;

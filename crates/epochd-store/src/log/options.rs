@@ -17,8 +17,8 @@ pub struct LogOptions {
 }
 
 impl Default for LogOptions {
-    /// Segments of 64 MiB. The cache of 2 MiB holds a second of a busy log, for followers that lag
-    /// a little.
+    /// Segments of 64 MiB, and a cache of 2 MiB. The cache holds one second of a busy log's
+    /// entries, which serves followers that lag a little.
     fn default() -> Self {
         Self {
             segment_bytes_max: 64 << 20,

@@ -49,9 +49,9 @@ fn rewrite(file: &dyn File, frame: Range<u64>) -> io::Result<()> {
     file.write_at(&sectors, frame.start)
 }
 
-/// Zeroes a torn write. If this is interrupted, what remains must still look like a torn write. A
-/// first sector with its end byte but without its header would count as damage, so that end byte is
-/// zeroed first.
+/// Overwrites a torn write with zeros. If a crash interrupts this, what remains must still look
+/// like a torn write. So the first sector's end byte is zeroed first: a sector that had this byte
+/// but no header would count as damage.
 fn zero(file: &dyn File, tail: Range<u64>) -> io::Result<()> {
     #[cfg(test)]
     if LEAVES_TORN_TAILS.get() {

@@ -32,7 +32,8 @@ pub(super) struct ScannedSegment {
     pub(super) last_frame_offset: u64,
 }
 
-/// What an intact frame should have held, given the frames before it.
+/// What the scan expected at a place where it found an intact frame that does not fit the earlier
+/// frames.
 #[derive(Debug, thiserror::Error)]
 enum Expected {
     #[error("the head of segment {segment}")]

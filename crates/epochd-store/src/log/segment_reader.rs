@@ -14,8 +14,8 @@ use crate::fs::read_exact_at;
 /// The smallest read from the disk, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// The result of decoding part of a frame. A fault need not be an error: the zeros after the last
-/// frame give one, and so does a torn write.
+/// The result of decoding part of a frame. A [`FrameFault`] does not always mean damage: decoding
+/// the zeros after the last frame also returns one, as does decoding a torn write.
 type Decoded<T> = Result<T, FrameFault>;
 
 pub(super) struct SegmentReader<'a> {

@@ -112,7 +112,8 @@ fn the_newer_of_state_cache_and_snapshot_is_loaded() {
     // The state cache is based on the older snapshot, and newer than both.
     store.snapshot(&found, 20);
     let mut found = store.restart(found, StateSource::Checkpoint, 30);
-    // At the same index the snapshot wins: it needs no changed rows.
+    // If the snapshot and the state cache have the same index, recovery uses the snapshot, because
+    // it loads without merging changed rows.
     store.snapshot(&found, 30);
     found.log.purge_to(30, "id".into()).unwrap();
     store.restart(found, StateSource::Snapshot, 30);
@@ -149,8 +150,8 @@ fn a_state_below_the_purge_point_is_a_gap_until_a_peers_snapshot_arrives() {
     let (store, mut found) = StoreFixture::new();
     store.snapshot(&found, 10);
     store.snapshot(&found, 20);
-    // Purge up to the newest snapshot, which a real node never does, because damage to it then
-    // leaves a gap.
+    // Purge up to the newest snapshot, so that damaging that snapshot leaves a gap. A real node
+    // never purges so far.
     found.log.purge_to(20, "id".into()).unwrap();
     store.damage(&found.snapshots.newest().unwrap());
     let gap = store.restart_with_gap(found);

@@ -73,7 +73,8 @@ impl FileContents {
 
     /// Makes some of the changes durable and drops the others.
     pub(super) fn sync_partly(&mut self, random: &mut SplitMix) {
-        // Vary the odds: at even odds, a large write would never survive whole or vanish whole.
+        // Choose the chance of survival anew each time. With a fixed chance of one half, a large
+        // write would practically never survive whole or vanish whole.
         let chance = random.below(5);
         self.persist(|| random.below(4) < chance);
     }

@@ -17,8 +17,8 @@ pub(super) fn temp_name(number: u32) -> String {
     format!("{TEMP_PREFIX}{number}{TEMP_SUFFIX}")
 }
 
-/// The names of the snapshots, newest first. Malformed names with a snapshot's prefix are included,
-/// so that a file renamed by hand does not make the folder look empty.
+/// The names of the snapshots, newest first. A malformed name is included too if it has the
+/// snapshots' prefix, so that a file renamed by hand does not make the folder look empty.
 pub(super) fn newest_first(fs: &dyn FileSystem, folder: &Path) -> io::Result<Vec<String>> {
     let mut names = names(fs, folder)?;
     names.retain(|name| name.starts_with(PREFIX) && !name.ends_with(TEMP_SUFFIX));

@@ -84,7 +84,8 @@ pub(super) fn load_body(body: HashedReader) -> Result<(State, SnapshotMeta), Dam
     Ok((state, meta))
 }
 
-/// Reads the header. An unknown format is reported only if the hash is right: otherwise it is damage.
+/// Reads the header. An unknown format is reported as such only if the file's hash matches.
+/// Otherwise the file is reported as damaged.
 fn begin(mut body: HashedReader) -> Result<(HashedReader, Format, SnapshotMeta), DamageKind> {
     match header::read(&mut body) {
         Ok((format, meta)) => Ok((body, format, meta)),
@@ -145,7 +146,8 @@ impl RowReader {
         })
     }
 
-    /// Checks that nothing follows the last row, which must have been read, and the file's hash.
+    /// Checks that nothing follows the last row, and verifies the file's hash. Call it only after
+    /// the last row has been read.
     pub(crate) fn finish(mut self) -> Result<SnapshotMeta, DamageKind> {
         if !self.reader.fill_buf()?.is_empty() {
             return Err(DamageKind::Trailing);

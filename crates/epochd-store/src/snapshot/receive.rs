@@ -79,8 +79,8 @@ impl Incoming {
     }
 
     /// Checks all received bytes, checks with `announced` that this is the expected snapshot,
-    /// stores it under its final name, and removes older ones. The state is built first, so no file
-    /// is kept that a start could not load.
+    /// stores it under its final name, and removes older ones. The state is built before the file
+    /// is stored, so the node never keeps a file that it could not load at its next start.
     ///
     /// # Errors
     /// Fails if the snapshot is damaged or not the announced one, or on an I/O error while writing;

@@ -17,7 +17,8 @@ use crate::fs::FileSystem;
 /// below the older one.
 pub const KEPT: usize = 2;
 
-/// A node's folder of snapshots. Clones share their state. Calls that write, receive or open block.
+/// A node's folder of snapshots. Clones share their state. Writing, receiving and opening are
+/// blocking calls.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     shared: Arc<SnapshotFolder>,
@@ -101,8 +102,8 @@ impl Snapshots {
         self.kept().whole.clone()
     }
 
-    /// The index up to which the log may be purged: that of the second newest intact snapshot, so
-    /// that damage to the newest loses nothing. It never decreases.
+    /// The index up to which the log may be purged. It is the index of the second newest intact
+    /// snapshot, so the state can still be rebuilt if the newest is damaged. It never decreases.
     #[must_use]
     pub fn purgeable(&self) -> Option<u64> {
         self.kept().purgeable
@@ -196,7 +197,8 @@ fn read_all(
         match verify(fs, &path) {
             Ok(meta) => whole.push(SnapshotFile { path, meta }),
             Err(error) => {
-                // A file of another format is not damaged.
+                // Do not log a file as damaged if it merely has a format that this version cannot
+                // read.
                 if Unreadable::behind(&error).is_none() {
                     tracing::error!(
                         snapshot = %error.path.display(),

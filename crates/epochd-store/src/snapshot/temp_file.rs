@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::{SnapshotFile, SnapshotMeta, folder};
 use crate::fs::{File, FileSystem};
 
-/// The file is synced after every so many bytes, so that no single sync keeps the disk from the log
-/// for long.
+/// The file is synced each time this many bytes have been written. A single large sync would delay
+/// the log's flushes on the same disk.
 const SYNC_BYTES: u64 = 1 << 20;
 const TEMP_FILES_MAX: u32 = 1_000;
 

@@ -113,14 +113,14 @@ fn a_snapshot_is_sent_and_received_whole() {
         chunks.total_bytes(),
         std::fs::metadata(&file.path).unwrap().len()
     );
-    // The sender prunes meanwhile.
+    // The sender removes the snapshot during the transfer.
     std::fs::remove_file(&file.path).unwrap();
 
     let snapshots = open(to.path());
     let mut incoming = snapshots.receive().unwrap();
     for chunk in chunks {
-        // Append in other portions than were read: some are shorter than the hash, and some are
-        // empty.
+        // Append in smaller pieces than the chunks that were read. The pieces are shorter than the
+        // trailing hash, and some are empty.
         for portion in chunk.unwrap().chunks(13) {
             incoming.append(&[]).unwrap();
             incoming.append(portion).unwrap();

@@ -14,7 +14,7 @@ use super::{SnapshotFile, SnapshotMeta, header};
 use crate::fs::FileSystem;
 
 /// The compression level. It is fast, and makes rows 5 to 10 times smaller; higher levels cost more
-/// time than they save on the disk.
+/// CPU time than they save in disk time.
 const ZSTD_LEVEL: i32 = 1;
 /// The size of the buffer in front of the compressor. Rows are small, so buffering saves a call
 /// into the compressor for each.

@@ -9,8 +9,9 @@ use super::error::{ChunkError, TableError};
 use crate::snapshot::DamageKind;
 use crate::snapshot::read::RowReader;
 
-/// Changed rows, as bytes in two vectors rather than values in a map. Large allocations return to the
-/// system at once; a map would leave holes between the state's rows for the life of the process.
+/// The changed rows, stored in two vectors instead of a map. When a large vector is freed, its
+/// memory returns to the system at once. A map's many small allocations would leave holes between
+/// the state's rows for the life of the process.
 #[derive(Debug)]
 pub(super) struct ChangedRows {
     format: Format,
@@ -55,8 +56,8 @@ impl ChangedRows {
         Ok(())
     }
 
-    /// Overlays the changes on the rows of `base`, and checks the result against `header`. Rows are
-    /// streamed, so only the state grows.
+    /// Overlays the changes on the rows of `base`, and checks the result against `header`. The
+    /// base's rows are streamed, so only the resulting state needs additional memory.
     pub(super) fn over(
         mut self,
         base: Option<RowReader>,

@@ -41,7 +41,7 @@ fn contains_panic_of(thread: Option<&str>, sled_thread_died: &AtomicBool) -> boo
     }
 }
 
-/// How work in a contained thread has failed.
+/// How work failed in a thread that isolates sled's panics and hangs.
 #[derive(Debug)]
 pub(super) enum SledFailure {
     /// The work returned an error.
@@ -59,7 +59,7 @@ impl From<SledFailure> for Unusable {
     }
 }
 
-/// Lets contained work report progress to its caller.
+/// Lets the work that `contained` runs in a thread report its progress to the caller.
 #[derive(Debug)]
 pub(super) struct Steps {
     taken: SyncSender<()>,
@@ -112,7 +112,8 @@ fn watched<T: Send + 'static>(
             Ok(()) => {
                 pace();
                 waited = Duration::ZERO;
-                // Sending fails if the work has panicked meanwhile, which the next round notices.
+                // Ignore a send error. It means that the work has panicked, and the loop's next
+                // iteration detects that.
                 let _ended = go.send(());
             }
             // The channel of steps closes just before the result arrives.

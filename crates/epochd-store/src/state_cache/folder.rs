@@ -15,8 +15,8 @@ const FOLDER_MODE: u32 = 0o700;
 const DB: &str = "db";
 const CONF: &str = "conf";
 const BLOBS: &str = "blobs";
-/// The suffix of a file that sled did not finish. sled would mistake such a file for its newest,
-/// and refuse to open.
+/// The suffix of a file that sled did not finish writing. sled would mistake such a file for its
+/// newest snapshot file, and refuse to open the table.
 const UNFINISHED_SUFFIX: &str = ".generating";
 /// The suffix of the marker file's name.
 const MARKER_SUFFIX: &str = ".opening";
@@ -46,7 +46,7 @@ pub(super) fn has_blobs(folder: &Path) -> Result<bool, TableError> {
     }
 }
 
-/// Makes sled's settings durable, and the names of all its files.
+/// Syncs sled's settings file, and the folder entries of all of sled's files.
 pub(super) fn sync_names(folder: &Path) -> Result<(), TableError> {
     let conf = folder.join(CONF);
     for path in [conf.as_path(), folder] {
@@ -107,8 +107,8 @@ pub(super) fn remove_unfinished(folder: &Path) -> Result<(), StateCacheError> {
     Ok(())
 }
 
-/// A file beside the folder that exists during any step that might kill the process, or leave half a
-/// table. A start that finds it must not read the table.
+/// A marker file beside the folder. It exists during any step that might kill the process or leave
+/// a half-written table. If a node finds the marker at its start, it must not read the table.
 #[derive(Debug)]
 pub(super) struct Marker(PathBuf);
 

@@ -1,7 +1,8 @@
 //! Saving the rows that have changed.
 //!
-//! Invariant: a chain has every change since its base. So a save must start where the last one ended,
-//! or at a snapshot. Any other save ends the chain: with a gap, it could never yield the saved state.
+//! Invariant: a chain has every change since its base. So a save must start where the last one
+//! ended, or at a snapshot. Any other save discards the chain, because a chain with a gap could
+//! never yield the saved state.
 
 use std::path::Path;
 
@@ -135,8 +136,8 @@ enum SaveOutcome {
     Damaged(TableError),
 }
 
-/// Writes the first save of a chain into a new table. That costs less than removing the old chunks,
-/// each of which sled would read first.
+/// Writes the first save of a chain into a new table. A new table is cheaper than emptying the old
+/// one, because sled reads each chunk before it removes it.
 fn begin(
     folder: &Path,
     changes: &Changes,
@@ -152,9 +153,9 @@ fn begin(
     Ok(written)
 }
 
-/// Appends a save to the existing chain. It sets no marker, so that a crash during a save keeps the
-/// earlier saves. If opening the table kills the process, it also kills the next start, and that
-/// start does set the marker.
+/// Appends a save to the existing chain. It does not create the marker file, so the earlier saves
+/// survive a crash during this save. That cannot cause a crash loop: if opening the table kills the
+/// process, it also kills the next start, which does leave the marker behind.
 fn append(
     folder: &Path,
     held: StoredChain,
@@ -166,7 +167,8 @@ fn append(
     let written = SledTable::with(folder, |table| {
         table.head_of(&held)?;
         is_intact = true;
-        // Sync the names, because sled replaces its own snapshot file when it opens the table.
+        // Sync the folder's entries, because sled replaces its own snapshot file when it opens the
+        // table.
         folder::sync_names(folder)?;
         table.write(changes, head, held.chunks, steps)
     });

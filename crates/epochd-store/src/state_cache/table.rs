@@ -1,5 +1,5 @@
-//! The state cache's table in sled. Everything here runs in a separate thread that contains sled's
-//! panics and hangs (`contained.rs`).
+//! The state cache's table in sled. Everything here runs in a separate thread, which keeps sled's
+//! panics and hangs away from the caller (`contained.rs`).
 
 use std::fs::File;
 use std::mem::ManuallyDrop;
@@ -104,7 +104,8 @@ impl SledTable {
         let mut changed = ChangedRows::new(format);
         let mut found = self.db.range(chunk_key(chunks.start)..);
         let mut read = 0;
-        // Counting the chunks bounds the loop, even if damage makes sled iterate in a circle.
+        // Loop over the chunk numbers, not over sled's iterator, which may run in a circle in a
+        // damaged table.
         for number in chunks {
             let missing = TableError::MissingChunk(number);
             let (key, chunk) = found.next().transpose()?.ok_or(missing)?;
@@ -121,8 +122,9 @@ impl SledTable {
         Ok(changed)
     }
 
-    /// Writes the rows of `changes` after `chunks`, and the head in the last batch. Durable when
-    /// this returns. If it is interrupted, the previous head stays valid.
+    /// Writes the rows of `changes` as new chunks that follow `chunks`, and writes the head in the
+    /// last batch. Everything is durable when this returns. If it is interrupted, the previous head
+    /// stays valid.
     pub(super) fn write(
         &self,
         changes: &Changes,
@@ -149,14 +151,15 @@ impl SledTable {
         writer.finish(head)
     }
 
-    /// Writes a chunk that no head counts.
+    /// Writes a stray chunk, which the table's head does not include.
     #[cfg(test)]
     pub(super) fn put_chunk(&self, number: u64, chunk: &[u8]) {
         self.db.insert(chunk_key(number), chunk).unwrap();
     }
 
-    /// Makes everything written durable. sled's own flush only hands it to the device, without
-    /// waiting until it is safe there, and never syncs blob files, so the table must have none.
+    /// Makes all writes durable. sled's own flush only hands the data to the device, and does not
+    /// wait until it is safely stored. sled also never syncs blob files, so the table must have
+    /// none.
     fn sync(&self) -> Result<(), TableError> {
         self.db.flush()?;
         let db = folder::db_file(&self.folder);

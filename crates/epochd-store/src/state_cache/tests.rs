@@ -53,12 +53,12 @@ fn is_appended(saved: Saved) -> bool {
     matches!(saved, Saved::Appended { .. })
 }
 
-/// An advancing state with its changes and folders.
+/// A state that the test advances, with its unsaved changes and its folders.
 struct Running {
     state: State,
     workload: RandomBatches,
     index: u64,
-    /// Where the changes that are not saved begin.
+    /// The log index after which the unsaved changes begin.
     since: Option<u64>,
     snapshots: Snapshots,
     root: tempfile::TempDir,
@@ -298,8 +298,8 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
     running.snapshot();
     assert!(is_begun(running.save(&mut cache, 1)));
     let held = cache.held.clone().unwrap();
-    // Leave chunks that the head does not count, as a save does that is interrupted after its first
-    // batches.
+    // Leave chunks that the head does not include, as if a save had been interrupted after its
+    // first batches.
     let cut_off = SledTable::with(&running.folder(), |table| {
         (held.chunks.end..held.chunks.end + 3).for_each(|at| table.put_chunk(at, b"cut off"));
         Ok(())
@@ -317,7 +317,8 @@ fn a_first_save_that_was_cut_off_does_not_look_like_damage() {
     let folder = running.folder();
     let left = running.root.path().join("left");
     let mut cache = open(&folder);
-    // Copies what a process would leave if it ended after the first batch.
+    // Copies the files as they are after the first batch, which is what a process that ended there
+    // would leave.
     let mut copy = || {
         if !left.exists() {
             copy_folder(&folder, &left);
@@ -438,7 +439,7 @@ fn a_state_cache_that_is_open_is_not_removed() {
 #[test]
 fn a_save_that_fails_ends_the_chain() {
     let (mut running, mut cache) = Running::begun(10);
-    // As if sled had put a value there.
+    // Create a blob file, as if sled had stored a value in one.
     fs::write(running.folder().join("blobs/1"), "value").unwrap();
     running.advance(5);
     let failed = running.try_save(&mut cache).unwrap_err();
@@ -459,7 +460,7 @@ fn a_table_that_was_given_up_is_not_called_again_nor_opened_by_the_next_process(
     assert_matches!(refused, StateCacheError::Off(OffReason::Earlier));
     drop(cache);
     assert_matches!(unusable(&running.folder()), Unusable::Marked);
-    // The marker counts once: the next table is used again.
+    // The marker discards only one table. The next table is saved and loaded normally.
     let mut cache = open(&running.folder());
     running.snapshot();
     running.save(&mut cache, 1);
@@ -485,7 +486,8 @@ fn a_table_that_has_lost_a_save_is_removed_by_the_next_one() {
 fn the_table_is_closed_between_calls() {
     let (mut running, mut cache) = Running::begun(28);
     for _ in 0..2 {
-        // An open table would be locked.
+        // This opens the table a second time, which would fail on its lock if `cache` had kept it
+        // open.
         let mut other = running.assert_loads();
         assert!(running.load_from(&mut cache).unwrap().is_some());
         assert!(running.load_from(&mut other).unwrap().is_some());

@@ -35,7 +35,8 @@ impl RandomBatches {
         let node = 1 + self.random.below(3);
         let batch = Batch {
             leadership: Leadership { term, node },
-            // Time mostly stands still, so that the rows of free scopes stay for a while.
+            // Advance the time very slowly, so that the rows of free scopes are not removed too
+            // soon.
             wall_ms: Some(1_700_000_000_000 + index / 100),
             commands: (0..=self.random.below(self.commands_max))
                 .map(|_| self.command(state))

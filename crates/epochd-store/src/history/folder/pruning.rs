@@ -37,8 +37,8 @@ impl Folder {
         self.save_pruned();
     }
 
-    /// Whether `bytes` more fit within the size limit. Room is reserved for the open segment's
-    /// file, and for one damaged file.
+    /// Whether another `bytes` bytes fit within the size limit. Room is reserved for the open
+    /// segment's file, and for one damaged file.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let bound = self.frozen_bytes.unwrap_or(self.bounds.bytes);
         self.closed_bytes() + bytes + 2 * self.segment_bytes() <= bound

@@ -41,8 +41,8 @@ impl Folder {
         }
     }
 
-    /// Adopts a segment's leaves below `end`. A segment that reaches `edge` becomes the open
-    /// segment.
+    /// Adds a stored segment's leaves below number `end` to the history. If the segment reaches the
+    /// tree's latest `edge`, it becomes the open segment.
     fn adopt(&mut self, name: &SegmentName, end: u64, edge: &Edge) -> Result<(), SegmentError> {
         let reader = name.open(&*self.fs)?;
         let reached = reader

@@ -13,7 +13,7 @@ const CRASHES_PER_LOG: u64 = 12;
 /// A process that has not crashed after this many calls ends normally.
 const CALLS_MAX: u64 = 40;
 
-/// How the log sees the disk.
+/// Turns the simulated disk into the file system that the log uses.
 type Mount = fn(&SimFs) -> Arc<dyn FileSystem>;
 
 /// One log across many crashes.

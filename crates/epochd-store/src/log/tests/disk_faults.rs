@@ -35,12 +35,14 @@ fn run(fs: &SimFs) -> Vec<LogModel> {
         let seen_before = (reader.first_index(), reader.last_index());
         match model.run(&call, &mut log) {
             Ok(()) => model.apply(&call),
-            // A failed sync of the mark does not poison the log: the file `synced` only lags more.
+            // If syncing the file `synced` fails, the log is not poisoned: the number in that file
+            // merely lags further behind.
             Err(LogWriteError::Io(_)) if matches!(call, LogCall::SyncMark) => {
                 return model.after_crash_during(&call);
             }
             Err(LogWriteError::Io(_)) => {
-                // A purge that failed only in removing a segment is durable, and may be visible.
+                // If a purge failed only while removing a segment, the purge itself is durable, so
+                // the reader may already see it.
                 if !matches!(call, LogCall::Purge(_) | LogCall::PurgeBeyond(_)) {
                     assert_eq!((reader.first_index(), reader.last_index()), seen_before);
                 }
@@ -62,14 +64,16 @@ fn assert_poisoned(log: &mut Log, next: u64) {
         log.purge_to(next + 9, "later".into()).map(drop),
         log.save_committed("later".into()),
     ];
-    // A call may also be refused for its index. What matters is that none is accepted.
+    // Some calls may fail because of their index, and not with `Poisoned`. It only matters that all
+    // of them fail.
     assert!(results.iter().all(Result::is_err));
     assert!(matches!(results[1], Err(LogWriteError::Poisoned)));
     let read = log.reader.read(0..next, 1);
     assert!(matches!(read, Err(ReadError::Poisoned)));
 }
 
-/// Opens the log and checks that it holds one of these; returns which.
+/// Opens the log, checks that its contents match one of the `allowed` models, and returns that
+/// model.
 fn check(fs: &SimFs, allowed: &[LogModel], case: &str) -> LogModel {
     let log = open(fs).unwrap_or_else(|refused| panic!("{case}: {refused}"));
     let found = LogModel::find(allowed, &log).unwrap_or_else(|wrong| panic!("{case}: {wrong}"));

@@ -7,8 +7,9 @@
 use super::model::{LogCall, run_all};
 use super::*;
 
-/// Every kind of record, in frames of one and of several sectors, and two heads: the first without
-/// records, the second with every record that a head can have.
+/// Calls that write every kind of record, in frames of one sector and of several. They also write
+/// two segment heads: the first has no records, and the second has every record that a head can
+/// have.
 fn calls() -> Vec<LogCall> {
     vec![
         LogCall::Vote(5),

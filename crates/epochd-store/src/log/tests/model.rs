@@ -15,7 +15,8 @@ pub(super) struct LogModel {
     committed_on_disk: Option<Bytes>,
 }
 
-/// One call. Indices count back, or forward, from the log's end, so that most calls have an effect.
+/// One call of the log. Its index is given as a distance from the log's end, so that most calls
+/// have an effect.
 #[derive(Clone, Debug)]
 pub(super) enum LogCall {
     /// Entries of these lengths.

@@ -65,7 +65,8 @@ fn a_torn_tail_is_discarded_unless_it_was_acknowledged() {
     }
 }
 
-/// A frame of three sectors that would follow the log's last one after `skipped` others.
+/// A frame of three sectors. Its number leaves a gap of `skipped` frames after the log's last
+/// frame.
 fn frame_after(log: &Log, skipped: u64) -> Vec<u8> {
     let mut previous = log.active.last_frame;
     previous.number += skipped;
@@ -82,8 +83,8 @@ fn only_what_a_crash_can_leave_may_follow_the_last_frame() {
     let third = 2 * SECTOR;
     let first_end = SECTOR - 1;
     let third_end = 3 * SECTOR - 1;
-    // Each case has a name, the offset of the bytes from `end`, the bytes, and which sector from
-    // there is reported as damaged.
+    // Each case has a name, an offset from `end`, the bytes to write there, and the sector that
+    // must be reported as damaged (counted from `end`; `None` if the log opens).
     let cases: [(&str, usize, &[u8], Option<usize>); 10] = [
         ("a torn frame", 0, &next[..2 * SECTOR], None),
         ("the rest of a torn frame", third_end, &[NEXT_END], None),

@@ -9,8 +9,9 @@ use crate::testing::number_from_env;
 const CRASHES_PER_NODE: u64 = 12;
 /// A run of this length must reach every case in [`RunCoverage`].
 const CRASHES: u64 = 36;
-/// A run that has missed a case goes on with up to this many further nodes. The seed does not
-/// determine sled's files, and so does not determine what damaging them leads to.
+/// If a run has not reached every case, it crashes up to this many more nodes. That is needed
+/// because sled's files do not depend on the seed alone, so the effect of damaging them varies
+/// between runs.
 const EXTRA_NODES_MAX: u64 = 20;
 
 /// Crashes nodes one after the other. The error is the first violation.

@@ -32,8 +32,9 @@ pub(super) enum ExtraDamage {
     None,
     /// The state cache's folder is damaged or lost.
     StateCache,
-    /// The newest snapshot is damaged, and the state cache often lost. No peer's snapshot is installed
-    /// then: a node whose log begins at one has nothing to fall back on.
+    /// The newest snapshot is damaged, and the state cache is often lost too. In this mode the node
+    /// never installs a peer's snapshot, because its log would then begin at that snapshot, and it
+    /// would have no older state to fall back on.
     NewestSnapshot,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct CrashingNode<'a> {
     root: tempfile::TempDir,
     /// Numbers the state cache's folder: each process gets a new one.
     folder: u64,
-    /// The index of a state cache that is known to have survived.
+    /// The log index of a saved state cache that is known to have survived the crash.
     saved: Option<u64>,
     /// The highest acknowledged index.
     acknowledged: Option<u64>,
@@ -173,7 +174,8 @@ impl<'a> CrashingNode<'a> {
         ensure(last >= acknowledged, || {
             format!("{acknowledged:?} was acknowledged, {last:?} is left")
         })?;
-        // A node reports to the leader what it has at its start.
+        // At its start, a node reports its last entry to the leader, so that entry counts as
+        // acknowledged.
         self.acknowledged = last;
         if let Some(index) = applied {
             ensure(store.meta == Some(meta(index)), || "wrong metadata".into())?;
@@ -296,7 +298,8 @@ impl<'a> CrashingNode<'a> {
         self.alive(store.log.purge_to(index, "log id".into()).map(drop))
     }
 
-    /// Passes a result on. An error counts as a violation, unless the process has crashed.
+    /// Returns a successful result unchanged. An error counts as a violation, unless the process
+    /// has crashed.
     fn alive<T>(&self, result: Result<T, impl Debug>) -> Result<T, ProcessEnd> {
         result.map_err(|error| match self.fs.is_dead() {
             true => ProcessEnd::Crash,
@@ -313,7 +316,8 @@ impl<'a> CrashingNode<'a> {
         if let Some(mut process) = process
             && self.random.coin()
         {
-            // Crash during a save: part of it reaches the disk, but it does not count as synced.
+            // Simulate a crash during a save: part of the save reaches the disk, but none of it
+            // counts as synced.
             let synced = self.root.path().join("synced-before");
             let saved = self.saved;
             replace_folder(&self.synced(), &synced);

@@ -1,4 +1,4 @@
-//! Which snapshots are kept, and what the log may lose for them.
+//! Which snapshots are kept, and how far they allow the log to be purged.
 
 use super::*;
 use crate::SimFs;
@@ -105,7 +105,7 @@ fn a_slow_build_does_not_replace_a_newer_one_received_meanwhile() {
     let snapshots = open(folder.path());
     let mut received = 0;
     let mut receive_meanwhile = || {
-        // Two of a peer's snapshots arrive while this one is half written.
+        // Receive two snapshots from a peer while the node's own snapshot is half written.
         for file in files.iter().skip(received) {
             let mut incoming = snapshots.receive().unwrap();
             for chunk in chunks(&RealFs, file).unwrap() {
@@ -145,6 +145,6 @@ fn what_arrives_is_synced_each_mebibyte() {
     for _ in 0..12 {
         incoming.append(&[7; 256 << 10]).unwrap();
     }
-    // A sync after each four writes.
+    // Expect 12 writes and 3 syncs: one sync after every fourth write.
     assert_eq!(fs.operations() - before, 12 + 3);
 }
