@@ -12,14 +12,15 @@ use crate::text;
 pub(crate) struct Handover {
     pub(crate) age: String,
     pub(crate) scope: Scope,
-    /// How the previous grant ended; `granted` if none is known.
+    /// How the previous grant ended. The value is `granted` if no previous grant is known.
     pub(crate) cause: &'static str,
     pub(crate) replaced_by: Option<AttemptNumber>,
     pub(crate) from: Option<String>,
     pub(crate) to: Option<String>,
 }
 
-/// Joins each grant with the end of the one before it. Both lists are newest first.
+/// Builds handovers by pairing each grant with the end of the scope's previous grant. `events` and
+/// the result are both ordered newest first.
 pub(crate) fn of(events: &[WatchEvent], now_ms: u64) -> Vec<Handover> {
     let holder = |event: &WatchEvent| {
         event

@@ -10,7 +10,7 @@ use epochd_api::{Api, ApiError, Credential, Result};
 use crate::access::PAGE;
 use crate::selection::Selection;
 
-/// The page's URL, relative to the request's.
+/// The overview page's URL, relative to the request's URL.
 pub(crate) fn home(uri: &Uri) -> &'static str {
     if uri.path() == PAGE.name {
         "ui"

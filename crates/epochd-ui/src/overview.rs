@@ -1,5 +1,6 @@
-//! What the page shows: one viewer's part of this node's own state. No peer is asked, so it works
-//! without a leader. The rows hold only display texts, so no session id can reach a template.
+//! What the overview page shows: the part of this node's state that one viewer may see. No peer is
+//! asked, so the page works without a leader. The rows hold only display texts, so no session id
+//! can reach a template.
 
 use std::cmp::Reverse;
 
@@ -20,8 +21,8 @@ const SCOPE_ROWS: usize = 25;
 const QUEUE_ROWS: usize = 8;
 /// How many waiters of one queue are shown by name.
 const WAITERS_NAMED: usize = 3;
-/// The most queues that are searched for the longest ones. The search holds the state's lock, which
-/// blocks applying entries.
+/// The search for the longest queues looks at no more than this many queues. It holds the state's
+/// lock, so no log entries are applied meanwhile.
 const QUEUES_SEARCHED_MAX: usize = 10_000;
 const HANDOVER_ROWS: usize = 12;
 const DENIAL_ROWS: usize = 5;
@@ -44,7 +45,8 @@ pub(crate) struct Overview {
     next_page: Option<String>,
     queues: Vec<QueueRow>,
     handovers: Vec<Handover>,
-    /// The recent refusals. Only operators see them, as in the metrics and the audit.
+    /// The recent refusals. Only operators may see them. The metrics and the audit have the same
+    /// restriction.
     refusals: Option<RefusalRows>,
 }
 

@@ -53,9 +53,9 @@ impl SignInCookie {
         RandomizedNonceKey::new(&AES_256_GCM, &self.key).ok()
     }
 
-    /// A `Set-Cookie` value. `Lax` lets a link from an alert open the page, which changes nothing.
-    /// Without `Path`, the browser uses the form's folder, which is `/ui` behind any proxy's
-    /// prefix.
+    /// Builds a `Set-Cookie` value. `SameSite=Lax` lets a link in an alert open the page, which is
+    /// safe because the page is read-only. There is no `Path`, so the browser limits the cookie to
+    /// the sign-in form's folder: `/ui`, after any prefix that a proxy adds.
     fn header(&self, value: &str) -> String {
         let secure = if self.is_tls { "; Secure" } else { "" };
         let name = &self.name;
@@ -154,8 +154,8 @@ fn to_page(cookie: String, selection: &Selection) -> Response {
     ([(header::SET_COOKIE, cookie)], page).into_response()
 }
 
-/// Refuses a form that another site has submitted, so that it cannot sign a viewer out, or in as
-/// someone else.
+/// Refuses a form that was submitted from another site. Otherwise that site could sign a viewer
+/// out, or sign them in as someone else.
 fn check_own_form(headers: &HeaderMap) -> Result<()> {
     match headers.get("sec-fetch-site") {
         Some(site) if site != "same-origin" => Err(ApiError::verbatim(

@@ -21,7 +21,8 @@ use crate::content::Content;
 use crate::selection::Selection;
 use crate::sign_in::Viewer;
 
-/// The most streams of one node. With [`INTERVAL`] this bounds what viewers cost.
+/// The most streams that one node serves at once. Together with [`INTERVAL`], this limits the load
+/// that viewers can cause.
 pub(crate) const STREAMS_MAX: usize = 32;
 /// The time between two updates. `ui.js` treats a few intervals without an event as a lost
 /// connection.

@@ -1,5 +1,5 @@
-//! One page of a scope's grants, from this node's history. A stream keeps it, and searches again only
-//! after a change.
+//! One page of a scope's grants, from this node's history. A viewer's stream caches this page, and
+//! searches the history again only after a change.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const GRANT_ROWS: u32 = 20;
 /// How long an update waits for a search. After that, the rest of the page is sent without the
-/// timeline. `ui.js` waits twice as long.
+/// timeline. `ui.js` waits twice this long for an update.
 const SEARCH_WITHIN: Duration = Duration::from_secs(2);
 
 /// What the timeline shows.
@@ -62,8 +62,8 @@ impl Timeline {
     /// the viewer may still read the scope.
     pub(crate) async fn read(&mut self, api: &Api) -> &Found {
         let format = api.node.state.read().format();
-        // Report an old format only if there is a leader. Without one, the node may not have
-        // applied the raise yet.
+        // Report an old format only if the cluster has a leader. Without a leader, the format may
+        // have been raised by an entry that this node has not applied yet.
         if format < Format::THIRD && api.node.consensus.view_now().leader.is_some() {
             self.found = Found::OldFormat(format);
         } else if self.search.is_none() {
@@ -90,8 +90,9 @@ impl Timeline {
         if has_changed || !matches!(self.found, Found::Grants(_)) {
             let mut api = api.clone();
             let request = self.request.clone();
-            // Detach the connection. Otherwise the call would reserve a large reply on it for as
-            // long as the stream lasts.
+            // Run the search without the viewer's connection. Otherwise the call would reserve
+            // memory for a large reply on that connection, and keep it for as long as the stream
+            // lasts.
             api.connection = None;
             let search = tokio::spawn(async move { api.list_history(request).await });
             self.search = Some(AbortOnDropHandle::new(search));
@@ -99,7 +100,8 @@ impl Timeline {
     }
 }
 
-/// How far back a history reaches, which leaves it lacks, and what rollbacks have erased.
+/// The extent of a history: the time of its oldest leaf, its gaps, and the periods that rollbacks
+/// have erased.
 type Extent = (Option<u64>, Vec<Range<u64>>, Vec<LostPeriod>);
 
 /// Detects, without reading the disk, whether a new search could give a different result.

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 #[derive(Debug)]
 pub(crate) struct Head {
     pub(crate) commit: String,
-    /// Existing files, of which at least one changes when another commit is checked out or made.
+    /// The files to watch. They all exist, and at least one of them changes with each new commit or
+    /// checkout.
     pub(crate) files: Vec<PathBuf>,
 }
 
@@ -24,7 +25,8 @@ impl Head {
         }
         // A linked worktree has its own HEAD, and shares the branches of the main checkout.
         let shared = own.join(text_of(&own.join("commondir")).unwrap_or_default());
-        // The reflog reveals a commit to a branch that has no file of its own yet.
+        // Also watch the reflog. If the branch is only in `packed-refs`, it has no file of its own
+        // to watch, but a new commit still changes the reflog.
         let mut files = vec![own.join("HEAD"), own.join("logs/HEAD")];
         let mut commit = text_of(&own.join("HEAD"))?;
         if let Some(branch) = commit.strip_prefix("ref: ") {

@@ -153,7 +153,7 @@ async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> 
 fn print_json(data_dir: &Path, servers: &[Server]) -> io::Result<()> {
     let data_dir = std::path::absolute(data_dir)?;
     let key_file = data_dir.join(ROOT_KEY_FILE);
-    // No node needs the root key, so its owner may have moved it.
+    // Tolerate a missing key file: no node needs the root key, so its owner may have moved it away.
     let key = std::fs::read(&key_file).ok();
     let key = key.and_then(|key| RootKey::from_json(&key).ok());
     let line = json!({

@@ -55,8 +55,8 @@ pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Which interfaces the node listens on by default. With a ticket that is all of them, because all
-/// hosts then share one settings file, which cannot name an interface.
+/// Which interfaces the node listens on by default. A node with a ticket listens on all interfaces,
+/// because all hosts then share one settings file, and that file cannot name each host's interface.
 pub(crate) fn interfaces(settings: &Settings) -> Interfaces {
     match settings.ticket {
         Some(_) => Interfaces::All,

@@ -136,8 +136,9 @@ impl ListenPlan {
     /// as with Debian's line `127.0.1.1 hostname`. Call it before the plaintext check.
     ///
     /// The peer listener admits only members, so it is opened to other hosts if any member is
-    /// elsewhere. The client and admin listeners are opened only if the node could not serve on
-    /// loopback. If it can, its operator may be relying on no other host reaching it.
+    /// elsewhere. The client and admin listeners are opened to other hosts only if a quorum needs
+    /// another host. Otherwise the node is useful on loopback alone, and its operator may rely on
+    /// other hosts being unable to reach it.
     ///
     /// # Errors
     /// Fails if too few of the members' names resolve to decide.

@@ -50,8 +50,8 @@ const ALIASES: &[(&str, &str)] = &[
     ("epochd::traces", "epochd_node::monitoring::traces"),
 ];
 
-/// The modules of `epochd_node` that the filter name `epochd::node` covers. It must not cover the
-/// whole crate, or `epochd::node=off` would hide failed backups too.
+/// The modules of `epochd_node` that the filter name `epochd::node` covers. That name must not
+/// cover the whole crate, or else `epochd::node=off` would hide failed backups too.
 const FORMER_NODE_MODULES: &[&str] = &[
     "access::denials",
     "history",

@@ -26,8 +26,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// How long the exit waits for files that are being written. A disk that hangs must not prevent it.
 const LAST_WRITES_WITHIN: Duration = Duration::from_secs(2);
 
-/// A Raft-replicated cluster that hands out epochs: fencing tokens that only ever rise, with
-/// signed certificates that say where they came from.
+/// A Raft-replicated cluster that hands out epochs: fencing tokens that only ever rise, with signed
+/// certificates that say where they came from.
 #[derive(Debug, Parser)]
 #[command(name = "epochd", version = epochd_version::version!())]
 struct EpochdCli {
@@ -104,8 +104,9 @@ fn main() -> ExitCode {
     code
 }
 
-/// Prints a usage error or the help, and exits. A PEM key in place of its file's name begins with
-/// dashes, so clap would quote the key as an unknown flag.
+/// Prints a usage error or the help, and exits. If a user passes a PEM key instead of its file's
+/// name, the error is replaced: the key begins with dashes, so clap would print it as an unknown
+/// flag.
 fn exit_with(error: &clap::Error) -> ! {
     if error.use_stderr() && error.to_string().contains("-----BEGIN") {
         let message = "an argument is the content of a PEM file; give the file's name\n";
@@ -176,12 +177,13 @@ async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
 
 fn prepare_to_serve() {
     epochd::fatal::stop_on_panic();
-    // Handle these signals, which log rotation scripts send and which by default end a process. The
-    // handlers stay installed after the drop.
+    // Install handlers for SIGUSR1 and SIGUSR2. Log rotation scripts send these signals, which by
+    // default end a process. The handlers stay installed after their streams are dropped.
     for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
         drop(signal(kind));
     }
-    // Running out of file descriptors would fail the log and snapshots, not only connections.
+    // Raise the limit on open files, because running out of them would break not only connections,
+    // but also the log and snapshots.
     if let Err(error) = epochd::platform::raise_open_files_limit() {
         tracing::warn!(%error, "the limit on open files cannot be raised");
     }

@@ -84,8 +84,8 @@ impl Server {
         let unless_started = stop.clone().drop_guard();
         let listeners = async {
             node.consensus.view_loaded().await;
-            // Do not ask the peers if the sockets were bound beforehand. That means a new cluster,
-            // whose nodes would not answer yet.
+            // Do not ask the peers for addresses if the sockets were bound beforehand. That happens
+            // only in a new cluster, whose nodes would not answer yet.
             if bound.is_empty() {
                 tls::look_up_peers(node.consensus.other_members().into_values()).await;
                 node.consensus.ask_for_addresses().await;
@@ -202,7 +202,7 @@ impl Server {
             Ok(node) => node,
             Err(why) => return tracing::info!("the leadership is not transferred: {why}"),
         };
-        // `hand_over` logs its own failure. The node may stop after a failure too.
+        // If `hand_over` fails, it logs that itself, and the node goes on to stop anyway.
         let handing = tokio::time::timeout_at(ends, consensus.hand_over(successor));
         if !matches!(handing.await, Ok(Ok(_))) {
             return;
@@ -218,7 +218,7 @@ impl Server {
     /// Stops accepting calls, stops consensus, and closes the log.
     pub async fn stop(self) {
         self.stop.cancel();
-        // Keepalive streams end with a refusal, as waits and watches do.
+        // End the keepalive streams with a refusal, in the same way as waits and watches end.
         self.node.notices.end_all();
         let stopping = async { tokio::join!(self.node.consensus.stop(), self.tasks.wait()) };
         if tokio::time::timeout(STOP_WITHIN, stopping).await.is_err() {

@@ -18,7 +18,10 @@ class Refused(Exception):
 
 
 def fence_of(claims: Claims) -> Claims:
-    """Builds the fence's row from verified claims. `owner` tells two grants of one epoch apart."""
+    """Builds the fence's row from verified claims.
+
+    The row's `owner` distinguishes two grants that have the same epoch.
+    """
     fence = claims["fence"]
     names = ("group", "term", "leader", "index", "offset", "grant")
     owner = json.dumps([claims.get("sub"), *(fence.get(name) for name in names)])
@@ -36,6 +39,9 @@ def compare(new: Claims, incarnation: str, epoch: int, owner: str) -> None:
 
 
 def require_holder(claims: Claims) -> None:
-    """Refuses a certificate without a holder. A revoke's may raise a fence, but not write."""
+    """Refuses a certificate that names no holder.
+
+    A revoke returns such a certificate. It may raise a fence, but must not allow a write.
+    """
     if "sub" not in claims:
         raise Refused("CERTIFICATE_INVALID")

@@ -13,9 +13,9 @@ use crate::listeners::BoundSockets;
 const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";
 
-/// Returns the nodes' folders, and creates them at the first start. New bootstrap files fix their
-/// ports for good, so the ports are bound first and kept in `bound`, where no other process can
-/// take them.
+/// Returns the nodes' folders, and creates them at the first start. The new bootstrap files record
+/// the nodes' ports permanently. So the ports are bound first, and the sockets are kept in `bound`,
+/// so that no other process can take them.
 pub(super) async fn open(
     data_dir: &Path,
     count: Option<u16>,

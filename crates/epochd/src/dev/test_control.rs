@@ -49,7 +49,8 @@ pub(super) async fn serve(servers: &[Server]) -> Result<()> {
 
 #[derive(Debug, Default)]
 struct TestControl {
-    /// The epoch under which each record was last erased. A removed record keeps its row.
+    /// For each record, the epoch under which a reset last erased it. This is needed because a
+    /// removed record still has a row in the state.
     erased: BTreeMap<Scope, Epoch>,
     /// The log index after the last reset.
     reset_at: u64,
@@ -85,8 +86,8 @@ impl TestControl {
     /// has grown since the last reset.
     async fn reset(&mut self, leader: &Node) -> Result<bool> {
         let sessions: Vec<_> = leader.state.read().sessions().map(|(key, _)| key).collect();
-        // Expire the newest sessions first, so that a waiter is rarely granted a scope that its
-        // holder loses here.
+        // Expire the newest sessions first. Waiters tend to be newer than holders, so this rarely
+        // hands a freed scope to a waiter.
         for session in sessions.into_iter().rev() {
             apply(
                 leader,
@@ -133,8 +134,8 @@ impl TestControl {
     }
 }
 
-/// Deletes a record repeatedly, under enough new intent ids that the record forgets those of the
-/// test.
+/// Deletes a record repeatedly, each time with a new intent id, until the record no longer
+/// remembers any intent id that the test used.
 async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
     let open = Command::Open(Open {
         open_id: OpenId(Uuid::new_v4()),

@@ -30,8 +30,8 @@ use crate::settings::Settings;
 #[derive(Debug)]
 pub(super) struct OwnPort {
     pub(super) number: u16,
-    /// Whether a setting names this port. Without one, a member listens at the port of its cluster
-    /// address, so its port could change at enrolment.
+    /// Whether a `*_listen` setting names this port. Without such a setting, a member listens on
+    /// the port of the address that the cluster knows it by, so enrolment could change the port.
     pub(super) is_set: bool,
 }
 
@@ -196,7 +196,8 @@ async fn respond(State(desk): State<Arc<Desk>>, sealed: Bytes) -> epochd_api::Re
         .map_err(|error| ApiError::new(Reason::Internal, error))
 }
 
-/// The addresses that a waiting node would have, if it could be reached there as a member.
+/// The addresses that a waiting node will have as a member. Fails if the node could not be reached
+/// at them, because it listens on other ports.
 fn addresses(listed: ListedNode, ports: &[OwnPort; 3]) -> Result<NodeAddresses> {
     let [_client, peer, admin] = ports;
     let on_same_host =

@@ -44,8 +44,8 @@ pub(super) fn may_wait(data_dir: &Path) -> bool {
     !BootstrapFile::exists(data_dir) && !has_been_served(data_dir) && !has_lost_its_file
 }
 
-/// Erases the keys in `waiting/`. Call it before the node's first vote. It also keeps a copy of the
-/// signing key from outliving a rotation.
+/// Erases the keys in `waiting/`. Call it before the node's first vote. Erasing them also ensures
+/// that no copy of the signing key remains after that key is rotated.
 pub(super) fn erase_waiting_keys(data_dir: &Path) -> Result<()> {
     let waiting = data_dir.join(WAITING);
     match std::fs::remove_dir_all(&waiting) {

@@ -63,8 +63,9 @@ pub(super) async fn serve(
         own_port(&peer, settings.peer_listen.as_deref())?,
         own_port(&admin, settings.admin_listen.as_deref())?,
     ];
-    // The peer port was bound only to find out early whether it is taken. Close it, so that the
-    // peers of a former node at this address are refused.
+    // The peer port was bound only to find out early whether it is in use. Close it again: if a
+    // former node had this address, its peers may still call, and their connections should be
+    // refused.
     drop(peer);
     let desk = Desk::new(
         settings,
@@ -150,7 +151,8 @@ async fn listen(
         stop.clone(),
     )
     .await;
-    // The task that owns the socket holds the table of connections, as does each connection.
+    // Wait until the socket and all connections are closed. The socket's task and each connection
+    // hold a reference to the table of connections, so wait until no reference is left.
     let closing = async {
         while in_use.strong_count() > 0 {
             sleep(POLL_INTERVAL).await;

@@ -17,7 +17,8 @@ const FROM_KERNEL: u32 = 1;
 /// The largest uevent that Linux writes.
 const UEVENT_BYTES_MAX: usize = 8 << 10;
 
-/// Restarts the quiet second after each change. Never returns, even if uevents are unavailable.
+/// Each time the VM's generation id changes, restarts the node's quiet second, during which it
+/// takes no part in Raft. Never returns, even if uevents are unavailable.
 pub(crate) async fn run(consensus: Consensus) {
     let Err(error) = listen(&consensus).await;
     tracing::info!(%error, "no uevents: only a clock jump can reveal a rollback of this VM");
@@ -40,8 +41,9 @@ async fn listen(consensus: &Consensus) -> Result<Infallible> {
                 consensus.restart_quiet_second();
             }
             Ok(false) => {}
-            // The socket overflowed and uevents were lost. Assume no change: a host where that
-            // happens often must not keep its node quiet forever.
+            // The socket overflowed and uevents were lost. Assume that the generation id has not
+            // changed. Otherwise a host on which this happens often would keep its node in the
+            // quiet second forever.
             Err(error) if error.raw_os_error() == Some(NO_BUFFERS) => {}
             Err(error) => return Err(error),
         }

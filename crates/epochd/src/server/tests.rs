@@ -113,7 +113,7 @@ async fn the_next_leader_finishes_a_change_of_the_voters() {
     let voters = BTreeSet::from([leader.id, others[0]]);
     leader.consensus.half_change_voters(voters.clone());
     let sets = |node: &Node| node.consensus.view_now().voters.sets().to_vec();
-    // Whichever node leads next must have the joint configuration.
+    // Wait until the other nodes have the joint configuration, because any of them may lead next.
     for &other in &others {
         let is_joint = |node: &Node| (node.id == other && sets(node).len() == 2).then_some(());
         cluster.wait_for(is_joint).await;
@@ -124,7 +124,8 @@ async fn the_next_leader_finishes_a_change_of_the_voters() {
         .wait_for(|node| is_finished(node).then_some(()))
         .await;
 
-    // Only an operator may end the trust in the dropped node's keys.
+    // The dropped node's keys stay trusted until an operator removes the node, so the status must
+    // ask for that.
     let is_applied = |node: &Node| node.id == leader.id && node.state.read().members().len() == 2;
     cluster
         .wait_for(|node| is_applied(node).then_some(()))

@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer};
 
 use super::error::SettingsError;
 
-/// The lowest age limit. A lagging node must still find the leaves of a checkpoint that it is asked
-/// to sign.
+/// The lowest allowed age limit. Leaves must be kept long enough that a lagging node still has them
+/// when it is asked to sign their checkpoint.
 const AGE_MS_MIN: u64 = 10_000;
 const BYTES_MIN: u64 = 1 << 20;
 
@@ -31,7 +31,8 @@ pub(crate) struct HistoryArgs {
     )]
     #[serde(default, deserialize_with = "number_or_text")]
     max_bytes: Option<String>,
-    /// While this node leads, have this witness cosign the history's checkpoints. Repeatable.
+    /// A witness that this node, while it leads, asks to cosign the history's checkpoints.
+    /// Repeatable.
     #[arg(
         long = "history-witness",
         env = "EPOCHD_HISTORY_WITNESS",

@@ -10,8 +10,8 @@ use super::error::SettingsError;
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TaskArgs {
-    /// How long to refuse a task's lower attempts after its last session, from 1s to 366d. Give every
-    /// node the same [default: 7d].
+    /// How long to refuse a task's lower attempts after its last session, from 1s to 366d. Give
+    /// every node the same value [default: 7d].
     #[arg(
         long = "task-retention",
         env = "EPOCHD_TASK_RETENTION",
