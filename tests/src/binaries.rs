@@ -55,7 +55,8 @@ fn find(name: &str, built: &OnceLock<Result<(), String>>, targets: &str) -> Resu
 /// `cargo test -p epoch-tests` would test whichever programs an earlier build has left there.
 fn build(folder: &Path, targets: &str) -> Result<()> {
     let mut cargo = in_checkout(env!("CARGO"));
-    // `--tests` selects the features that `cargo test` does, which include the planted bugs.
+    // With `--tests`, cargo enables the same features as for `cargo test`, including the planted
+    // bugs.
     cargo.args(["build", "--workspace", "--tests", targets, "--target-dir"]);
     cargo.arg(
         folder

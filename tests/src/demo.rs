@@ -60,7 +60,8 @@ pub async fn late_write(cluster: &mut Cluster) -> Result<()> {
         "the leader is killed (SIGKILL), and node {new} takes over"
     ));
     let mut c = scene.holder(cluster, "agent-c", false).await?;
-    // Two nodes can lead in one term, one after the other.
+    // Compare the term and the leader together, because two nodes can lead in one term, one after
+    // the other.
     let [of_b, of_c] = [&b, &c].map(|holder| holder.certificate.fence().position);
     ensure!((of_c.term, of_c.leader) > (of_b.term, of_b.leader) && of_c.leader != old);
     scene.writes_and_exits(&mut c).await?;

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::json::{number, text};
 use crate::json_client::JsonClient;
 
-/// A grant in a session of its own, which outlives the test.
+/// A grant in its own session, whose TTL is longer than the test.
 #[derive(Debug, Clone)]
 pub struct JsonGrant {
     /// The granted scope.

@@ -62,7 +62,8 @@ impl Reports {
         certificate: &str,
         report: Byline<'_>,
     ) -> Result<Admitted, WriteError<rusqlite::Error>> {
-        // A holder writes one report under an epoch. With this intent id, a retry is a replay.
+        // A holder writes only one report under each epoch, so the epoch can serve as the intent
+        // id. A retry then counts as a replay.
         let id = IntentId::parse(&format!("{}-report", report.1)).ok();
         let payload = PayloadDigest::of(format!("{report:?}").as_bytes());
         let intent = id.map(|id| Intent { id, payload });

@@ -21,7 +21,8 @@ pub const BUCKET: &str = "bucket";
 const HOST: &str = "127.0.0.1";
 const KEY: &str = "test-key";
 const SECRET: &str = "test-secret";
-/// The servers in a SeaweedFS process. Their four gRPC ports follow their four HTTP ports.
+/// The four servers in a SeaweedFS process. They use eight consecutive ports: first their HTTP
+/// ports, then their gRPC ports.
 const PARTS: [&str; 4] = ["s3", "master", "volume", "filer"];
 
 /// The variables that make an S3 client use this port, and look for no other credentials.
@@ -60,7 +61,8 @@ impl S3Server {
             args += &format!(" -{part}.port={port} -{part}.port.grpc={}", port + 4);
         }
         let server = Self::start("weed", &args, ports, TempDir::new()?).await?;
-        // The port opens before there is a volume to write to.
+        // Wait until a write succeeds, because SeaweedFS opens its port before it has a volume to
+        // write to.
         for (method, key) in [("PUT", ""), ("PUT", "/ready"), ("DELETE", "/ready")] {
             let send = async || server.curl(method, key).await;
             wait::until("SeaweedFS takes writes", send).await?;
@@ -203,7 +205,8 @@ impl Exchange {
     async fn read(client: TcpStream, upstream: u16) -> Result<Self> {
         let mut client = BufReader::new(client);
         let (head, body) = read_message(&mut client, true).await?;
-        // With this header, the server's answer tells the client not to reuse its connection.
+        // Add `Connection: close` to the request. The server repeats it in its answer, so the
+        // client does not reuse the connection.
         let head = head.replacen("\r\n", "\r\nConnection: close\r\n", 1);
         let mut words = head.split(' ').map(str::to_owned);
         Ok(Self {
@@ -259,7 +262,8 @@ async fn read_message(
                 body.resize(length.parse()?, 0);
                 from.read_exact(&mut body).await?;
             }
-            // Only XML bodies come in chunks, so these bytes can only be the end of the body.
+            // Read until the final, empty chunk. Only XML bodies are chunked, and XML cannot
+            // contain that chunk's bytes.
             Some(("transfer-encoding", "chunked")) if has_body => {
                 while !(body.ends_with(b"\r\n0\r\n\r\n") || body == b"0\r\n\r\n") {
                     body.push(from.read_u8().await?);

@@ -57,7 +57,8 @@ impl Shell {
     /// The binary is missing.
     pub fn command_under(&self, signals: Option<&str>, args: impl Arguments) -> Result<Command> {
         let mut command = Command::new("env");
-        // The tests themselves may have been started with signals ignored, as by `nohup`.
+        // Reset these signals to their defaults, because the tests may have been started with them
+        // ignored, as by `nohup`.
         captured(&mut command)
             .arg("--default-signal=HUP,INT,QUIT")
             .args(signals)

@@ -1,5 +1,5 @@
--- The table `difference`: where this database, which has the steps, differs from the source.
--- The file source.copy has the source's `description`.
+-- The table `difference`: where this database, built from the migration steps, differs from one
+-- built from the guard's source. The file source.copy has the source's `description`.
 \ir describe.sql
 
 CREATE TEMP TABLE source (LIKE description);

@@ -58,8 +58,8 @@ impl LoneNode {
             let service = server.client_service()?;
             anyhow::Ok((server, service))
         })?;
-        // The node writes no entries and keeps its files open. Removing the folder now leaves
-        // nothing behind when libFuzzer kills the process.
+        // Remove the folder now, so that nothing is left behind when libFuzzer kills the process.
+        // That is safe, because the node writes no entries and keeps its files open.
         drop(folder);
         Ok(Self {
             runtime,

@@ -172,7 +172,7 @@ pub(crate) fn proof(input: &[u8]) -> bool {
         assert_eq!(thumbprint.to_string().parse(), Ok(thumbprint));
         return true;
     }
-    // A proof has a header of its own, so the kind does not matter here.
+    // An input for a proof brings its own header, so `world::text` ignores the `TextKind`.
     let Some(text) = world::text(TextKind::Certificate, input) else {
         return false;
     };

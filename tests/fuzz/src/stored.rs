@@ -94,8 +94,8 @@ pub(crate) fn cluster_name(input: &[u8]) -> bool {
     true
 }
 
-/// The name of a file in the folder of scheduled backups. The file may be pruned only if the name
-/// is that of a backup.
+/// Uses the input as a file's name in the folder of scheduled backups. Pruning may remove the file
+/// only if the name is a valid backup name.
 pub(crate) fn backup_name(input: &[u8]) -> bool {
     let Some(name) = str::from_utf8(input)
         .ok()
@@ -128,7 +128,8 @@ pub(crate) fn batch(input: &[u8]) -> bool {
     true
 }
 
-/// A pointer with its fence document. It must be stored again as it was read.
+/// Parses an object store's pointer with its fence document. Encoding it again must give what was
+/// read.
 pub(crate) fn pointer(input: &[u8]) -> bool {
     let Ok(pointer) = document::parse::<Listing>(input) else {
         return false;
@@ -141,8 +142,8 @@ pub(crate) fn pointer(input: &[u8]) -> bool {
     true
 }
 
-/// A retention document, with the lifetime of intents and the floors. It must be stored again as it
-/// was read.
+/// Parses a retention document, which holds the lifetime of intents and the floors. Encoding it
+/// again must give what was read.
 pub(crate) fn retention(input: &[u8]) -> bool {
     let Ok(retention) = document::parse::<document::Retention>(input) else {
         return false;

@@ -72,7 +72,10 @@ class Node:
             yield from self.schemas[name]["required"]
 
     def __call__(self, name, optional=None, /, **fields):
-        """Calls an operation. `fields` are its required fields, and omitting each must fail."""
+        """Calls an operation. `fields` are its required fields.
+
+        First checks that the call is refused if any one of them is omitted.
+        """
         operation = self.operations[name][2]
         assert set(self.required(operation)) == set(fields) - {"id"}, name
         whole = fields | (optional or {})

@@ -102,8 +102,8 @@ export class Cluster {
   }
 
   /**
-   * Waits for a scope until the process ends. It repeats the call, which an election or `fetch`'s 5-minute
-   * limit ends.
+   * Waits for a scope until the process ends. An election or `fetch`'s 5-minute limit can end the
+   * call, so it is repeated.
    */
   async keepWaiting(request: object): Promise<never> {
     for (;;) {

@@ -106,8 +106,9 @@ await step(`with ${SCOPES} scopes, it is small`, async () => {
 /** Measures the page's speed. Only `scripts/bench --of page` runs this, since times on a busy machine mean little. */
 async function measure(): Promise<void> {
   const [start, before] = [performance.now(), churn.events];
-  // During a navigation, the browser's other processes compete for the cores, whatever the page contains. An
-  // empty page shows by how much. So a page load is judged by CPU time, and updates by elapsed time.
+  // During a navigation, the browser's other processes compete for the cores, whatever the page
+  // contains. Loading an empty page measures that overhead. Because of it, a page load is judged by
+  // CPU time. Updates are judged by elapsed time.
   const empty = await visit();
   await empty.route('**/ui', (route) => route.fulfill({ contentType: 'text/html', body: '' }));
   const emptyLoad = await tasksDuring(browser, empty, () => empty.reload());

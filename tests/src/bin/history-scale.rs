@@ -121,7 +121,8 @@ async fn search(cluster: &Cluster, samples: &[(String, u64)]) -> Result<()> {
                 .epochctl(&["-o", "json", "history", scope, flag, &value.to_string()])
                 .await?;
             times.push(since(begun));
-            // A search for a time that was pruned has no answer.
+            // If the requested time has been pruned from the history, the search fails, which
+            // counts as 0 grants.
             found += ran
                 .json()
                 .and_then(|page| Ok(array(&page, "grants")?.len()))

@@ -56,8 +56,8 @@ async fn hold(grant: &Grant) -> Result<()> {
                 None => return Ok(()),
             },
         };
-        // After a SIGSTOP, a command can win the race against `lost()`. So call `loss`, which reads
-        // the clock itself.
+        // When the process resumes after a SIGSTOP, a command can arrive before `lost()` resolves.
+        // So call `loss`, which reads the clock itself.
         if !loss_reported && let Some(loss) = grant.loss() {
             let ns = clock::boot_ns();
             let ms = clock::unix_ms();

@@ -106,7 +106,8 @@ impl Cluster {
         Ok(id)
     }
 
-    /// Calls a node at other addresses from now on, in plaintext and without a token.
+    /// Makes the test's clients call node `id` at these addresses from now on, in plaintext and
+    /// without a token.
     pub fn expect_at(&mut self, id: u64, addresses: [String; 3]) -> Result<()> {
         self.local.set_addresses(id, addresses)?;
         for node in self.nodes.iter_mut().filter(|node| node.id == id) {

@@ -158,7 +158,8 @@ async fn a_permission_revoked_under_load_ends_at_the_same_entry_on_every_node() 
     while let Some(worker) = workers.join_next().await {
         worker??;
     }
-    // Acquires were proposed before the revoke and applied after it: all nodes must agree on them.
+    // Some acquires were proposed before the revoke but applied after it. Check that all nodes
+    // decided them alike.
     tenants.cluster.stop_and_compare().await?;
     tenants.cluster.unharmed()
 }

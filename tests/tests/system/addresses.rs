@@ -295,7 +295,8 @@ mod optimised {
         cluster.expect_at(3, new.clone())?;
         settle(&mut cluster).await?;
 
-        // The last release reads its own addresses only from seed.json and its settings.
+        // The last release reads its own addresses only from seed.json and its settings, so give it
+        // the new addresses as settings.
         cluster.kill_all()?;
         cluster.epochd = last_release()?;
         for (listener, address) in ["CLIENT", "PEER", "ADMIN"].into_iter().zip(new) {

@@ -87,8 +87,8 @@ fn logged_ms(cluster: &Cluster, message: &str) -> Result<Vec<u64>> {
 /// (`ended_ms`), or when a leader gives up because a restarted node is not back yet.
 fn leaderless_spans(cluster: &Cluster, mut ended_ms: Vec<u64>) -> Result<Vec<(u64, u64)>> {
     let served_ms: BTreeSet<_> = logged_ms(cluster, "serving")?.into_iter().collect();
-    // Without the "serving" log lines, the whole run would count as one span, and any expiry would
-    // pass.
+    // Check that the leaders have logged "serving". Without those lines, the whole run would count
+    // as one leaderless span, and an expiry at any time would pass the test.
     ensure!(served_ms.len() >= ended_ms.len(), "leaders went unlogged");
     ended_ms.extend(logged_ms(cluster, "no longer leading")?);
     ended_ms.sort_unstable();
@@ -108,14 +108,15 @@ async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes()
     use LeaderChange::{Kill, Terminate, Transfer};
     let dead = setting("EPOCH_DEAD_HOLDERS", 2)?;
     let mut random = seed::rng(u64::MAX)?;
-    // One node is killed while another starts. Frequent snapshots keep a start from replaying the
-    // log for a whole TTL.
+    // The test kills one node while another is starting, so starts must be quick. Without frequent
+    // snapshots, replaying the log could take a whole TTL.
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "262144"]).await?;
     let load = Load::start(&cluster, 8, 1_000).await?;
     let live = live_grants(&cluster, 20).await?;
     let expiries = tokio::spawn(expiries(RawWatch::of(&cluster, "dead/").await?, dead));
     let (mut opened, mut ended_ms) = (Vec::new(), Vec::new());
-    // Twenty more leader changes take far longer than a dead session may take to expire.
+    // Allow up to twenty extra leader changes, which take far longer than a dead session may take
+    // to expire.
     for (number, how) in (0..dead + 20).zip([Kill, Transfer, Terminate].into_iter().cycle()) {
         if number < dead {
             let scope = format!("dead/{number}");

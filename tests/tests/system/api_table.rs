@@ -149,7 +149,7 @@ async fn knows_field(client: &JsonClient, row: &ApiRow, name: &str) -> Result<bo
     let mut path = row.path.replace("{id}", "no-session");
     let mut body = String::new();
     match (&*row.method, &*row.call) {
-        // With a valid cursor, the watch would never end.
+        // Send an invalid cursor, because with a valid one the watch would never end.
         (_, "EpochService.Watch") if name != "after" => path += &format!("?after=none&{name}="),
         ("GET", _) => path += &format!("?{name}="),
         _ => body = json!({ name: [[]] }).to_string(),

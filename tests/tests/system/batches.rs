@@ -57,7 +57,7 @@ async fn a_stream_that_breaks_with_1000_calls_in_flight_loses_and_doubles_none()
     cluster.start_all().await?;
     for (prefix, kills_leader) in [("cut/", false), ("killed/", true)] {
         let [leader, follower, _] = cluster.roles().await?;
-        // With these long time-outs, only the broken stream makes this client retry.
+        // These time-outs are so long that the client retries only when its stream breaks.
         let options = Options {
             deadline: wait::BOUND,
             attempt_timeout: HOUR,
@@ -102,8 +102,8 @@ async fn calls_that_queue_hold_up_no_other_and_are_each_served() -> Result<()> {
     let client = scale::client(&cluster.endpoints())?;
     let sessions = try_join_all((0..21).map(|_| scale::open(&client, "host"))).await?;
     let (finish, finished) = tokio::sync::watch::channel(false);
-    // The scope is free when the acquires arrive, so some of them learn only after the commit that
-    // they must wait.
+    // The scope is still free when the acquires arrive. So some of them find out that they must
+    // wait only after their entry is committed.
     let waiters = sessions[1..].iter().map(async |session| {
         let grant = client.acquire(waiting(acquire("one", session, 1))).await?;
         finished.clone().wait_for(|it| *it).await?;
@@ -171,7 +171,8 @@ async fn each_call_of_a_message_has_its_own_answer_and_deadline() -> Result<()> 
     let too_many = raw_batch::send(direct.url(), None, &vec![BatchedCall::default(); 2_049]).await;
     ensure!(too_many.is_err_and(|it| it.to_string().contains("at most 2048 calls")));
 
-    // The call with the 1 ms time-out waits behind more calls than the node runs at once.
+    // Put 300 calls first, which is more than the node runs at once, so the call with the 1 ms
+    // time-out has to wait.
     let mut calls = vec![free.clone(); 300];
     calls.extend([
         BatchedCall {

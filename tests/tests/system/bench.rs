@@ -221,8 +221,8 @@ async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
         let bench = Subprocess::spawn(captured(command.args(["--repetitions", "100"])))?;
         eventually!(folders.servers(&format!("epochd-{system}-"))? == 3);
         if system == "etcd" {
-            // Wait until each etcd node has its database. Only a node that has got this far is sure
-            // to die with the bench.
+            // Wait until each etcd node has created its database. Before that point, a node may
+            // survive when the bench is killed.
             let is_database = |file: &PathBuf| file.ends_with("member/snap/db");
             let databases = || {
                 anyhow::Ok(

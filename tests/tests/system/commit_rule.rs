@@ -38,8 +38,8 @@ async fn a_follower_applies_no_stranded_entry_while_the_new_leaders_own_is_unflu
     cluster.start_node(follower)?;
     eventually!(cluster.applied(follower).await? >= stranded);
     cluster.kill(leader)?;
-    // The follower is alone now, so it learns of no further commit. It must already know that the
-    // new leader's own entry is committed.
+    // The follower is alone now, so no leader can tell it of further commits. So if it applies the
+    // new leader's own entry, it had already learned that this entry was committed.
     eventually!(cluster.applied(follower).await? > stranded);
     cluster.unharmed()
 }

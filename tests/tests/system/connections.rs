@@ -14,7 +14,8 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tonic::codegen::http::Request;
 
-/// A listener keeps this many connections on which no call was admitted.
+/// The most unproven connections that a listener keeps. A connection is unproven until one of its
+/// calls is admitted.
 const UNPROVEN_MAX: u64 = 1_024;
 const FLOOD: u64 = 1_500;
 const TOKEN: &str = "epochd_ops_secret";
@@ -69,11 +70,12 @@ async fn silent_flood(
         let labels = [r#"listener="client""#, label];
         cluster.labelled_metric(id, name, &labels).await
     };
-    // Count the connections that were displaced, which means closed before their silence timed out.
+    // Count the displaced connections: those that the node closed to make room, before their idle
+    // time-out.
     let displaced = || metric("epochd_connections_closed_total", r#"cause="displaced""#);
     eventually!({
-        // A full accept queue delays a connect by a second, so the first connections may have timed
-        // out. Keep adding connections.
+        // Keep adding connections until enough are displaced. A full accept queue delays a connect
+        // by a second, so the first connections may have timed out instead.
         for _ in 0..50 {
             flood.push(connect(cluster, id).await?);
         }

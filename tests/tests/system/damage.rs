@@ -51,8 +51,8 @@ async fn damage_to_a_data_folder_is_named_or_harmless() -> Result<()> {
         ensure!(cluster.exited(NODE).await?.code() == Some(1));
         let output = cluster.raw_log(NODE)?.split_off(earlier);
         ensure!(output.contains(&name), "{name} is not named: {output}");
-        // A changed address in a seed can pass the inspection, although the node cannot listen on
-        // it.
+        // If the damage changed an address in the seed file, the inspection may find nothing, and
+        // only the node notices that it cannot listen there.
         let is_found = inspected.is_err() || output.contains("cannot listen");
         ensure!(is_found, "inspect has missed this: {output}");
     }
@@ -65,8 +65,8 @@ fn damage(folder: &Path, random: &mut StdRng) -> Result<String> {
     let mut all: Vec<_> = contents(folder)?.into_iter().collect();
     all.retain(|(_, bytes)| !bytes.is_empty());
     let (file, mut bytes) = all.swap_remove(random.random_range(0..all.len()));
-    // The addresses in a seed are spared, because no reader can tell a changed address from the
-    // original.
+    // Do not damage the addresses in the seed file, because nothing could tell a changed address
+    // from the original.
     let text = str::from_utf8(&bytes).unwrap_or_default();
     let (start, end) = text
         .find("\"nodes\"")

@@ -57,8 +57,8 @@ async fn three_nodes_serve_from_one_process_and_keep_their_data() -> Result<()> 
     stop(dev, Signal::TERM).await
 }
 
-/// Except in the first round, the signal comes when one node listens and the others are starting.
-/// What the signal interrupts differs from round to round.
+/// Except in the first round, the stop signal is sent when one node is listening and the others are
+/// still starting. So it interrupts the start at a different point in each round.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn an_ephemeral_cluster_leaves_nothing_behind_even_if_stopped_while_starting() -> Result<()> {

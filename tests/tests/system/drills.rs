@@ -47,8 +47,9 @@ async fn passes(drill: &str) -> Result<()> {
     let mut command = on_own_cluster(drill, out.path())?;
     let mut rounds = setting("EPOCH_ROUNDS", 1)?;
     if drill == "rolled-back-node" {
-        // This drill's calls wait while two nodes start, and each round adds to what the nodes
-        // load. After eight rounds, unoptimised nodes take longer than a call's deadline.
+        // Limit the rounds. This drill's calls wait while two nodes start, and each round gives the
+        // nodes more data to load. After eight rounds, debug builds take longer to start than a
+        // call's deadline.
         rounds = rounds.min(4);
     }
     command.arg(format!("--rounds={rounds}"));

@@ -31,7 +31,8 @@ async fn a_push_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()
     ] {
         let a = Writer::next(&shell, "a").await?;
         succeeds(&mut site.advance(&a)?).await?;
-        // The hook's parent is this server's receive-pack.
+        // This hook kills its parent, the server's `git receive-pack`, right after the refs are
+        // committed.
         let dies = r#"[[ $1 != committed ]] || { rm "$0"; kill -KILL $PPID; }"#;
         site.server.hook("reference-transaction", dies)?;
         let output = run(&mut site.write(&a, "unanswered").await?).await?;

@@ -22,8 +22,8 @@ async fn transfers_and_sigterm_move_the_leadership_under_load() -> Result<()> {
         cluster.start_all().await?;
         load.wait_for_grants(50).await?;
     }
-    // One transfer is enough, because on a machine that stalls, an election can be quicker than the
-    // transfer.
+    // Require only one of the two stops to transfer the leadership. On a machine that stalls, an
+    // election can be quicker than the transfer.
     ensure!(transfers > 0, "only elections replaced the stopped leaders");
 
     let [leader, one, other] = cluster.roles().await?;

@@ -13,12 +13,14 @@ use epoch_tests::scale::{self, HoldPlan};
 use epoch_tests::wait;
 use serde_json::Value;
 
-/// Nodes that the last release has bootstrapped. They start with that release too.
+/// A cluster that was bootstrapped by the last release, and whose nodes will run that release when
+/// they are started.
 fn of_the_release(nodes: u16) -> Result<Cluster> {
     Cluster::of(LocalCluster::init(&last_release()?, nodes, &[])?)
 }
 
-/// Stopped nodes on which the last release has granted. They start with this version.
+/// A stopped cluster that has made a grant under the last release. Its nodes will run the current
+/// version when they are started.
 async fn upgraded(nodes: u16) -> Result<Cluster> {
     let mut cluster = of_the_release(nodes)?.started().await?;
     JsonGrant::acquire(&cluster.leader_client().await?, "old").await?;
@@ -27,7 +29,7 @@ async fn upgraded(nodes: u16) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Writes random records in few, large log entries. Returns the index that covers them.
+/// Writes random records in a few large log entries. Returns a log index that includes them all.
 async fn write_megabytes(cluster: &Cluster, megabytes: u64) -> Result<u64> {
     let plan = HoldPlan {
         sessions: 64,

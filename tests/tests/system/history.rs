@@ -144,7 +144,8 @@ async fn an_unwritable_or_damaged_history_is_named_and_stops_no_grant() -> Resul
     eventually!(finding(&cluster, "history_damaged").await?.is_none());
     agrees(&cluster, &seen).await?;
 
-    // If no node has an intact copy, the history reports the time from which it is complete.
+    // Damage the history on every node. With no intact copy left, each node must report the time
+    // from which its history is complete.
     for id in cluster.ids() {
         cluster.purge_log(id).await?;
     }

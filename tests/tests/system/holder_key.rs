@@ -30,7 +30,8 @@ async fn a_certificate_names_the_key_of_a_session_that_closes_in_the_same_entry(
             request_id: 1,
             ..AcquireRequest::default()
         };
-        // The acquire and the close queue while the first call is flushed.
+        // The acquire and the close wait in the queue together, while the first call's entry is
+        // being flushed.
         let (_, granted, closed) = tokio::join!(
             scale::open(&client, "first"),
             client.acquire(acquire),

@@ -95,7 +95,8 @@ async fn every_message_about_a_lost_disk_says_how_to_replace_the_node() -> Resul
         let inspected = run(epochd(["inspect", "--data-dir"])?.arg(&folder)).await?;
         let is_advised = ADVICE.iter().all(|part| inspected.stdout.contains(part));
         ensure!(inspected.code == Some(1) && is_advised, "{inspected:?}");
-        // Another test may be running this sample on its stored addresses.
+        // Listen on free ports, because another test may be running this sample on its stored
+        // addresses.
         let listeners =
             ["client", "peer", "admin"].map(|name| format!("--{name}-listen=127.0.0.1:0"));
         let served = run(epochd(["serve", "--data-dir"])?

@@ -47,12 +47,14 @@ const LEVELS: &[(&str, u32)] = &[
 /// The one exception: the state machine's tests, but not its library, use the promise checkers.
 const TESTS_ONLY: (&str, &str) = ("epochd-machine", "epoch-lab");
 
-/// The crates that may depend directly on a walled crate. All other crates must go through those.
+/// Each restricted crate, with the only crates that may depend on it directly. All other crates
+/// must go through one of those.
 const WALLS: &[(&str, &[&str])] = &[
     ("openraft", &["epochd-consensus"]),
     ("sled", &["epochd-store"]),
     ("raft-engine", &[]),
-    // epochd-store owns the log, and no other crate opens one. epochctl needs it to read backups.
+    // epochd-store owns the log, and no other crate opens a log. epochctl needs epochd-store only
+    // to read backups.
     (
         "epochd-store",
         &[
@@ -90,8 +92,8 @@ const IMPURE: &[&str] = &[
     "tonic",
 ];
 
-/// The crates that a pure crate may not depend on directly. A library below it may use them for its
-/// own purposes.
+/// The crates that a pure crate may not depend on directly. The pure crate's own dependencies may
+/// use them.
 const IMPURE_DIRECTLY: &[&str] = &["fastrand", "getrandom", "libc", "rand", "time", "chrono"];
 
 /// The dependencies between packages by name, both inside and outside the workspace.
@@ -215,7 +217,7 @@ fn violations(graph: &DependencyGraph) -> Vec<String> {
 fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<()> {
     let sound = DependencyGraph::of_workspace()?;
     assert_eq!(violations(&sound), Vec::<String>::new());
-    // Check the names first, because a wall around a misspelt name would hold nothing back.
+    // Check that these crates exist, because a rule for a misspelt name would forbid nothing.
     for name in ["openraft", "epochd-store", "epochd-machine"] {
         assert!(
             sound.direct("epochd-consensus").any(|found| found == name),
@@ -251,8 +253,8 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
     Ok(())
 }
 
-/// Each package that `program` needs, with its sets of features. A package that a build script
-/// uses too can have two sets.
+/// Each package that `program` needs, with its sets of features. A package can have two sets if a
+/// build script also uses it.
 fn features_in(program: &str) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let tree = "tree --locked --offline --edges normal,build --prefix none --format {p}|{f}|";
     let output = Command::new(env!("CARGO"))
@@ -296,7 +298,8 @@ fn cargo_install_compiles_each_dependency_once_for_all_programs() -> Result<()> 
         let advice = "add the missing features to crates/epochd-features/Cargo.toml";
         assert!(found.is_empty(), "{advice}: {found:#?}");
     }
-    // The client library does not depend on epochd-features, so its tokio differs.
+    // As a control, check that a difference is detected. The client library does not depend on
+    // epochd-features, so its tokio has other features.
     let found = compiled_twice("epochd", "epoch-client")?;
     assert!(found.iter().any(|line| line.starts_with("tokio v")));
     Ok(())

@@ -39,8 +39,8 @@ async fn holders_that_are_cut_off_signal_their_loss_before_the_next_grant() -> R
 
     proxies.pass(Pass::Nothing);
     let cut_ns = clock::boot_ns();
-    // Take the grants' times from the leader's clock, which leaves out the time that an answer
-    // takes.
+    // Take the grants' times from the leader's events, so that they do not include the time that an
+    // answer takes to arrive.
     let mut granted_ms = BTreeMap::new();
     while granted_ms.len() < holders.len() {
         let events = watch.until(|event| event.kind == "granted").await?;
@@ -138,8 +138,8 @@ async fn restart_renews_no_session(planned: bool) -> Result<()> {
     let client = cluster.client(leader)?.clone();
     client.open("dead", "10s").await?;
     cluster.kill(restarted)?;
-    // Write an entry that the restarted node lacks. With a complete log, that node could win an
-    // election and be deposed before it serves, and TTLs may restart then (limits.md).
+    // Write an entry that the restarted node lacks, so that it cannot win an election. If it won
+    // and were deposed before it served, TTLs could restart (see limits.md).
     let live = client.open("live", "1h").await?;
     proxies.pass_to(restarted, Pass::Nothing)?;
     eventually!(remaining(&client).await? < Duration::from_secs(3));

@@ -173,7 +173,8 @@ fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
     }
     let squeezed = |code: &str| code.split_whitespace().collect::<String>();
     let sources = squeezed(&sources);
-    // The pages write `:scope` where psycopg wants `%(scope)s`, and the drivers begin and commit.
+    // Adapt the sources to the pages' notation: the pages write `:scope` where psycopg needs
+    // `%(scope)s`. They also show BEGIN and COMMIT, which the drivers send by themselves.
     let sql = sources.replace("%(", ":").replace(")s", "") + "BEGINCOMMIT";
     for page in ManualPage::all()? {
         for code in ["python", "js", "ts", "rust"]

@@ -132,8 +132,8 @@ async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Res
     let [leader, leaving, _] = cluster.roles().await?;
     let client = cluster.client(leader)?;
     let retire = json!({"kid": key_of(&cluster, 4).await?["kid"]});
-    // The leaving node can sign only once it has stored the retirement. With its slow disk, a
-    // removal that did not wait for the signature would be done before that.
+    // Slow down the leaving node's disk. That node can sign only after it has stored the
+    // retirement, so a removal that did not wait for its signature would finish first.
     cluster.slow_disk(leaving, 1_000)?;
     eventually!(cluster.log_count(leaving, "the flushes of this process are delayed")? > 0);
     client.post("/v1/keys/retire", &retire).await?.ok()?;
@@ -197,7 +197,8 @@ async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Resul
         followers.into_iter().try_for_each(|id| cluster.kill(id))?;
         anyhow::Ok(is_added().await)
     };
-    // On a busy machine, the followers may die only after the first call has committed.
+    // The repeat may succeed only if the first call does. On a busy machine, the first call can
+    // commit before the followers are killed.
     let (first, repeat) = tokio::join!(is_added(), repeat);
     ensure!(!repeat? || first, "only the repeat has succeeded");
     cluster.unharmed()
@@ -235,7 +236,8 @@ async fn a_member_is_listed_only_once_it_is_committed() -> Result<()> {
     };
     let before = cluster.applied(leader).await?;
     let (_, (listed, applied)) = tokio::try_join!(client.post("/v1/members/add", &new), list)?;
-    // One entry assigns the id, and a second adds the member. On a busy machine, both may be committed.
+    // The member may be listed only after two entries: one assigns the id, and the second adds the
+    // member. On a busy machine, both may be committed by now.
     let is_listed = array(&listed, "members")?.len() == 4;
     ensure!(
         !is_listed || applied >= before + 2,
@@ -299,8 +301,8 @@ mod slow {
             eventually!(node.cluster().await?["health"]["verdict"] == "unavailable");
         }
 
-        // A new leader has not found any follower stalled yet, so it must rely on the flush time
-        // that the follower reports.
+        // Wait until every node knows the follower's reported flush time. A new leader must rely on
+        // that report, because it has not seen the follower stall yet.
         let hangs = |node: &Value| node["flush_us"].as_u64() >= Some(FLUSH_HANGS_MS * 1_000);
         for node in cluster.clients() {
             eventually!(array(&node.cluster().await?, "nodes")?.iter().any(hangs));

@@ -11,8 +11,8 @@ use epoch_tests::shell::Shell;
 use epoch_tests::wait;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
-/// A deadline that is longer than a test waits for a command. So a command that ends has not waited
-/// for its deadline.
+/// A deadline that is longer than any test waits for a command. So if a command ends, it has ended
+/// before its deadline.
 const NEVER: [&str; 2] = ["--deadline", "1h"];
 
 /// `epochctl status` at one node, once it shows `text`. Runs of spaces count as one.
@@ -146,8 +146,8 @@ async fn dev_names_a_port_that_is_taken_and_leaves_nothing_behind() -> Result<()
 async fn nodes_join_and_leave_without_asking_for_the_root_key_and_a_removed_one_is_named()
 -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
-    // After two replacements, enough nodes are left to sign the next bundle only if the new nodes
-    // count as signers.
+    // Replace two nodes. After that, there are enough signers for the next bundle only if the new
+    // nodes count as signers.
     let mut leaving = shell.cluster.all_but(shell.cluster.leader().await?);
     for _ in 0..2 {
         let new = shell.cluster.join().await?;

@@ -159,7 +159,8 @@ mod slow {
             Writer::next(&shell, "a").await?,
             Writer::next(&shell, "b").await?,
         );
-        // In each try, B finds the lock taken once, and strace stops B there.
+        // Make every other `flock` of B fail as if the lock were taken, which is once in each try.
+        // strace stops B at that point.
         let mut strace = Command::new("strace");
         strace.args(
             "-D -f -o trace --trace=flock --inject=flock:error=EAGAIN:signal=STOP:when=1+2"

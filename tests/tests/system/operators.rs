@@ -53,7 +53,8 @@ async fn closing_a_cluster_keeps_named_sessions_and_never_locks_the_last_operato
         .await?
         .is_problem(404, "SESSION_EXPIRED")?;
 
-    // A second operator counts only once it has a permanent token.
+    // The first operator's permanent token can be removed only once a second operator has a
+    // permanent token.
     let remove = json!({"principal": "ops", "label": "permanent"});
     refused(ops.post("/v1/tokens/remove", &remove).await?)?;
     grant(&ops, "second", "operate").await?.ok()?;
@@ -65,8 +66,8 @@ async fn closing_a_cluster_keeps_named_sessions_and_never_locks_the_last_operato
     revoke(&ops, "ops").await?.ok()?;
     second.post("/v1/tokens/remove", &remove).await?.ok()?;
 
-    // An operator whose certificate was never presented does not count, because that certificate
-    // may not exist.
+    // An operator that is known only by a certificate does not count as a remaining operator until
+    // it has presented that certificate, which might not exist.
     grant(&second, "spiffe://ops", "operate").await?.ok()?;
     refused(revoke(&second, "second").await?)?;
     // An operator can lift its own rate limit.

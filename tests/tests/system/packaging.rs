@@ -54,8 +54,8 @@ async fn unpacked_deb(folder: &Path) -> Result<PathBuf> {
             let cause = format!("./{program} was built with the tests");
             run(&mut package).await?.exits(2, &[&cause])?;
         }
-        // Replace the link by a copy that lacks the name by which the script recognises a test
-        // build.
+        // The script recognises a test build by the name of a planted bug. Replace the link by a
+        // copy of the program in which that name is changed.
         let rename = "s/fence-outside-transaction/FENCE-OUTSIDE-TRANSACTION/g";
         let renamed = shell(folder, &format!("LC_ALL=C sed -i {rename} {program}")).await?;
         renamed.exits(0, &[])?;
@@ -161,7 +161,8 @@ async fn seeding_takes_one_whole_folder_and_never_overwrites_a_node() -> Result<
     fs::create_dir_all(folder.join("data/lost+found"))?;
     for (input, cause) in [
         ("true", "not a complete tar archive"),
-        // This archive has the seed, but lacks its two empty end blocks and the last key's block.
+        // This archive is cut short: it has the seed file, but lacks the last key's block and tar's
+        // two empty end blocks.
         (
             "tar -C cluster/node1 -b 1 -c ./seed.json ./keys | head -c -1536",
             "not a complete tar archive",

@@ -158,7 +158,8 @@ async fn a_queue_keeps_its_order(front: &Front, direct: &JsonClient, size: RunSi
     let client = scale::client(&front.grpc)?;
     let session = client.open_session(&"holder".parse()?, size.ttl).await?;
     let grant = session.acquire(&scope.parse()?).await?;
-    // This session has its own client, so that its keepalive stream is quiet.
+    // Give this session its own client, so that its keepalive stream carries no other traffic and
+    // is idle for long periods.
     let patient = scale::client(&front.grpc)?;
     let patient = patient.open_session(&"patient".parse()?, WAIT).await?;
 
@@ -179,8 +180,8 @@ async fn a_queue_keeps_its_order(front: &Front, direct: &JsonClient, size: RunSi
         eventually!(waiter::queue(direct, &scope).await? == names[1..]);
     }
 
-    // Each event is made only after both watches have the previous one, so a later event cannot
-    // flush out an event that a proxy holds back.
+    // Each event is made only after both watches have received the previous one. Otherwise a later
+    // event could push through an event that a proxy is buffering, and hide the buffering.
     let mut seconds = tokio::time::interval(SECOND);
     for count in 1..=size.seconds + 1 {
         seconds.tick().await;
@@ -230,8 +231,8 @@ async fn waits_that_time_out_say_so(
         "{problem}"
     );
     if size.is_long {
-        // The node cannot detect HAProxy, so behind HAProxy the caller sends the remaining time
-        // itself.
+        // The node cannot detect that it is behind HAProxy. So there, each repeat of the call must
+        // ask only for the waiting time that remains.
         let (began, wait) = (Instant::now(), SECOND * 130);
         let left = || match front.name {
             "nginx" => wait,

@@ -182,8 +182,8 @@ async fn a_holder_goes_on_after_its_database_fails_over() -> Result<()> {
     run_unattended(&format!("{UNATTENDED}::{test}")).await
 }
 
-/// These tests run in a separate process, because a program that uses a gateway reports each loss
-/// as `Superseded`.
+/// These tests run in a separate process, because once a program uses a gateway, the package raises
+/// each loss as `Superseded`.
 #[tokio::test]
 #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
@@ -210,8 +210,8 @@ async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
     python.run(&suite).await
 }
 
-/// With tokio's signal feature, a child that closes its descriptors after a fork would make tokio
-/// read the child's own sockets.
+/// The wheel must not enable tokio's `signal` feature. With it, if a forked child closed its
+/// inherited descriptors and reused their numbers, tokio would read from the child's own sockets.
 #[tokio::test]
 #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {

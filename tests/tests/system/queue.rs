@@ -94,19 +94,20 @@ async fn a_wait_that_was_cut_off_is_resumed_by_its_request_id() -> Result<()> {
         ["holder", "cut", "later"]
     );
 
-    // An acquire of many claims the grant too, so the leader does not release it as unclaimed.
+    // `/v1/acquire-many` also claims a grant that was made while its waiter was disconnected, so
+    // the leader does not release that grant as unclaimed.
     let mut watch = RawWatch::of(&cluster, UNCLAIMED).await?;
     let before_claimed = JsonGrant::acquire(&one, CLAIMED).await?;
     let before_unclaimed = JsonGrant::acquire(&one, UNCLAIMED).await?;
     let session = cut_off_wait(&one, CLAIMED).await?;
     cut_off_wait(&one, UNCLAIMED).await?;
-    // A new leader has no call attached to either wait.
+    // Replace the leader, so that no open call is attached to either wait.
     cluster.replace_leader().await?;
     before_claimed.release(&one).await?;
     let many = json!({ "scopes": [CLAIMED], "session_id": session, "request_id": 1 });
     let answer = one.post("/v1/acquire-many", &many).await?.ok()?;
-    // The unclaimed scope is granted later than the claimed one. So its release shows that the time
-    // to claim has passed for both.
+    // The unclaimed scope is granted after the claimed one. So once the leader has released it, the
+    // deadline for claiming has passed for both grants.
     before_unclaimed.release(&one).await?;
     watch
         .until(|it: &Event| it.kind == "released" && it.holder() == "cut")

@@ -88,7 +88,8 @@ async fn epochs_rise_over_two_restores_of_one_backup_and_older_ones_are_refused(
     second.unharmed()?;
     second.kill_all()?;
 
-    // Restore again at once, with clocks that are two seconds behind, but not behind the backup.
+    // Restore the same backup again, on nodes whose clocks are two seconds behind. Wait first, so
+    // that those clocks are not behind the backup's time.
     eventually!(unix_ms() > saved_ms + 2_000);
     let mut third = second.restored(&backup, -2_000)?.started().await?;
     let (third_guard, of_third) = (guard(&third).await?, new_grant(&third).await?);

@@ -32,7 +32,8 @@ async fn behind_a_proxy() -> Result<(Shell, Proxies)> {
 async fn the_command_gets_the_grant_but_no_secret_and_its_exit_code_is_passed_on() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (job, other) = (RunJob::new(&shell, "job")?, shell.session("other").await?);
-    // With a session id or the open id, the command could act for the session.
+    // The command must not inherit a session id or the open id, because it could act for the
+    // session with either.
     let secrets = [("EPOCHCTL_SESSION", &*other), ("EPOCHCTL_OPEN_ID", OPEN_ID)];
     let script = r#"test -r "$EPOCH_CERT_FILE" && env; exit 7"#;
     let output = run(job.command("", script)?.envs(secrets)).await?;
@@ -121,7 +122,8 @@ async fn a_restarted_worker_takes_over_the_wait_and_the_scope_of_its_predecessor
 
     let first = start("first")?;
     shell.until("job", "waiting", 1).await?;
-    // The predecessor learns of its cancelled wait only once its successor waits too.
+    // Stop the predecessor, so that it learns that its wait was cancelled only after its successor
+    // is waiting too.
     first.signal(Signal::STOP)?;
     let queued = shell.json("status").await?["applied"].as_u64();
     let second = start("second")?;

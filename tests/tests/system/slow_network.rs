@@ -58,7 +58,8 @@ async fn a_follower_without_progress_is_named_and_catches_up_by_slow_appends() -
     let (mut cluster, proxies, behind) = one_behind().await?;
     let leader = cluster.leader().await?;
     let last = cluster.applied(leader).await?;
-    // Heartbeats get through, but no append does before the follower counts as stalled.
+    // At this rate heartbeats get through, but an append takes so long that the follower counts as
+    // stalled first.
     proxies.pass(Pass::Slowly(40_000));
     cluster.start_node(behind)?;
     let is_stalled = async |asked| {

@@ -27,8 +27,9 @@ async fn a_pool_of_a_million_names_is_churned_within_bounds() -> Result<()> {
         [grants, _] = scale::churn(&client, 1_000_000, 64, 2 * time).await?;
     }
     ensure!(grants > 100, "hardly any load");
-    // A released name is forgotten, so nothing grows with the number of names used. The log spans
-    // two snapshots, and is freed by whole segments.
+    // The cluster forgets a released scope, so its size does not grow with the number of names
+    // used. The bound on the folder is larger because the log reaches back two snapshots, and is
+    // freed only in whole segments.
     for id in cluster.ids() {
         ensure!(folder::bytes(&cluster.folder(id))? < 512 << 20);
         ensure!(folder::bytes(&cluster.folder(id).join("snapshots"))? < 8 << 20);

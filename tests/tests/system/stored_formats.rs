@@ -87,7 +87,8 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
         assert_eq!(ended[0]["cause"], "revoked");
     }
 
-    // A grant from before the raise can use request ids to order its writes after the raise.
+    // Once the format is raised, even a grant from before the raise can use request ids to order
+    // its writes.
     raise_to_newest(client).await?;
     let tenant = client.with_token(Some(read("team-a.token")?.trim_end()));
     let (session, epoch) = (&held[0]["session_id"], &held[0]["epoch"]);

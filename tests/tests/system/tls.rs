@@ -71,7 +71,8 @@ async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Resu
     let failed = cluster.metric(follower, "epochd_tls_handshakes_failed_total");
     assert!(failed.await? < 20);
 
-    // 0.0.0.0 does not count as loopback, although it leads to this node and no other host.
+    // One case uses 0.0.0.0 in place of a remote address: it does not count as loopback, but leads
+    // to this node and no other host.
     fs::write(cluster.path().join("token"), "s3cret")?;
     for (flags, code, advice) in [
         (format!("https://{address}"), 6, "CA"),

@@ -89,7 +89,8 @@ async fn all_keys_of_a_node_are_retired(cluster: &Cluster, client: &Client) -> R
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Result<()> {
-    // The maximum key age is short, because a new key signs only after that age.
+    // Set a short `--key-max-age`, because a new key starts signing only after that much time has
+    // passed.
     let ages = ["--key-max-age", "2s", "--bundle-lifetime", "1h"];
     let mut cluster = Cluster::init_as(&ages)?.started().await?;
     let (client, pin) = (cluster.library_client()?, cluster.pin()?);
@@ -155,7 +156,8 @@ async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Resul
     job.signal(Signal::TERM)?;
     job.output().await?;
 
-    // All three nodes cosign with their new keys, which the chain leads to from the pin.
+    // All three nodes cosign with their new keys. A verifier that has only the pin reaches those
+    // keys through the chain of bundles.
     let quorum = session
         .request(&"quorum".parse()?)
         .signatures(3)

@@ -27,7 +27,7 @@ async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
     ensure!(too_far.stderr.contains("reads 1 to 5"), "{too_far:?}");
     assert_eq!(cluster.leader_client().await?.cluster().await?["format"], 1);
     let raise = ["version", "raise", "--to", "5"];
-    // The leader refuses until every node has pinged.
+    // Retry, because the leader refuses the raise until it has had a ping from every node.
     eventually!(cluster.epochctl_ok(&raise).await?.contains("format 5"));
     // Set-up scripts that raise a new cluster keep working.
     eventually!(
@@ -76,12 +76,14 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
     );
     raise_to_newest(&cluster).await?;
     for id in cluster.ids() {
-        // The last old node must follow a newer leader, to show that it reads its proposals.
+        // The last old node must be a follower of an upgraded leader, to show that it can read that
+        // leader's proposals.
         if id == 3 && cluster.leader().await? == id {
             cluster.change_leader(LeaderChange::Transfer).await?;
         }
         let raise = ["version", "raise", "--to", "6"];
-        // A node whose last ping is late is named as unreachable instead.
+        // Retry, because if the old node's last ping is late, the refusal calls it unreachable
+        // instead of naming its formats.
         wait::until("the old node is named", async || {
             let refused = cluster.epochctl(&raise).await?.stderr;
             let is_named = refused.contains(&format!("node {id} reads 1 to 5"));
@@ -139,10 +141,12 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
     cluster.start_all().await?;
     cluster.agreed().await?;
     let [leader, behind, _] = cluster.roles().await?;
-    // If the node is paused right after a ping, it counts as upgraded but misses the raise.
+    // Pause a node right after its ping, so that the leader counts it as upgraded, but the node
+    // misses the raise. Retry if the ping was too long ago.
     let raised = wait::until("the format is raised", async || {
         cluster.pause(behind)?;
-        // The node's other threads keep running until one thread has taken the signal.
+        // Wait until the node has really stopped: its threads keep running until one of them has
+        // taken the signal.
         eventually!(procfs::is_stopped(cluster.pid(behind)?)?);
         let raise = json!({"format": 6});
         let raised = cluster

@@ -12,7 +12,8 @@ static TARGET: LazyLock<FuzzTarget> = LazyLock::new(|| {
     target(&name).expect("EPOCH_FUZZ_TARGET must name a folder of tests/fuzz/corpus")
 });
 
-// Look up the target during `init`, so that libFuzzer does not blame an input for a wrong name.
+// Look up the target during `init`. If the name is wrong, the panic then comes before the first
+// input, and libFuzzer does not report an input as its cause.
 fuzz_target!(init: LazyLock::force(&TARGET), |input: &[u8]| {
     TARGET(input);
 });

@@ -1,4 +1,4 @@
-//! A stream of batched calls allows nothing that the single calls would not allow.
+//! Sending calls in a batch stream allows only what the same calls would allow on their own.
 
 use anyhow::{Result, ensure};
 use epoch_client::{Client, Options, Token};

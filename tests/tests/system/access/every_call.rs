@@ -1,4 +1,4 @@
-//! Every call in the API's table, made by each kind of caller who must not have access to the
+//! Makes every call in the API's table as each kind of caller that must be denied access to the
 //! owner's scope.
 
 use anyhow::{Context as _, Result};

@@ -14,7 +14,7 @@ async fn a_tenant_is_reported_before_its_limit_stops_it_alone_and_can_clear_up()
     let operator = tenants.client(1, "ops")?;
     let limits = json!({"principal": "owner", "limits": {"record_bytes": 10_000}});
     operator.post("/v1/limits", &limits).await?.ok()?;
-    // Each record counts 1,000 bytes.
+    // Each record counts as 1,000 bytes against the limit.
     let put = async |principal: &str, scope: &str| {
         let client = tenants.client(1, principal)?;
         let session = client.open(principal, "1h").await?;

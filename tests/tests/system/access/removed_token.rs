@@ -1,4 +1,5 @@
-//! Every call in the API's table, with a token that is removed between its headers and its request.
+//! Makes every call in the API's table with a token that is removed after the call's headers were
+//! sent, but before its request message.
 
 use anyhow::{Result, ensure};
 use epoch_tests::caller::channel;

@@ -64,8 +64,8 @@ impl Listeners {
         }
         let next = self.keepalives.next().await;
         ensure!(next.is_err(), "{next:?}");
-        // The watch ends with `NO_LEADER`, because a client resumes after that reason, using the
-        // token that has replaced the removed one.
+        // The watch must end with `NO_LEADER`. That reason makes a client resume the watch, and it
+        // can then use the token that has replaced the removed one.
         for (stream, reason) in [(self.watch, "NO_LEADER"), (self.losses, "UNAUTHENTICATED")] {
             let all = stream.text().await?;
             ensure!(!all.contains("revoked") && all.contains(reason), "{all}");

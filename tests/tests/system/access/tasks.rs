@@ -24,7 +24,7 @@ async fn a_retry_replaces_only_its_own_principals_attempt() -> Result<()> {
     };
     let stuck = open("owner", 1).await?.ok()?;
     let stuck = text(&stuck, "session_id")?;
-    // Acquire more grants than one log entry can end.
+    // Acquire so many grants that ending them all takes more than one log entry.
     for batch in 0..20 {
         let scopes: Vec<_> = (0..64).map(|each| format!("a/{batch}/{each}")).collect();
         let many = json!({"scopes": scopes, "session_id": stuck, "request_id": 1 + batch * 64});

@@ -173,7 +173,8 @@ async fn nobody_is_said_only_where_the_history_knows(shell: &Shell) -> Result<()
     local.exits(0, &["T15:12:00.000+05:30", "reaches back to"])
 }
 
-/// Checks the exit code, `verified` and the history's finding.
+/// Runs `epochctl explain`. Checks its exit code, the field `verified` and the history's finding
+/// against `expected`.
 async fn explained(shell: &Shell, token: &str, expected: Value) -> Result<Value> {
     let output = shell.run(["explain", "-o", "json", token]).await?;
     let it = output.json()?;
@@ -276,7 +277,8 @@ async fn explain_follows_a_grant_through_a_raise_a_rollback_and_a_restore() -> R
     assert_eq!(it["history"]["grant"]["cause"], "restore");
     explained(&restored, &lost, json!([1, false, "other_incarnation"])).await?;
     prints(&restored, "history kept --since 1h", "cannot tell").await?;
-    // Other holders may have held the scope between the backup and the restore.
+    // The previous holder must be unknown, because others may have held the scope between the
+    // backup and the restore.
     let free = restored.json("history kept --at now").await?;
     ensure!(free["previous"].is_null(), "{free}");
     shell.cluster.unharmed()?;
@@ -324,7 +326,7 @@ async fn a_reported_rollback_is_a_gap_on_every_node_and_after_a_restart() -> Res
     }
     let gaps = shell.json("history").await?["gaps"].take();
     assert_eq!(gaps[0]["rolled_back"], true);
-    // Showing the same proof again does not lengthen the gap.
+    // Presenting the same proof of the rollback again does not lengthen the history's gap.
     shell.run(proof).await?;
     shell.cluster.kill_all()?;
     shell.cluster.start_all().await?;

@@ -60,7 +60,8 @@ async fn with_permissions_the_holder_is_named_only_to_a_caller_who_may_read() ->
         let refused = run("jobs/7").await?;
         refused.exits(125, &["SCOPE_HELD"])?;
         assert_eq!(refused.stderr.contains("rival"), who == "reader");
-        // The cluster accepts the default holder only if it begins with the principal.
+        // This run succeeds only if the default holder's name begins with the principal's name, as
+        // the cluster requires.
         run("jobs/8").await?.exits(0, &[])?;
     }
     let denials = shell.json("--token-file ops audit --denials").await?;

@@ -88,8 +88,8 @@ async fn an_idle_cluster_shows_no_expired_record_and_keeps_no_row_of_one_time_jo
             .await?;
         let expires_ms = number(&shell.json("record get s").await?, "expires_ms")?;
         shell.json(format!("release s {held}")).await?;
-        // Wait 100 ms beyond the expiry, because the node only estimates the time. This margin ends
-        // well before the node would sweep by itself.
+        // Wait until 100 ms after the expiry, because the node's idea of the time is only an
+        // estimate. That is still well before the node would remove the record by itself.
         wait::until("the lifetime is over", async || {
             let now_ms = std::time::UNIX_EPOCH.elapsed()?.as_millis();
             ensure!(now_ms > u128::from(expires_ms) + 100);

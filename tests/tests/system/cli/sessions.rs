@@ -79,8 +79,8 @@ async fn a_stall_limit_demands_progress(shell: &Shell) -> Result<()> {
     assert_eq!(shell.json(keepalive).await?["ttl"], "600s");
     let is_stalled = async || shell.fails(keepalive, 1, "SESSION_STALLED").await;
     wait::until("the same progress is refused", is_stalled).await?;
-    // A restarted process opens the same session, and its stall limit begins again. On a busy
-    // machine, the limit can run out again between these two commands.
+    // Reopening the session, as a restarted process does, resets its stall limit. Retry, because on
+    // a busy machine the limit can run out again between the two commands.
     wait::until("the same progress is accepted", async || {
         assert_eq!(shell.json(open).await?, opened);
         shell.json(keepalive).await.map(drop)

@@ -40,7 +40,8 @@ async fn at_every_await(
             if polls > 1 {
                 return Ok(());
             }
-            // A server that preempts this process can have each answer ready before sqlx reads.
+            // The write finished in its first poll. That can happen if the server preempts this
+            // process, so that each answer is ready before sqlx reads. Try again.
             never_waited += 1;
             ensure!(never_waited < 100, "the write never waited");
             continue;
@@ -76,7 +77,8 @@ fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
                 });
                 let result = dropped_after(polls, written).await;
                 ensure!(result.as_ref().is_none_or(|r| r.is_ok() == is_admitted));
-                // Statements run in order, so this returns after whatever the write has sent.
+                // Statements run in order, so this call returns only after everything that the
+                // write has sent has run.
                 client.check_connection().await?;
                 Ok(result.is_some())
             })
@@ -102,7 +104,8 @@ fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
     })
 }
 
-/// A spawned future must be `Send`, which an async closure easily breaks.
+/// A write's future must be `Send`, so that it can be spawned. With async closures, it is easy to
+/// lose that property by accident.
 #[test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn a_write_and_the_manuals_example_can_be_spawned() -> Result<()> {

@@ -115,8 +115,8 @@ async fn in_the_callers_transaction<D: Driver>(setup: &TrustedDatabase) -> Resul
     ensure!(again.replayed && again.outcome.as_deref() == Some(b"done"));
     transaction.commit().await?;
 
-    // This transaction's snapshot is taken before the new holder's refused write, which raises the
-    // fence.
+    // Take this transaction's snapshot first. The new holder then sends a write that is refused but
+    // still raises the fence, which the snapshot does not show.
     let mut other = D::connect(&setup.server.url()).await?;
     let mut late = other.begin(Isolation::RepeatableRead).await?;
     late.texts("SELECT entry FROM note WHERE false", &[])

@@ -33,7 +33,8 @@ impl Target {
         match case {
             // A refused writer stores no record of its refusal.
             "refusal kept" => false,
-            // The other guards run in the client, so they restrict only the writers that use them.
+            // Only the git hook runs on the server. The other guards run in the client, so any
+            // writer can bypass them.
             "ways around the guard" => matches!(self, Self::GitWithHook(_)),
             _ => true,
         }

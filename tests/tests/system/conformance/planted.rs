@@ -134,7 +134,8 @@ fn a_compare_outside_the_transaction_fails_the_races() -> Result<()> {
 #[test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 fn a_strict_comparison_of_epochs_fails_both_arrival_orders() -> Result<()> {
-    // A write passes if fence <= epoch. With fence < epoch, a holder's second write is refused.
+    // The correct guard admits a write if fence <= epoch. This bug demands fence < epoch, so it
+    // refuses a holder's second write.
     let sql = replaced(
         "(claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch)",
         "NOT raised AND NOT (fence.incarnation, fence.epoch) < (claims.incarnation, claims.epoch)",

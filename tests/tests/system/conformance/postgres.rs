@@ -251,8 +251,8 @@ impl<D: Driver> Resource for PostgresNotes<D> {
     }
 
     fn waiting(&self) -> Result<usize, Failure> {
-        // A lock is granted before its old holder's commit returns, so this count is never out of
-        // date.
+        // This count is never out of date: PostgreSQL passes a lock on to the next waiter before
+        // the previous holder's commit returns.
         let sql = "SELECT DISTINCT pid::text FROM pg_locks WHERE NOT granted";
         self.unpaused(async |connection| Ok(select(connection, sql, &[]).await?.len()))
     }

@@ -74,7 +74,8 @@ fn a_write_takes_no_more_round_trips_than_its_driver_needs() -> Result<()> {
         );
         let mut sqlx = counted::<PgConnection>(&url).await?;
         assert_eq!(of_write(&setup, &mut sqlx).await?, 5);
-        // Now the application has a named statement.
+        // Prepare a named statement, as an application would. With one, a write takes one round
+        // trip less.
         sqlx::query("SELECT").execute(&mut sqlx.0).await?;
         assert_eq!(of_write(&setup, &mut sqlx).await?, 4);
         Ok(())

@@ -21,8 +21,8 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::{any, passed, suite};
 
-/// The variable that is set for a copy of this program that sends one request and is killed
-/// partway.
+/// This variable is set for a child process that runs this same test program. The child sends one
+/// request, and is killed partway through it.
 const CRASH: &str = "EPOCHD_TEST_CRASH";
 const TEST: &str = "conformance::sqlite::sqlite_conforms";
 

@@ -21,7 +21,8 @@ use serde_json::Value;
 use self::sample::{Edit, Kind, Sample};
 use super::size;
 
-/// If a kind of mutation fits none of this many random choices in a row, it has stopped working.
+/// The most tries to apply one kind of mutation. If this many random choices in a row do not fit,
+/// the mutation's code is assumed to be broken.
 const TRIES_MAX: usize = 10_000;
 
 /// The verdicts of one `drill check`, which must end with `code`.
@@ -70,7 +71,8 @@ async fn all_fail(kinds: &[Kind], each: usize) -> Result<usize> {
             }
         }
         ensure!(!histories.is_empty(), "no history fits: {name}");
-        // Add an incomplete history, so that the exit code is 1 even if all mutations are missed.
+        // Add an incomplete history, so that the exit code is 1 even if the checker misses every
+        // mutation.
         histories.push(r#"{"at_us":0,"event":"start","format":1}"#.to_owned());
         for verdict in &verdicts(&histories, 1).await?[..histories.len() - 1] {
             let found = broken(verdict)?;
@@ -117,8 +119,8 @@ async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Res
     for sample in &samples {
         let text = Edit::of(sample).text();
         let line_ends: Vec<_> = text.match_indices('\n').map(|(at, _)| at + 1).collect();
-        // Also cut right after the lines at which the log shows a grant whose answer is not
-        // recorded yet.
+        // Also cut the history right after a line that shows a grant in the log, where the grant's
+        // answer has not been recorded yet.
         let early = sample.grants.iter().filter(|it| it.logged < it.answers[0]);
         let early: Vec<_> = early.map(|it| line_ends[it.logged]).collect();
         let mut lengths = Vec::new();

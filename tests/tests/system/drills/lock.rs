@@ -35,7 +35,8 @@ async fn closed_cluster() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// A `node-restart` whose command only leaves a line in the file `asked`.
+/// A `node-restart` drill whose restart command restarts nothing, and only writes a line to the
+/// file `asked`.
 fn restart(cluster: &Cluster, principal: &str, prefix: &str) -> Result<(Command, PathBuf)> {
     let ask = format!("echo >> {}", asked(cluster).display());
     let arguments = ["node-restart", "--clients=1", "--restart-command", &ask];

@@ -45,7 +45,8 @@ async fn is_caught(bug: &str, (drill, name): (&str, &str)) -> Result<()> {
     ensure!((2..=10).contains(&evidence.len()), "{evidence:?}");
     println!("{bug} in {drill}: {:#}", json!(evidence));
 
-    // The file alone gives the same verdict, and the nodes' logs are beside it.
+    // Checking the history's file on its own gives the same verdict as the drill did. The nodes'
+    // logs are beside that file.
     let history = out.path().join(drill).with_extension("jsonl");
     let checked = run_offline(["drill", "check", "-o", "json", &history.to_string_lossy()]).await?;
     checked.exits(1, &[])?;

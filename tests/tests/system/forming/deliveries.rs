@@ -80,8 +80,8 @@ async fn a_delivery_works_only_once_on_its_own_disk_and_under_the_secret() -> Re
         secret: fs::read_to_string(hosts.keys().join("forming-secret"))?.parse()?,
     };
 
-    // The delivery is genuine: the disk that it was made for accepts it, though not from a
-    // stranger.
+    // Show that the delivery itself is valid: restore the disk that it was made for. The node then
+    // accepts it, unless it is sealed with a stranger's secret.
     hosts.local.kill(1)?;
     folder::roll_back(&image, &data)?;
     hosts.start_waiting(1).await?;

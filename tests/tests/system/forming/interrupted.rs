@@ -41,8 +41,8 @@ async fn kill_after_each_step(hosts: &Hosts, more: &str) -> Result<usize> {
     anyhow::bail!("the runs make no progress: {}", fs::read_to_string(&log)?)
 }
 
-/// Checks that there was only one cluster, and that no id was on two disks. The check uses the
-/// nodes' own logs, which outlive their disks.
+/// Checks that there was only one cluster, and that no node id was used on two disks. The check
+/// uses the nodes' own logs, which outlive their disks.
 fn check_enrolments(hosts: &Hosts, disks: usize) -> Result<()> {
     let mut enrolments = Vec::new();
     for host in hosts.local.ids() {

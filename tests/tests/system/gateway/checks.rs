@@ -1,4 +1,5 @@
-//! A gateway's check resolves a call in doubt only if it finds proof.
+//! A gateway can query the upstream about a call whose outcome is in doubt. Such a check resolves
+//! the doubt only if it finds proof.
 
 use anyhow::Result;
 use epoch_tests::eventually;
@@ -23,8 +24,8 @@ async fn a_check_asks_as_the_caller_and_takes_no_maintenance_page_for_proof() ->
         Some("Bearer secret")
     );
 
-    // The restarted gateway lacks the caller's credential, and without it the upstream would answer
-    // 404.
+    // After a restart, the gateway no longer has the caller's credential. Without it the upstream
+    // answers 404, which proves nothing.
     gateway.restart().await?;
     site.upstream.set_page("/sent/1", 404, "");
     eventually!(

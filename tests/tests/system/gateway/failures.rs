@@ -95,7 +95,8 @@ async fn a_guess_is_forwarded_after_an_error(site: &Site, gateway: &Gateway) -> 
     };
     write(&old, "A", 409).await?.is(409);
     let first = write(&old, "A", 200).await?.is(200);
-    // The failed write B may have changed what write A has set, so the next A is forwarded again.
+    // Write B fails, but may still have changed what write A set. So repeating A is forwarded
+    // again, not replayed.
     write(&old, "B", 400).await?.is(400);
     let second = write(&old, "A", 200).await?.is(200);
 
@@ -187,7 +188,8 @@ async fn an_operator_reopens_any_intent(site: &Site, gateway: &Gateway) -> Resul
     Ok(())
 }
 
-/// A gateway of format 4 stored errors as done, just as the setting `done = 'failed'` does.
+/// A gateway of format 4 stored a call that ended in an error as done. The test imitates that with
+/// the setting `done = 'failed'`.
 async fn an_error_that_is_stored_as_done_is_corrected(site: &Site, old: &Gateway) -> Result<()> {
     let grant = site.grant("as-before").await?;
     for intent in ["repeated", "corrected"] {
@@ -198,7 +200,8 @@ async fn an_error_that_is_stored_as_done_is_corrected(site: &Site, old: &Gateway
         let refusal = write().body("right").answer().await?.refuses(REUSED);
         assert!(refusal.text.contains("ended with 400"), "{refusal:?}");
     }
-    // A library counted these errors in its intent ids, so an SDK's retry had the next id.
+    // A client library of that time put a counter in its intent ids, and counted errors too. So an
+    // SDK's retry after an error had the next id.
     let counted = |step, n| format!("task:{}:post:{step:016}:{n}", "a".repeat(32));
     for (step, n, status) in [(1, 1, 409), (1, 2, 200), (2, 1, 409)] {
         let write = old.write(&grant, &counted(step, n));

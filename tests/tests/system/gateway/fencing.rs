@@ -1,4 +1,5 @@
-//! The three checks, and how writes and barriers wait for open calls.
+//! The gateway's checks of fence, intent and revision, and how writes and barriers wait for open
+//! calls.
 
 use anyhow::Result;
 use epoch_tests::cluster::text;
@@ -85,7 +86,8 @@ async fn nothing_overtakes_an_open_call(
             _ => gateway.barrier(&new),
         };
         let waiter = request(waiting).start();
-        // The fence rises while the request still waits.
+        // The new holder's request raises the fence at once, although it still has to wait for the
+        // open call.
         let late = refusing.write(&old, "open").answer_after(IN_FLIGHT);
         late.await?.refuses(SUPERSEDED);
         let refusal = request(refusing).answer().await?.refuses(IN_FLIGHT);

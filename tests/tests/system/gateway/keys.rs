@@ -55,7 +55,8 @@ async fn a_tasks_key_differs_by_scope_and_after_an_error(
             write.header("x-status", status).answer().await?.is(status);
             last_key(site)
         };
-        // An API stores no 429 under an idempotency key, so the retry keeps the same key.
+        // APIs do not store a 429 response under an idempotency key, so the retry can use the same
+        // key.
         let first = send(charge, 429).await?;
         assert_eq!(send(charge, 400).await?, first);
         keys.extend([first, send(charge, 404).await?, send(charge, 200).await?]);

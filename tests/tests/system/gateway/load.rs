@@ -161,7 +161,8 @@ impl Load<'_> {
             self.doubts.borrow_mut().insert(id.to_owned(), has_acted);
             let verdict = if has_acted { "--done" } else { "--not-done" };
             let output = self.site.resolve(id, verdict).await?;
-            // A gateway may have ended the doubt meanwhile.
+            // Accept "not in doubt" too, because a gateway may have resolved the call in the
+            // meantime.
             output
                 .exits(0, &[])
                 .or_else(|_| output.exits(1, &["not in doubt"]))?;
@@ -289,9 +290,9 @@ async fn fails(mut site: Site, bug: Option<&str>, violations: &[&str]) -> Result
     site.unharmed()
 }
 
-/// SQL that plants a bug: the guard compares a known certificate with the fence without locking the
-/// fence. To expose the bug, one call at a time in each scope stalls before it is recorded, which
-/// would do no harm under the lock.
+/// SQL that plants a bug: for a certificate that it has verified before, the guard compares the
+/// epoch with the fence without locking the fence. To expose the bug, the SQL also delays one call
+/// at a time in each scope before recording it. With the lock held, that delay would be harmless.
 const COMPARE_OUTSIDE_THE_LOCK: &str = "DO $plant$
     DECLARE
         source text := pg_get_functiondef('epoch_guard.try_begin_call'::regproc)

@@ -113,7 +113,8 @@ async fn tool_calls_are_fenced_over_stdio() -> Result<()> {
     all_cases(Wrapper::start(&site, TOOLS).await?, site).await
 }
 
-/// Runs all cases on one wire. If the gateway wrongly forwards a message, the next `forward` fails.
+/// Runs all cases over one transport. If the gateway forwards a message that it should not, the
+/// test's next call of `forward` receives that message and fails.
 async fn all_cases(mut wire: impl Wire, mut site: Site) -> Result<()> {
     a_late_call_is_told_to_stop(&site, &mut wire).await?;
     each_tool_has_its_rule(&site, &mut wire).await?;
@@ -232,8 +233,9 @@ async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Re
 
 async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Result<()> {
     let grant = site.grant("outcomes").await?;
-    // A released client library treats any result with a revision as a write, and counts it under a
-    // task. So a failed call under such an intent gets no revision.
+    // An already released client library treats any result that has a revision as a write, and
+    // advances the counter in its task's intent ids. So if a call under such an intent fails, its
+    // result must have no revision.
     let counted = format!("task:{}:tool:{}:1", "a".repeat(32), "b".repeat(64));
     for (intent, has_revision) in [("named", true), (&*counted, false)] {
         let error = json!({"result": {"content": [], "isError": true}});
@@ -364,8 +366,8 @@ async fn a_cancelled_task_leaves_no_doubt(site: &Site, wire: &mut impl Wire) -> 
     let grant = site.grant("cancels").await?;
     let created = json!({"result": {"task": state("working")["result"]}});
 
-    // Under revision 2025-11-25, a cancellation only tells the client that the task is still
-    // running.
+    // Under MCP revision 2025-11-25, the gateway does not forward a cancellation. It asks the
+    // server for the task's state, and tells the client that the task is still running.
     wire.round_trip(&call(&grant, "runs"), created.clone())
         .await?;
     let poll = wire.receive().await?;

@@ -17,7 +17,8 @@ use super::answer::Call as _;
 use super::site::Site;
 
 const SERVER: &str = include_str!("../../../interop/mcp_server.mjs");
-/// The suite calls each of the server's 13 tools `test_…` once, and `test_error_handling` fails.
+/// The number of tool calls that succeed. The suite calls each of the server's 13 `test_…` tools
+/// once, and only `test_error_handling` fails.
 const DONE_CALLS: u64 = 12;
 
 fn node(site: &Site, script: &str) -> Result<Command> {

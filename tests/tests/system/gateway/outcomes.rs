@@ -214,8 +214,8 @@ async fn a_proxy_repeats_a_write_without_a_key(site: &Site, gateway: &Gateway) -
 }
 
 async fn a_gateway_is_killed(site: &Site, other: &Gateway) -> Result<()> {
-    // The call of a live gateway stays in flight, although it is older than the killed gateway's
-    // call.
+    // Open a call on another gateway first. That gateway stays alive, so its call must stay in
+    // flight, although it is older than the killed gateway's call.
     let _slow = site.open_call(other, &site.grant("slow").await?).await?;
     let checked =
         "route = [{ scope = 'killed', check = { path = '/gone/{intent}', absent_after = '1ms' } }]";
@@ -270,8 +270,8 @@ async fn a_gateway_is_paused(site: &Site, other: &Gateway) -> Result<()> {
     Ok(())
 }
 
-/// The gateway is paused when the call is in the ledger, and is waiting for the upstream's side of
-/// the TLS handshake.
+/// Pauses the gateway after it has recorded the call in the ledger, while it waits for the
+/// upstream's side of the TLS handshake.
 async fn a_gateway_is_paused_before_it_sends(site: &Site, other: &Gateway) -> Result<()> {
     let (listener, tls) = (
         TcpListener::bind("127.0.0.1:0").await?,

@@ -45,7 +45,7 @@ async fn only_done_ends_a_call_that_may_have_acted(site: &Site, settings: &str) 
             _ => again.answer(status, "charged").await?,
         }
     }
-    // The original caller gets the answer as a first answer, not as a replay.
+    // The original caller gets this answer without the mark of a replay.
     caller.await??.is(201);
     gateway
         .write(&successor, "open")
@@ -102,8 +102,9 @@ async fn a_retry_takes_over_from_a_dead_gateway(site: &Site, settings: &str) -> 
     Ok(())
 }
 
-/// Before the route had `idempotent_for`, the upstream got the caller's own key. Such a call must
-/// not be sent again under the gateway's key.
+/// If a call was first sent before its route had `idempotent_for`, the upstream got the caller's
+/// own idempotency key. Such a call must not be sent again under the gateway's key, which the
+/// upstream does not know.
 async fn a_call_under_another_key_is_not_sent_again(site: &Site, settings: &str) -> Result<()> {
     let before = site.gateway(&format!("{BY_PATH}intent = 'pay'")).await?;
     let grant = site.grant("earlier").await?;

@@ -21,8 +21,8 @@ async fn guard(site: &Site, line: &str) -> Result<ProcessOutput> {
     site.cluster.epochctl(&line.words()).await
 }
 
-/// Restarts the cluster, and calls `change` while it is down. `change` gets the folder of a copy,
-/// and the node's folder.
+/// Restarts the cluster, and calls `change` while it is down. `change` gets two folders: one for a
+/// copy of the node's data, and the node's data folder.
 async fn restart_cluster(site: &mut Site, change: fn(&Path, &Path) -> Result<()>) -> Result<()> {
     site.cluster.kill_all()?;
     change(&site.path("copy"), &site.cluster.folder(1))?;

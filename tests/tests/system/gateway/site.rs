@@ -171,7 +171,7 @@ impl Site {
         Ok(serde_json::from_str(&output.stdout)?)
     }
 
-    /// The scope's only call that is open or was resolved. Null if there is none.
+    /// The one call of this scope that is either open or resolved. Null if there is none.
     pub(super) async fn call(&self, scope: &str) -> Result<Value> {
         let mut calls = self.list("doubts --all").await?;
         calls.retain(|call| call["scope"] == scope);

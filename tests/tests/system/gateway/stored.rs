@@ -96,7 +96,8 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
         .await?
         .is(200);
 
-    // The API knows the call by the key that the old gateway has sent.
+    // The retry must use the idempotency key that the old gateway sent, because the API knows the
+    // call by that key.
     assert_eq!(
         retry(&site.grant("charge").await?, CHARGE).await?.status,
         200

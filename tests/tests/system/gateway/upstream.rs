@@ -27,8 +27,8 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// Reads one message. Only `Content-Length` is understood, so any other framing shows up as a
-    /// further message.
+    /// Reads one message. Only `Content-Length` is understood, so a body with any other framing is
+    /// read as an extra message.
     pub(super) async fn read(stream: &mut BufReader<impl AsyncRead + Unpin>) -> Result<Self> {
         let mut message = Self::default();
         while !message.head.ends_with("\r\n\r\n") {

@@ -1,4 +1,5 @@
-//! The stdio wrapper of an agent that knows no epochs: its first read, and its last call.
+//! The stdio wrapper, around an agent that knows nothing of epochs. These tests cover the agent's
+//! first read and its last call.
 
 mod harness;
 
@@ -160,7 +161,7 @@ async fn run_kills_a_wrapper_that_hangs_past_its_calls_time_limit() -> Result<()
 #[ignore = "needs tools (postgres): run scripts/test system"]
 async fn no_call_is_forwarded_once_run_has_reported_the_loss() -> Result<()> {
     let mut site = Site::sqlite().await?;
-    // Write only the lease file, as a `run` does that has no folder for calls yet.
+    // Write only the lease file, to imitate a `run` that has no folder for calls yet.
     site.put("lease", "epoch-lease-1 99999999999\n")?;
     site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
     let mut wrapper = Wrapper::with_file(&site, "certificate").await?;

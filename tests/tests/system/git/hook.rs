@@ -26,7 +26,7 @@ async fn rules_are_added_and_dropped_and_the_fences_outlive_the_guard() -> Resul
         Writer::next(&shell, "a").await?,
         Writer::next(&shell, "b").await?,
     );
-    // A first push that fails leaves a fence ref without a fence.
+    // If a scope's first push fails, it leaves a fence ref that holds no fence yet.
     site.run(&a, "git push origin missing")
         .await?
         .exits(1, &[])?;
@@ -70,7 +70,8 @@ async fn rules_are_added_and_dropped_and_the_fences_outlive_the_guard() -> Resul
     plain("agent/7").await?.exits(0, &[])?;
     is_superseded(&run(&mut site.write(&a, "late").await?).await?)?;
     assert_eq!(site.writes(&b, "second").await?, 2);
-    // B's clone last saw a server without the hook.
+    // Install the hook again. B's next push must succeed, although B's clone last saw the server
+    // without the hook.
     rules(&format!("--pin {pin} --branch main={SCOPE}")).await?;
     assert_eq!(site.writes(&b, "third").await?, 3);
     shell.cluster.unharmed()

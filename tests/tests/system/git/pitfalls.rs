@@ -36,7 +36,8 @@ async fn a_ref_that_the_server_drops_from_an_atomic_push_is_an_error() -> Result
     shell.cluster.unharmed()
 }
 
-/// With this order, a server that is paused between the two renames still has the fence locked.
+/// The server must move the branch before the fence. In this order, if it is paused between the two
+/// renames, it still has the fence locked.
 #[tokio::test]
 #[ignore = "needs tools (shell): run scripts/test system"]
 async fn the_server_moves_an_existing_branch_before_the_fence() -> Result<()> {

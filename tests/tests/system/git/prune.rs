@@ -64,7 +64,8 @@ async fn a_fence_that_moves_during_the_prune_stays() -> Result<()> {
         let second = bare.git(format!("rev-parse {fence}")).await?;
         bare.git(format!("update-ref {fence} {fence}~")).await?;
         site.becomes_idle(&shell).await?;
-        // The second push arrives after the prune has chosen its scopes, while it writes its floor.
+        // Make the second push arrive after the prune has chosen its scopes, while the prune is
+        // writing its floor.
         let arrives = format!("git -C {:?} update-ref {fence} {second}", bare.path());
         let script =
             format!(r#"PATH=${{PATH#*:}}; [[ $1 != mktree ]] || {arrives}; exec git "$@""#);

@@ -39,7 +39,8 @@ async fn a_clone_that_saw_a_higher_fence_refuses_after_the_server_loses_it() -> 
         is_superseded(&site.run(&a, "git push --force").await?)?;
         site.server.clone_as("other").await?.git(loss).await?;
         let before = site.refs().await?;
-        // The first command's fetch also removes the fence from the clone's refs.
+        // The same push is tried twice, because the fetch in the first try also removes the fence
+        // from the clone's refs.
         for late in [
             "git push --force",
             "git push --force",

@@ -18,7 +18,7 @@ use crate::writers::{SCOPE, Site, Writer, stored_scope};
 pub(super) enum GitPoint {
     /// `epochctl` has decided, and git has not connected.
     Decided,
-    /// Git has compared its lease with the server's refs.
+    /// Git has compared the values of `--force-with-lease` with the server's refs.
     PrePush,
     PreReceive,
     /// The guard's hook has accepted the push.

@@ -104,7 +104,8 @@ async fn fall_behind(mut cluster: Cluster) -> Result<()> {
     cluster.start_node(behind)?;
 
     becomes_unready(&cluster, behind, "has not caught up").await?;
-    // After 10 s the node counts as stalled instead, and that finding begins with the same words.
+    // Match only the start of the finding. After 10 s the node counts as stalled instead, and that
+    // finding begins with the same words.
     let finding = format!("node {behind} is behind");
     eventually!(cluster.epochctl_ok(&["status"]).await?.contains(&finding));
     check_forwards(&cluster, behind).await?;
@@ -188,8 +189,8 @@ mod slow {
         cluster.unharmed()
     }
 
-    /// Over this link, one full append would outlast its time-out, and the cluster would never
-    /// serve.
+    /// The link is so slow that resending one full append would outlast its time-out, and the
+    /// cluster would never serve.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test slow"]
     async fn a_new_leader_resends_nothing_to_followers_that_have_caught_up() -> Result<()> {

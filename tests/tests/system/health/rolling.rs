@@ -100,7 +100,8 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
         cluster.ready(id).await?;
         println!("node {id} is ready after {:.1?}", clock::since(started));
         were_caught_up &= cluster.applied(id).await? >= missed;
-        // Leave the leader stopped. Otherwise it could return before the stall shows.
+        // Stop the leader and leave it stopped. If it restarted, it could be back before the
+        // resulting stall becomes visible.
         if !were_caught_up {
             cluster.terminate(leader).await?;
             break;

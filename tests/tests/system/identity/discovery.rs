@@ -148,7 +148,7 @@ async fn a_damaged_a_lagging_or_an_overtaken_answer_changes_no_key() -> Result<(
         eventually!(rig.issuer.requests("/slow") > 0);
         rig.issuer.publish(&[&key]);
         rig.put(json!({"discovery": true})).await?.ok()?;
-        // No later fetch may repair the keys.
+        // Make later fetches fail, so that they cannot repair the keys and hide a fault.
         rig.issuer.answer(KEYS, "500 Error", &json!({}));
         rig.issuer
             .answer("/slow", "200 OK", &json!({"keys": [rig.key.jwk()]}));

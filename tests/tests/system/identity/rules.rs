@@ -50,8 +50,8 @@ async fn no_rule_admits_everyone_or_lets_a_workload_choose_anothers_name() -> Re
         "reserves",
     )?;
 
-    // The last stored token cannot be removed, because an operator who depends on an issuer is not
-    // enough.
+    // The operator's last stored token cannot be removed, even if the operator can also log in with
+    // a JWT. That login depends on an outside issuer.
     rig.put(json!({"principal": "ops"})).await?.ok()?;
     rig.cluster.call_as(&rig.token(json!({}))?);
     let last = json!({"principal": "ops", "label": "test"});

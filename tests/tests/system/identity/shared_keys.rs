@@ -24,7 +24,7 @@ async fn a_rule_cannot_give_other_rules_a_strangers_keys_but_keys_rotate() -> Re
     let production = &JwtSigner::new("ES256", "same")?;
     let staging = &JwtSigner::new("ES256", "same")?;
     says(&rig.put(rule("staging", &[staging])).await?, 400, REFUSAL)?;
-    // An issuer's only rule may replace all keys.
+    // If an issuer has only one rule, an update of that rule may replace all the issuer's keys.
     rig.put(rule("pods", &[production])).await?.ok()?;
     let elsewhere = changed(rule("moved", &[staging]), json!({"issuer": "other"}));
     rig.put(elsewhere).await?.ok()?;
@@ -49,7 +49,7 @@ async fn a_rule_cannot_give_other_rules_a_strangers_keys_but_keys_rotate() -> Re
     assert!(logs_in(&rig, next).await?);
     assert!(!logs_in(&rig, production).await?);
 
-    // A key source that all rules trust may replace all keys.
+    // If all rules of an issuer trust the same source of keys, that source may replace all keys.
     for key in [next, production] {
         rig.issuer.publish(&[key]);
         rig.put(json!({"discovery": true})).await?.ok()?;

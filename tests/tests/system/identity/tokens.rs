@@ -142,8 +142,8 @@ async fn a_key_file_may_mix_kinds_and_each_key_keeps_its_restrictions() -> Resul
             rig.put(json!({"keys": format!("\u{feff}{set}\r\n")}))
                 .await?
                 .ok()?;
-            // Start counting after the first key file is stored. Until then, the node may also have
-            // fetched by itself.
+            // Start counting fetches only after the first key file is stored. Until then, the node
+            // may also have fetched keys by itself.
             fetches.get_or_insert_with(|| rig.issuer.requests("/keys"));
             for header in [json!({}), json!({"kid": null}), json!({"kid": ""})] {
                 let found = rig.whoami(&key.sign(header, &claims)?).await?;

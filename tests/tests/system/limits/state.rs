@@ -46,7 +46,8 @@ async fn acquire_range(
     Ok(client.acquire_many(request).await?.grants)
 }
 
-/// The MiB that all nodes have written to files and sockets, measured once they have the same log.
+/// How many MiB the nodes have written to files and sockets in total. Waits first until all nodes
+/// have the same log.
 async fn written_mib(cluster: &Cluster) -> Result<u64> {
     cluster.agreed().await?;
     let mut bytes = 0;
@@ -178,7 +179,8 @@ mod optimised {
         rig.change_leader_and_restart().await
     }
 
-    /// The records make a backup too large to be sent completely to a caller that does not read.
+    /// The records make the backup so large that it cannot be sent completely while the caller does
+    /// not read.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn records_and_backups_being_sent() -> Result<()> {
@@ -260,7 +262,8 @@ mod optimised {
                 break;
             }
         }
-        // Each empty write adds an intent, until not even an intent fits.
+        // Fill the remaining space with empty writes. Each adds an intent, until there is no room
+        // even for that.
         for grant in small[1..]
             .iter()
             .flat_map(|grant| [grant; 16])
@@ -296,7 +299,8 @@ mod optimised {
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn a_new_leader_resends_little_of_a_long_log() -> Result<()> {
         const LOG_MIB: u64 = 128;
-        // Without snapshots and checkpoints, an idle node writes almost only to its peers.
+        // Prevent snapshots and checkpoints, so that almost all bytes that an idle node writes go
+        // to its peers.
         let cluster = Cluster::start_with(&["--snapshot-log-bytes", "4294967296"]).await?;
         let mut rig = Rig::on(cluster, &[]).await?;
         let client = &rig.client.clone();

@@ -1,5 +1,5 @@
-//! The assurance page names only tests and drills that exist, and names some of each for every
-//! promise.
+//! The assurance page names only tests and drills that exist, and for every promise it names both
+//! tests and drills.
 
 use std::fs;
 

@@ -6,8 +6,8 @@ use super::page::ManualPage;
 
 const SCRIPT: &str = include_str!("rehearsal.sh");
 
-/// Begins a line of the script that stands for the page's next `sh` block. The rest of the line
-/// is the start of that block.
+/// The prefix of a placeholder line in the script, which is replaced by the page's next `sh` block.
+/// The rest of the line must match the start of that block.
 const MARKER: &str = "# RUNBOOK: ";
 
 /// Returns the script with each marker replaced by its block. Fails unless the markers match all

@@ -50,14 +50,14 @@ async fn an_expiring_and_an_expired_certificate_are_findings_until_it_is_renewed
         10
     );
     assert_eq!(cluster.metric(2, "epochd_healthy").await?, 0);
-    // Neither an expired certificate nor a future one replaces a valid one.
+    // A valid certificate is not replaced by one that has expired or is not valid yet.
     for (refused, not_after) in [(1, now - HOUR), (2, now + 101 * HOUR)] {
         replace_certificate(&cluster, not_after)?;
         eventually!(cluster.raw_log(2)?.matches("or is not valid yet").count() >= refused);
         cluster.client(2)?.get("/livez", &[]).await?.ok_text()?;
     }
-    // A certificate that becomes valid in two seconds is used from then on, although its file has
-    // not changed again.
+    // If a new certificate becomes valid only in two seconds, the node switches to it then, without
+    // another change of the file.
     replace_certificate(&cluster, SystemTime::now() + 100 * HOUR + 2 * SECOND)?;
     eventually!(findings().await?.is_empty());
     replace_certificate(&cluster, SystemTime::now() + 3 * SECOND)?;

@@ -155,7 +155,8 @@ async fn a_file_becomes_a_folder_or_the_reverse_only_after_a_delete() -> Result<
         );
     }
 
-    // Both writes pass the check that comes before their uploads.
+    // Pause the first write before it takes effect, so that both writes pass the check that comes
+    // before the upload.
     let slow = site.command(&a.1, "put race folder -r")?;
     let slow = site.pause(slow, ObjectPoint::Decided).await?;
     a.does("put race file -r").await?;

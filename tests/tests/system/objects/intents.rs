@@ -59,8 +59,8 @@ async fn a_job_of_260_intents_runs_again_and_keeps_a_correction() -> Result<()> 
                 .await?,
         )
     };
-    // The first certificate is a month older, but its writes happen now, and their intents' age
-    // counts from now.
+    // The first certificate was issued a month before the second. Its intents must still count as
+    // new, because their age counts from the time of the write.
     let (first, second) = (certificate(1, 0)?, certificate(2, 30)?);
     // The ten intents that the second holder replays include both older and latest intents.
     for (certificate, count, is_replay) in [(&first, 260, false), (&second, 10, true)] {

@@ -168,7 +168,8 @@ async fn a_holder_is_spared_a_new_floor_but_none_that_it_was_under() -> Result<(
     guard.prune(&prune_in(8)?).await?;
     run_job(&guard, "jobs/later", 9).await?;
     let mut prune = prune_in(8)?;
-    // A rollback of the cluster's disks has brought the first of these grants back.
+    // The cluster reports these two grants as held. The first had already ended, but a rollback of
+    // the cluster's disks has brought it back.
     for (scope, epoch) in [("jobs/revived", 2), ("jobs/slow", 4)] {
         prune.held.insert(
             scope.parse()?,
@@ -179,7 +180,7 @@ async fn a_holder_is_spared_a_new_floor_but_none_that_it_was_under() -> Result<(
     assert!(is_below_floor(&guard, "jobs/revived", 2).await?);
     assert!(!is_below_floor(&guard, "jobs/slow", 4).await?);
 
-    // Neither a longer prefix nor a lower fence lowers a floor.
+    // A floor is never lowered, not even by a prune with a longer prefix or of a lower fence.
     guard
         .prune(&Prune {
             prefix: "jobs/s".to_owned(),

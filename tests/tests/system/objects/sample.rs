@@ -1,9 +1,11 @@
-//! The folder and the git repository that the first version of format 3 wrote still work.
+//! Stores that were written by the first version with format 3 still work: a folder, and a git
+//! repository.
 //!
 //! `tests/samples/fences-3.tar.gz` has a folder (`store`), what `object list` printed for it, and a
-//! guarded repository (`origin.git`) without its hook, which names a path. The folder and the
-//! repository each had two writes, the second with the intent `publish`. The archive also has a
-//! backup of the cluster that issued the grant, whose root key and token are in `format-3.tar.gz`.
+//! guarded repository (`origin.git`) whose hook is left out, because it names a path. The folder
+//! and the repository each had two writes, the second with the intent `publish`. The archive also
+//! has a backup of the cluster that issued the grant, whose root key and token are in
+//! `format-3.tar.gz`.
 
 use std::fs;
 

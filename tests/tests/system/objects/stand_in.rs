@@ -17,7 +17,8 @@ use uuid::Uuid;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Quirks {
-    /// The header that the server checks only before it reads the body, as SeaweedFS 4.09 does.
+    /// The conditional header that the server checks before it reads the body but not again
+    /// afterwards, as SeaweedFS 4.09 does.
     pub(super) checks_early: Option<&'static str>,
     /// The server serves nothing else while it reads a body.
     pub(super) locks: bool,
@@ -25,7 +26,8 @@ pub(super) struct Quirks {
     pub(super) wants_unquoted: bool,
     /// The server denies every write, as it would for a reader's keys.
     pub(super) is_read_only: bool,
-    /// The server answers this many overtaken writes with 503.
+    /// The server answers this many writes with 503 if another write has overtaken them: their
+    /// condition held before the body was read, but not afterwards.
     pub(super) failures: u32,
     /// The server refuses this many writes of a pointer although their condition holds.
     pub(super) conflicts: u32,
@@ -119,7 +121,8 @@ async fn serve(State(shared): State<Arc<Mutex<Memory>>>, request: Request) -> Re
     if request.method() == Method::PUT {
         return put(&shared, request).await;
     }
-    // An empty list is enough, because the guard lists only a scope that has no pointer.
+    // Answer every list request with an empty list. That is enough, because the guard lists a scope
+    // only if it has no pointer.
     if request.uri().query().is_some() {
         return "<ListBucketResult/>".into_response();
     }

@@ -1,4 +1,4 @@
-//! `object sweep` removes only what nobody can need.
+//! `object sweep` removes only contents that no reader or writer can still need.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -113,8 +113,8 @@ async fn killed_uploads_and_old_contents_go_and_foreign_files_stay() -> Result<(
     let b = Writer::next(&shell, "b").await?;
     succeeds(&mut site.advance(&b)?).await?;
     assert_eq!(sweep(&site, "--scope other").await?, (0, 0));
-    // The killed upload is removed. The grace period of `first` counts from the time when it was
-    // replaced.
+    // The sweep removes the killed upload. It keeps the content `first`, whose grace period began
+    // only when it was replaced.
     assert_eq!(sweep(&site, "").await?, (1, 1));
     age("replaced")?;
     assert_eq!(sweep(&site, "--grace 48h").await?, (0, 1));

@@ -103,7 +103,8 @@ async fn spaces_and_empty_variables_are_ignored(shell: &Shell) -> Result<()> {
     run_epochctl("", &["completion", "bash"])
         .await?
         .exits(0, &[])?;
-    // An empty open id is a mistake: the worker would not get its scope back.
+    // An empty open id is refused. If it counted as unset, a restarted worker would not get its
+    // scope back.
     let mut worker = shell.command("run a --holder h --ttl 10s -- true")?;
     run(worker.env("EPOCHCTL_OPEN_ID", ""))
         .await?

@@ -113,9 +113,9 @@ async fn a_bad_encoding_or_type_is_named(client: &JsonClient) -> Result<()> {
     Ok(())
 }
 
-/// Some proxies send an empty DATA frame between a request's message and its end. h2 allows one
-/// empty frame after each frame with data, and closes a connection at the 101st empty frame beyond
-/// those.
+/// Some proxies send an empty DATA frame between a request's message and its end. The h2 crate
+/// allows one empty frame after each frame with data. It tolerates 100 empty frames beyond those,
+/// and then closes the connection.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools (python): run scripts/test system"]
 async fn a_connection_serves_on_after_hundreds_of_empty_data_frames() -> Result<()> {

@@ -122,7 +122,7 @@ async fn pods_wait_for_their_seed_and_are_alive_before_a_quorum_makes_them_ready
     for pod in &pods {
         eventually!(pod.passes("readinessProbe").await?);
     }
-    // A restarted pod needs no operator.
+    // After a pod's restart, its init container finishes without an operator's help.
     let restarted = pods[0].start("initContainers")?;
     restarted.output().await?.exits(0, &[])
 }

@@ -56,7 +56,8 @@ async fn however_rows_arrive_the_earlier_grants_of_their_scopes_must_prove_thems
             .await?;
         ensure!(warnings(&postgres).await?.contains(table), "{table}");
 
-        // A refusal rolls the transaction back, and its challenge must survive that rollback.
+        // The guard refuses the old certificate with a challenge. The refusal rolls the transaction
+        // back, but the challenge must stay valid.
         let scope = &format!("{table}/1");
         let old = earlier(scope);
         let refused = app

@@ -1,5 +1,5 @@
-//! A certificate's first use: the functions that neither wait nor refuse, and the migration step
-//! that adds them.
+//! Tests of a certificate's first use. They cover the guard's functions that neither wait nor
+//! refuse, and the migration step that adds those functions.
 
 use anyhow::{Result, ensure};
 use epoch_guard::postgres::{STEPS, Schema};
@@ -17,7 +17,8 @@ async fn row_of(client: &Client, call: &str, certificate: &str) -> Result<Option
     Ok(row.map(|row| row.get(0)))
 }
 
-/// Returns once a new certificate meets no challenge.
+/// Waits until the server's start is long enough ago that the guard stops challenging new
+/// certificates.
 async fn outlast_the_start(owner: &Client) -> Result<()> {
     let skew = "SELECT epoch_guard.configure('skew', '0')";
     owner.batch_execute(skew).await?;
@@ -127,7 +128,8 @@ async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> R
     let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1";
     earlier.batch_execute(snapshot).await?;
 
-    // The writer stops in the middle of the old ed25519_verify().
+    // Lock a table that the old ed25519_verify() reads, so that the writer blocks in the middle of
+    // that function.
     owner
         .batch_execute("BEGIN; LOCK epoch_guard.multiples")
         .await?;

@@ -61,7 +61,8 @@ async fn a_dropped_column_stops_writes_until_the_owner_decides() -> Result<()> {
     let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1";
     earlier.batch_execute(snapshot).await?;
     postgres.sql("db", migration).await?;
-    // The earlier transaction's snapshot still shows the row triggers.
+    // The write must be refused although the earlier transaction's snapshot, from before the
+    // migration, still shows the row triggers.
     let refused = super::refusal(
         earlier
             .batch_execute("INSERT INTO report VALUES ('x')")

@@ -74,8 +74,8 @@ async fn a_successor_ends_a_stalled_holder_wherever_it_stalls() -> Result<()> {
     assert_eq!(db.commit("app", &barrier).await?, "");
     assert!(is_ended(&stalled).await);
 
-    // The stalled holder's certificate is known, it was admitted in a savepoint, and a second
-    // connection queues behind it.
+    // In this case, the guard has verified the stalled holder's certificate before, the holder was
+    // admitted inside a savepoint, and a second connection queues behind it.
     let known = admit("a", 5);
     assert_eq!(db.commit("app", &known).await?, "");
     let in_savepoint = format!("SAVEPOINT s; {known} RELEASE s");
@@ -159,8 +159,9 @@ async fn roles_and_the_callers_time_outs_do_not_block_a_successor() -> Result<()
     assert_eq!(db.commit("app", &successor).await?, LOCK_TIMEOUT);
     let problems = db.0.sql("db", "SELECT epoch_guard.problems()").await?;
     assert!(problems.contains("GRANT pg_signal_backend TO guard_owner"));
-    // The successor's `lock_timeout` is far below this patience. It still ends the stalled holder,
-    // because its own grant (epoch 4, from 1970) is already older than the patience.
+    // Set the guard's patience to an hour, far above the successor's `lock_timeout`. The successor
+    // still ends the stalled holder's transaction, because the successor's grant (epoch 4, which
+    // dates from 1970) is already older than the patience.
     let mend =
         "GRANT pg_signal_backend TO guard_owner; SELECT epoch_guard.configure('patience', '1h')";
     db.0.sql("db", mend).await?;
@@ -178,7 +179,8 @@ async fn a_transaction_that_admits_a_higher_epoch_during_the_wait_is_spared() ->
     let holder = db.open("app", &admit("a", 1)).await?;
     let waiter = format!("SET lock_timeout = '7s'; {}", admit("a", 2));
     let goes_on = async {
-        // After half a second, the waiter has looked once at the epoch that the holder presented.
+        // Wait half a second, by which time the waiter has checked the holder's epoch once. Only
+        // then does the holder move on to a higher epoch.
         let event = "wait_event_type = 'Lock' AND now() - query_start > '0.5s'";
         db.until_waiting(event).await?;
         anyhow::Ok(holder.batch_execute(&admit("a", 3)).await?)
@@ -228,7 +230,8 @@ async fn an_override_waits_for_a_holder_and_gives_way_to_it() -> Result<()> {
     let table = "CREATE TABLE counter AS SELECT 'a' AS id, 0 AS n; GRANT ALL ON counter TO app;
         SELECT epoch_guard.protect('counter', '{id}')";
     db.0.sql("db", table).await?;
-    // An override in an unused guard might be a restore, and would demand a proof.
+    // Admit one write first. In a guard that was never used, an override might be part of a
+    // restore, so the guard would then demand a proof from writers.
     assert_eq!(db.commit("app", &admit("b", 1)).await?, "");
     // The first round is the scope's first write, so the scope has no fence that other transactions
     // could see.

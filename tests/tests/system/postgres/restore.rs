@@ -39,8 +39,8 @@ async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write(
         dump.stdout
     );
     postgres.sql("db", &restore).await?;
-    // Pretend that the next transaction gets the id of a transaction that was admitted before the
-    // dump.
+    // Simulate a collision of transaction ids: mark the fences as admitted by the id that the next
+    // transaction will get, as a dump from another server might.
     let same_id = "UPDATE epoch_guard.fence SET admitted_by = (pg_current_xact_id()::text::int + 1)::text::xid8;
         INSERT INTO report VALUES (2)";
     let opened = postgres.psql("restored", same_id).await?;
@@ -145,8 +145,8 @@ async fn a_promoted_standby_takes_only_an_answer_to_its_own_challenge() -> Resul
 async fn a_reseed_tells_old_grants_from_new_ones_while_the_clusters_time_is_ahead() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let app = connect(&postgres.url("app", "db")).await?;
-    // While the cluster's time is ahead, it stands still, so every scope's epochs begin at the same
-    // number.
+    // While the cluster's time is ahead of the real time, the cluster does not advance it. So every
+    // scope's epochs begin at the same number.
     let first = ((now_s() + 1_800) * 1_000) << 10;
     let reseed = format!("SELECT epoch_guard.reseed('{INCARNATION}', {first} + 1, '[]'");
     let without_index = postgres.psql("db", &format!("{reseed})")).await?;

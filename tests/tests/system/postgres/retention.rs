@@ -1,8 +1,9 @@
 //! Intents expire, and one-time scopes are forgotten.
 //!
 //! No test waits for an age: the procedure `pass` moves the stored times back instead. Most epochs
-//! are small numbers, and so date from 1970. Their certificates are fresh, as after a rollback of
-//! the cluster's disks or with the guard's clock set back, so only a floor can refuse them.
+//! are small numbers, and so date from 1970. Their certificates are nevertheless fresh, as they
+//! would be after a rollback of the cluster's disks or with the guard's clock set back. So only a
+//! floor (the minimum epoch that a forgotten scope leaves behind) can refuse them.
 
 mod floors;
 mod intents;

@@ -1,4 +1,5 @@
-//! The guard's readable source equals its steps, and `scripts/guard-step` makes the next step from it.
+//! The guard's readable source defines the same objects as its migration steps, and
+//! `scripts/guard-step` generates the next step from that source.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,8 +17,8 @@ const SOURCE: &str = "crates/epoch-guard/sql/postgres-source";
 const STEPS: &str = "crates/epoch-guard/sql/postgres";
 const LIST_OF_STEPS: &str = "crates/epoch-guard/src/postgres/schema.rs";
 
-/// Each line has a change of the source. After `--` comes the end of the report's line about that
-/// change.
+/// Each line is a change to plant in the source, then `--`, and then the text with which the
+/// report's line about that change must end.
 const PLANTED: &str = "
 CREATE OR REPLACE FUNCTION curve_d() RETURNS numeric LANGUAGE sql IMMUTABLE AS 'SELECT 1'; -- curve_d(): differs in definition
 ALTER FUNCTION status SECURITY DEFINER; -- status(): differs in definition

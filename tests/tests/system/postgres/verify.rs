@@ -269,7 +269,7 @@ async fn a_certificate_is_verified_once_and_still_expires() -> Result<()> {
         admit(&owner, &format!("\u{feff}{first}\r\n"), "a").await?,
         None
     );
-    // A stricter setting applies to certificates that verified before.
+    // A stricter setting also applies to certificates that the guard has verified before.
     let configure = async |setting| {
         let sql = format!("SELECT epoch_guard.configure({setting})");
         owner.batch_execute(&sql).await

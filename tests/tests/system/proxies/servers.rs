@@ -137,8 +137,8 @@ impl ProxiedCluster {
         Ok(())
     }
 
-    /// Checks that nginx has logged no error. It logs one for each call that it ends, and for each
-    /// failure that it counts.
+    /// Checks that nginx has logged no error. nginx logs an error whenever it cuts a call short,
+    /// and whenever it counts a failure against a node.
     pub(super) fn check_nginx_log(&self) -> Result<()> {
         let log = fs::read_to_string(&self.nginx_log)?;
         let errors: Vec<_> = log.lines().filter(|it| it.contains("[error]")).collect();

@@ -74,7 +74,8 @@ impl Waiter {
                 Ok(grant) => break grant.into_inner().epoch,
                 Err(status) => status,
             };
-            // Only HAProxy in HTTP mode ends the call. A busy machine can cause an election.
+            // Two errors are expected: HAProxy in HTTP mode cuts the call short, and a busy machine
+            // can cause an election.
             let is_cut = self.front.name == "haproxy-http" && status.message().contains("504");
             let is_election = matches!(
                 reason_of(&status),

@@ -79,7 +79,8 @@ async fn the_backups_tokens_are_listed_and_a_new_operator_ends_the_operators_one
     for (flags, tokens) in [
         ("--operator new --drop-tokens none", "Tokens: 3"),
         ("--operator new --drop-tokens all", "Tokens: 1"),
-        // The worker's old token must not become an operator's.
+        // If the worker `team` is made the operator, its old token must be dropped, and not become
+        // an operator's token.
         ("--operator team", "Tokens: 1"),
     ] {
         let (mut new, output) = restore(old, flags).await?;
@@ -135,8 +136,8 @@ async fn the_backups_tokens_are_listed_and_a_new_operator_ends_the_operators_one
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_backup_is_named_and_a_new_operator_closes_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
-    // Tokens alone do not close a cluster. These tokens are too many to list, and their names have
-    // a character that would reorder a line of output.
+    // Adding tokens does not turn permissions on. Add more tokens than the restore lists, with
+    // names that contain a character that would reorder a line of output.
     for number in 0..25 {
         let principal = format!("bot\u{202e}{number}");
         let token = json!({"principal": principal, "label": "a", "hash": format!("{number:042}A")});

@@ -28,7 +28,8 @@ async fn a_backup_has_all_that_was_acknowledged_though_its_first_node_is_cut_off
     cluster.start_all().await?;
     let [cut, one, other] = cluster.roles().await?;
 
-    // A follower learns of a commit after the caller does.
+    // A backup from a follower must include this grant, although the follower learns of the commit
+    // later than the caller does.
     take(cluster.client(cut)?, "before", 1).await?;
     assert_eq!(grants_in_backup(cluster.client(one)?.url()).await?, 1);
 

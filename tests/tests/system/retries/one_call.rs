@@ -1,4 +1,5 @@
-//! An Open that acquires, after a lost answer and as a late copy.
+//! An `Open` call that also acquires a scope: when it is retried after a lost answer, and when a
+//! copy of it arrives late.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number, text};

@@ -263,7 +263,8 @@ async fn over_json_the_answer_confirms_a_request_id_from_format_5_on() -> Result
     let late = write(&cluster, &grant, "DELETE", json!({"request_id": 1})).await?;
     late.is_problem(422, "REQUEST_ID_TOO_OLD")?;
     assert_eq!([&late.body["highest"], &late.body["forgotten"]], [2, 0]);
-    // A released library sends no id, and may refuse an answer that has one.
+    // An already released client library sends no request id, and may refuse an answer that
+    // contains one. So the answer must have none.
     let plain = write(
         &cluster,
         &grant,

@@ -91,7 +91,8 @@ async fn a_release_that_worked_is_told_from_a_revocation() -> Result<()> {
             (Some(code), printed),
             "{output:?}"
         );
-        // Certify refuses a stranger as it refuses a holder that has lost its permission.
+        // The outcome is in doubt for a stranger too, because `Certify` gives it the same refusal
+        // as a holder that has lost its permission.
         let is_in_doubt = output.stderr.contains("may have released it");
         assert_eq!(
             is_in_doubt,

@@ -13,8 +13,8 @@ use super::job::{RunJob, UNTIL_GO};
 use super::loss::LOST;
 
 /// Every process of this script inherits a lock on the file `alive`. The two processes that keep
-/// forking stop by themselves once the test's folder is gone. Only a subreaper catches `hop`
-/// outside its group.
+/// forking stop by themselves once the test's folder is gone. The script `hop` keeps restarting
+/// itself. If it also leaves the process group, only a subreaper can catch it.
 const RUNAWAYS: &str = r#"
     exec 9> alive 2> /dev/null; flock 9
     timeout 1h sh -c 'trap "echo > terminated; exit" TERM; echo > group; sleep 600 & wait' &

@@ -34,7 +34,8 @@ pub(super) async fn family_has_ended(job: &RunJob<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Continues a [`RunJob::suspended`] after the loss. The command must not run again.
+/// Sends SIGCONT to a `run` from [`RunJob::suspended`] that has since lost its scope. Checks that
+/// the command does not resume.
 pub(super) async fn never_resumes(job: &RunJob<'_>, run: Subprocess, reason: &str) -> Result<()> {
     run.signal(Signal::CONT)?;
     run.output().await?.exits(LOST, &[reason])?;

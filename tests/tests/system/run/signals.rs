@@ -113,7 +113,7 @@ async fn a_suspended_command_resumes(job: &RunJob<'_>, signal: Signal) -> Result
     let before = fs::read_to_string(&certificate)?;
     run.signal(Signal::CONT)?;
     job.read("beat").await?;
-    // `run` has confirmed the grant by asking for a fresh certificate.
+    // On resuming, `run` asks for a fresh certificate, to confirm that it still holds the grant.
     wait::until("the command has the fresh certificate", async || {
         let now = fs::read_to_string(&certificate)?;
         ensure!(!now.is_empty() && now != before, "it has the old one");

@@ -59,7 +59,8 @@ async fn a_client_uses_renewed_files_and_keeps_the_old_ones_while_they_are_broke
     wait::bounded("the client is served", client.members()).await??;
     ensure!(epochctl.wait_with_output().await?.status.success());
 
-    // A watch opens a connection of its own, and so does each call after a restart.
+    // Spoil the files, and check that new connections still work. A watch opens a new connection,
+    // and so does the first call after a node's restart.
     fs::write(&key, stale_key)?;
     client.watch(Watched::All, None).await?;
     let whole = fs::read(&cert)?;

@@ -127,7 +127,8 @@ async fn a_timeline_begins_with_the_raise_and_its_pages_have_each_grant_once() -
     tells(&old, "holder", &[&epochs[0]])?;
     let advice = between(&old, "<code>epochctl ", "<").flat_map(str::split_whitespace);
     let advice: Vec<_> = advice.into_iter().collect();
-    // The leader refuses while a peer has been silent for half a second.
+    // Retry, because the leader refuses the raise if it has not heard from a peer for half a
+    // second.
     let raise = async || cluster.epochctl_ok(&advice).await;
     wait::until("the format is raised", raise).await?;
     events.until("timeline", &epochs[0]).await?;
@@ -164,7 +165,7 @@ async fn a_lost_file_of_the_history_shows_as_a_gap() -> Result<()> {
     let files = || folder::files(&cluster.folder(1).join("history")).unwrap_or_default();
     let mut request_id = 1;
     while files().len() < 4 {
-        // Use hashes as names, because the history is compressed.
+        // Use hashes as names, so that the history cannot compress them and grows quickly.
         let name = |n| {
             (0..8)
                 .map(|part| token_hash(&format!("{n}.{part}")))

@@ -50,8 +50,8 @@ impl Paused {
     pub(crate) async fn end(mut self, signal: Signal) -> Result<ProcessOutput> {
         let mut _proxy = None;
         match self.leftovers.hold.take().context("nothing holds it")? {
-            // strace dies with the group. strace may have swallowed the SIGSTOP, so killing it
-            // first could let the write run to its end.
+            // Do not kill strace separately: it dies with the process group below. strace may have
+            // swallowed the SIGSTOP, so killing it first could let the write run to its end.
             Hold::Process(_, release) if release == Signal::KILL && signal == Signal::KILL => {}
             Hold::Process(id, release) => kill_process(pid(id)?, release)?,
             Hold::Request(exchange, proxy) => {

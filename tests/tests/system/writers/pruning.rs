@@ -36,7 +36,8 @@ pub(crate) trait PrunedSite: Site {
     }
 }
 
-/// The first holder has found neither fence nor floor, and sleeps through a takeover and a prune.
+/// The first holder reads the store and finds neither a fence nor a floor. It is then paused, while
+/// another holder takes over and the scope is pruned.
 pub(crate) async fn a_paused_first_writer_is_refused<S: PrunedSite>(
     shell: &Shell,
     site: &S,
@@ -64,7 +65,7 @@ pub(crate) async fn a_paused_first_writer_is_refused<S: PrunedSite>(
     assert_eq!(retention["floors"][0]["height"]["epoch"], b.epoch);
 
     let woken = paused.end(Signal::CONT).await?;
-    // A barrier changes no data, so it may pass.
+    // Only a write must be refused. A barrier changes no data, so it may succeed.
     if first == FirstRequest::Write {
         woken.exits(4, &["floor"])?;
     }

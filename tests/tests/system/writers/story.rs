@@ -14,7 +14,7 @@ enum Step {
     Barrier,
     SuccessorWrites,
     LateRefused,
-    /// The resource has not seen B's epoch yet.
+    /// A's late write takes effect, because the resource has not seen B's epoch yet.
     LateLands,
 }
 
@@ -29,8 +29,9 @@ pub(crate) fn is_long() -> Result<bool> {
     Ok(setting("EPOCHD_LONG", 0)? != 0)
 }
 
-/// In a long run, plays every order at every point. Otherwise, each point gets one order,
-/// and the first point gets number `first`. A's late write has `flags`.
+/// Plays the story with A paused at each of `points`. A long run plays all of `ORDERS` at every
+/// point. A short run plays one order for each point, beginning with `ORDERS[first]`. `flags` are
+/// added to A's late write.
 pub(crate) async fn play<S: Site>(
     shell: &Shell,
     site: &S,

@@ -110,7 +110,8 @@ fn unverified_claims(certificate: &str) -> Option<Value> {
 }
 
 impl<'a> HandMadePush<'a> {
-    /// The write or barrier that would be right if the request's certificate were admitted.
+    /// Builds the push that a correct client would send for this write or barrier, assuming that
+    /// the request's certificate is admitted.
     pub(super) async fn new(
         epochctl: &'a Epochctl,
         remote: ScopeRemote,

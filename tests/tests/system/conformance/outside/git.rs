@@ -20,7 +20,8 @@ use super::adapter::{Epochctl, Store, entry_name, name_of};
 use super::by_hand::{self, HandMadePush};
 use super::pauses::{PAUSE, Pauses, git_shim};
 
-/// A server lists all its refs for every push, so a long run uses many servers.
+/// The most scopes on one git server. A server lists all its refs for every push, so a long run
+/// spreads its scopes over many servers to stay fast.
 const SCOPES_PER_SERVER: usize = 20;
 /// The server's `update` hook declines this ref.
 const DECLINED: &str = "refs/heads/declined";
@@ -205,8 +206,8 @@ impl Store for Branches<'_> {
         Pauses::in_scripts(command, remote.server).await
     }
 
-    /// Reads a scope's state. The fence's history only orders the entries, so a branch that the
-    /// history does not name is an entry too.
+    /// Reads a scope's state. Every branch counts as an entry, even if the fence's history does not
+    /// name it. The history is used only to order the entries.
     async fn read(&self, scope: &Scope) -> Result<State> {
         let remote = self.remote(scope).await?;
         let (mut history, mut branches) = tokio::try_join!(remote.history(), remote.branches())?;

@@ -86,7 +86,8 @@ impl Store for Objects<'_> {
                     vec![entry_name(write), file.display().to_string()],
                 )
             }
-            // This file opens, and then fails the first read: nothing is mapped at address 0.
+            // Make the upload fail: `/proc/self/mem` can be opened, but its first read fails,
+            // because nothing is mapped at address 0.
             Some((write, Change::AppendAndFail)) => (
                 "object put",
                 vec![entry_name(write), "/proc/self/mem".into()],

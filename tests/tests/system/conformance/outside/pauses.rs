@@ -104,8 +104,8 @@ impl Pauses {
             .arg(format!("--inject={SYSTEM_CALLS}:signal=STOP"))
             .arg(command.get_program())
             .args(command.get_args())
-            // Cargo sets `LD_LIBRARY_PATH`, and the loader would be stopped at each folder in that
-            // path.
+            // Remove `LD_LIBRARY_PATH`, which cargo sets. Otherwise strace would stop the dynamic
+            // loader at each folder in that path.
             .env_remove("LD_LIBRARY_PATH")
             .envs(
                 command
@@ -190,8 +190,8 @@ async fn next_stop(trace: &mut Lines<BufReader<pipe::Receiver>>) -> Result<bool>
 
 fn is_step(event: &str) -> bool {
     match event.split_once('(') {
-        // The open decides which version of the pointer is read, so this pause falls between the
-        // comparison and the rename.
+        // Opening the pointer fixes which version of it is read. So a pause here has the same
+        // effect as a pause between comparing the pointer and renaming the new one.
         Some(("openat", file)) => file.contains("/pointer.json"),
         // Flushes of files are steps, but flushes of their folders are not.
         Some(("fsync", file)) => file.contains("/data/") || file.contains("/draft-"),

@@ -1,4 +1,4 @@
-//! Histories that break no promise, and still must not pass.
+//! Histories that break no promise, but that `drill check` must still not pass.
 
 use serde_json::json;
 

@@ -20,7 +20,7 @@ fn refused(reason: &str) -> Value {
     json!({"outcome": "refused", "reason": reason, "epoch": null})
 }
 
-/// A grant with a neighbour on each side whose position has the same term and leader.
+/// A random grant whose previous and next grants have the same term and leader as it has.
 fn amid_a_term<'a>(s: &'a Sample, random: &mut StdRng) -> Option<&'a Grant> {
     let first = random.random_range(..s.grants.len() - 2);
     let three = &s.grants[first..first + 3];
@@ -196,8 +196,8 @@ pub(super) const KINDS: &[Kind] = &[
         (is_same && first.logged < second.logged).then_some(())?;
         edit.set(&second.answers, &json!({"request_id": s.lines[first.answers[0]]["request_id"]}))
     }),
-    // If a refused request of the session may have been granted late, it explains the extra grant.
-    // The checker then reports an early loss (P6) instead of P3.
+    // If the session has a refused request that may have been granted late, the checker attributes
+    // the extra grant to that request. It then reports an early loss (P6) instead of P3.
     ("P3|P6", "a request is granted twice, and one answer is lost", |s, edit, random| {
         let (grant, _) = live_handover(s, random)?;
         edit.copy(grant.logged, grant.logged, &json!({"epoch": grant.epoch + 1}))

@@ -10,8 +10,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 
-/// A kind of mutation: the checks of which at least one must fail, what goes wrong, and a function
-/// that writes this into a history. The function returns `None` if its random choice does not fit.
+/// A kind of mutation. Its parts are: the checks, of which at least one must fail; a description of
+/// the fault; and a function that writes the fault into a history. The function returns `None` if
+/// its random choice does not fit.
 pub(super) type Kind = (
     &'static str,
     &'static str,
@@ -122,7 +123,8 @@ impl Sample {
         grant.next.map(|next| &self.grants[next])
     }
 
-    /// Two successive grants of a scope, with no fault between them and room for another epoch.
+    /// Two successive grants of a scope, with no fault between them, and with at least one unused
+    /// epoch between their epochs.
     pub(super) fn pair(&self, random: &mut StdRng) -> Option<(&Grant, &Grant)> {
         let first = self.grant(random)?;
         let second = self.next(first)?;

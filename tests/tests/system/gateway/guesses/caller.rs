@@ -156,8 +156,8 @@ impl Caller {
             .json(&json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params }));
         let response: Value = request.send().await?.json().await?;
         if let Some(message) = response["error"]["message"].as_str() {
-            // A JSON-RPC error is not passed to the library. The error's message has all that the
-            // gateway says.
+            // Do not pass a JSON-RPC error to the library, but judge it as a bare caller would. The
+            // error's message contains everything that the gateway reports.
             return Ok(Self::Bare.word_of(&Answer {
                 is_error: true,
                 is_replay: message.contains("REPLAYED"),

@@ -51,8 +51,8 @@ async fn headers_must_agree(site: &Site, wire: &mut Http) -> Result<()> {
         (4, 0)
     );
 
-    // Every request below has the same payload and key. Only the call in doubt at the end blocks
-    // the next request.
+    // Every request below has the same payload and idempotency key, but each is forwarded. Only the
+    // last one, whose status 500 leaves it in doubt, blocks the next request.
     let write = uncertified("send", "headers");
     let post = || {
         let request = wire

@@ -18,8 +18,9 @@ use crate::gateway::site::Site;
 pub(super) const SCOPE: &str = "jobs/1";
 const STDIO: &str = "stdio --scope-prefix jobs/ --intent {tool} --read-only look --wait 0s";
 
-/// A server script that relays its input to the test's port, and the test's lines to its log and
-/// its output. Like most servers, it dies on SIGTERM, and at the end of its input.
+/// A script that acts as the MCP server. It sends its stdin to the test's port, and copies each
+/// line from the test to its stderr and stdout. Like most servers, it dies on SIGTERM, and at the
+/// end of its input.
 const SERVER: &str = r#"exec 3<>"/dev/tcp/127.0.0.1/$SERVER_PORT"
     echo "[$$, $PPID]" >&3
     while read -r line; do echo "$line" >&2; echo "$line"; done <&3 &

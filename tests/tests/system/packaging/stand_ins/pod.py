@@ -18,7 +18,7 @@ import volumes
 from api_server import PORT, Object, call
 from containers import GATEWAY, Container, Mount, connect, ip, send_signal
 
-# As in most clusters, each pod gets a new address, and its predecessor's goes silent.
+# As in most clusters, each pod gets a new address, and the old address stops answering.
 ADDRESS_NUMBERS = itertools.count(10)
 PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 # The kubelet's probes verify no certificate.

@@ -1,4 +1,4 @@
-//! Which scopes are forgotten, and that no late write passes afterwards.
+//! Which scopes the guard forgets, and that it still refuses late writes to them afterwards.
 
 use anyhow::Result;
 
@@ -23,7 +23,8 @@ async fn only_unused_scopes_go_and_every_matching_floor_binds() -> Result<()> {
     )
     .await?;
     db.run(&used).await?;
-    // Judged by the epochs, no time has passed, as if the database's clock had jumped ahead.
+    // Let 31 days pass in the database only, as if its clock had jumped ahead. The epochs' times
+    // still show that no time has passed.
     db.pass("31d").await?;
     db.run("SELECT sweep()").await?;
     assert_eq!(
@@ -50,7 +51,8 @@ async fn only_unused_scopes_go_and_every_matching_floor_binds() -> Result<()> {
         assert_eq!(db.write(&write).await, expected);
     }
 
-    // The fence that an override creates admits no old grant, and its cutoff later becomes a floor.
+    // An override creates a fence that refuses all grants from before the override. When the scope
+    // is forgotten later, that cutoff becomes a floor.
     let by_hand = "CREATE TABLE public.job (id text); SELECT protect('job', 'jobs/slow/{id}');
         SELECT override('test'); INSERT INTO job VALUES ('a')";
     db.run(by_hand).await?;
@@ -95,7 +97,7 @@ async fn write_from_an_old_snapshot(db: &Database, level: &str, scope: &str) -> 
     .await?;
     db.pass_and_sweep("31d").await?;
     assert_eq!(db.scopes_in("fence").await, "");
-    // A young grant is not disturbed.
+    // The floor does not affect a young grant, whose epoch is above it.
     assert_eq!(
         answer(&late, &admit(&format!("{scope}/young"), 3)).await,
         "1"

@@ -21,7 +21,8 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
         db.pass("10 min").await?;
     }
 
-    // A call that ends late is replayed from the time when it ends, also to a successor.
+    // If a call ends late, its intent's lifetime counts from that end. During that time it is
+    // replayed, also to a successor.
     assert_eq!(db.write(&begin_call("slow", 1)).await, "t");
     db.pass_and_sweep("8d").await?;
     assert_eq!(db.write(&finish_call("slow", DONE)).await, "1");

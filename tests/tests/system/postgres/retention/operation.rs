@@ -100,7 +100,7 @@ async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Re
     writer.batch_execute("COMMIT").await?;
     assert_eq!(answer(&writer, &write).await, "1");
 
-    // The fence has no last use, so its age counts from the upgrade.
+    // The fence has no recorded time of last use, so its age counts from the upgrade.
     let later = "DELETE FROM epoch_guard.intent; DELETE FROM epoch_guard.sweep_pass;
         UPDATE epoch_guard.migration SET applied_at = applied_at - interval '20d' WHERE version = 17";
     for expected in ["EPOCH_SUPERSEDED fence", BELOW_FLOOR] {

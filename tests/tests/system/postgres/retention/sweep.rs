@@ -59,12 +59,13 @@ async fn a_sweep_respects_what_has_happened_since_its_snapshot() -> Result<()> {
             ),
             (&*call, &*finish),
         ] {
-            // The fence knows the certificate, so that only the call itself can update it.
+            // Use the certificate once first, so that the fence has it cached. Then only the call
+            // itself can update the fence's row.
             db.run(&format!("{call}{finish}")).await?;
             db.pass("31d").await?;
             let sweeper = db.open("app", level).await?;
             sweeper.batch_execute(&bystander()).await?;
-            // The change's own commit must not sweep.
+            // Postpone the next sweep, so that committing `change` does not trigger it.
             db.run("SELECT setval('next_sweep_ms', now_ms() + 60000)")
                 .await?;
             db.run(change).await?;
