@@ -5,17 +5,18 @@
 //! unchanged. Otherwise it reads and decides again.
 //!
 //! Invariant: a document is replaced only if it is unchanged, and no two of its versions are equal.
-//! Stores compare contents, so a version that came back would let a stalled writer's condition hold.
+//! A store detects a change by comparing contents. If an earlier version could reappear, the
+//! conditional write of a stalled writer would succeed.
 //!
 //! A replaced worker that keeps writing could win that race forever. So a successor that keeps
 //! losing raises a second document, the *notice*, which writers only read. A writer stops when the
 //! notice is above its own epoch.
 //!
 //! A [`Prune`] removes documents, and leaves a floor in the [`Retention`]. The floor applies to a
-//! scope until its first write, even if it already has a document: "create if absent" succeeds
-//! again after a prune, so a paused barrier can create a fence that is too low. For the same
-//! reason, a first write must replace a unique value that was stored before its writer read the
-//! floor.
+//! scope until the scope's first write, even if the scope already has a document. The reason is
+//! that "create if absent" succeeds again after a prune, so a barrier that was paused can create a
+//! fence that is too low. For the same reason, a first write does not use "create if absent". It
+//! replaces a unique value that was stored before the writer read the floor.
 
 mod intents;
 mod prune;
@@ -38,18 +39,19 @@ pub use self::retention::{
     FenceHeight, IntentLifetime, IntentLifetimeError, PrunedFloor, Retention,
 };
 
-/// The first format that has fence documents. A document without older intents is still stored in
-/// this format, byte for byte.
+/// The first format that has fence documents. A document whose field `older_intents` is empty is
+/// still stored in exactly this format.
 const FORMAT: u32 = 3;
 /// The format of a document with older intents. Programs of format 3 would drop those intents, so
 /// they must not be able to read it.
 const FORMAT_WITH_OLDER_INTENTS: u32 = 4;
 /// How many intents a document of format 3 has room for.
 pub const INTENTS_MAX: usize = 256;
-/// How many intents a document holds in all: one for each object of a full scope. Every write
-/// stores them all again.
+/// The most intents in one document. This allows one intent for each object of a scope that is
+/// full. Every write stores all of the intents again.
 const ALL_INTENTS_MAX: usize = 100_000;
-/// From this try on, a caller that would raise the fence raises the notice first.
+/// The number of the try from which a caller that needs to raise the fence first raises the notice,
+/// a second document that tells replaced writers to stop.
 pub const NOTICE_TRY: u64 = 3;
 
 /// The former name of [`NOTICE_TRY`].
@@ -249,7 +251,8 @@ pub struct Transition {
 }
 
 impl Transition {
-    /// Refuses a write below the scope's notice.
+    /// Turns an admitted write into a refusal if the scope's notice shows that its certificate is
+    /// superseded.
     #[must_use]
     pub fn heed(self, notice: Option<&FenceDocument>, certificate: &Certificate) -> Self {
         let noticed = Action::NOTICE.decide(certificate.scope(), notice, certificate);
@@ -268,7 +271,8 @@ impl Action {
         replace_cluster: true,
     };
 
-    /// Decides against the scope's current document, which is `None` before its first certificate.
+    /// Decides whether to accept this action. `current` is the scope's document, or `None` if the
+    /// scope has not seen a certificate yet.
     ///
     /// Assumes the default [`Retention`], and takes the current time from the certificate.
     #[must_use]
@@ -294,7 +298,8 @@ impl Action {
         }
     }
 
-    /// Like [`decide`](Self::decide), under the store's retention. `now_s` is the writer's clock.
+    /// Like [`decide`](Self::decide), but uses the given `retention` instead of the default.
+    /// `now_s` is the writer's clock.
     #[must_use]
     pub fn decide_at(
         &self,

@@ -31,8 +31,9 @@ use uuid::Uuid;
 
 pub use crate::sqlite::{OUTCOME_BYTES_MAX, RefusalRecord};
 
-/// A call is in doubt this many milliseconds after its begin or last renewal. Its owner must not
-/// send it after that, because someone may have resolved it.
+/// A call counts as in doubt once this many milliseconds have passed since it began or was last
+/// renewed. Its owner must not send the call after that time, because someone may have resolved the
+/// doubt.
 pub const CALL_LEASE_MS: u64 = 5_000;
 
 /// A request to the ledger, to begin a write or raise a barrier. It is unrelated to an entry of the
@@ -46,7 +47,8 @@ pub struct Entry {
     pub token: Arc<str>,
     /// The verified form of `token`.
     pub certificate: Arc<Certificate>,
-    /// The challenge of [`Begun::Unconfirmed`], once the grant is known to be held.
+    /// The challenge from an earlier [`Begun::Unconfirmed`]. Set it only after the cluster has
+    /// confirmed that the grant is still held.
     pub confirmed: Option<String>,
     /// The write's call, or `None` for a barrier.
     pub call: Option<Call>,
@@ -81,8 +83,9 @@ pub struct Matching {
     /// another addressee is not replayed. An intent that was stored without an addressee is
     /// replayed.
     pub addressee: Option<PayloadDigest>,
-    /// Whether the intent id was derived from the payload alone. An equal call is then a retry only
-    /// until another write, and a new *occurrence* of the intent after that.
+    /// Whether the intent id was derived from the payload alone. If so, an equal call counts as a
+    /// retry only if no other write came in between. Otherwise it is a new *occurrence* of the
+    /// intent.
     pub is_guessed: bool,
     /// The caller's own id for a guessed intent. If a grant sends the same key again, the call is a
     /// retry.
@@ -91,8 +94,9 @@ pub struct Matching {
     /// id belongs to the first headers that it is used with. A call with other headers gets an id
     /// of its own.
     pub headers: Option<PayloadDigest>,
-    /// If an equal call has failed but may have acted: whether this call gets that call's stored
-    /// answer instead of being admitted. [`Matched::is_failure`] marks such a replay.
+    /// Whether this call gets the stored answer of an equal call that has failed but may have had
+    /// an effect. If false, this call is admitted again. [`Matched::is_failure`] marks such a
+    /// replay.
     pub replays_failures: bool,
 }
 
@@ -100,8 +104,9 @@ pub struct Matching {
 pub(crate) const REQUEST_BYTES: usize = 16;
 
 impl Matching {
-    /// The digest that the ledger stores. Its first bytes are those of the request's own digest, so
-    /// that a call in doubt also blocks its repetition under a renewed token.
+    /// The digest that the ledger stores. It begins with the first bytes of `request`, which do not
+    /// depend on the addressee. So a call in doubt blocks the same request even if that is sent
+    /// again with a renewed token.
     #[must_use]
     pub fn stored_digest(&self, request: PayloadDigest) -> PayloadDigest {
         let Some(addressee) = self.addressee else {
@@ -112,16 +117,16 @@ impl Matching {
         digest
     }
 
-    /// The stem that the occurrences of a guessed intent share. The first occurrence is stored
-    /// under the intent id itself. Later ones use `STEM#NUMBER`, because the id may leave no room
-    /// for a number.
+    /// The stem: the common prefix for the ids of a guessed intent's occurrences. The first
+    /// occurrence is stored under the intent id itself, and later ones under `STEM#NUMBER`. They do
+    /// not use the whole id, because it may be too long to append a number to.
     pub(crate) fn stem(&self, call: &Call) -> Option<String> {
         let intent = call.intent.as_ref().filter(|_| self.is_guessed)?;
         Some(stem_of(intent.as_str()))
     }
 
-    /// The call with the variant id that it gets if its intent id belongs to other
-    /// [`headers`](Self::headers).
+    /// Returns a copy of the call with a variant of its intent id. The variant is used if the
+    /// original id was first used with other [`headers`](Self::headers).
     pub(crate) fn variant(&self, call: &Call) -> Option<Call> {
         let stem = stem_of(call.intent.as_ref()?.as_str());
         let id = format!("{stem}~{}", short_hex(self.headers?));
@@ -151,7 +156,8 @@ pub struct Matched {
     /// How often the intent has failed or was reopened. It does not change while a call of the
     /// intent is open. An upstream that stores its answers by key needs a new key in each round.
     pub round: u64,
-    /// Whether the replay is that of a failed call. Its outcome is empty for another addressee.
+    /// Whether the replayed answer comes from a failed call. If that call had another addressee,
+    /// the replayed outcome is empty.
     pub is_failure: bool,
     /// If the intent is refused as reused, the outcome of the call that has used it.
     pub first_outcome: Option<Vec<u8>>,
@@ -174,15 +180,17 @@ impl From<Begun> for Matched {
 pub struct Resend {
     /// The open call.
     pub call: Uuid,
-    /// The call's owner passes `call` again. Anyone else passes a new id, and takes the call over
-    /// if it is in doubt. A takeover voids the old owner's reports, because its "not sent" would be
-    /// false by then.
+    /// The id under which the call continues. The call's owner passes the same id as in `call`.
+    /// Anyone else passes a new id, and so takes the call over if it is in doubt. After a takeover,
+    /// the old owner's reports are ignored: it might report "not sent" for a call that the new
+    /// owner has sent.
     pub new_id: Uuid,
     /// For a takeover, the open call must have this intent id.
     pub intent: Option<IntentId>,
     /// The open call must have this [stored digest](Matching::stored_digest).
     pub payload: PayloadDigest,
-    /// The open call must have this [`Call::check`], by which its owner has marked how it was sent.
+    /// The open call must have this [`Call::check`]. The call's owner uses that text to record how
+    /// the call was sent.
     pub check: String,
     /// The open call must have begun at most this many milliseconds ago.
     pub within_ms: u64,
@@ -264,8 +272,8 @@ pub struct Finish {
     pub resolution: Option<Resolution>,
 }
 
-/// The owner's report that a call was answered with an error. That ends the call and its intent's
-/// [round](Matched::round), and raises no revision.
+/// The owner's report that a call was answered with an error. The report ends the call and the
+/// current [round](Matched::round) of its intent. The scope's revision does not change.
 #[derive(Debug, Clone)]
 pub struct Failed {
     /// The call.
@@ -294,7 +302,7 @@ pub struct Reopen {
     pub scope: Scope,
     /// The intent id.
     pub intent: IntentId,
-    /// The id under which the ledger lists this among the resolved calls.
+    /// The ledger records the reopening in its list of resolved calls, under this id.
     pub id: Uuid,
     /// Who reopens the intent, and why.
     pub resolution: Resolution,
@@ -338,7 +346,8 @@ pub struct EndedIntent {
     pub at_ms: u64,
 }
 
-/// Who has ended a doubt or reopened an intent, and why. It is kept until its scope is forgotten.
+/// Who has resolved a call in doubt or reopened an intent, and why. The ledger keeps this record
+/// until the scope is forgotten.
 #[derive(Debug, Clone)]
 pub struct Resolution {
     /// An operator, or a check.
@@ -347,7 +356,7 @@ pub struct Resolution {
     pub note: String,
 }
 
-/// A finish that has changed the ledger.
+/// The result of finishing a call, if that has changed the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Finished {
     /// The scope's revision.

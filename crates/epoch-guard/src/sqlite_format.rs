@@ -62,7 +62,8 @@ statements! {
         WHERE scope = :scope AND intent = :intent
         AND recorded_at_ms > :now - (SELECT intent_age_ms FROM main.epoch_retention)";
 
-    // A conflict is with an intent that has expired, and that no sweep has reached yet.
+    // If the intent already has a row, that row has expired and has not been swept yet, so it is
+    // replaced.
     RECORD_INTENT = "INSERT INTO main.epoch_intent
         (scope, intent, payload, outcome, revision, epoch, recorded_at_ms)
         VALUES (:scope, :intent, :payload, :outcome, :revision, :epoch, :now)
@@ -128,9 +129,10 @@ statements! {
     PRUNE_REFUSALS = "DELETE FROM main.epoch_refusal
         WHERE number <= (SELECT max(number) FROM main.epoch_refusal) - :kept";
 
-    // Returns the table's name as it was created (the caller's may differ in case), and a free
-    // suffix for its triggers' names. A renamed table keeps its triggers, and PROTECT would skip a
-    // name that they have taken.
+    // Returns the table's name as it was created, which may differ in case from the name that the
+    // caller gave. Also returns an unused suffix for the names of the table's triggers. The suffix
+    // is needed because a renamed table keeps its triggers and their names, and PROTECT does not
+    // create a trigger whose name is taken.
     FIND_TABLE = r"SELECT name, (
             WITH RECURSIVE tried (suffix) AS (
                 SELECT found.name UNION ALL SELECT suffix || '_' FROM tried WHERE EXISTS (

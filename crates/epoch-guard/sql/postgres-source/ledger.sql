@@ -13,8 +13,8 @@
 -- gateway may omit the members `addressed`, `stem`, `caller_key`, `headers`, `variant` and
 -- `replays_failures`.
 
--- Open calls, and calls that were resolved after a doubt. A call is deleted when the gateway that began
--- it finishes it.
+-- The open calls, and the calls that were in doubt and have been resolved. If a call's owner finishes
+-- the call, its row is deleted.
 CREATE TABLE epoch_guard.call (
     id uuid PRIMARY KEY,
     scope text COLLATE "C" NOT NULL,
@@ -28,8 +28,8 @@ CREATE TABLE epoch_guard.call (
     summary text NOT NULL,
     check_request text,
     begun_at timestamptz NOT NULL,
-    -- When the call starts to count as in doubt. Its gateway keeps postponing this while the call is in
-    -- flight.
+    -- The time from which the call counts as in doubt. While the call is in flight, its gateway keeps
+    -- postponing this time.
     doubt_at timestamptz NOT NULL,
     -- The reason that the call's gateway gave when it reported the call as in doubt.
     cause text,
@@ -79,10 +79,12 @@ BEGIN
     RETURN begun;
 END $$;
 
--- Returns NULL if the database cannot have lost the fence of a successor of this grant. Otherwise
--- returns a challenge: the gateway checks with the cluster that the grant is current, and passes the
--- challenge back as `confirmed`. Unlike standing(), this function trusts neither a clean restart nor a
--- new guard in an empty database, because the upstream may have seen writes before either.
+-- Checks whether this grant may have a successor whose fence the database has lost. Returns NULL if
+-- that is ruled out. Otherwise returns a challenge: the gateway checks with the cluster that the grant
+-- is current, and passes the challenge back as `confirmed`.
+--
+-- Unlike standing(), this function also suspects a loss after a clean restart, and when the guard was
+-- newly installed in an empty database. In both cases, the upstream may have seen earlier writes.
 CREATE FUNCTION epoch_guard.confirm_grant(certificate text, scope text, confirmed text) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -116,8 +118,9 @@ BEGIN
 END $$;
 
 -- The part of begin_call() that needs the owner's rights. Returns NULL if the wait for the fence's lock
--- timed out. Otherwise returns the decision as `begun`, with the final `intent` and its `round`. A
--- gateway that does not send `replays_failures` gets the bare decision, unless the intent is guessed.
+-- timed out. Otherwise returns the decision as `begun`, with the final `intent` and its `round`. If
+-- `call` has no member `replays_failures` and its intent id is not guessed (derived from the request),
+-- returns only the decision.
 CREATE FUNCTION epoch_guard.try_begin_call(certificate text, scope text, call jsonb)
 RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -126,8 +129,9 @@ DECLARE
     is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
     asked CONSTANT text := call ->> 'intent';
     intent text := epoch_guard.by_headers(scope, call) ->> 'intent';
-    -- The digest of the recorded intent, used only to report to a superseded caller that its write took
-    -- effect. A guessed id cannot prove that, so it gets NULL.
+    -- The digest that is recorded under the intent id. It serves only to tell a superseded caller that
+    -- its write took effect. An id that was guessed (derived from the request) cannot prove that, so
+    -- the digest is NULL for such an id.
     recorded bytea := CASE WHEN NOT is_guessed THEN (epoch_guard.live_intent(scope, intent)).payload_sha256 END;
     locked record;
     number bigint;
@@ -200,8 +204,9 @@ BEGIN
             'revision', fence.revision, 'outcome_hex', encode(failure, 'hex'), 'is_failure', true));
     END IF;
 
-    -- Find an open call that this call must not overtake or repeat. A different request under the id of
-    -- a call in flight is not a repeat, so it waits: if that call fails, the id is free again.
+    -- Find an open call that this call must not overtake or repeat. If a call in flight has the same
+    -- intent id but a different request, this call is not a repeat, and waits. The id becomes free
+    -- again if the call in flight fails.
     SELECT * INTO blocker FROM (
         SELECT c.id, c.state = 'in_doubt' AS in_doubt, is_same_request,
             (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_older,
@@ -238,8 +243,8 @@ LANGUAGE sql AS $$
         '{refused,first_outcome_hex}', to_jsonb(encode(coalesce(done.outcome, ''), 'hex')))
 $$;
 
--- Marks the scope as used, so that it is not forgotten. Locking the fence would not be enough: only an
--- update stops a sweep whose snapshot is older than the call.
+-- Marks the scope as used, so that the sweep does not delete it. This updates the fence's row, because
+-- a lock alone would not stop a sweep whose snapshot is older than the call.
 CREATE FUNCTION epoch_guard.record_use(scope text) RETURNS void LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 BEGIN
@@ -256,8 +261,8 @@ BEGIN
     IF call ->> 'proof' IS NULL THEN
         RETURN false;
     END IF;
-    -- Delete some expired proofs. They are kept ten minutes longer, because the gateways' clocks decide
-    -- when a proof has expired.
+    -- Delete some expired proofs. Each proof is kept for ten minutes past its expiry, because the
+    -- gateways judge the expiry by their own clocks.
     DELETE FROM epoch_guard.used_proof u WHERE u.ctid = ANY (ARRAY(
         SELECT o.ctid FROM epoch_guard.used_proof o
         WHERE o.until_ms < epoch_guard.to_ms(now()) - 600000 LIMIT 8 FOR UPDATE SKIP LOCKED));
@@ -374,8 +379,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     ON CONFLICT (single) DO UPDATE SET probed_at = now();
 $$;
 
--- Sets up a ledger transaction. Its commit is made durable, because the gateway acts on it. The idle
--- time-out keeps a paused gateway from holding locks.
+-- Sets up a ledger transaction. Its commit is made durable, because the gateway acts on it. A time-out
+-- ends the transaction if it stays idle, so that a paused gateway cannot hold locks forever.
 CREATE FUNCTION epoch_guard.enter_ledger() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM set_config('idle_in_transaction_session_timeout', '3s', true);

@@ -3,8 +3,8 @@
 -- `psql -f main.sql` builds it in a scratch database. A real install runs the steps in ../postgres.
 \set ON_ERROR_STOP on
 BEGIN;
--- Functions are defined before the functions that they call, so scripts/guard-step checks the bodies
--- afterwards.
+-- A function may call functions that are defined later, so its body cannot be checked yet.
+-- scripts/guard-step checks the bodies afterwards.
 SET LOCAL check_function_bodies = off;
 
 -- The role that creates the guard owns it.
@@ -58,8 +58,9 @@ CREATE SCHEMA epoch_guard;
 
 CALL epoch_guard.set_privileges();
 
--- Insert the initial rows. refill() puts placeholders into two columns of `config`, because managed
--- services forbid the functions behind their defaults. The UPDATE fills those in.
+-- Insert the initial rows. Two columns of `config` have defaults that call functions which managed
+-- services forbid. So refill() stores placeholders in those columns, and the UPDATE replaces them with
+-- the defaults.
 CALL epoch_guard.refill();
 UPDATE epoch_guard.config SET database_id = DEFAULT, timeline = DEFAULT;
 COMMIT;

@@ -45,8 +45,8 @@ BEGIN
             'the reason is empty, or longer than 4,096 characters', 'say why the rows are changed');
     END IF;
     INSERT INTO epoch_guard.overridden (reason) VALUES (reason) ON CONFLICT DO NOTHING;
-    -- Try the table lock repeatedly, with a time-out. Writers queue behind each try, and the pause
-    -- between tries lets a successor end a stalled holder.
+    -- Try the table lock repeatedly, with a time-out. Each try makes new writers wait. During the sleep
+    -- between tries, a successor can end the transaction of a stalled holder.
     WHILE pause_writers LOOP
         BEGIN
             LOCK epoch_guard.fence IN EXCLUSIVE MODE;

@@ -68,8 +68,8 @@ CREATE VIEW epoch_guard.writers AS
             AND pg_has_role(pg_roles.oid, a.grantee, 'MEMBER'));
 
 -- The privileges that set_privileges() revokes: those that let a role change the guard's tables, and
--- PUBLIC's default right to call functions. An administrator's other grants are harmless, because the
--- owner's functions run with their caller's rights.
+-- PUBLIC's default right to call functions. Other privileges that an administrator has granted stay.
+-- They are harmless, because the functions meant for the owner alone run with their caller's rights.
 CREATE VIEW epoch_guard.excess_privileges AS
     SELECT o.target, a.privilege_type AS privilege,
         CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
@@ -107,7 +107,8 @@ BEGIN
 END $$;
 
 -- Refuses changes to the guard's tables by any role but their owner, even by a member of
--- pg_write_all_data. Only a table's owner has TRUNCATE WITH GRANT OPTION.
+-- pg_write_all_data. The owner is recognised by the privilege TRUNCATE WITH GRANT OPTION, which no
+-- other role has.
 CREATE FUNCTION epoch_guard.require_owner() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT pg_catalog.has_table_privilege(TG_RELID, 'TRUNCATE WITH GRANT OPTION') THEN

@@ -92,8 +92,8 @@ BEGIN
         SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgparentid = 0
             AND tgfoid = 'epoch_guard.refuse_change'::regproc
-        -- Drop epoch_protect_update last, once the table is locked. refuse_change() also locks the
-        -- table before that trigger, so the two cannot deadlock.
+        -- Drop the trigger epoch_protect_update last, when the table is already locked. refuse_change()
+        -- also locks the table first and that trigger second, so it cannot deadlock with this function.
         ORDER BY tgname
     LOOP
         EXECUTE command;
@@ -151,14 +151,14 @@ BEGIN
     END IF;
 END $$;
 
--- The statement trigger of a protected table. It refuses TRUNCATE, and any write after the row triggers
--- are gone. Dropping a column of the template drops the row triggers, but not this trigger, which names
--- no column.
+-- The statement trigger of a protected table. It refuses TRUNCATE. It also refuses every write if the
+-- table has lost its row triggers. That happens when a column of the template is dropped. This trigger
+-- survives then, because it names no column.
 --
 -- pg_get_object_address() fails if the row trigger is gone, even if the transaction's snapshot still
--- shows it. It also fails for a writer that reaches the table through a view, without USAGE on the
--- table's schema, so check_statement() decides. Every name is schema-qualified, because no search_path
--- is set.
+-- shows it. But it also fails for a writer that reaches the table through a view and lacks USAGE on the
+-- table's schema. So after a failure, check_statement() decides whether to refuse the write. Every name
+-- is schema-qualified, because no search_path is set.
 CREATE FUNCTION epoch_guard.refuse_change() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF TG_OP OPERATOR(pg_catalog.=) 'TRUNCATE' OR (pg_catalog.pg_get_object_address('trigger',
@@ -194,9 +194,9 @@ BEGIN
         'have the table''s owner call protect() with a new template, or unprotect()');
 END $$;
 
--- The insert trigger of each protected table. A restore changes a trigger's oid, and DISABLE or ENABLE
--- changes its xmin. The lookup uses pg_depend, because pg_trigger has no index on the function. tgtype
--- 5 means AFTER INSERT FOR EACH ROW.
+-- The insert trigger of each protected table. The view shows the trigger's oid, which changes when a
+-- dump is restored, and its xmin, which changes with DISABLE or ENABLE. The lookup uses pg_depend,
+-- because pg_trigger has no index on the function. tgtype 5 means AFTER INSERT FOR EACH ROW.
 CREATE VIEW epoch_guard.insert_triggers AS
     SELECT t.tgrelid AS target, t.oid AS trigger, t.xmin AS written_by
     FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_trigger t ON t.oid = d.objid

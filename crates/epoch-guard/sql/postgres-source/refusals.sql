@@ -30,8 +30,9 @@ CREATE FUNCTION epoch_guard.reject(
     SELECT epoch_guard.refuse('CERTIFICATE_INVALID', check_name, message, next_step, facts)
 $$;
 
--- Raises CERTIFICATE_INVALID if `holds` is false or NULL. Even a passing call costs a query and builds
--- its message, so the checks that run for each new certificate use IF and reject() instead.
+-- Raises CERTIFICATE_INVALID if `holds` is false or NULL. Each call of this function costs a query and
+-- builds the message, even if `holds` is true. So the checks that run for each new certificate use IF
+-- and reject() instead.
 CREATE FUNCTION epoch_guard.demand(
     holds boolean, check_name text, message text,
     next_step text DEFAULT 'pass it on exactly as the cluster issued it', facts jsonb DEFAULT '{}'

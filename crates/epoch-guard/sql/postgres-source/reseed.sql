@@ -11,8 +11,8 @@ CREATE TABLE epoch_guard.reseeded (
     epoch bigint NOT NULL
 );
 
--- The last reseed's index in the cluster's log, and the cutoff up to which it makes challenges
--- unnecessary.
+-- The last reseed's index in the cluster's log, and the cutoff at the time of that reseed. The grants
+-- that the reseed listed need not answer a challenge until there is a later cutoff.
 CREATE TABLE epoch_guard.last_reseed (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
     log_index bigint,
@@ -64,8 +64,8 @@ RETURNS void LANGUAGE sql AS $$
     SELECT epoch_guard.reseed(incarnation, epoch, grants, NULL)
 $$;
 
--- Whether a grant had ended at the last reseed. A guard that was never reseeded skips the query in
--- is_below_floor().
+-- Whether a grant had already ended at the time of the last reseed. If the guard was never reseeded,
+-- this returns false without running the query in is_below_floor().
 CREATE FUNCTION epoch_guard.had_ended(fence jsonb, config epoch_guard.config) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -78,10 +78,11 @@ CREATE FUNCTION epoch_guard.is_below_floor(fence jsonb, config epoch_guard.confi
 LANGUAGE sql STABLE AS $$
     SELECT (epoch_guard.as_uuid(fence -> 'incarnation') = config.floor_incarnation AND CASE
         WHEN log_index IS NULL THEN epoch < config.floor_epoch
-        -- Both the epoch and the log index are needed. While the cluster's time is ahead of its clocks,
-        -- that time stands still, and only the log orders grants of different scopes. After a rollback
-        -- of all disks, the log index goes back, and only the time orders them. The one-minute margin
-        -- is safe, because no scope changes hands so often that its epoch gets a minute ahead.
+        -- Both the epoch and the log index are needed. While the cluster's time is ahead of the nodes'
+        -- clocks, that time stands still, and only the log index shows the order of grants in different
+        -- scopes. After a rollback of all disks, the log index goes back, and only the time in the
+        -- epochs shows that order. The one-minute margin is safe, because no scope changes hands so
+        -- often that its epoch gets a minute ahead.
         ELSE epoch < config.floor_epoch - 1024 OR epoch < config.floor_epoch + 60 * 1024000
             AND epoch_guard.as_integer(fence -> 'index') <= log_index
     END AND NOT EXISTS (

@@ -29,12 +29,12 @@ BEGIN
         RETURN;
     END IF;
     patience := coalesce((SELECT p.patience FROM epoch_guard.patience p WHERE p.single), '3 seconds');
-    -- Shorten the wait to half of the caller's own time-outs. Otherwise they could cancel every try
-    -- before a stalled holder is ended.
+    -- Wait for at most half of the caller's lock_timeout and statement_timeout. Otherwise those
+    -- time-outs could cancel every try before a stalled holder's transaction is ended.
     wait := least(patience, nullif(lock_timeout::interval, '0') / 2,
         nullif(current_setting('statement_timeout')::interval, '0') / 2);
-    -- Wait in two parts, a short one first. Most waits end in it, and so avoid the costly read of
-    -- pg_locks.
+    -- Wait in two parts: first a short one, then the rest. Most waits end during the short part, which
+    -- avoids the costly read of pg_locks.
     FOREACH share IN ARRAY ARRAY[0.1, 0.9] LOOP
         BEGIN
             PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000 * share)::text, true);
@@ -51,7 +51,8 @@ BEGIN
                 WHERE stalled IS NULL OR it = ANY (stalled));
         END;
     END LOOP;
-    -- After a shortened wait, end nobody until `patience` has passed since the successor's grant.
+    -- If the caller's time-outs have shortened the wait, end no transaction until the successor's grant
+    -- is at least as old as the setting `patience`.
     IF NOT may_end OR wait < patience
         AND to_timestamp(first.epoch / 1024000.0) + patience > clock_timestamp() THEN
         stalled := '{}';
@@ -170,9 +171,9 @@ BEGIN
     RETURN pg_try_advisory_xact_lock_shared(mark);
 END $$;
 
--- A cheaper announce() for a transaction that has written nothing yet; otherwise it returns false. Such
--- a transaction needs no count of its marks: this is its first admission, because each admission writes
--- or locks a row.
+-- A cheaper form of announce() for a transaction that has written nothing yet. In any other
+-- transaction, it returns false. Each admission writes or locks a row, so this must be the
+-- transaction's first admission, and there is no need to count the transaction's marks.
 CREATE FUNCTION epoch_guard.announce_first(mark bigint) RETURNS boolean LANGUAGE sql AS $$
     SELECT CASE WHEN pg_catalog.pg_current_xact_id_if_assigned() IS NULL
         THEN pg_catalog.pg_try_advisory_xact_lock_shared(mark) ELSE false END

@@ -80,8 +80,9 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT format('writes do not keep up with deleting expired rows from: %s', string_agg(target, ', ')),
         'as the guard''s owner, repeat SELECT epoch_guard.sweep() until it is false'
     FROM epoch_guard.swept_tables t LEFT JOIN epoch_guard.sweep_pass p USING (target), epoch_guard.migration m
-    -- Skip a table that has had no pass yet, because its rule was only just set. `intent` needs no
-    -- rule. 86400000 ms is a day.
+    -- Skip a table that the sweep has not visited yet, because the rule for deleting its rows was only
+    -- just set. The table `intent` is never skipped, because it is swept without a rule. 86400000 ms is
+    -- a day.
     WHERE m.version = 17 AND (p.began_ms IS NOT NULL OR target = 'intent')
         AND greatest(p.began_ms, epoch_guard.to_ms(m.applied_at))
             < epoch_guard.agreed_now_ms() - greatest(t.age_ms, 86400000)

@@ -17,8 +17,8 @@ CREATE TABLE epoch_guard.sweep_pass (
     next_page bigint
 );
 
--- When sweep() must run next, at most a minute ahead. Between passes, reading this sequence is a
--- write's only cost.
+-- The time at which sweep() must run next, which is at most a minute ahead. While no pass is under way,
+-- the only work that the sweep adds to a write is to read this sequence.
 CREATE SEQUENCE epoch_guard.next_sweep_ms MINVALUE 0;
 
 -- This table is always empty. A row is inserted and deleted again only to queue the deferred trigger.
@@ -31,8 +31,8 @@ CREATE FUNCTION epoch_guard.is_sweep_due() RETURNS boolean LANGUAGE sql AS $$
         <@ '[1, 60001]'::int8range) IS NOT TRUE
 $$;
 
--- Schedules a batch for this transaction's commit. Every 16 requests add another batch, so that the
--- sweep keeps up with bulk writers.
+-- Schedules a batch for this transaction's commit. One more batch is scheduled for every 16 calls in
+-- the same transaction, so that the sweep keeps up with bulk writers.
 CREATE FUNCTION epoch_guard.request_sweep() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     -- The setting that counts this transaction's requests. Each guard in the database has its own.
@@ -60,8 +60,9 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 
 -- The deferred trigger that runs a batch. It first queues itself again, to run after the writer's own
--- deferred triggers, which may wait for locks. PREPARE TRANSACTION and SET CONSTRAINTS fire it too. It
--- sweeps nothing then, because its locks would stay held.
+-- deferred triggers, which may wait for locks. PREPARE TRANSACTION and SET CONSTRAINTS also fire this
+-- trigger. In those cases it sweeps nothing, because the transaction would go on holding the batch's
+-- locks.
 CREATE FUNCTION epoch_guard.sweep_at_commit() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
@@ -77,7 +78,7 @@ BEGIN
     RETURN NULL;
 EXCEPTION
     WHEN serialization_failure OR deadlock_detected OR lock_not_available OR read_only_sql_transaction THEN
-        -- A later write repeats the batch.
+        -- Give up on this batch. A later write will sweep the same rows.
         RETURN NULL;
     WHEN OTHERS THEN
         RAISE WARNING 'epochd guard: cannot delete expired rows: %', SQLERRM
@@ -157,9 +158,10 @@ BEGIN
     RETURN CASE WHEN pass.next_page IS NULL THEN pass.began_ms + period_ms ELSE 0 END;
 END $$;
 
--- Returns a table's row of `sweep_pass`, by updating it. Above READ COMMITTED, the update fails if the
--- snapshot is older than the last batch or reschedule_sweep(). So no batch applies outdated rules, and
--- no two SERIALIZABLE batches conflict.
+-- Updates a table's row of `sweep_pass` without changing its values, and returns the row. At isolation
+-- levels above READ COMMITTED, the update fails if the transaction's snapshot is older than the last
+-- batch, or than the last call of reschedule_sweep(). So no batch applies outdated rules, and no two
+-- SERIALIZABLE batches conflict.
 CREATE FUNCTION epoch_guard.claim_pass(target text) RETURNS epoch_guard.sweep_pass LANGUAGE sql AS $$
     INSERT INTO epoch_guard.sweep_pass AS p VALUES ($1)
     ON CONFLICT (target) DO UPDATE SET next_page = p.next_page RETURNING p.*

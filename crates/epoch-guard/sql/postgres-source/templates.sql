@@ -96,8 +96,8 @@ BEGIN
     RETURN format('epoch_guard.scope_part(%s, %L, %L)', term, separator, a.name);
 END $$;
 
--- Returns `value`, and refuses it if it runs into the separator that follows it in the template.
--- Otherwise the rows (a, b/c) and (a/b, c) would share a scope.
+-- Returns `value`. Refuses the value if it contains or overlaps the separator that follows it in the
+-- template. Otherwise the rows (a, b/c) and (a/b, c) would share a scope.
 CREATE FUNCTION epoch_guard.scope_part(value text, separator text, column_name text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -219,9 +219,9 @@ $$;
 
 -- Whether a client should call import_bundles() before it presents this certificate.
 --
--- A client written for step 6 cannot answer a challenge, but it fetches a fresh certificate whenever
--- this function returns true. So the function also returns true if the cutoff is in the past, and a
--- certificate issued now would pass.
+-- A client written for version 6 of the guard's schema cannot answer a challenge, but it fetches a
+-- fresh certificate whenever this function returns true. So the function also returns true if the
+-- cutoff is in the past, and a certificate issued now would pass.
 CREATE FUNCTION epoch_guard.needs_bundles(certificate text) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -238,7 +238,8 @@ BEGIN
     END IF;
     SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
     cutoff := epoch_guard.cutoff(config);
-    -- Skip a cutoff in the future, and one older than a day, which every certificate in use postdates.
+    -- Ignore a cutoff that is in the future. Also ignore a cutoff that is more than a day old, because
+    -- every certificate in use was issued after it.
     IF cutoff NOT BETWEEN now - 86400000 AND now THEN
         RETURN false;
     END IF;

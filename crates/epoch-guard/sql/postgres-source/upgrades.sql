@@ -15,9 +15,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- Waits for transactions that may predate step 17; the first forget() calls it. A transaction runs its
--- cached functions until it takes a new lock. So a transaction that was open during step 17 may ignore
--- floors, and must end before any fence is deleted.
+-- Waits for the transactions that may have begun before the upgrade to schema version 17, which added
+-- the floors. The first call of forget() runs this. A transaction keeps using the old, cached functions
+-- until it takes a new lock. So a transaction that was open during that upgrade may ignore the floors,
+-- and must end before any fence is deleted.
 CREATE FUNCTION epoch_guard.await_older_transactions() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     older text[];
@@ -36,8 +37,8 @@ BEGIN
                 -- Ignore the locks of VACUUM.
                 AND mode <> 'ShareUpdateExclusiveLock'
             GROUP BY virtualtransaction, pid
-            -- Only the functions of step 17 and later use next_sweep_ms, so a lock on it marks a newer
-            -- transaction.
+            -- Only the functions of schema version 17 and later use the sequence next_sweep_ms. So a
+            -- transaction that has a lock on that sequence already runs the new functions.
             HAVING bool_or(relation IN ('epoch_guard.fence'::regclass, 'epoch_guard.config'::regclass))
                 AND NOT bool_or(relation = 'epoch_guard.next_sweep_ms'::regclass)
         ) transactions;
@@ -81,7 +82,7 @@ BEGIN
     RETURN is_done;
 END $$;
 
--- The tables whose triggers are still those of step 6, without their partitions.
+-- The protected tables that still have the triggers of schema version 6. Partitions are not listed.
 CREATE VIEW epoch_guard.outdated_tables AS
     WITH outdated AS MATERIALIZED (
         SELECT p.name, p.template FROM epoch_guard.protected_tables p
@@ -115,21 +116,23 @@ EXCEPTION WHEN lock_not_available THEN
     RETURN false;
 END $$;
 
--- The form of require_admission() that triggers created by step 6 call.
+-- The old signature of require_admission(). Triggers that were created under schema version 6 still
+-- call it.
 CREATE FUNCTION epoch_guard.require_admission(scope text, new_scope text) RETURNS boolean
 LANGUAGE sql AS $$
     SELECT epoch_guard.require_admission('', scope, new_scope, 0)
 $$;
 
--- The check by which the guard of step 6 detected lost fences. Step 8 calls it once. cutoffs.sql has
--- the current check.
+-- The check with which schema version 6 detected lost fences. The upgrade to version 8 calls it once.
+-- cutoffs.sql has the current check.
 CREATE FUNCTION epoch_guard.is_seeded(database_id bigint, timeline text, trust_failover boolean)
 RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT database_id = epoch_guard.database_id()
         AND (trust_failover OR timeline = epoch_guard.timeline())
 $$;
 
--- The remaining objects serve only a call that is in flight while step 18 is installed.
+-- The objects below are needed only by a call that is already running during the upgrade to schema
+-- version 18.
 CREATE TABLE epoch_guard.multiples (public_key bytea PRIMARY KEY, points epoch_guard.point[]);
 ALTER TABLE epoch_guard.multiples ALTER points SET STORAGE EXTERNAL;
 

@@ -3,8 +3,9 @@
 -- Invariant: `migration` lists the installed steps without a gap. Clients rely on it to refuse a
 -- guard that lacks what they need, or that has changed in a way that they do not know.
 
--- The installed steps. Each step inserts its row first, so a second installer waits for the first. A
--- client refuses a schema that has a breaking step that the client does not know.
+-- The installed steps (schema migrations). Each step inserts its row before it does anything else, so a
+-- concurrent installer waits for that step. A client refuses the schema if it finds an unknown step
+-- that is marked as breaking.
 CREATE TABLE epoch_guard.migration (
     version integer PRIMARY KEY,
     breaking boolean NOT NULL,

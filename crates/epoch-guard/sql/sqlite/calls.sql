@@ -1,8 +1,9 @@
--- The per-scope tables of the gateway's ledger. A file that forgets scopes has these tables even
--- without a ledger, so that its triggers see the calls of a gateway that is added later.
+-- The per-scope tables of the gateway's ledger. A file that has a rule for deleting unused scopes
+-- gets these tables even if it has no ledger. That way, the triggers that delete scopes will see
+-- the calls of a gateway that is added later.
 
--- Open calls, and calls that were resolved after a doubt. A call is deleted when the gateway that
--- began it finishes it.
+-- The open calls, and the calls that were in doubt and have been resolved. If the gateway that
+-- began a call also finishes it, the call's row is deleted.
 CREATE TABLE IF NOT EXISTS epoch_call (
     id TEXT NOT NULL PRIMARY KEY,
     scope TEXT NOT NULL,
@@ -14,8 +15,8 @@ CREATE TABLE IF NOT EXISTS epoch_call (
     summary TEXT NOT NULL,
     check_request TEXT,
     begun_at_ms INTEGER NOT NULL,
-    -- When the call starts to count as in doubt. Its gateway keeps postponing this while the call
-    -- is in flight.
+    -- The time from which the call counts as in doubt. While the call is in flight, its gateway
+    -- keeps postponing this time.
     doubt_at_ms INTEGER NOT NULL,
     cause TEXT,
     resolved TEXT CHECK (resolved IN ('done', 'not_done')),
@@ -30,7 +31,8 @@ WHERE resolved IS NOT NULL;
 -- The order of a scope's calls, for deciding whether a call with a guessed intent id is a retry.
 CREATE TABLE IF NOT EXISTS epoch_call_order (
     scope TEXT NOT NULL PRIMARY KEY,
-    -- The stem of the last call that was sent or replayed, or NULL if its intent was not guessed.
+    -- The stem (the part that all occurrences share) of the intent id of the last call that was
+    -- sent or replayed. NULL if that id was not guessed from the request.
     last_stem TEXT,
     -- The epoch of the last grant that has sent a call, and the scope's revision before that
     -- grant's first call.
@@ -40,8 +42,9 @@ CREATE TABLE IF NOT EXISTS epoch_call_order (
     earlier_writer INTEGER NOT NULL DEFAULT 0
 ) STRICT, WITHOUT ROWID;
 
--- One row for each guessed intent. `epoch` is the last grant that has used the intent, and `first` and
--- `latest` are the range of occurrences that this grant got.
+-- One row for each guessed intent, which is an intent whose id is derived from the request. Its
+-- uses are numbered, and are called occurrences. `epoch` is the last grant that has used the
+-- intent. That grant got the occurrences from `first` to `latest`.
 CREATE TABLE IF NOT EXISTS epoch_guess (
     scope TEXT NOT NULL,
     stem TEXT NOT NULL,
@@ -55,10 +58,12 @@ CREATE TABLE IF NOT EXISTS epoch_guess (
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS epoch_guess_by_revision ON epoch_guess (scope, revision);
 
--- Deletes old guesses when an intent is deleted. A guess must stay for as long as any intent that was
--- derived from it, and such an intent can have a later revision than the guess. So the trigger keeps the
--- guesses of the last 10,000 revisions, which allows for overlapping calls. It also reads epoch_call, to
--- keep the guess of a call that was in doubt for longer.
+-- Deletes old rows of epoch_guess when an intent is deleted. Such a row must stay for as long as
+-- any intent that was derived from it, and that intent can have a later revision than the row. So
+-- the trigger keeps the rows of the last 10,000 revisions, which allows for overlapping calls. A
+-- call in doubt can stay open for longer than that, so the trigger deletes nothing while the scope
+-- has an open call. It also keeps the rows if a call that was resolved later was open when the
+-- deleted intent was recorded, unless the scope has no intents left.
 CREATE TRIGGER IF NOT EXISTS epoch_guess_expires AFTER DELETE ON epoch_intent
 WHEN EXISTS (SELECT 1 FROM epoch_guess WHERE scope = OLD.scope)
     AND NOT EXISTS (SELECT 1 FROM epoch_call WHERE scope = OLD.scope AND resolved IS NULL)

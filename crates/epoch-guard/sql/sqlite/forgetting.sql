@@ -1,5 +1,5 @@
--- Deletes ("forgets") unused scopes. A file gets calls.sql and then this script with its first
--- rule.
+-- Deletes ("forgets") unused scopes. When the first rule for forgetting is set in a file, calls.sql
+-- and then this script are run on that file.
 --
 -- Invariant: the statement that deletes a fence raises its prefix's floor to that fence's epoch,
 -- and no fence is created at or below a floor. So a late write is refused even if clocks are wrong.
@@ -10,8 +10,9 @@ CREATE TABLE epoch_use (
     scope TEXT NOT NULL PRIMARY KEY,
     -- The longest prefix of the scope that has a rule.
     prefix TEXT NOT NULL,
-    -- A use of the scope sets this to NULL, and the next sweep fills in its own time. A trigger
-    -- cannot get the time from a writer that predates this script.
+    -- Each use of the scope sets this column to NULL, and the next sweep fills in the time of that
+    -- sweep. The time of the use itself is unknown, because a writer that predates this script does
+    -- not pass it to the triggers.
     used_at_ms INTEGER
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX epoch_use_by_age ON epoch_use (prefix, used_at_ms);
@@ -98,8 +99,8 @@ CREATE TRIGGER epoch_call_closed AFTER DELETE ON epoch_call BEGIN
     UPDATE epoch_use SET used_at_ms = NULL WHERE scope = OLD.scope AND used_at_ms IS NOT NULL;
 END;
 
--- Reassigns scopes when a rule begins or ends. A scope that had no rule has no known last use, so
--- it counts as used now.
+-- When a rule is added or removed, assigns each affected scope to the longest prefix that has a
+-- rule. A scope that had no rule has no known last use, so it counts as used now.
 CREATE TRIGGER epoch_rule_changed AFTER UPDATE OF after_ms ON epoch_prefix
 WHEN (OLD.after_ms IS NULL) <> (NEW.after_ms IS NULL)
 BEGIN

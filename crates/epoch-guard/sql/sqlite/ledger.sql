@@ -33,7 +33,7 @@ CREATE TABLE IF NOT EXISTS epoch_failure (
     round INTEGER NOT NULL,
     -- The error to replay to an equal call, or NULL if an equal call may be sent again.
     outcome BLOB,
-    -- The scope's revision at the last failure after which the upstream may have acted.
+    -- The scope's revision at the time of the last failed call that may have had an effect.
     acted_revision INTEGER,
     failed_at_ms INTEGER NOT NULL,
     is_reopened INTEGER NOT NULL,
@@ -44,8 +44,8 @@ CREATE TABLE IF NOT EXISTS epoch_failure (
 CREATE INDEX IF NOT EXISTS epoch_failure_by_revision ON epoch_failure (scope, acted_revision);
 CREATE INDEX IF NOT EXISTS epoch_failure_by_age ON epoch_failure (failed_at_ms);
 
--- Ties a guessed intent id to the request headers of its first call. A row stays while its latest
--- call is open, or that call's intent is stored.
+-- Records the request headers with which a guessed intent id was first used. A row is kept while
+-- the latest call with that id is open, or while the intent of that call is stored.
 CREATE TABLE IF NOT EXISTS epoch_guessed_headers (
     scope TEXT NOT NULL,
     intent TEXT NOT NULL,

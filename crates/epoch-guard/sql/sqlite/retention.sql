@@ -33,9 +33,9 @@ CREATE INDEX epoch_intent_by_age ON epoch_intent (recorded_at_ms);
 -- The batch of expired intents that one sweep deletes. A write adds at most one intent, so a
 -- backlog shrinks.
 --
--- Each batch, here and in forgetting.sql, is a view that names its index, and is changed row by
--- row. With `WHERE ... IN`, an ANALYZE of a nearly empty file would make SQLite scan the whole
--- table from then on.
+-- Each batch, here and in forgetting.sql, is a view with an INDEXED BY clause, and its rows are
+-- changed one by one. A statement with `WHERE ... IN` is avoided, because SQLite would scan the
+-- whole table for it once ANALYZE had run on a nearly empty file.
 CREATE VIEW epoch_expired AS
 SELECT rowid AS place FROM epoch_intent INDEXED BY epoch_intent_by_age
 WHERE recorded_at_ms <= (SELECT swept_at_ms - intent_age_ms FROM epoch_retention)
@@ -49,9 +49,10 @@ CREATE TRIGGER epoch_sweep_intents AFTER UPDATE OF swept_at_ms ON epoch_retentio
     UPDATE epoch_retention SET agreed_ms = min(swept_at_ms, newest_epoch >> 10);
 END;
 
--- Protects live intents from programs that predate this script, which delete intents by their own
--- age limit, and beyond 10,000 in a scope. An error would fail their write, so the row is skipped
--- instead. Those programs never update swept_at_ms, so SQLite's own clock counts too.
+-- Protects live intents from programs that predate this script. Those programs delete intents that
+-- exceed their own age limit, and keep at most 10,000 intents in a scope. An error would fail their
+-- write, so this trigger silently skips the deletion instead. Those programs never update
+-- swept_at_ms, so the trigger also reads SQLite's own clock to see whether an intent has expired.
 CREATE TRIGGER epoch_intent_stays BEFORE DELETE ON epoch_intent
 WHEN OLD.recorded_at_ms > (
     SELECT max(swept_at_ms, strftime('%s', 'now') * 1000) - intent_age_ms FROM epoch_retention

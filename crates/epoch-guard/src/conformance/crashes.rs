@@ -1,5 +1,5 @@
-//! A sender that dies between any two steps leaves its request applied either completely or not at
-//! all.
+//! Cases in which the sender of a request crashes between two steps. The request must then have
+//! taken effect either completely or not at all.
 
 use epoch_core::Reason;
 

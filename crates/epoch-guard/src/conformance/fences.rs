@@ -8,7 +8,7 @@ use super::resource::{Answer, Change, Failure, State};
 
 const DAY_S: u64 = 86_400;
 
-/// No invalid certificate writes, raises the fence or gets a stored outcome.
+/// A request with an invalid certificate must not write, raise the fence, or get a stored outcome.
 pub(super) fn invalid_certificates(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let (scope, old, _) = suite.old_and_new()?;
     suite.append(&old, "first", 1)?;
@@ -105,8 +105,8 @@ pub(super) fn both_arrival_orders(suite: &mut SuiteRun<'_>) -> Result<String, Fa
     let (scope, old, new) = suite.old_and_new()?;
     suite.append(&new, "new", 1)?;
     suite.expect("the late write", &old.append("late"), &superseded(false))?;
-    // Catches a guard that caches verified certificates, and compares epochs only for those not
-    // cached.
+    // This catches a faulty guard that skips the comparison of epochs for a certificate that it has
+    // already verified and cached.
     let issuer = &suite.issuer;
     let fence = suite.issuer.fence(42, Some("worker-42"))?;
     let renewed = issuer.sign(&issuer.claims(&scope, fence, issuer.now_s + 1)?)?;
@@ -137,7 +137,8 @@ pub(super) fn barrier(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-/// One epoch admits one grant, under any number of certificates.
+/// If two grants have the same epoch, only the first is admitted. That grant may present any number
+/// of different certificates.
 pub(super) fn forked_epoch(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let scope = suite.scope()?;
     let issuer = &suite.issuer;
@@ -192,7 +193,8 @@ pub(super) fn deleted_rows(suite: &mut SuiteRun<'_>) -> Result<String, Failure> 
     Ok(String::new())
 }
 
-/// Nothing that the resource lists as a way around the guard changes data or fence.
+/// The resource tries each method that it knows for bypassing the guard. None of them may change
+/// the data or the fence.
 pub(super) fn ways_around(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let (scope, old, new) = suite.old_and_new()?;
     let (_, _, other) = suite.old_and_new()?;

@@ -120,7 +120,8 @@ impl<'a> StepSchedule<'a> {
     }
 }
 
-/// One request's thread. When the schedule is gone, sending and receiving fail, and nothing pauses.
+/// Runs one request on this thread. Once the schedule is dropped, both channels are closed, and the
+/// request continues without pauses.
 fn run_request(
     resource: &dyn Resource,
     request: &Request,

@@ -124,7 +124,8 @@ impl DecisionVector {
     }
 }
 
-/// Reads `incarnation/epoch/holder`, with an optional `+part` that differs.
+/// Parses a grant written as `incarnation/epoch/holder`. An optional suffix such as `+term` names a
+/// field in which this grant differs from the grant without the suffix.
 fn grant(issuer: &SuiteIssuer, text: &str) -> Result<Fence, Failure> {
     let (text, differs) = text.split_once('+').unwrap_or((text, ""));
     let [incarnation, epoch, holder] = text.split('/').collect::<Vec<_>>()[..] else {

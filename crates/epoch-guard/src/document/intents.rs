@@ -14,7 +14,8 @@ use super::{
     Retention,
 };
 
-/// When the latest intents took effect, in seconds since 1970, by their revisions.
+/// Maps the revision of each of the latest intents to the time at which that intent took effect, in
+/// seconds since 1970.
 ///
 /// Format 3 has no field for these dates, so a guard stores them beside the document's JSON. An
 /// intent without a date is live, and is dated when the document's next version is stored.
@@ -29,9 +30,9 @@ pub(super) struct IntentClock {
 }
 
 impl IntentClock {
-    /// To expire intents, the writer's clock is clamped to the certificate's signed validity, so
-    /// that a fast clock cannot erase intents. A new intent's date may lie beyond that validity,
-    /// for example after a long upload.
+    /// When deciding which intents have expired, the writer's time is clamped to the period in
+    /// which the certificate is valid. So a clock that runs fast cannot erase intents. A new
+    /// intent's date may lie beyond that validity, for example after a long upload.
     pub(super) fn new(
         certificate: &Certificate,
         retention: &Retention,
@@ -74,7 +75,7 @@ struct OlderIntent(
     u64,
 );
 
-/// The live intents that later ones have displaced.
+/// The intents that have not expired, but no longer fit into the list of latest intents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct OlderIntents(Vec<OlderIntent>);
@@ -186,8 +187,8 @@ impl FenceDocument {
         serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
     }
 
-    /// The record of an intent that took effect, even if it has expired. It has no outcome but its
-    /// revision.
+    /// The record of an intent that took effect, even if it has expired. The record has the write's
+    /// revision, but no stored outcome.
     #[must_use]
     pub fn recorded(&self, id: &IntentId) -> Option<IntentRecord> {
         self.recorded_since(id, 0)
@@ -218,8 +219,9 @@ impl FenceDocument {
         })
     }
 
-    /// The document without the latest write's intent, if it had one and the fence is this grant's.
-    /// This is for a resource that stored the document and dropped the write.
+    /// Returns a copy of the document without the intent of the latest write. Use this if a
+    /// resource has stored the document, but dropped the write itself. Returns `None` if that write
+    /// had no intent, or if the fence does not belong to this certificate's grant.
     #[must_use]
     pub fn retracted(&self, certificate: &Certificate) -> Option<Self> {
         self.latest_intent().filter(|_| self.is_at(certificate))?;

@@ -146,8 +146,8 @@ impl Prune {
             Some(_) if trimmed.intent_count() > 0 => KeptFor::LiveIntents,
             Some(_) => return Some(PruneVerdict::Forget),
         };
-        // Storing a document counts as a use. So do not trim a scope that is only waiting to be
-        // pruned: that would postpone its removal.
+        // Storing a document counts as a use of its scope. So do not remove expired intents from a
+        // scope that a later prune can remove entirely, because that would postpone the removal.
         let stays = matches!(cause, KeptFor::IntentsOnly | KeptFor::Objects);
         let shrinks = stays && trimmed.intent_count() < state.intent_count();
         Some(PruneVerdict::Keep(
@@ -156,7 +156,8 @@ impl Prune {
         ))
     }
 
-    /// Makes the floor cover the `highest` of the candidates that are to be forgotten.
+    /// Raises the floor to at least `highest`, the greatest height among the candidates that are to
+    /// be forgotten.
     pub fn raise_floor(&self, retention: &mut Retention, highest: FenceHeight) {
         retention.raise_floor(self.cluster, &self.prefix, highest, &self.held);
     }

@@ -14,8 +14,9 @@ use super::{Denied, FORMAT_WITH_OLDER_INTENTS, known_format};
 
 const DAY_S: u64 = 86_400;
 const INTENT_AGE_S_DEFAULT: u64 = 7 * DAY_S;
-/// The most held scopes that a floor exempts, because each scope's first write reads that list. The
-/// holders of further scopes may have to acquire again.
+/// The limit on a floor's list of scopes that are exempt because they are held. The list must stay
+/// short, because each scope's first write reads it. The holder of a scope that does not fit into
+/// the list may have to acquire again.
 const SPARED_MAX: usize = 10_000;
 
 /// The key by which the fences of one cluster are ordered.
@@ -147,7 +148,8 @@ impl Retention {
         }
     }
 
-    /// Raises the floor of all scopes under `prefix` but the `held` ones, which must not be pruned.
+    /// Raises the floor for the scopes under `prefix`. The scopes in `held` keep their old floor,
+    /// and the caller must not prune them.
     pub(super) fn raise_floor(
         &mut self,
         cluster: ClusterId,

@@ -180,7 +180,7 @@ impl FoundSources {
             }
         }
         if self.sources.len() == count_before {
-            // An empty folder may be a volume that is not mounted.
+            // Refuse an empty folder, because it may be a volume that is not mounted.
             return Err(refused(root, "has no files; check the path"));
         }
         Ok(())

@@ -60,8 +60,8 @@ pub(super) struct Bucket {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) prefix: Path,
     pub(super) name: String,
-    /// Whether `store` sends through our [transport](super::transport). If not, the probe's racing
-    /// writes can only start together.
+    /// Whether `store` sends through our [transport](super::transport). If not, the probe cannot
+    /// stall a write, and can only start its two racing writes at the same time.
     pub(super) can_stall: bool,
     /// Whether to strip the quotes from ETags, as found by the probe. Ceph returns an ETag in
     /// quotes, but matches it only without them.

@@ -28,8 +28,8 @@ use crate::document::{
     Accepted, Action, FenceDocument, NOTICE_TRY, Retention, Transition, backoff, stored_name,
 };
 
-/// How many ids of recent writes a pointer keeps, so that a writer whose answer was lost can find
-/// its own.
+/// How many ids of recent writes a pointer keeps. If the store's answer to a write is lost, the
+/// writer looks for its id in this list to learn whether the write took effect.
 const WRITES_KEPT: usize = 256;
 /// The most tries that a write may lose to other writers. Each lost try means that another writer
 /// made progress.
@@ -38,9 +38,10 @@ const TRIES_MAX: u64 = 500;
 const FAILURES_MAX: u32 = 5;
 /// How many objects are transferred, marked or removed at once.
 pub(super) const PARALLEL_REQUESTS: usize = 16;
-/// For this long, a retry reuses the markers of earlier tries. Otherwise a write that marks
-/// thousands of contents between each read and its swap would lose every race. The readers' grace
-/// period ends up to this much earlier.
+/// A write stores a marker for each content that it replaces. For this long, a retry reuses the
+/// markers of earlier tries. Otherwise each try might store thousands of markers between reading
+/// the pointer and replacing it, and would lose every race. In return, the grace period for readers
+/// of those contents can end up to this much earlier.
 const MARKERS_FRESH: Duration = Duration::from_secs(60);
 /// Room in a pointer for intents and the fence, so that a barrier or a delete always fits.
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -89,8 +90,8 @@ impl ReadPointer {
         Ok(Self { stored, listing })
     }
 
-    /// Makes sure that the scope has a pointer, with unique bytes that cannot reappear after a
-    /// prune.
+    /// Stores a placeholder if the scope has no pointer. Each placeholder has unique bytes, so the
+    /// same pointer cannot reappear after a prune.
     pub(super) async fn create_if_missing(
         mut self,
         store: &dyn Store,
@@ -158,7 +159,8 @@ impl ReadPointer {
             .map(drop)
     }
 
-    /// The pointer's bytes, and the contents that it stops naming. Only a write has an id and an edit.
+    /// Builds the next pointer. Returns its bytes, and the contents that it no longer refers to.
+    /// `write` has the id and the edit of a write, and is `None` if only the fence changes.
     fn next_pointer(
         &self,
         state: &FenceDocument,
@@ -216,7 +218,8 @@ pub(super) fn now_s() -> Option<u64> {
     UNIX_EPOCH.elapsed().ok().map(|since| since.as_secs())
 }
 
-/// Repeats a request once. After this process was paused, its time-out says nothing about the store.
+/// Sends a request, and retries it once after a transient error. The first try may have timed out
+/// only because this process was paused.
 pub(super) async fn twice<T, F>(request: impl Fn() -> F) -> ObjectResult<T>
 where
     F: Future<Output = ObjectResult<T>>,
@@ -319,8 +322,9 @@ impl Commit<'_> {
                         Ok(_) => return Err(unknown(&"the store keeps refusing the pointer")),
                     }
                 } else {
-                    // Read the retention again only now that the earlier request cannot land. Until
-                    // then it could land regardless of a new floor.
+                    // The pointer has changed, so the earlier request can no longer take effect.
+                    // Only now is it safe to read the retention again: a new floor would not have
+                    // stopped that request.
                     let reading = self.retention(&read);
                     retention = reading.await.map_err(|error| unknown(&error))?;
                 }
@@ -411,7 +415,8 @@ impl Commit<'_> {
         marked.since.get_or_insert_with(Instant::now);
     }
 
-    /// Removes the uploads of a write that can no longer land, unless it landed long ago.
+    /// Removes the uploads of a write that can no longer take effect. Uploads that the pointer
+    /// refers to are kept, because they show that the write did take effect long ago.
     async fn discard_upload(&self, read: &ReadPointer) {
         let Edit::Put(uploaded, ..) = self.edit else {
             return;

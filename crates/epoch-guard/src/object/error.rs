@@ -10,8 +10,9 @@ use crate::document::Denied;
 
 pub(super) type ObjectResult<T> = Result<T, ObjectError>;
 
-/// The advice at the end of an [`ObjectError::Store`] message if, and only if, the caller lacks a
-/// permission. A separate variant would be missed by callers that match on `Store`.
+/// The advice that ends the message of an [`ObjectError::Store`] exactly when the caller lacks a
+/// permission. This case has no variant of its own, because callers that match on `Store` would
+/// miss such a variant.
 pub(super) const ALLOW_IN_BUCKET: &str =
     "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject";
 pub(super) const ALLOW_IN_FOLDER: &str = "check its permissions and how it is mounted";

@@ -161,8 +161,9 @@ impl Store for Folder {
         listing.await
     }
 
-    /// The draft of a removal is a link to the folder, and the file is removed through that link.
-    /// So a writer that deletes the draft stops a paused removal, just as it stops a paused rename.
+    /// Like a swap, a removal first creates a draft. Here the draft is a link to the folder, and
+    /// the file is removed through that link. So another writer can stop a paused removal by
+    /// deleting its draft, just as it stops a paused rename.
     async fn remove_if_unchanged(&self, path: &str, old: &Versioned) -> ObjectResult<bool> {
         let old = old.bytes.clone();
         let removing = self.spawn(path, move |root, path| {
@@ -191,8 +192,8 @@ impl Store for Folder {
     }
 }
 
-/// Removes a folder that has no files other than locks. Any writer may remove a lock, because the
-/// drafts keep a swap atomic.
+/// Removes a folder that has no files other than locks. Removing a lock file is safe: a swap stays
+/// atomic without it, because each writer first deletes the other writers' drafts.
 fn remove_if_empty(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -277,8 +278,8 @@ fn read(path: &Path) -> io::Result<Option<Bytes>> {
 }
 
 fn create(root: &Path, path: &Path) -> io::Result<File> {
-    // Retry once per ancestor, because a prune can remove each folder on the path once, while it is
-    // empty.
+    // A concurrent prune can remove each folder on the path while that folder is still empty, but
+    // only once. So allow one try for each of those folders.
     for _ in path.ancestors() {
         if let Some(file) = existing(create_with_folders(root, path))? {
             return Ok(file);

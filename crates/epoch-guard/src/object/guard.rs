@@ -162,9 +162,9 @@ impl ObjectGuard {
 
     /// Deletes objects in one write. The fence stays.
     ///
-    /// A missing key is no error, unless the caller evidently meant other keys
-    /// ([`ObjectError::Invalid`]): the key is a folder, a pattern with `*`, or a stored key with an
-    /// empty part, `.` or `..` added.
+    /// A missing key is no error, unless it looks like a mistake. The call fails with
+    /// [`ObjectError::Invalid`] if the missing key names a folder, is a pattern with `*`, or
+    /// differs from a stored key only by an empty part, `.` or `..`.
     pub async fn delete(&self, write: &Write<'_>, keys: &[Key]) -> Result<Accepted, ObjectError> {
         let names = keys.iter().map(Key::as_str).collect::<Vec<_>>().join("\n");
         let action = write.action(&format!("delete\n{names}"));
@@ -176,9 +176,9 @@ impl ObjectGuard {
     /// Deletes the object `NAME` and each object `NAME/PATH`, for all names in one write. An empty name means
     /// all objects. The fence stays.
     ///
-    /// A name without objects is no error, unless [`delete`](Self::delete) refuses it for its form
-    /// ([`ObjectError::Invalid`]). An intent's payload is the names, so a replay leaves
-    /// objects that were stored since.
+    /// A name that matches no object is no error, unless it looks like a mistake by the rules of
+    /// [`delete`](Self::delete) ([`ObjectError::Invalid`]). The intent's payload consists of the
+    /// names alone. So a replay does not delete objects that were stored after the first call.
     pub async fn delete_folders(
         &self,
         write: &Write<'_>,
@@ -319,8 +319,9 @@ impl ObjectGuard {
         }
     }
 
-    /// Removes contents that no pointer names or can still come to name, in one scope or in all.
-    /// Replaced and deleted ones stay for `grace`, for readers that have begun.
+    /// Removes the contents that no pointer refers to, and that no running write can still commit.
+    /// It sweeps one scope or all scopes. Contents that were replaced or deleted stay for `grace`,
+    /// so that running downloads can finish.
     pub async fn sweep(
         &self,
         scope: Option<&Scope>,
@@ -402,8 +403,9 @@ impl ObjectGuard {
         Ok((accepted, objects))
     }
 
-    /// Refuses a put that cannot be admitted. Returns false if its intent is recorded: then only the
-    /// digests are needed, to tell a replay from a reused id.
+    /// Refuses a put that cannot be admitted. Returns false if the put's intent is already
+    /// recorded. The caller then uploads nothing, and only computes the digests, which show whether
+    /// the put is a replay or reuses the intent id for other contents.
     async fn prepare(
         &self,
         write: &Write<'_>,

@@ -267,8 +267,10 @@ fn settings(options: Vec<(String, String)>) -> Result<BTreeMap<String, String>, 
     }
 }
 
-/// Without other credentials, the library asks EC2's metadata service. It reads no profiles, and does
-/// not know the variable that forbids this, so it could act under a role that the user did not mean.
+/// Fails if the S3 library would get its credentials from EC2's metadata service against the user's
+/// wishes. The library falls back to that service if it has no other credentials. It ignores AWS
+/// profiles and `AWS_EC2_METADATA_DISABLED`, so it could act under a role that the user did not
+/// intend.
 fn require_credentials(settings: &BTreeMap<String, String>) -> Result<(), LocationError> {
     let is_true = |name| {
         settings

@@ -17,7 +17,8 @@ use crate::document::{self, FenceDocument, stored_name};
 
 /// The pointer, within a scope's folder.
 pub(super) const POINTER: &str = "pointer.json";
-/// What programs of format 3 store in place of a [placeholder](Listing::placeholder).
+/// Older programs, which write format 3, store this text instead of a
+/// [placeholder](Listing::placeholder).
 const EMPTY_POINTER: &str = "{}";
 /// The scope's [notice](crate::document), as a pointer without objects.
 pub(super) const NOTICE: &str = "notice/fence.json";
@@ -158,8 +159,8 @@ pub(super) type Objects = BTreeMap<Key, StoredObject>;
 pub struct Listing {
     /// Fence and revision. One of them changes with each write, so no two pointers share an ETag.
     pub state: FenceDocument,
-    /// Random ids of the latest writes, the newest last. A writer whose answer was lost finds its own.
-    /// The [dates of intents](stamp) come before them.
+    /// Random ids of the latest writes, the newest last. A writer that got no answer from the store
+    /// looks for its id here. The list begins with the [dates of intents](stamp), encoded as UUIDs.
     pub(super) writes: Vec<Uuid>,
     /// The objects.
     pub objects: BTreeMap<Key, StoredObject>,
@@ -191,9 +192,10 @@ impl Listing {
         listing
     }
 
-    /// Makes the pointer for a scope that has contents but no fence, so that contents without a
-    /// pointer always mean a lost pointer. Each placeholder is unique, so a write that was decided
-    /// on one cannot land after a prune.
+    /// Makes a pointer without a fence, for a scope that needs to hold contents before it has one.
+    /// Thanks to this, a scope with contents but no pointer has always lost its pointer. Each
+    /// placeholder is unique, so a write that expects to replace a placeholder cannot succeed after
+    /// a prune.
     pub(super) fn placeholder(scope: &Scope, cluster: ClusterId) -> ObjectResult<Bytes> {
         let state = FenceDocument::placeholder(scope, cluster);
         Self::new(state, vec![Uuid::new_v4()], BTreeMap::new()).to_bytes()

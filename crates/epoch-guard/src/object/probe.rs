@@ -19,8 +19,8 @@ use super::store::{Store as _, Versioned};
 type StoreFault = &'static str;
 
 pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
-    // Probe on a copy, so that running writes keep their form of ETags until the other form has
-    // passed all checks.
+    // Probe with a copy of the bucket's settings. Running writes then keep sending ETags as before,
+    // quoted or unquoted, until the other form has passed all checks.
     let trial = Bucket {
         unquotes_etags: Arc::default(),
         ..bucket.clone()

@@ -108,8 +108,8 @@ async fn examine(
         return Ok(Examined::Outside);
     };
     let listing = Listing::parse(&folder, &pointer.bytes)?;
-    // List after reading the pointer, so that the listed date is not earlier than that of the
-    // pointer that was read.
+    // List the folder only after reading the pointer. The pointer's date in the listing then
+    // belongs to the version that was read, or to a later version.
     let mut files = store.list(&folder).await?.files;
     files.retain(|file| file.name == POINTER);
     let mut height = FenceHeight::from(&listing.state.fence());
@@ -178,9 +178,9 @@ async fn forget(
     let path = format!("{folder}/{POINTER}");
     let placeholder = || Listing::placeholder(&scope, prune.cluster);
     if !contents.is_empty() {
-        // Replace the pointer with a placeholder before removing the contents. While the fence
-        // exists, its holder could commit one of them. Without any pointer, they would make the
-        // scope look damaged.
+        // Replace the pointer with a placeholder before removing the contents. If the fence stayed,
+        // its holder could still commit one of the contents. If the pointer were removed instead,
+        // the remaining contents would make the scope look damaged.
         let bytes = placeholder()?;
         store.swap(&path, Some(&pointer), bytes.clone()).await?;
         match store.read(&path).await? {

@@ -17,8 +17,8 @@ use super::store::Versioned;
 /// condition, so the head start is as long as a whole write took.
 const HEAD_START_MIN: Duration = Duration::from_millis(25);
 const HEAD_START_MAX: Duration = Duration::from_secs(1);
-/// A store may lock the key while it reads a body. So the stall ends after this many further head
-/// starts, even if the rival has no answer yet.
+/// A store may lock the key while it reads a body. So the stalled write waits for the rival's
+/// answer only for a limited time: this factor times its head start.
 const RIVAL_PATIENCE: u32 = 4;
 /// The most rounds of a race that are run to get a result.
 const ROUNDS_MAX: u32 = 5;
@@ -60,7 +60,7 @@ where
             RaceOutcome::BothAccepted => return Ok(true),
             RaceOutcome::OneRefused => return Ok(false),
             RaceOutcome::Queued if was_queued => return Ok(false),
-            // One queued round may be only a slow moment.
+            // Run another round, because the store may only have been slow for a moment.
             RaceOutcome::Queued => was_queued = true,
             RaceOutcome::Disturbed(failure) => cause = failure,
         }

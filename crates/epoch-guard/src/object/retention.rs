@@ -8,8 +8,8 @@ use super::error::{ObjectError, ObjectResult};
 use super::store::{Store, Versioned};
 use crate::document::{self, Action, FenceDocument, Retention, backoff};
 
-/// The retention has a folder of its own, because a swap on a file system lists all names beside
-/// its file.
+/// The retention has a folder of its own, because replacing a file in a file-system store lists the
+/// file's whole folder.
 pub(super) const RETENTION_FOLDER: &str = "epoch-retention";
 const PATH: &str = "epoch-retention/retention.json";
 /// The most tries of an update. Few are needed, because only operators race here.

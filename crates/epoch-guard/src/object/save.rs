@@ -178,7 +178,7 @@ impl Staging {
                 Ok(old) if old.is_symlink() => "is a link",
                 Ok(old) if !old.is_dir() => "is a file, where the objects need a folder",
                 Ok(old) if old.dev() != device => "is on another file system",
-                // The check of the subfolder's files reports any other fault.
+                // Any other fault is reported when the files in this subfolder are checked.
                 Ok(_) | Err(_) => continue,
             };
             return Err(io::Error::other(format!(

@@ -44,7 +44,8 @@ impl Source {
     }
 }
 
-/// A regular file as it was found. It is open only while it is read, and must not change until then.
+/// A regular file, with the size and date that it had when it was found. The file is opened only
+/// when its content is needed, and must not have changed by then.
 #[derive(Debug)]
 pub(super) struct SourceFile {
     path: PathBuf,

@@ -96,8 +96,8 @@ async fn one_scope(
         };
         let is_dead = match markers.get(&data) {
             Some(marker) => once_named.contains(&marker.name) && age(marker) >= grace,
-            // The content has no marker, so its writer can still commit it while the fence admits
-            // its epoch.
+            // The content has no marker, so it may belong to a running write. Keep it for as long
+            // as the fence admits the epoch of its writer.
             None => {
                 age(file) >= grace
                     && (data.incarnation, data.epoch) < (fence.incarnation, fence.epoch)

@@ -37,8 +37,8 @@ const PASSING_CODES: [&str; 16] = [
 ];
 
 tokio::task_local! {
-    /// The ETag that this task's deletes must match. The library's delete takes no options. A prune's
-    /// probe shows that the condition arrives.
+    /// The ETag that this task's deletes must match. It is passed this way because the library's
+    /// delete takes no options. A prune's probe checks that the condition reaches the store.
     pub(super) static DELETE_IF_MATCH: http::HeaderValue;
 }
 

@@ -35,7 +35,8 @@ pub(super) fn folder_prefix(given: &str) -> String {
     }
 }
 
-/// Whether the text, as a path, stays below a folder, and is the only such text for its file.
+/// Whether `text` is a relative path with no empty part, no `.` and no `..`. Such a path cannot
+/// lead out of a folder, and no two such paths name the same file.
 pub(super) fn is_relative_path(text: &str) -> bool {
     text.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }

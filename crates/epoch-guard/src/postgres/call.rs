@@ -112,8 +112,8 @@ pub(super) async fn end<T, E: From<GuardError>>(
     result
 }
 
-/// Like [`end`]. If a success includes a transaction id, this commits only if that transaction is
-/// still the current one.
+/// Like [`end`]. If `result` is `Ok` and has a transaction id, this commits only if that
+/// transaction is still the current one.
 pub(super) async fn end_checked<T, E: From<GuardError>>(
     transaction: impl Transaction,
     result: Result<(T, Option<u64>), E>,

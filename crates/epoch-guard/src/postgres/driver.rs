@@ -14,7 +14,8 @@ pub enum Isolation {
     Serializable,
 }
 
-/// A connection that is in no transaction. Implement it to wrap a driver's, for tracing or a pool.
+/// A connection that is in no transaction. Implement this trait to wrap a driver's connection, for
+/// example for tracing or for a pool.
 pub trait Connection: Send + 'static {
     /// The driver's error. This error, or one of its sources, must be an error of `tokio-postgres`
     /// or `sqlx`: that is where the guard reads the SQLSTATE.

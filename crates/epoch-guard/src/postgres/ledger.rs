@@ -75,7 +75,8 @@ impl PostgresGuard {
     }
 
     /// Like [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry. Any
-    /// rule but the default needs step 16, and one with headers or failures needs step 19.
+    /// rule other than the default needs the guard's schema at version 16 or later. A rule that
+    /// sets `headers` or `replays_failures` needs version 19 or later.
     pub async fn begin_matching(
         &self,
         connection: &mut impl Connection,
@@ -90,7 +91,7 @@ impl PostgresGuard {
             FROM epoch_guard.begin_call($1, $2, $3::jsonb, $4) answer,
                 coalesce(answer -> 'begun', answer) begun"
             .to_owned();
-        // A guard at an earlier step would ignore the rule. Name a function that such a guard
+        // A guard with an older schema would ignore the rule. Name a function that such a guard
         // lacks, so that the statement fails instead.
         if matching.headers.is_some() || matching.replays_failures {
             select += " WHERE 'epoch_guard.fail_call'::regproc IS NOT NULL";
@@ -142,7 +143,8 @@ impl PostgresGuard {
         call.run::<IgnoredAny>(connection).await.map(drop)
     }
 
-    /// Whether the call may be sent again, within [`CALL_LEASE_MS`]. It needs step 16.
+    /// Returns whether the call may be sent again. If so, send it within [`CALL_LEASE_MS`]. This
+    /// method needs the guard's schema at version 16 or later.
     pub async fn resend_call(
         &self,
         connection: &mut impl Connection,
@@ -162,14 +164,16 @@ impl PostgresGuard {
         Ok(!call.run::<IgnoredAny>(connection).await?.is_empty())
     }
 
-    /// Commits a test write, which fails if recording a call would fail. It needs step 16.
+    /// Commits a test write, which fails if recording a call would fail. This method needs the
+    /// guard's schema at version 16 or later.
     pub async fn probe_ledger(&self, connection: &mut impl Connection) -> Result<(), GuardError> {
         let select = "SELECT FROM epoch_guard.probe_ledger()";
         let call = SqlCall::new(&self.schema, "probe the ledger", select);
         call.run::<IgnoredAny>(connection).await.map(drop)
     }
 
-    /// Stores an outcome. `None` if the call has ended before, or if a resolution finds it in flight.
+    /// Stores an outcome. Returns `None` if the call has already ended, or if `finish` tries to
+    /// resolve a doubt while the call is still in flight.
     pub async fn finish_call(
         &self,
         connection: &mut impl Connection,
@@ -230,7 +234,8 @@ impl PostgresGuard {
         call.run::<IgnoredAny>(connection).await.map(drop)
     }
 
-    /// Forgets how an intent has ended, and lists that among the resolved calls.
+    /// Forgets how an intent has ended, so that its next call is admitted. The reopening is
+    /// recorded in the list of resolved calls.
     pub async fn reopen_intent(
         &self,
         connection: &mut impl Connection,

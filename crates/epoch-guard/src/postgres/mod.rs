@@ -2,9 +2,9 @@
 //!
 //! [`PostgresGuard`] calls that SQL. With the feature `tokio-postgres` it takes a
 //! `tokio_postgres::Client`, and with `sqlx` a `sqlx::PgConnection` (from a pool:
-//! `&mut *pool.acquire().await?`). Each call runs in a transaction. It names a prepared statement
-//! only on a `sqlx` connection that has some already, so it also works through PgBouncer in
-//! transaction mode.
+//! `&mut *pool.acquire().await?`). Each call runs in a transaction. It uses named prepared
+//! statements only on a `sqlx` connection that already has such statements. So it also works
+//! through PgBouncer in transaction mode.
 
 mod batch;
 mod call;

@@ -94,8 +94,9 @@ impl Drop for Leave {
 }
 
 /// Refuses a call that would wait for its enclosing write. Call this before `transaction` locks the
-/// scope's fence. It sends a statement only inside a write of the same scope. A higher epoch
-/// passes, because the guard ends the outer transaction once its `patience` has run out.
+/// scope's fence. This function queries the database only if an enclosing write has the same scope.
+/// A call with a higher epoch is allowed, because the guard ends the outer transaction after the
+/// time in its setting `patience`.
 pub(super) async fn refuse_if_nested(
     schema: &Schema,
     transaction: &mut impl Transaction,

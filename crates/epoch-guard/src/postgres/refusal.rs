@@ -79,8 +79,8 @@ impl SqlRefusal {
         })
     }
 
-    /// Whether this refusal belongs in the table of refusals. One for a wrong call or setup does
-    /// not.
+    /// Whether this refusal belongs in the table of refusals. Refusals that are caused by an
+    /// invalid argument or an incomplete setup are not recorded.
     pub(super) fn is_recordable(&self) -> bool {
         !matches!(
             self.reason,

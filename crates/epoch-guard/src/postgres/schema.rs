@@ -16,9 +16,9 @@ pub const VERSION: i32 = 19;
 /// The step that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
-/// A statement of step 1, which fills two columns from functions that managed services refuse. Step
-/// 8 makes those columns needless, but step 1 has to succeed first. So step 1 is sent with this
-/// statement wrapped in an error handler.
+/// A statement from the first migration step. It fills two columns by calling functions that
+/// managed services forbid. From step 8 on, the guard works without those columns, but step 1 has
+/// to succeed first. So step 1 is sent with this statement wrapped in an error handler.
 const FIRST_CONFIG: &str = "INSERT INTO epoch_guard.config DEFAULT VALUES;";
 const FIRST_CONFIG_ANYWHERE: &str = "DO $$
 BEGIN

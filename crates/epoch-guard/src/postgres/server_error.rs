@@ -1,4 +1,4 @@
-//! Finds the server's error within that of either driver.
+//! Extracts the PostgreSQL server's error from an error of `sqlx` or `tokio-postgres`.
 
 use std::error::Error;
 

@@ -50,7 +50,8 @@ impl Transaction for sqlx::Transaction<'_, Postgres> {
         sql: &str,
         parameters: &[Option<&str>],
     ) -> Result<Vec<String>, sqlx::Error> {
-        // Named statements are known to work only if the application has some on this connection.
+        // Use a named statement only if this connection already has some, which shows that they
+        // work here.
         let is_named = sqlx::Connection::cached_statements_size(&**self) > 0;
         if !is_named && parameters.is_empty() {
             let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&mut **self);

@@ -20,7 +20,8 @@ pub(super) fn run<E: Error + 'static>(
     let _locked = LockedFile::of(transaction);
     protect::open(transaction, scope.as_str())?;
     // An error such as a full disk rolls the transaction back, and a closure that catches it can
-    // begin another. Only the guard's transaction has this savepoint.
+    // begin another. This savepoint reveals that case, because it exists only in the guard's own
+    // transaction.
     execute(transaction, step, "SAVEPOINT epoch_business", [])?;
     let outcome = business(transaction);
     if execute(transaction, step, "RELEASE epoch_business", []).is_ok() {
@@ -31,7 +32,8 @@ pub(super) fn run<E: Error + 'static>(
     if !transaction.is_autocommit() {
         execute(transaction, step, "ROLLBACK", [])?;
     }
-    // If the closure has committed the admission row, the protected tables are open to everyone.
+    // Delete the admission row in case the closure has committed it. Otherwise everyone could
+    // change the protected tables.
     match (outcome, protect::close(transaction)) {
         (Err(error), Ok(false) | Err(_)) => Err(WriteError::Business(error)),
         _ => Err(GuardError::TransactionEnded.into()),

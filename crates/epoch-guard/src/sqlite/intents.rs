@@ -60,8 +60,8 @@ pub(super) fn expire_excess(
     execute(connection, "expire old intents", sql::EXPIRE_EXCESS, params).map(drop)
 }
 
-/// Applies a guard's own, shorter lifetime to the write's scope. Other scopes may belong to writers
-/// that rely on the default.
+/// Expires intents early if this guard's lifetime for intents is shorter than the default. Only the
+/// write's scope is affected, because other scopes may belong to writers that rely on the default.
 pub(super) fn expire_early(
     connection: &Connection,
     write: &Write<'_>,

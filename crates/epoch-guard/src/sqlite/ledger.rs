@@ -35,8 +35,8 @@ const TABLES: &str = concat!(
 );
 /// A query that finds the newest table of [`TABLES`].
 const HAS_TABLES: &str = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_guessed_headers'";
-/// A batch runs one more sweep per this many requests. A sweep deletes four times as many intents
-/// and scopes, so a backlog shrinks even under full batches.
+/// A batch runs one extra sweep for every `ENTRIES_PER_SWEEP` requests. One sweep can delete four
+/// times that many intents and scopes, so a backlog shrinks even if every batch is full.
 const ENTRIES_PER_SWEEP: u64 = 16;
 /// The connection's settings. Without `fullfsync`, macOS leaves a commit in the drive's cache.
 /// Other systems ignore that setting.
@@ -84,7 +84,8 @@ impl SqliteLedger {
 
     /// Whether the file has a ledger's tables. It creates nothing.
     pub fn exists(path: &Path) -> Result<bool, GuardError> {
-        // SQLite would delete the write-ahead log of an empty file, which a rescue may need.
+        // Do not open an empty file. SQLite would delete its write-ahead log, which may be needed
+        // to recover the data.
         if !path.metadata().is_ok_and(|file| file.len() > 0) {
             return Ok(false);
         }

@@ -13,9 +13,10 @@ pub struct SqliteSettings {
     /// How long an intent is replayed, in milliseconds. A later retry counts as a new action.
     ///
     /// If this field has its default, the guard follows the file's lifetime, which
-    /// [`SqliteGuard::set_intent_age`](super::SqliteGuard::set_intent_age) sets. Another value
-    /// raises the file's lifetime if that is shorter, and never shortens it. While the file has the
-    /// default lifetime, a shorter value applies to the scopes that this guard writes.
+    /// [`SqliteGuard::set_intent_age`](super::SqliteGuard::set_intent_age) sets. If this field is
+    /// longer than the file's lifetime, the guard raises the file's lifetime to match. It never
+    /// shortens the file's lifetime. A shorter value applies only to the scopes that this guard
+    /// writes, and only while the file has the default lifetime.
     pub intent_age_ms_max: u64,
     /// Most intents kept per scope, at least 1. Beyond it, the oldest are deleted even within their
     /// lifetime, and their retries run again.

@@ -86,8 +86,9 @@ impl LedgerBatch<'_> {
             let blocked = self.blocked(entry, None, raised)?;
             return without_intent(blocked.unwrap_or(Begun::Barrier { raised, revision }));
         };
-        // Refuse a superseded grant at once. The ledger knows only the current grant's occurrences,
-        // so it cannot tell another grant whether its call took effect.
+        // If the intent id is guessed, refuse a superseded grant without looking the intent up. The
+        // ledger tracks the occurrences of such an intent only for the current grant, so it cannot
+        // tell an older grant whether its call took effect.
         if matching.is_guessed
             && let Advance::Refuse(refusal) = &advance
         {
@@ -208,8 +209,9 @@ impl LedgerBatch<'_> {
     ///   intent id, the same request in flight counts too, because proxies and SDKs retry unasked.
     /// - `has_revision`: the entry expects a revision, which any open call may still raise.
     ///
-    /// Other calls of one grant run side by side. Another request under the id of a call in flight
-    /// is no repeat, so it waits: if that call fails, the id is free again.
+    /// Other calls of one grant run side by side. If a call in flight has the same intent id but a
+    /// different request, the entry is not a repeat, and waits. The id becomes free again if the
+    /// call in flight fails.
     fn blocked(
         &self,
         entry: &Entry,

@@ -66,7 +66,8 @@ impl LedgerBatch<'_> {
         self.record_failure(key.0, key.1, done.payload, outcome)
     }
 
-    /// Forgets how an intent has ended, and lists that among the resolved calls.
+    /// Forgets how an intent has ended, so that its next call is admitted. The reopening is
+    /// recorded in the list of resolved calls.
     pub fn reopen(&self, reopen: &Reopen) -> Result<Reopened, GuardError> {
         let db = &self.transaction;
         let key = (reopen.scope.as_str(), reopen.intent.as_str());
@@ -80,8 +81,9 @@ impl LedgerBatch<'_> {
             WHERE scope = ?1 AND intent = ?2 AND outcome IS NOT NULL
                 AND failed_at_ms > ?3 - (SELECT intent_age_ms FROM main.epoch_retention)";
         let failed = query_row(db, STEP, sql, (key.0, key.1, self.now_ms), |row| row.get(0))?;
-        // Also look for a resolved call: an upstream may have stored the answer that caused the
-        // doubt under the call's key.
+        // Also look for a call whose doubt was resolved. The upstream may have stored its unclear
+        // answer under that call's idempotency key, and would repeat the answer until the intent is
+        // reopened.
         let sql = "SELECT payload FROM main.epoch_call WHERE scope = ? AND intent = ?";
         let resolved = query_row(db, STEP, sql, key, |row| row.get(0))?;
         let (state, payload) = match (done, failed.or(resolved)) {
@@ -135,9 +137,9 @@ impl LedgerBatch<'_> {
             .collect()
     }
 
-    /// The answer to a failed call with the same request, if that may have acted. It is empty
-    /// unless the call had the same addressee too. `digests` holds the request's own digest and its
-    /// stored digest.
+    /// Returns the stored answer of a failed call that had the same request and may have had an
+    /// effect. If that call had another addressee, the returned answer is empty. `digests` holds
+    /// the request's own digest and its stored digest.
     pub(super) fn failure(
         &self,
         scope: &Scope,
@@ -161,8 +163,8 @@ impl LedgerBatch<'_> {
         query_row(&self.transaction, STEP, sql, params, |row| row.get(0))
     }
 
-    /// What has become of an intent's earlier calls. Expired failures count too, because only the sweep
-    /// knows that no call needs them.
+    /// What has become of an intent's earlier calls. An expired failure counts until the sweep
+    /// deletes it, because only the sweep checks whether a call still depends on it.
     pub fn past(
         &self,
         scope: &str,

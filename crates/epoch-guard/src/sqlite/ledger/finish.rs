@@ -27,11 +27,12 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, "renew the call", sql, params).map(drop)
     }
 
-    /// Whether the call may be sent again, within [`CALL_LEASE_MS`].
+    /// Returns whether the call may be sent again. If so, send it within [`CALL_LEASE_MS`].
     pub fn resend(&self, resend: &Resend) -> Result<bool, GuardError> {
-        // With `:id = :new`, the owner asks: the lease is renewed, unless it has reported a doubt.
-        // Otherwise it is a takeover, which needs a call in doubt with the same intent id, and puts
-        // it in flight again under the new id.
+        // If `:id = :new`, the request comes from the call's owner. The call's lease is then
+        // renewed, unless the owner has reported the call as in doubt. Otherwise it is a takeover,
+        // which needs a call in doubt with the same intent id, and puts it in flight again under
+        // the new id.
         let sql = "UPDATE main.epoch_call SET id = :new, cause = iif(:id = :new, cause, NULL),
                 doubt_at_ms = iif(:id = :new AND cause IS NOT NULL, doubt_at_ms, :now + :lease)
             WHERE id = :id AND resolved IS NULL AND payload = :payload AND check_request = :check
@@ -50,14 +51,16 @@ impl LedgerBatch<'_> {
         Ok(execute(&self.transaction, "resend the call", sql, params)? > 0)
     }
 
-    /// Stores an outcome. `None` if the call has ended before, or if a resolution finds it in flight.
+    /// Stores an outcome. Returns `None` if the call has already ended, or if `finish` tries to
+    /// resolve a doubt while the call is still in flight.
     pub fn finish(&self, finish: &Finish) -> Result<Option<Finished>, GuardError> {
         let db = &self.transaction;
         let id = &finish.call.to_string();
         let now_ms = self.now_ms;
         let is_done = matches!(finish.outcome, Outcome::Done(_));
         // A resolution applies only to a call in doubt. The owner's report applies to any open
-        // call. Its "done" also corrects a resolution of "not done", so that retries are replayed.
+        // call. If the owner reports "done" for a call that was resolved as "not done", the report
+        // corrects that resolution, so that retries are replayed.
         let sql = "SELECT scope, revision, resolved IS NOT NULL
             FROM main.epoch_call JOIN main.epoch_fence USING (scope) WHERE id = ?1 AND CASE
                 WHEN ?2 THEN resolved IS NULL AND (cause IS NOT NULL OR doubt_at_ms <= ?3)
@@ -72,9 +75,10 @@ impl LedgerBatch<'_> {
             let scope = Scope::parse(&scope).map_err(corrupt)?;
             let fits = outcome.len() <= OUTCOME_BYTES_MAX;
             revision += 1;
-            // On a conflict, an intent from before the call must have expired, or the call would
-            // have been a replay. An intent from after the call belongs to a retry that followed a
-            // wrong "not done".
+            // The intent may already have a row. If that row is older than the call, it is
+            // replaced: it must have expired, or the call would have been a replay. A newer row is
+            // kept unless it has expired. It comes from a retry that was sent after this call was
+            // wrongly resolved as "not done".
             let sql = "INSERT INTO main.epoch_intent
                     (scope, intent, payload, outcome, revision, epoch, recorded_at_ms)
                 SELECT scope, intent, payload, ?2, ?3, epoch, ?4 FROM main.epoch_call
@@ -87,8 +91,9 @@ impl LedgerBatch<'_> {
             execute(db, FINISH_STEP, sql, params)?;
             fence::set_revision(db, &scope, revision)?;
         }
-        // A doubt keeps the call's row open, and a resolution keeps it as a record for operators. A
-        // call that its owner has closed needs no row.
+        // If the outcome is in doubt, the call stays open. If a doubt was resolved, the call's row
+        // stays as a record for operators. If the owner finishes a call that nobody has resolved,
+        // the row is deleted.
         if let Outcome::InDoubt(cause) = &finish.outcome {
             let sql = "UPDATE main.epoch_call SET cause = ?2, doubt_at_ms = ?3 WHERE id = ?1";
             execute(db, FINISH_STEP, sql, (id, cause, now_ms))?;

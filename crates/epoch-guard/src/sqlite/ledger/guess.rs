@@ -93,8 +93,9 @@ impl LedgerBatch<'_> {
             intents::read(db, &entry.scope, id, self.now_ms).map(|record| record.is_some())
         };
 
-        // The candidates are the occurrences from `number` to `last`. The call is the first of them
-        // that is not done, and is sent. If all are done, it is the last, and is replayed.
+        // The candidates are the occurrences from `number` to `last`. If one of them is not done,
+        // the call gets the first such occurrence, and is sent. If all are done, the call gets the
+        // last one, and is replayed.
         let (mut number, last) = if last_user == epoch && (is_last_call || is_retry) {
             // The call is a retry of the latest occurrence.
             (latest, latest)
@@ -103,7 +104,8 @@ impl LedgerBatch<'_> {
             // or that of a grant that never used the intent.
             (latest, u64::MAX)
         } else if last_user == epoch {
-            // The grant is still following its predecessor, even if `latest` has just expired.
+            // This grant is still repeating its predecessor's calls. That is so even if the
+            // occurrence `latest` has just expired.
             let next = latest + 1;
             (
                 if is_done(&id_of(next)?)? {
@@ -114,7 +116,8 @@ impl LedgerBatch<'_> {
                 next,
             )
         } else {
-            // A successor's first use: it starts where its predecessor did.
+            // A successor uses the intent for the first time, and gets its predecessor's first
+            // occurrence.
             (first, first)
         };
         loop {

@@ -2,9 +2,9 @@
 //!
 //! **Invariant:** two calls with different [headers](Matching::headers) never share an intent.
 //!
-//! The id itself cannot cover the headers, because stored intents and older gateways have ids
-//! without them. So the id belongs to the first headers that it is used with, and calls with other
-//! headers get a *variant* of the id.
+//! The headers cannot be hashed into the id itself, because the ids of stored intents, and those
+//! that older gateways send, were computed without headers. So the id belongs to the first headers
+//! that it is used with, and calls with other headers get a *variant* of the id.
 
 use epoch_core::{IntentId, Scope};
 

@@ -104,8 +104,8 @@ impl Jobs {
         self.db.numbers(&format!("SELECT count(*) FROM {table}"))[0]
     }
 
-    /// Runs 40 jobs in each of ten periods. Returns the tables that have a fifth more rows after
-    /// the last period than after the second.
+    /// Runs 40 jobs in each of ten periods. Returns the tables that grew by more than 20 % between
+    /// the end of the second period and the end of the last.
     pub(super) fn growing_tables(&mut self, mut job: impl FnMut(&mut Self, &str)) -> Vec<String> {
         let mut sizes = Vec::new();
         for period in 0..10 {
