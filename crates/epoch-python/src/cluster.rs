@@ -78,9 +78,9 @@ impl SharedNativeClient {
         Ok(json!({"bundles": bundles, "statements": statements}).to_string())
     }
 
-    /// Builds the verifier for a chain. Without a pin, the cluster that issued the certificate is
-    /// trusted for its keys as well. Any audience is accepted, because a SQLite file has no name to
-    /// compare it with.
+    /// Builds the verifier for a chain. Without a pin, the verifier trusts whichever keys the
+    /// cluster has served. Any audience is accepted, because a SQLite file has no name to compare
+    /// it with.
     fn verifier_of(
         &self,
         chain: &[SignedBundle],
@@ -95,12 +95,13 @@ impl SharedNativeClient {
         let mut trust = Trust::new(self.pin.clone().unwrap_or_else(own_pin));
         let now_ms = epoch_clock::unix_ms();
         for statement in statements {
-            // Ignore errors: a statement that has expired, or is meant for the cluster, allows
-            // nothing.
+            // Skip a statement that is refused. One that has expired, or that concerns only the
+            // cluster, has no bearing on which certificates are valid.
             drop(trust.adopt_statement(statement, now_ms));
         }
-        // Use a pinned verifier if there is a statement, because only that kind applies a statement
-        // until it expires.
+        // If a statement of the root key is in force, use a pinned verifier even without a pin.
+        // Only a pinned verifier applies the statement, and stops doing so when the statement
+        // expires.
         let verifier = if self.pin.is_some() || trust.max_future_ms(now_ms).is_some() {
             trust.adopt(chain)?;
             Verifier::pinned(trust)

@@ -35,8 +35,8 @@ pub(crate) struct LeaseRequest {
 }
 
 /// A lease's three tickets. They are answered in this order: the scope is granted or refused, the
-/// grant ends, the session is closed. The last answer has text only if the open's outcome is
-/// unknown, in which case its cleanup may still be running.
+/// grant ends, the session is closed. The answer to the last ticket is empty, unless it is unknown
+/// whether the session was opened. In that case, the cleanup of the session may still be running.
 #[derive(Debug, Clone, Copy, FromPyObject)]
 pub(crate) struct Tickets(Ticket, Ticket, Ticket);
 
@@ -71,7 +71,8 @@ impl NativeLease {
         Ok(())
     }
 
-    /// Raises if the grant is lost. It reads the clock, so it is right at once after a SIGSTOP.
+    /// Raises if the grant is lost. Each call reads the clock, so it detects an expiry immediately
+    /// after the process resumes from a SIGSTOP.
     fn check(&self) -> Result<(), ErrorDetail> {
         let grant = self.grant()?;
         grant

@@ -46,8 +46,8 @@ impl NativeStore {
         ))))
     }
 
-    /// Stores the one key in `keys` if there is a `size_hint`, which may be 0. Otherwise deletes
-    /// the keys.
+    /// If `size_hint` is given, even as 0, this stores an object under the only key in `keys`.
+    /// Otherwise it deletes the objects with those keys.
     fn write(
         &self,
         certificate: &NativeCertificate,

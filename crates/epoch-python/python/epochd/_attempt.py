@@ -91,7 +91,10 @@ class Attempt:
         self._held.discard(abandon)
 
     def begin_grant(self, cluster: Cluster) -> None:
-        """Raises if the attempt was replaced or has ended. Otherwise adds `cluster` for `ask`."""
+        """Adds `cluster` to the clusters that `ask` will query.
+
+        Raises instead if the attempt was replaced or has ended.
+        """
         if self.replaced_by is not None:
             raise self.replacement(None)
         if self._has_ended or self._is_abandoned:
@@ -142,8 +145,8 @@ class Attempt:
         try:
             yield replies
         finally:
-            # This also runs after a cancellation, so that an unanswered query counts as a doubt and
-            # not as "not replaced".
+            # This also runs after a cancellation. A query that got no answer must set `doubt`, and
+            # must not be taken to mean that the attempt was not replaced.
             doubt = None
             for reply in replies:
                 if error := (reply.exception() if reply.done() else self._unanswered()):
@@ -222,7 +225,9 @@ def attempt(task: str, attempt: int | str) -> AttemptBlock:
 
 
 def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt | None:
-    """Chooses a new grant's attempt: its own, else the context's, else the client's.
+    """Chooses the attempt that a new grant belongs to.
+
+    The grant's own options come first, then the attempt in the context, then the client's default.
 
     If the choice names an attempt that runs in this process, the grant joins that attempt, even
     from a thread that did not inherit the context.
@@ -235,7 +240,8 @@ def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt 
         if not ambient._has_ended:
             return ambient
         # Only a Temporal activity that completes asynchronously may take grants after its function
-        # has returned. Any other ended attempt is returned, so that `begin_grant` raises.
+        # has returned. In all other cases, keep the attempt that has ended, so that its
+        # `begin_grant` raises an error.
         if ambient._is_abandoned:
             given = ambient
     return _running.get(given.key, given)

@@ -90,8 +90,8 @@ def has_started() -> bool:
 def can_wait() -> bool:
     """Whether the caller may block on a reply.
 
-    The garbage collector can end a block in the results thread, in gevent's hub, or at the
-    interpreter's shutdown. A wait there would never get its reply.
+    The garbage collector can run the exit code of a `with` block in the results thread, in gevent's
+    hub, or during the interpreter's shutdown. In those places, a wait for a reply would never end.
     """
     return not (sys.is_finalizing() or is_in_hub() or os_thread_id() == _thread.get("id"))
 

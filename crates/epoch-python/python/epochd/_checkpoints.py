@@ -116,11 +116,11 @@ def _grant_if_held(scope: str | None = None) -> Grant | None:
 
 
 def keeps_context(method: Method) -> Method:
-    """Binds a method to the context in which it is looked up, if a grant is held there.
+    """Makes a method run in the context in which it was looked up, if that context has a grant.
 
-    A blocking graph calls `put_writes` for parallel nodes from callbacks of futures, which lack the
-    caller's context and thus its grant. But the graph looks `put_writes` up once, in the caller's
-    context, when the run begins.
+    When a synchronous graph runs nodes in parallel, it calls `put_writes` from the callbacks of
+    futures. Those callbacks do not have the caller's context, so they cannot find its grant. But
+    the graph looks `put_writes` up once, in the caller's context, when the run begins.
     """
 
     def bind(saver: object) -> Callable[..., Any]:

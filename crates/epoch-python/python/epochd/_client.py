@@ -218,7 +218,12 @@ def _default_client() -> Client:
 
 
 def ambient_client() -> Client:
-    """Returns the enclosing `with` block's client, else the only open one, else a default one."""
+    """Returns the client to use if the caller has named none.
+
+    That is the client of the enclosing `with` block. Outside such a block, it is the open client,
+    or a client with default settings if none is open. If several are open, this raises
+    `UsageError`.
+    """
     if _entered.get():
         return _entered.get()[-1]
     clients = list(_connected)

@@ -135,7 +135,8 @@ class CallInFlight(Refused):
 class CallInDoubt(Error):
     """The outcome of this call, or of an earlier one that blocks it, is unknown.
 
-    The call may have taken effect, so do not repeat it under another intent or past the gateway.
+    The call may have taken effect, so do not repeat it under another intent id, and do not bypass
+    the gateway to repeat it.
     """
 
     @property

@@ -1,9 +1,9 @@
 """Bounds a wait in PostgreSQL for a fence that another transaction of the same grant has locked.
 
-That transaction may in turn be waiting for the caller in the application, for example for a
-thread's result. PostgreSQL sees no deadlock then, and keepalives hold the scope forever. The only
-sign is that the transaction stays idle. The wait itself remains a lock wait in the server, which
-serves waiters in order and detects real deadlocks.
+The code that runs that transaction may in turn be waiting for the caller, for example for the
+result of the caller's thread. PostgreSQL cannot see such a deadlock, and keepalives would hold the
+scope forever. The only sign of the deadlock is that the transaction stays idle. The wait itself
+remains a lock wait in the server, which serves waiters in order and detects real deadlocks.
 """
 
 from __future__ import annotations
@@ -67,8 +67,8 @@ async def _try_lock(
     try:
         row = await lock()
     except Exception as error:
-        # A cancelled query has the same SQLSTATE as a time-out, so the elapsed time decides. The 1
-        # % margin allows for drift of the server's clock.
+        # A cancelled query has the same SQLSTATE as a time-out, so use the elapsed time to tell
+        # them apart. The margin of 1 % allows for drift of the server's clock.
         if diagnose(error)[0] != _QUERY_CANCELED or time.monotonic() - started < 0.99 * seconds:
             raise
         row = None

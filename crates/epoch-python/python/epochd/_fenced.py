@@ -122,7 +122,8 @@ def _check(template: Template, function: Callable[..., Any], signature: inspect.
 def _finished(function: Callable[..., Any], result: Any) -> Any:
     """Returns `result`, unless it is a generator that would run after the grant has ended.
 
-    If `function` wraps a generator, only the result shows whether the wrapper has consumed it.
+    If `function` is a wrapper around a generator function, it may consume the generator or return
+    it. Only `result` shows which it did.
     """
     if _is_generator(inspect.unwrap(function)):
         is_pending = isinstance(result, (Iterator, AsyncIterator, *_MANAGERS))

@@ -101,7 +101,7 @@ class Guard(ABC):
 
     @contextmanager
     def _explaining_disconnect(self) -> Iterator[None]:
-        """Raises a lost connection as `GrantLost` if the grant is lost too.
+        """Turns the error of a lost connection into `GrantLost`, if the grant is lost too.
 
         A successor terminates a stalled holder's connection, and the holder must not retry.
         """
@@ -165,8 +165,8 @@ class Guard(ABC):
     async def _commit_barrier(self) -> bool:
         async with self.driver.transaction(), self._all_or_nothing(None):
             has_risen = await self._advance()
-            # Reload before the commit. Afterwards, the queries would begin a transaction that the
-            # application does not expect.
+            # Reload the ORM's objects before the commit. After the commit, the queries for that
+            # would begin a transaction that the application does not expect.
             await self.driver.reload()
             return has_risen
 
@@ -181,7 +181,11 @@ class Guard(ABC):
             return await self._advance()
 
     async def _take_over(self, next_step: str) -> AbstractAsyncContextManager[object]:
-        """Returns a block that will end the open transaction. Raises unless a read began it."""
+        """Returns a context manager that commits or rolls back the open transaction.
+
+        Raises `UsageError` unless the driver began that transaction implicitly, and it has only
+        read so far.
+        """
         if not await self.driver.is_implicit() or await self._has_written():
             raise UsageError(
                 "the connection is in a transaction already, which you or another task began, or "
@@ -266,8 +270,8 @@ class Guard(ABC):
                 except Exception as failure:
                     log.warning("the refusal was not recorded: %s", failure)
                     await self._roll_back()
-            # Arm the failing commit first, so that a rollback to one of the savepoints cannot undo
-            # it.
+            # Set up the failure of the commit before creating the savepoints. Otherwise a rollback
+            # to one of them would undo that setup.
             await self._fail_at_commit()
             for name in savepoints:
                 await self.driver.run(f"SAVEPOINT {name}")

@@ -168,9 +168,9 @@ class PostgresGuard(Guard):
     async def _present(self, name: str, arguments: str, **values: Any) -> Row:
         """Calls the guard's function `name` (admit or advance) with the certificate.
 
-        This usually takes one round trip. It takes two for the client's first call on a connection
-        or engine, and for the grant's first call on each further one. A key import, a challenge or
-        a wait for the fence takes more.
+        This usually takes one round trip. It takes two if the client has not used this connection
+        or engine before, or if the grant has so far been used only on other connections or engines.
+        A key import, a challenge or a wait for the fence takes more.
         """
         route = await self.driver.route()
         self._set = self._found = None
@@ -235,8 +235,8 @@ class PostgresGuard(Guard):
     ) -> Row:
         """Calls the guard's function, after importing keys or answering a challenge if needed.
 
-        A refusal would abort the application's transaction. So while a remedy is left, the function
-        runs only if the guard knows the certificate's key and has no challenge for it.
+        A refusal would abort the application's transaction. So as long as `_remedy` may still help,
+        the function runs only if the guard knows the certificate's key and has no challenge for it.
         """
         schema = self.lease.cluster.schema
         challenge = f"{schema}.{_CHALLENGE}" if installed.challenge else "NULL"
@@ -313,8 +313,8 @@ class PostgresGuard(Guard):
     async def _set_certificate(self) -> tuple[_Installed, TransactionIdentity]:
         """Stores the certificate. Returns the guard's optional functions and the transaction."""
         connection = await self.driver.interpolator()
-        # In an aborted transaction this statement fails too, and the server logs its text. So the
-        # certificate is left out.
+        # Leave the certificate out if the transaction is aborted. The statement will then fail, and
+        # the server will log its text.
         fails = connection is not None and connection.info.transaction_status == TRANSACTION_FAILED
         schema = self.lease.cluster.schema
         values = {
@@ -336,7 +336,11 @@ class PostgresGuard(Guard):
         return self._found
 
     def _explained(self, error: Error) -> Error:
-        """Replaces a refusal for an unanswered challenge by the reason that it has no answer."""
+        """Returns the error to raise for a refusal.
+
+        If the guard refused because its challenge was not answered, the returned error says why
+        there was no answer.
+        """
         if isinstance(error, GrantLost) or not error.detail.get("challenge"):
             return error
         if self._unanswered is not None and not self._unanswered.retryable:

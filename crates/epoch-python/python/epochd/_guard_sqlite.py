@@ -16,7 +16,8 @@ from ._write import Admission, Write
 
 SQL = _native.SQLITE_STATEMENTS
 
-# A write that changes nothing takes the write lock, also in a transaction that began without it.
+# This UPDATE changes no row. It only takes the write lock, which works even in a transaction that
+# began without that lock.
 _LOCK = "UPDATE main.epoch_meta SET version = version WHERE 0"
 _IS_OPEN = "SELECT 1 FROM main.epoch_admission"
 _HAS_PROTECTED_TABLE = r"""SELECT 1 FROM main.sqlite_schema

@@ -48,7 +48,8 @@ class Sending:
     begun_at: int
     #: If this try is a retry, the time at which the first try was found unanswered.
     unanswered_at: int | None = None
-    #: If this try has borrowed an earlier call's id: which replays are results of that call.
+    #: If this try reuses an earlier call's id, a replay may be that call's result and not this
+    #: call's. This field says which replays to treat that way.
     foreign: Literal["none", "errors", "all"] = "none"
 
     def owns_replay(self, *, is_error: bool) -> bool:
@@ -77,7 +78,8 @@ class Guesses:
     def begin(self, server: str, digest: str | None) -> Sending:
         """Starts a try, and picks its id.
 
-        The id does not depend on `server`, because workers have no common name for a server.
+        The id does not depend on `server`, because different workers may know the same server by
+        different names.
         """
         now = next(self._ticks)
         call = None if digest is None else (server, digest)
@@ -103,7 +105,8 @@ class Guesses:
     def end(self, sending: Sending, outcome: Outcome) -> None:
         """Records a try's outcome.
 
-        A call that starts an MCP task can end twice; the last counts.
+        For a call that starts an MCP task, this method can be called twice. The second outcome then
+        counts.
         """
         is_retry = sending.unanswered_at is not None
         if outcome in ("written", "failed", "error", "delegated") or (
@@ -115,7 +118,8 @@ class Guesses:
             return
         is_all_foreign = sending.foreign == "all"
         if outcome == "unanswered":
-            # This try may have stored an error, so a replayed error may now be its own result.
+            # The gateway may have stored an error for this try. So an error that is replayed later
+            # may belong to this call, and not to an earlier call with the same id.
             since = sending.unanswered_at if is_retry else next(self._ticks)
             left = replace(
                 sending, unanswered_at=since, foreign="all" if is_all_foreign else "none"
@@ -130,8 +134,8 @@ class Guesses:
             # This outcome does not show whether the earlier try with the same id used it up.
             left = sending
         else:
-            # Free the id of a call that had no effect, because the job's next attempt may not make
-            # this call.
+            # The call had no effect, so free its id for the next equal call. The job's next attempt
+            # may not make this call, and its ids would otherwise differ from this attempt's.
             self._taken.pop(sending.intent, None)
             return
         if self._task_prefix is not None or left.unanswered_at is not None:

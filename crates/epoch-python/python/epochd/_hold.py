@@ -153,8 +153,9 @@ class Hold:
         if self._lease is not None:
             raise UsageError("this grant() was entered before; call client.grant() for each block")
         self._lease = self._new_lease()
-        # Attach the tripwire, which releases the scope when freed, to the bound exit method. No
-        # local variable may refer to either, because a traceback would keep it alive.
+        # The tripwire is an object that releases the scope when it is freed. Store it on the bound
+        # exit method. Keep neither object in a local variable, because a traceback would keep that
+        # variable alive.
         vars(self._statement() or self)["_tripwire"] = self._lease.tripwire()
         return self._lease
 
@@ -192,15 +193,19 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
 
 
 def _note_commits(lease: Lease, error: BaseException | None) -> None:
-    """Adds the block's commits to a `GrantLost`, so that the caller does not repeat that work."""
+    """Records in a `GrantLost` how many transactions the block has committed.
+
+    The count tells the caller which work it need not repeat.
+    """
     if lease.commits and isinstance(error, GrantLost):
         error.detail["committed"] = error.committed + lease.commits
 
 
 def _attempt_to_ask(lease: Lease) -> Attempt | None:
-    """Returns the attempt of a lost grant, which the caller must check for a replacement.
+    """If the grant was lost, returns its attempt. Otherwise returns None.
 
-    To the worker a replacement looks like an expiry, and only the cluster can distinguish them.
+    The caller must ask the cluster whether a higher attempt has replaced that attempt. The worker
+    alone cannot distinguish a replacement from an expiry.
     """
     if lease.attempt is None or not lease.granted.done() or lease.granted.exception():
         return None
@@ -208,7 +213,7 @@ def _attempt_to_ask(lease: Lease) -> Attempt | None:
 
 
 def _raise_replacement(lease: Lease, error: BaseException | None) -> None:
-    """Raises a loss as `AttemptReplaced` if a higher attempt caused it.
+    """Raises `AttemptReplaced` if a higher attempt caused the loss of the grant.
 
     `IncarnationVoid` and `EpochForked` are left as they are.
     """

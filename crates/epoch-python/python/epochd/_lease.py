@@ -43,7 +43,7 @@ _started: set[Lease] = set()
 
 
 class Lease:
-    """The view that one block and its `Grant` have of a session.
+    """One `with` block's use of a session. The block's `Grant` works through this object.
 
     The lease ends with `end`, or when the object that `tripwire` returned is freed. `_begin`,
     `_leave` and the methods that they call run in the results thread.
@@ -172,7 +172,10 @@ class Lease:
 
     @property
     def on_transaction_end(self) -> Callable[[], None]:
-        """The callback for a transaction's end. Every block of a grant gets an equal callback."""
+        """The function to call when a transaction ends.
+
+        For all blocks of one grant, the returned functions compare equal.
+        """
         return self._session.hurry
 
     @property
@@ -221,11 +224,11 @@ class Lease:
         return self._session.transactions
 
     def unblocked(self, identity: TransactionIdentity) -> Future[str]:
-        """Returns a future for the end of earlier blocks' transactions that block `identity`.
+        """Returns a future that completes when no earlier transaction blocks `identity`.
 
-        Usually only the caller can end such a transaction, so a wait in the database would never
-        end. But another thread of a pool may commit it, so the future fails only after the block's
-        `wait`.
+        An earlier transaction is one that a previous `with` block of this grant left open. Usually
+        only the caller can end such a transaction, so a wait in the database would never end. But
+        another thread of a pool may commit it, so the future fails only after the block's `wait`.
         """
         message = (
             f"{self.arguments.scope!r} is kept for a transaction that this thread or task admitted "
@@ -272,11 +275,11 @@ class Lease:
         return loss
 
     def real_loss(self) -> GrantLost | None:
-        """Returns the grant's loss, or None. Unlike in `loss`, a release does not count."""
+        """Returns the error for a lost grant. Unlike `loss`, returns None for a released one."""
         return self._session.loss()
 
     def commit_veto(self) -> GrantLost | None:
-        """Returns the loss that must fail an admitted transaction's commit, if there is one.
+        """Returns the error that the commit of an admitted transaction must raise, or None.
 
         A commit fails if the scope was lost after the block's end, or if the attempt has ended.
         """
@@ -292,7 +295,7 @@ class Lease:
         self.over.settle()
 
     def doubt(self) -> None:
-        """Makes `end` check with the cluster whether the grant was lost, for `real_loss`."""
+        """Makes `end` ask the cluster whether the grant was lost. `real_loss` gives the answer."""
         self._is_in_doubt = True
 
     def end(self) -> None:

@@ -168,7 +168,11 @@ async def _read(cluster: Cluster, scope: str) -> Record:
 
 
 async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
-    """Writes the record. Raises the cluster's `GrantLost`, else a known loss, else other errors."""
+    """Writes the record.
+
+    A `GrantLost` from the cluster is passed on unchanged. Any other epochd error is replaced by
+    `GrantLost` if the grant is known to be lost.
+    """
     lease.check()
     start = functools.partial(_native.write_record, lease.cluster.native, lease.native, write)
     try:

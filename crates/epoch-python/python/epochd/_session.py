@@ -65,8 +65,9 @@ class Session:
         self.lost = Reply()
         notice.then(self._pass_notice_on)
         closed, self.closed = calls().expect()
-        #: Settled after `closed`. If the request that opened the session got no answer, this also
-        #: waits until that request is undone. No block's end waits for this reply.
+        #: This reply is settled after `closed`. If the request to open the session got no answer,
+        #: it is settled only once that request has been undone. Leaving a `with` block never waits
+        #: for this reply.
         self.gone = Reply()
         # Keep this native client, because `cluster.native` changes when a test cluster starts.
         self._client = cluster.native
@@ -213,9 +214,10 @@ def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
 
 
 def undos_of(cluster: Cluster | None) -> list[Reply]:
-    """Returns a reply for each unanswered request to open a session that is still being undone.
+    """Returns a reply for each session whose opening is still being undone.
 
-    Each reply is settled when the undo has finished, or after `RELEASE_SECONDS`.
+    The native client undoes a request to open a session if that request got no answer. Each reply
+    is settled when the undo has finished, or after `RELEASE_SECONDS`.
     """
     own = [session for session in all_sessions() if session.cluster is cluster]
     return [session.gone for session in own if session.closed.done()]

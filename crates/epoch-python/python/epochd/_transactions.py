@@ -52,7 +52,10 @@ class Admitted:
         _latest.set({**alive, self.caller: self._number})
 
     def end(self) -> None:
-        """Marks a `Grant.transaction` as ended. Some drivers cannot tell it from the next one."""
+        """Marks the transaction of a `Grant.transaction` block as ended.
+
+        This is needed because some drivers cannot distinguish that transaction from the next one.
+        """
         self._is_open = None
 
     def is_open(self) -> bool:

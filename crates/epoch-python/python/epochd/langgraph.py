@@ -187,8 +187,8 @@ class FencedSaver(PostgresSaver):
                     self.pipe.sync()
                 yield self.conn
         else:
-            # A pool needs no saver lock. With it, a wait for one thread's fence would block all
-            # other threads.
+            # Do not take `self.lock` for a pool. If it were held, a wait for the fence of one
+            # LangGraph thread would block all other threads.
             with self.conn.connection() as db:
                 yield db
 
@@ -339,9 +339,10 @@ class AsyncFencedSaver(AsyncPostgresSaver):
 
 
 def _require_connected(db: Connection[DictRow] | AsyncConnection[DictRow]) -> None:
-    """Raises if the connection is closed, where psycopg's transaction block would raise nothing.
+    """Raises if the connection is closed, because psycopg's transaction block may not raise.
 
-    That happens if another user of the connection has already received the connection's error.
+    That block raises nothing if another user of the connection has already received the
+    connection's error.
     """
     if db.closed:
         raise OperationalError("the connection is closed, and nothing was stored; connect again")

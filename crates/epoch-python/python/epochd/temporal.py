@@ -58,9 +58,10 @@ def attempt_of(info: activity.Info) -> tuple[str, int] | None:
     Returns None for a local activity, whose attempts have no order.
 
     The task's name ends with the time at which the activity was first scheduled, because a run can
-    reuse an activity id. An activity reset restarts Temporal's attempt count, so the number begins
-    with the milliseconds since that time: 31250002 is Temporal's attempt 2, scheduled after 31.25
-    s.
+    reuse an activity id. An activity reset restarts Temporal's attempt count, so that count alone
+    cannot be the attempt number. The number consists of the milliseconds from that first time until
+    this attempt was scheduled, followed by three digits for the count. For example, 31250002 is
+    Temporal's attempt 2, scheduled after 31.25 s.
     """
     # TypeScript workers and other releases of this package must compute the same task and number.
     if info.is_local:
@@ -168,7 +169,8 @@ def _may_have_timed_out(info: activity.Info, started: float) -> bool:
 def _passed_through(runner: worker.WorkflowRunner | None) -> worker.WorkflowRunner:
     """Exempts this package from the workflow sandbox.
 
-    The sandbox would import a copy for each run, and the package's fork handlers would leak it.
+    The sandbox would import a new copy of the package for each workflow run. No copy would ever be
+    freed, because each one registers fork handlers.
     """
     runner = runner or SandboxedWorkflowRunner()
     if not isinstance(runner, SandboxedWorkflowRunner):

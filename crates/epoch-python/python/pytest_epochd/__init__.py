@@ -40,8 +40,8 @@ def epochd_cluster(pytestconfig: pytest.Config) -> Cluster:
 
     nodes = pytestconfig.getini("epochd_nodes")
     cluster = Cluster(nodes=int(nodes) if str(nodes).strip().isdecimal() else nodes)
-    # Stop the cluster after all other fixtures, whose teardown must not see the developer's
-    # variables restored.
+    # Stop the cluster only after all other fixtures are torn down. Stopping it restores the
+    # developer's environment variables, which those fixtures must not see.
     pytestconfig.add_cleanup(cluster.stop)
     pytestconfig.pluginmanager.register(_ResetBeforeEachTest(cluster))
     return cluster

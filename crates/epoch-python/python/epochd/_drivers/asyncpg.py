@@ -50,9 +50,10 @@ class Asyncpg(Driver):
         return self._entered(self._connection.transaction())
 
     async def savepoints(self) -> list[str]:
-        # After a refusal, the savepoints of nested transaction blocks must be recreated, or those
-        # blocks raise an error that hides the refusal. Only a block knows its savepoint's name, and
-        # the connection keeps no list of blocks, so the garbage collector finds them.
+        # After a refusal, the savepoints of nested transaction blocks must be recreated. Otherwise
+        # those blocks raise an error that hides the refusal. Each savepoint's name is stored only
+        # in its block, and the connection keeps no list of blocks. So use the garbage collector to
+        # find the blocks.
         blocks: list[Any] = [
             found for found in gc.get_referrers(self._raw()) if isinstance(found, Transaction)
         ]
@@ -97,7 +98,7 @@ class Asyncpg(Driver):
 
 
 class _QueryLog:
-    """Detects from a transaction's statements that it is aborted, which asyncpg does not expose."""
+    """Watches a transaction's statements to detect an abort, which asyncpg does not report."""
 
     def __init__(self, connection: Any, is_open: IsOpen) -> None:
         self.is_open = is_open

@@ -22,8 +22,9 @@ Values = Mapping[str, Any]
 #: A probe that returns whether one particular transaction is still open. Any thread may call it. It
 #: does no I/O, and does not keep a connection alive that the caller has dropped.
 IsOpen = Callable[[], bool]
-#: A probe that returns whether an error has aborted a transaction without the caller noticing, that
-#: is, without a rollback or a failed commit. The constraints of `IsOpen` apply.
+#: A probe that returns whether an error has aborted a transaction unnoticed. The caller has noticed
+#: the abort if it has rolled back, or if its commit has failed. This probe follows the same rules
+#: as `IsOpen`.
 HasFailed = Callable[[], bool]
 #: A check before a commit. It returns the error that the commit must raise, or None.
 Veto = Callable[[], Optional[Exception]]
@@ -63,7 +64,10 @@ class Driver(ABC):
         """Returns a probe for the open transaction, or None if its end need not be awaited."""
 
     async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
-        """Returns a probe for an abort of the open transaction, or None if there is no way."""
+        """Returns a probe for an abort of the open transaction.
+
+        Returns None if an abort cannot be detected with this driver.
+        """
         return None
 
     def is_marked_for_rollback(self) -> bool:
@@ -155,7 +159,10 @@ class Driver(ABC):
         return future.result()
 
     async def shielded(self, steps: Coroutine[Any, Any, None]) -> None:
-        """Runs the clean-up `steps` to the end even if cancelled, since it uses the connection."""
+        """Runs the clean-up `steps` to the end, even if the calling task is cancelled.
+
+        The clean-up uses the connection, so it must finish before the caller continues.
+        """
         if not self.is_async:
             return await steps
         task = asyncio.ensure_future(steps)

@@ -48,7 +48,11 @@ class Django(Driver):
         return await self._raw().interpolator()
 
     async def in_transaction(self) -> bool:
-        """Ignores the atomic blocks that TestCase puts around a test, as `durable=True` does."""
+        """Whether the application has begun a transaction.
+
+        Like Django's `durable=True`, this ignores the atomic blocks that TestCase puts around a
+        test.
+        """
         if self._connection.in_atomic_block:
             return len(self._connection.atomic_blocks) > self._test_blocks()
         return await self._raw().in_transaction()
@@ -75,7 +79,8 @@ class Django(Driver):
     def _atomic(self) -> Iterator[None]:
         """Runs a durable `atomic` block, and records the application's `set_rollback` calls.
 
-        A failed save sets the same flag without calling that method, and must count as an error.
+        Reading Django's rollback flag would not be enough. A failed `save()` also sets that flag,
+        without calling `set_rollback`, and must count as an error.
         """
         set_rollback = self._connection.set_rollback
         with transaction.atomic(self._connection.alias, durable=True):
@@ -122,8 +127,8 @@ class Django(Driver):
         return is_open if await self.in_transaction() else None
 
     async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
-        # A test's transaction is not watched for aborts: a refusal that the application has already
-        # seen would look the same.
+        # Do not watch a test's transaction for aborts. The probe could not distinguish an unnoticed
+        # abort from a refusal that the application has already seen.
         return None if self._test_blocks() else await self._raw().watch_failure(is_open)
 
     def is_marked_for_rollback(self) -> bool:

@@ -20,7 +20,10 @@ _BATCH = 500
 
 
 def sessions_on(connection: Any) -> list[Any]:
-    """Finds the sessions that use `connection` among all sessions, since it keeps no list."""
+    """Returns the sessions that use `connection`.
+
+    A connection keeps no list of its sessions, so this searches all sessions.
+    """
     require_parts("sqlalchemy", orm.session, "_sessions")
     sessions = [alive() for alive in orm.session._sessions.valuerefs()]
     roots = [session.get_transaction() for session in sessions if session is not None]

@@ -66,8 +66,9 @@ class Psycopg(Driver):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        # Refuse a concurrent block on the same connection, which looks idle until BEGIN is
-        # answered. The second block would become a savepoint, and its end would commit nothing.
+        # Refuse a second, concurrent block on the same connection. The connection's status does not
+        # reveal the first block until the server has answered its BEGIN. The second block would
+        # become a savepoint, and its end would commit nothing.
         if _blocks.setdefault(id(self._connection), self) is not self:
             raise UsageError(
                 "the connection is in a transaction already, which another task began; give each "
@@ -81,9 +82,9 @@ class Psycopg(Driver):
 
     async def savepoints(self) -> list[str]:
         # After a refusal, the savepoints of nested transaction blocks must be recreated. Otherwise
-        # their end aborts the transaction, whose COMMIT then raises nothing. Only a block knows its
-        # savepoint's name, and the connection keeps no list of blocks, so the garbage collector
-        # finds them.
+        # leaving those blocks aborts the transaction, and its COMMIT then raises no error. Each
+        # savepoint's name is stored only in its block, and the connection keeps no list of blocks.
+        # So use the garbage collector to find the blocks.
         depth = self._connection._num_transactions
         found = gc.get_referrers(self._connection) if depth else []
         blocks = [vars(block) if isinstance(block, BaseTransaction) else block for block in found]
@@ -124,8 +125,8 @@ class _Watch:
 
     psycopg has no hook for a commit, and its status cannot distinguish one transaction from the
     next. It also reports the commit of an aborted transaction as a success, so this class makes
-    such a commit raise. It raises psycopg's own error type, because after any other type Django
-    would keep its `on_commit` hooks.
+    such a commit raise. The error has one of psycopg's own types, because Django discards its
+    `on_commit` hooks only after a database error.
     """
 
     def __init__(self, connection: Any) -> None:

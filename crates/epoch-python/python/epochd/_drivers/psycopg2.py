@@ -83,8 +83,8 @@ class _Watch:
         self._connection = weakref.ref(connection)
         if not connection.autocommit:
             # A cursor keeps its connection alive, so the cursor is stored on the connection and not
-            # here. `binary_types` is the connection's only dict for that. psycopg2 looks up only
-            # numbers in it, so a text key is harmless.
+            # here. The only place to store it there is the dict `binary_types`. psycopg2 looks up
+            # only numbers in that dict, so a text key is harmless.
             connection.binary_types[self._key] = extensions.cursor(connection, "epochd_watch")
             if not _is_valid(connection.binary_types[self._key]):
                 raise unsupported("psycopg2", "does not show when a transaction ends")

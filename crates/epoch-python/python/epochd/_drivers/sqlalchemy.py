@@ -59,9 +59,9 @@ class SqlAlchemy(Driver):
         if self._blocking.in_nested_transaction():
             return False
         if not self._is_session:
-            # A connection does not record who began its transaction. But an explicit `begin()` or a
-            # session holds a reference to the transaction, so no other reference means an
-            # autobegin.
+            # A connection does not record who began its transaction. But after an explicit
+            # `begin()`, or inside a session, something else holds a reference to the transaction.
+            # If there is no such reference, SQLAlchemy has begun the transaction automatically.
             require_parts("sqlalchemy", self._blocking, "_transaction")
             return other_references(self._blocking, "_transaction") == 0
         session, transaction = self._blocking, self._blocking.get_transaction()
@@ -188,7 +188,10 @@ class SqlAlchemy(Driver):
         return await self._done(connection.execute(sqlalchemy.text(sql), values))
 
     async def _connection(self) -> Any:
-        """Returns the connection. A query on the session would flush before the admission."""
+        """Returns the connection on which the guard's statements run.
+
+        They do not run on the session, because it would flush its changes before the admission.
+        """
         if not self._is_session:
             return self._given
         return await self._done(self._given.connection(bind_arguments={"bind": self._bind}))

@@ -70,8 +70,8 @@ class Sqlite3(Driver):
             # With autocommit=False, reads are part of the transaction. SQLite itself then refuses a
             # write that follows a stale read, so the scope need not be kept.
             return None
-        # Check for an unsupported interpreter now. Inside the watch, the error would reach no
-        # caller.
+        # This call raises if the interpreter is not supported. Make it now, because the application
+        # would never see the error if the probe raised it later.
         _references_if_dropped()
         return _watches.setdefault(id(self._connection), _Watch(self._connection))
 
@@ -113,7 +113,10 @@ _watches: weakref.WeakValueDictionary[int, _Watch] = weakref.WeakValueDictionary
 
 @functools.cache
 def _references_if_dropped() -> int:
-    """Counts the references to a dropped connection. In some Pythons it refers to itself."""
+    """Returns the reference count of a connection that the application no longer uses.
+
+    The count is measured, because in some versions of Python a connection refers to itself.
+    """
     watch = _Watch(sqlite3.connect(":memory:"))
     with closing(watch._connection):
         # Subtract the reference that `closing` holds.

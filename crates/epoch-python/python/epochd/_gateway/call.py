@@ -27,9 +27,10 @@ def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | i
     if proof := lease.proof(method, url, certificate):
         values["proof"] = proof
     if lease.loss() is not None or lease.call_in_doubt is not None:
-        # The call must not write, but it is still sent: only the gateway knows whether it is a
-        # write, and whether its intent took effect earlier. A gateway that has not seen the
-        # successor would forward it, so an impossible revision forces a refusal.
+        # This call must not write any more. It is still sent, because only the gateway knows
+        # whether the call is a write, and whether its intent took effect earlier. A gateway that
+        # has not seen the successor yet would forward the write. To force a refusal, the call
+        # expects a revision that the scope cannot have.
         values["expected-revision"] = _REVISION_UNREACHABLE
     return values
 
@@ -37,7 +38,8 @@ def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | i
 def refused(lease: Lease | None, refusal: Error) -> Error:
     """Records a refusal on the lease, and returns the error to raise.
 
-    A call in doubt comes first, then a loss of the grant, then the refusal itself.
+    If the lease has a call in doubt or has lost its grant, that error is returned in place of an
+    ordinary refusal. A call in doubt takes precedence over a loss.
     """
     if lease is None:
         return refusal

@@ -37,8 +37,9 @@ _CLIENTS = {
     ("requests", "Session"),
 }
 
-#: Marks a request to another origin, in a field that its redirects inherit. Without it, any site
-#: could redirect a request to the gateway, and so write under the worker's grant.
+#: Marks a request that is not addressed to the gateway. The mark is stored in a field that the
+#: request's redirects inherit. Without the mark, any site could redirect a request to the gateway,
+#: and so write under the worker's grant.
 _FOREIGN = "epochd.foreign"
 
 
@@ -79,7 +80,8 @@ def view_of(client: Any) -> Any:
     setattr(view, hooks, {event: copy.copy(own) for event, own in getattr(client, hooks).items()})
     inherited = vars(view).pop("_epochd_origins", None)
     if inherited is not None:
-        # Remove the hook copied from `client`, which would replace the view's grant with its own.
+        # Remove the hook that was copied from `client`. That hook would send the grant of `client`
+        # instead of the view's grant.
         delattr(view, "get_adapter" if is_requests else "_send_single_request")
         origins_of(view).update(inherited)
     return view

@@ -1,7 +1,7 @@
 """Gives a job's POST an `Idempotency-Key`, so that a retry of the job does not repeat it.
 
-PUT, PATCH and DELETE get no key. They usually set a state, and a replay would skip setting it
-again.
+PUT, PATCH and DELETE get no key. Such a request usually sets a state. If its repetition were
+answered with a replay, the state would not be set again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ _READS = ("GET", "HEAD", "OPTIONS")
 #: 302 and 303 can follow a completed write and point to its result. Other redirects ask the client
 #: to repeat the request.
 _SEE_RESULT = (302, 303)
-#: The hex digits of the digest in a generated key. The gateway recognises such keys by their form.
+#: How many hex digits of the request's digest a generated key contains. The gateway recognises such
+#: keys by their form.
 _DIGEST_DIGITS = 16
 
 

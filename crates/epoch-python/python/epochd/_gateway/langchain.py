@@ -23,8 +23,8 @@ class FencedAdapter(MCPAdapter):
 
     async def list_tools(self, **options: Any) -> list[BaseTool]:
         if isinstance(self._epochd.source, Lease):
-            # Tools call the client that their adapter was created with, which all views share. A
-            # new adapter makes them call this view's client.
+            # A tool calls the client with which its adapter was created, and all views share that
+            # client. So create a new adapter, whose tools call this view's own client.
             return await MCPAdapter(self.client).list_tools(**options)
         return await super().list_tools(**options)
 

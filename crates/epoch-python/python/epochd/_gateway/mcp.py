@@ -56,7 +56,10 @@ def collected_answers() -> Iterator[list[Answer]]:
 
 @contextmanager
 def awaiting_tasks() -> Iterator[None]:
-    """If the block fails, records each call in it that started an MCP task as unanswered."""
+    """A block in which tool calls may start MCP tasks.
+
+    If the block fails, each call that started a task is recorded as unanswered.
+    """
     with collected_answers() as answers:
         try:
             yield

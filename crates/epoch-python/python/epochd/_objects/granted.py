@@ -172,7 +172,11 @@ class Objects(ObjectReader):
 
     @contextmanager
     def _held(self, intent: str | None = None) -> Iterator[None]:
-        """Picks the error to raise: the store's `GrantLost`, else a known loss, else any other."""
+        """Raises `GrantLost` if the grant is lost, even if the block succeeded.
+
+        A `GrantLost` from the store is passed on unchanged. Any other epochd error is passed on
+        only while the grant is still held.
+        """
         try:
             yield
         except Error as error:

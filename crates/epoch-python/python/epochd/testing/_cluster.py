@@ -176,7 +176,7 @@ class Cluster:
         return [held for held in own if _is_granted(held) and held.native.rank()[1] == epoch]
 
     def _end_sessions(self) -> bool:
-        """Ends all sessions in the cluster. Returns whether it was used since the last call."""
+        """Ends all sessions, and returns whether the cluster was used since the last call."""
         holders = [session for session in self._sessions() if _is_granted(session)]
         was_used = self._dev.ask({"reset": {}})["was_used"]
         while self._unaware:

@@ -26,8 +26,9 @@ _DEV = ["dev", "--ephemeral", "--port=0", "--output=json", "--test-control"]
 def _private_subprocess() -> Any:
     """A copy of `subprocess` that is not in `sys.modules`.
 
-    The copy escapes tests' patches. A test may call `expire` from its stub of `subprocess.run` or
-    `subprocess.Popen`, or while pyfakefs has replaced `os` and `io` in every loaded module.
+    Tests that patch `subprocess` do not affect this copy. A test may call `expire` from its stub of
+    `subprocess.run` or `subprocess.Popen`, or while pyfakefs has replaced `os` and `io` in every
+    loaded module.
     """
     # gevent's `os` works only with its own `Popen`.
     if subprocess.Popen.__module__ == "gevent.subprocess":
@@ -92,8 +93,8 @@ class DevProcess:
         self._unanswered = 0
         with contextlib.ExitStack() as stack:
             self._log = stack.enter_context(tempfile.TemporaryFile("a+b"))
-            # A separate process session keeps Ctrl-C from the cluster, so that fixtures can still
-            # release their scopes.
+            # Start the cluster in its own process session. Ctrl-C then does not stop it, so
+            # fixtures can still release their scopes.
             self._process = _Popen(
                 command,
                 bufsize=0,
