@@ -49,8 +49,8 @@ pub enum Event {
         after: u64,
         before: u64,
     },
-    /// A live session never released `epoch`. `found` is the epoch at which the scope was held at
-    /// the end of the run.
+    /// A session that was still alive at the end of the run had not released its grant `epoch`.
+    /// `found` is the epoch at which the scope was actually held at that time.
     Kept {
         scope: Scope,
         epoch: Epoch,

@@ -54,7 +54,7 @@ struct Proxy {
     address: String,
     node: String,
     rules: watch::Sender<Rules>,
-    /// Each send closes the connections that are open then.
+    /// Sending on this channel closes all connections that are open at that moment.
     cut: watch::Sender<()>,
 }
 
@@ -227,7 +227,8 @@ impl Proxy {
         let (from_node, to_node) = node.into_split();
         let (from_client, to_client) = client.into_split();
         tokio::select! {
-            // A cut drops held-back traffic even if `Pass::All` follows at once.
+            // Check for a cut first, so that traffic that was held back is lost even if the rule
+            // changes to `Pass::All` right after the cut.
             biased;
             _cut = cut.changed() => Ok(()),
             end = self.carry(&caller, from_client, to_node, Pass::Responses) => end,

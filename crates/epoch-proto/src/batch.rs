@@ -7,8 +7,8 @@ use crate::v1::BatchedAnswer;
 
 /// The largest [`CallBatch`](crate::v1::CallBatch).
 pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// The most unanswered calls of a stream, which are enough to fill a log entry. At this limit, a
-/// node stops reading the stream.
+/// The limit on a stream's unanswered calls. This many calls are enough to fill a log entry. At
+/// this limit, a node stops reading the stream.
 pub const UNANSWERED_MAX: usize = 2_048;
 /// The descriptors of `BatchService`, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/batch.bin");

@@ -1,5 +1,5 @@
-//! How a node names the cluster that it belongs to, and a client the cluster that it wants to
-//! reach.
+//! The name of a cluster. A node uses it to say which cluster it belongs to, and a client to say
+//! which cluster it wants to reach.
 
 use std::fmt;
 use std::str::FromStr;

@@ -99,8 +99,9 @@ pub fn rough(seconds: u64) -> String {
     }
 }
 
-/// Writes whole seconds as `"300s"`, which protobuf's JSON reads too, and others as `"4s 980ms"`: a
-/// reader of whole numbers with units would misread `"4.980s"`.
+/// Writes a whole number of seconds as in `"300s"`, which is valid in protobuf's JSON too. Other
+/// durations are written as in `"4s 980ms"`, because a parser that expects only whole numbers with
+/// units would misread `"4.980s"`.
 ///
 /// # Errors
 /// The serializer fails.

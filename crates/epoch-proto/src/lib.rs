@@ -33,7 +33,8 @@ pub use size::{parse_size, rough_size};
 pub use status::{ERROR_DOMAIN, detail_of, grpc_code, http_status, is_refusal, reason_of, refusal};
 
 /// The prefix of the intent id that a client generates for the retries of one record write. No
-/// later grant repeats such an id, so a deleted record need not be kept to remember it.
+/// later grant sends the same id again. So when a record is deleted, the cluster need not keep the
+/// record just to remember such an id.
 pub const CALL_ID_PREFIX: &str = "epochd-call:";
 
 /// The public API.

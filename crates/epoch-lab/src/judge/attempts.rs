@@ -98,8 +98,9 @@ pub(super) fn replaceable_from_us(recording: &Recording) -> BTreeMap<SessionHash
         .collect()
 }
 
-/// Whether an open with this answer may have created a session. The two refusals count, because the
-/// session may have been created and then ended before the answer was sent.
+/// Whether an open with this answer may have created a session. The refusals `AttemptReplaced` and
+/// `SessionExpired` count too, because the session may have been created and then ended before the
+/// answer was sent.
 fn may_have_opened(answer: &Answer) -> bool {
     matches!(answer, Answer::Ok | Answer::Unknown { .. })
         || answer.is_refusal(Reason::AttemptReplaced)

@@ -12,9 +12,10 @@ use crate::promise::{self, Violation, broken};
 use crate::record::{KeepaliveAck, LoggedGrant, ObservedExpiry};
 use crate::recording::{Recording, calls};
 
-/// When each release or close was first sent. The key has a grant for a release, and `None` for a
-/// close. From that time on, the call explains the end of the grant or session, unless it is known
-/// to have had no effect. The open of a higher attempt counts as a close.
+/// When each release or close was first sent. For a release, the key names the session and the
+/// grant. For a close, it has the session and `None`. From that time on, the call explains the end
+/// of the grant or session, unless it is known to have had no effect. The open of a higher attempt
+/// counts as a close.
 type GivenUp<'a> = BTreeMap<(SessionHash, Option<(Epoch, &'a Scope)>), u64>;
 
 pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
@@ -97,8 +98,9 @@ fn grants_last(
     Ok(())
 }
 
-/// The grants that are known to have ended. Each comes with a time by which it had ended, and with
-/// the grant whose observations prove that.
+/// Returns a tuple for each grant that is known to have ended: the grant, a time by which it had
+/// ended, and the grant whose observations prove this. The last is either the same grant or its
+/// successor.
 fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> {
     let mut ends = Vec::new();
     let mut waiters = BTreeSet::new();
@@ -136,7 +138,8 @@ fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> 
     }
     let answered: BTreeSet<_> = life.answers.iter().map(|answer| &answer.grant).collect();
     for (&grant, (&next, &seen_us)) in seen.keys().zip(seen.iter().skip(1)) {
-        // If a waiter never claims its grant, the leader releases the grant, so it may end early.
+        // A grant from the queue may end before its lease does: the leader releases it if the
+        // waiting client never claims it.
         let is_unclaimed =
             !answered.contains(grant) && waiters.contains(&(Some(grant.session), &grant.scope));
         let is_next = (&grant.scope, grant.incarnation) == (&next.scope, next.incarnation)

@@ -188,7 +188,8 @@ impl<'a> Life<'a> {
         }
     }
 
-    /// Whether no answer of this life lies in a watched part of the log.
+    /// Whether all grants that clients received in this part of the recording lie outside the
+    /// watched parts of the log.
     pub(crate) fn is_unwatched(&self) -> bool {
         !self
             .answers

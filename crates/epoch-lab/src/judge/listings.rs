@@ -265,8 +265,9 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// Explains a listed grant that no client saw. Such a grant must lie in a gap of the watch, and
-    /// it uses up one unanswered acquire of its session and scope.
+    /// Checks whether a grant that a node lists, but that no client saw, is plausible. The grant
+    /// must lie in a part of the log that was not watched, and its session must have an unanswered
+    /// acquire of that scope. Each such acquire accounts for only one grant.
     fn unseen(&mut self, key: GrantKey<'a>, listed: &ListedGrant) -> Option<SeenGrant> {
         let session = listed.metadata.parse().ok()?;
         let index = listed.position.index;

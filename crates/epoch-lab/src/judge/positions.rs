@@ -62,7 +62,7 @@ fn of_one_log(answers: &[&Received<'_>]) -> Result<(), Violation> {
             let evidence = format!("the certificates for {grant} say {first} and {position}");
             return broken(P4, evidence, [grant]);
         }
-        // Along a log, (term, leader) never falls.
+        // The pair (term, leader) never decreases from one log entry to the next.
         let earlier = answers[number.saturating_sub(1)];
         if leadership(earlier) > leadership(received) {
             let evidence = format!("no log has {position} after {}", earlier.position);

@@ -27,7 +27,7 @@ pub(super) fn check(life: &Life<'_>, faults: &[(u64, u64)]) -> Checked {
     (calls(life.observations).filter(is_acquire).count(), result)
 }
 
-/// Whether a call without a granted answer may have led to a grant.
+/// Whether a call may have caused a grant, although the client did not receive one.
 fn may_be_granted(returned_us: u64, call: &Call, faults: &[(u64, u64)]) -> bool {
     match &call.answer {
         // A refusal does not use up the request id, so an earlier try that arrives late can still
@@ -45,8 +45,9 @@ fn may_be_granted(returned_us: u64, call: &Call, faults: &[(u64, u64)]) -> bool 
     }
 }
 
-/// Checks that a request explains each logged grant. This finds a request's second grant whose
-/// answer was lost, and a grant that nobody requested.
+/// Checks that each grant in the log has a request that could have caused it. This detects a grant
+/// that nobody requested. It also detects a request that was granted twice, even if the second
+/// answer was lost.
 fn explained(life: &Life<'_>, faults: &[(u64, u64)]) -> Result<(), Violation> {
     let mut requests = BTreeMap::new();
     for (returned_us, call) in calls(life.observations) {

@@ -1,4 +1,4 @@
-//! P5: no late write, by the resource's rows and by the guard's answers.
+//! Checks P5 (no late write) in two ways: on the resource's rows, and on the guard's answers.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +42,8 @@ pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
     (count, result)
 }
 
-/// No write succeeds that was sent after a higher epoch was admitted. A drill writes each scope to
-/// one resource.
+/// Checks that a write never succeeds if it was sent after a higher epoch had been admitted. This
+/// relies on a drill using only one resource for each scope.
 fn acknowledged_in_order(
     recording: &Recording,
     lives: &[Life<'_>],

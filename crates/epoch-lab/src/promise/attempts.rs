@@ -1,5 +1,5 @@
-//! Checks P7, and computes the exception that P7 makes to P6. All records must belong to one
-//! principal.
+//! Checks P7 (the newest attempt wins). Also computes from when a higher attempt may end a session
+//! early, which is an exception to P6 (no early loss). All records must belong to one principal.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

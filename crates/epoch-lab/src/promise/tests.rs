@@ -89,7 +89,8 @@ fn a_lower_epoch_after_a_higher_one_is_found() {
     ];
     let planted = [
         answer("a", 8, 6, 21..22),
-        // A still lower epoch returned in between.
+        // This epoch is too low, even though an acquire with a still lower epoch returned in the
+        // meantime.
         answer("a", 7, 6, 45..50),
         // A higher epoch, but of the older incarnation.
         answer("a", 99, 6, 96..97),

@@ -8,7 +8,7 @@ use crate::judge::Life;
 use crate::observation::{Answer, Event, Request};
 use crate::recording::Recording;
 
-/// What the recording lacks, although every drill records it.
+/// Names something that every drill records, but that is missing from this recording.
 pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static str> {
     let events = || {
         recording

@@ -168,7 +168,7 @@ fn what_the_promises_allow_raises_no_alarm() {
         vec![used(11, "write", 100), admitted("another db", 100)],
         // The next grant comes after the lease has ended.
         vec![granted(60, 3, 300, 30), granted(1_000, 4, 400, 31)],
-        // Nobody claims the grant of a wait.
+        // A waiting acquire is granted, but its client never claims the grant.
         vec![
             with(refused(60, 3, "EPOCH_SUPERSEDED"), json!({"waits": true})),
             logged(60, "granted", 300, 13),

@@ -48,9 +48,9 @@ impl LocalCluster {
         Ok(fs::rename(&new, new.with_extension(extension))?)
     }
 
-    /// Makes the kernel refuse a running node's writes, until its next start. A small file system
-    /// would need root, so this function limits the size of the node's files instead. The limit
-    /// leaves room for the node's log messages.
+    /// Makes the kernel refuse a running node's writes, until its next start. Mounting a small file
+    /// system and filling it would need root, so this function limits the size of the node's files
+    /// instead. The limit leaves room for the node's log messages.
     pub fn fill_disk(&self, id: u64) -> Result<()> {
         let bytes = fs::metadata(self.log_path(id))?.len() + (16 << 10);
         crate::platform::limit_file_size(Pid::from_child(self.process(id)?), bytes)

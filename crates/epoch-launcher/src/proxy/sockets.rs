@@ -1,8 +1,8 @@
 //! Which process has opened a loopback connection.
 //!
-//! Nodes speak TLS from unbound sockets, so neither the bytes nor the address show a proxy which
-//! node is calling. The kernel knows: `/proc/net/tcp` has each socket's inode, and `/proc/PID/fd`
-//! shows the inode's owner.
+//! A proxy cannot tell which node is calling: the traffic is encrypted, and nodes do not bind their
+//! outgoing sockets to a known address. The kernel knows: `/proc/net/tcp` has each socket's inode,
+//! and `/proc/PID/fd` shows the inode's owner.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -6,8 +6,9 @@ use crate::v1::{ExpiringTokens, Finding, StatusResponse, TlsCertificate};
 
 const DUE_WITHIN_S_MAX: u64 = 30 * 86_400;
 
-/// Whether a credential is in the last fifth of its lifetime, and in its last 30 days. Automatic
-/// renewal usually comes with a third left, so it causes no finding.
+/// Whether a credential is in the last fifth of its lifetime, and in its last 30 days. An automatic
+/// renewal usually happens while a third of the lifetime is left, so a credential that is renewed
+/// that way is never reported.
 #[must_use]
 pub fn is_due_for_renewal(left_s: u64, lifetime_s: u64) -> bool {
     left_s < (lifetime_s / 5).min(DUE_WITHIN_S_MAX)

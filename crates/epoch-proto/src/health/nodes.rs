@@ -3,8 +3,8 @@
 use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
-/// A node's state. Nodes of the first release send no state, but they send the formats of the peers
-/// that they reach.
+/// A node's state. A status from a node of the first release has no states. But it has the formats
+/// of each peer that the node reaches, so a peer with formats counts as up.
 #[must_use]
 pub fn state(node: &Node) -> &str {
     match node.state.as_str() {

@@ -11,8 +11,8 @@ pub const ROUND_TRIP_MS_MAX: u64 = 400;
 pub const FLUSH_MS_MAX: u64 = 250;
 /// A flush counts as hanging once it has taken this long, which is a client's default deadline.
 pub const FLUSH_HANGS_MS: u64 = 10_000;
-/// The flush time from which writes can time out. A write waits for the running flush and then for
-/// its own, and the two can then take longer than a client waits.
+/// If a flush takes this long, writes can time out. A write waits first for the flush that is
+/// running and then for its own flush, and the two together can exceed a client's deadline.
 const FLUSH_TIMES_OUT_MS: u64 = FLUSH_HANGS_MS / 2;
 
 /// A round trip or a flush time for people, such as `0.3 ms` or `1200 ms`.
@@ -55,12 +55,13 @@ fn waits_for_signers(status: &StatusResponse) -> Option<String> {
     are_slow.then(|| format!("certificates wait for the disk of {named}"))
 }
 
-/// Names the disks whose flushes take `flush_ms` or longer, if no write succeeds without one of them.
+/// Names the disks whose flushes take `flush_ms` or longer, but only if every write has to wait for
+/// at least one of those disks.
 fn waits_for_disks(status: &StatusResponse, flush_ms: u64) -> Option<String> {
     let is_slow = |node: &&Node| node.flush_us >= Some(flush_ms * 1_000);
     let slow: Vec<_> = voters(status).filter(is_slow).map(|node| node.id).collect();
-    // The leader may reach a voter that this follower does not. If the leader could not reach that
-    // voter either, it would be marked as stalled.
+    // On a follower, a voter that does not answer still counts, because the leader may reach it. A
+    // voter that the leader cannot reach either is marked as stalled.
     let follows = status.leader.is_some_and(|leader| leader != status.node);
     let takes_writes = |node: &&Node| match state(node) {
         _ if node.stalled => false,

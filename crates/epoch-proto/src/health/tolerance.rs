@@ -44,8 +44,9 @@ fn linked(mut nodes: Vec<&Node>) -> Vec<&Node> {
     }
 }
 
-/// Whether a voter counts toward the tolerance. One that is too far away does not: it stores
-/// entries, but its vote arrives too late.
+/// Whether a voter counts when computing how many failures the cluster tolerates. A voter with too
+/// long a round trip does not count: it stores entries, but its vote in an election arrives too
+/// late.
 fn is_working(node: &&Node) -> bool {
     state(node) == "up"
         && node.flush_us < Some(FLUSH_HANGS_MS * 1_000)
@@ -91,7 +92,8 @@ fn two_voters(status: &StatusResponse) -> Finding {
     )
 }
 
-/// The tolerated failures for people. `None` if nothing is granted, or an older node has judged.
+/// Describes in words how many node failures the cluster tolerates. Returns `None` if the cluster
+/// is unavailable, or if `health` comes from an older node that does not report this number.
 #[must_use]
 pub fn describe_tolerance(health: &Health) -> Option<String> {
     let failures = match health.tolerated_failures? {

@@ -1,4 +1,5 @@
-//! P7, and the ends that P6 allows for it. Session 2 is attempt 2 of the task `t`.
+//! Tests of P7 (the newest attempt wins), and that P6 (no early loss) lets a higher attempt end a
+//! session. Session 2 is attempt 2 of the task `t`.
 
 use super::*;
 
