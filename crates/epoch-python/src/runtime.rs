@@ -46,8 +46,8 @@ impl Mailbox {
     }
 }
 
-/// The runtime, of which each process has one. A forked child neither uses it nor closes its
-/// descriptors.
+/// The async runtime. Each process has one. A forked child does not use its parent's runtime, and
+/// does not close that runtime's file descriptors.
 #[pyclass(frozen, module = "epochd._native", name = "Runtime")]
 #[derive(Debug)]
 pub(crate) struct NativeRuntime(pub(crate) PerProcess<Running>);
@@ -116,7 +116,8 @@ impl NativeRuntime {
         Ok(mem::take(&mut self.0.get()?.mailbox.results()))
     }
 
-    /// Answers the ticket after a delay. Without a delay, tickets are answered in the calls' order.
+    /// Posts an empty result for `ticket` after `delay_ms`. With a delay of 0, results are posted
+    /// in the order of the calls.
     fn post(&self, ticket: Ticket, delay_ms: u64) -> Result<(), ErrorDetail> {
         let running = self.0.get()?;
         let mailbox = Arc::clone(&running.mailbox);
@@ -136,8 +137,8 @@ impl NativeRuntime {
     }
 }
 
-/// An object that answers its ticket when it is freed. Unlike a `__del__` method, that cannot be
-/// interrupted by a signal.
+/// An object that posts a result for its ticket when it is freed. A signal can interrupt a Python
+/// `__del__` method, but not this native destructor.
 #[pyclass(frozen, weakref, module = "epochd._native")]
 #[derive(Debug)]
 pub(crate) struct Tripwire(PerProcess<(Arc<Mailbox>, Ticket)>);

@@ -24,8 +24,8 @@ pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 /// How many objects are read into memory at once.
 const PARALLEL_READS: usize = 16;
 
-/// A chunk, and a tripwire that wakes Python when it is dropped. Python waits for that, so at most
-/// one turn is queued.
+/// One exchange with Python: a chunk of content, and a tripwire. Dropping the tripwire wakes
+/// Python. Python waits to be woken before it sends the next turn, so at most one turn is queued.
 type Turn = (Vec<u8>, Tripwire);
 
 #[pyclass(frozen, module = "epochd._native")]
@@ -38,7 +38,8 @@ struct PythonEnd {
     received: Arc<Mutex<Vec<u8>>>,
     mailbox: Arc<Mailbox>,
     task: AbortHandle,
-    /// Whether this is an upload whose end Python has not sent, and which thus cannot commit.
+    /// Whether this is an upload for which Python has not yet sent the final, empty chunk. The
+    /// upload cannot commit before that chunk.
     is_partial: AtomicBool,
     cancelled: DropGuard,
 }
@@ -52,8 +53,8 @@ pub(crate) struct StoreEnd {
 
 #[pymethods]
 impl ObjectTransfer {
-    /// Passes the next chunk to an upload, where an empty chunk marks the end, or requests the next
-    /// chunk of a download. Returns false if the call wants no more turns.
+    /// For an upload, passes the next chunk; an empty chunk marks the end. For a download, requests
+    /// the next chunk. Returns false if the call to the store accepts no more chunks or requests.
     fn turn(&self, chunk: &[u8], ticket: Ticket) -> Result<bool, ErrorDetail> {
         let own = self.0.get()?;
         own.is_partial
@@ -62,7 +63,8 @@ impl ObjectTransfer {
         Ok(own.turns.send((chunk.to_vec(), wake)).is_ok())
     }
 
-    /// What a download has read in the last turn, or all that a read of many objects has collected.
+    /// Takes the bytes received so far: a download's latest chunk, or the result of reading many
+    /// objects.
     fn take(&self) -> Result<Vec<u8>, ErrorDetail> {
         let mut received = lock(&self.0.get()?.received);
         Ok(mem::take(&mut received))
@@ -132,8 +134,8 @@ impl StoreEnd {
         Content::from_stream(chunks)
     }
 
-    /// The progress callback for a call that reads or writes files itself. Each report ends
-    /// Python's current turn, which Python counts as progress.
+    /// Returns the progress callback for a call that reads or writes files itself. Each invocation
+    /// of the callback wakes Python, which counts that as progress.
     pub(crate) fn into_progress(self) -> impl Fn(u64) + Send + Sync + 'static {
         let turns = Mutex::new(self.turns);
         move |_bytes| drop(lock(&turns).try_recv())

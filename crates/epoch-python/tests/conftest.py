@@ -52,7 +52,10 @@ def admin() -> Iterator[psycopg.Connection[Any]]:
 
 @pytest.fixture(scope="session")
 def database_url(admin: psycopg.Connection[Any]) -> str:
-    """The role `app`'s URL for a guarded database. Its table `report` is protected, `note` not."""
+    """The URL of a guarded database, for the role `app`.
+
+    The table `report` is protected, and the table `note` is not.
+    """
     with admin.transaction():
         admin.execute("""
             SET LOCAL ROLE guard_owner;

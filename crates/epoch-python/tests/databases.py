@@ -38,8 +38,8 @@ POSTGRES = [
     "sqlalchemy-asyncpg-connection",
     "sqlalchemy-asyncpg-session",
 ]
-#: The drivers that are also tested through PgBouncer. These few suffice: a pooler affects only how
-#: statements are prepared, which each base driver decides.
+#: The drivers that are also tested through PgBouncer. Testing a few is enough: a pooler affects
+#: only prepared statements, and the low-level driver handles those, not the framework above it.
 POOLED = ["psycopg", "psycopg2", "asyncpg"]
 POOLED += ["psycopg-async", "sqlalchemy-psycopg-session"] if IS_LONG else []
 SQLITE = [

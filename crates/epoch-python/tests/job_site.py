@@ -123,9 +123,9 @@ class Site(contextlib.ExitStack):
         self._nodes[id] = self.start(os.environ["EPOCHD_BIN"], "serve", *flags)
 
     def _address(self) -> str:
-        """Reserves a port with a bound socket.
+        """Reserves a port by binding a socket to it.
 
-        That does not listen, so a server can use the port.
+        The socket does not listen, so a server can still bind the same port.
         """
         reserved = self.enter_context(socket.socket())
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -60,7 +60,7 @@ def until(condition: Callable[[], object]) -> None:
 
 
 def former_grant(client: epochd.Client, scope: str) -> epochd.Grant:
-    """A grant that has ended, and whose certificate is still valid."""
+    """Returns a grant that has ended, but whose certificate has not expired."""
     with client.grant(scope) as grant:
         return grant
 

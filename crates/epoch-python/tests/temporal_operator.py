@@ -86,11 +86,17 @@ class Run:
         until(lambda: not self.is_attempt_running())
 
     def lift_limit(self) -> None:
-        """Lifts the time-out. If an attempt has timed out, this change also ends the back-off."""
+        """Removes the activity's time-out.
+
+        This also ends the back-off after a timed-out attempt.
+        """
         self._update("start_to_close_timeout", start_to_close_timeout=NEVER)
 
     def time_out(self, next_queue: str) -> None:
-        """Makes the server time the attempt out. The next one waits for `unpause` or `reset`."""
+        """Makes the server time out the running attempt.
+
+        The next attempt does not start until `unpause` or `reset` is called.
+        """
         self.exceed_limit()
         self.pause()
         self.lift_limit()

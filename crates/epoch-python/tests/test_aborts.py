@@ -213,8 +213,8 @@ def test_a_thread_waits_for_a_busy_transaction_but_not_for_one_that_waits_for_it
 ) -> None:
     async def write() -> Any:
         async with database.connect() as db, entered(g.transaction(db.connection)) as admission:
-            # This query divides by zero if the wait for the fence has left its statement_timeout
-            # set.
+            # Check that the wait for the fence has reset statement_timeout. If it has not, this
+            # query divides by zero.
             await done(db.execute("SELECT 1 / (current_setting('statement_timeout') = '0')::int"))
             return admission.revision
 

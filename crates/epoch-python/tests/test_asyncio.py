@@ -1,4 +1,7 @@
-"""Grants in asyncio: a loss cancels the task, and the caller's own cancellation stays unchanged."""
+"""Tests grants in asyncio.
+
+Losing a grant cancels the task. A cancellation by the caller is passed on unchanged.
+"""
 
 from __future__ import annotations
 

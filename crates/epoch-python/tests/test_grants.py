@@ -102,8 +102,8 @@ def test_a_stall_limit_ends_only_the_grant_that_makes_no_progress(
 
 
 def test_closing_the_client_ends_its_grants_and_waits(scope: str) -> None:
-    # The waiter waits for another client's scope. A scope of its own client could be released by
-    # the close, and granted to the waiter before its wait is ended.
+    # The waiter queues for a scope that another client holds. If the same client held that scope,
+    # close() could release it first, and the waiter would get it before its wait was cancelled.
     taken = f"{scope}/taken"
     client = epochd.connect()
     with (

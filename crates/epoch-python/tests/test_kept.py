@@ -85,7 +85,8 @@ def test_a_connection_that_is_dropped_frees_the_fence_and_the_scope(
         warnings.simplefilter("ignore", ResourceWarning)
         del db
         until(lambda: gc.collect() >= 0 and holder_of(scope) is None)
-        # The package holds a sqlite3 connection until the release, so collect once more to free it.
+        # The package keeps a reference to a sqlite3 connection until the scope is released. So
+        # collect garbage once more, to free that connection.
         gc.collect()
     assert database.fence(scope) == []
 

@@ -65,7 +65,8 @@ def test_a_guard_in_another_schema_says_what_it_lacks_and_is_given_its_bundles(
         fails(epochd.NotReady, "pin")
         admin.execute('SELECT "user".pin(%s)', [os.environ["EPOCHD_TEST_PIN"]])
 
-        # The refusal rolls back the import of keys, but the fence must still rise.
+        # This refusal rolls back the transaction that imported the cluster's keys. The guard must
+        # still raise the fence.
         fails(epochd.RevisionMismatch, "revision 0")
         assert admin.execute('SELECT epoch FROM "user".fences').fetchall() == [(g.epoch,)]
         assert g.admit(db).revision == 1

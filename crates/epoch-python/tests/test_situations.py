@@ -1,4 +1,7 @@
-"""Runs the cases of `tests/situations.txt`, as Rust and TypeScript do. That file has the terms."""
+"""Runs the cases of `tests/situations.txt`, as the Rust and TypeScript tests do.
+
+That file explains the terms used here.
+"""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ DAY = timedelta(days=1)
 
 @pytest.fixture
 def db() -> Iterator[sqlite3.Connection]:
-    """A database with only the guard's base tables, without those for retention."""
+    """A database that has the guard's base tables, but not its retention tables."""
     with closing(sqlite3.connect(":memory:")) as connection:
         connection.executescript(_native.SQLITE_STATEMENTS["TABLES"])
         yield connection

@@ -110,14 +110,14 @@ def test_plain_sql_goes_on_after_a_restart_and_is_told_how_after_a_crash(
 
 
 def test_a_certificate_issued_after_the_event_needs_no_answer(servers: Servers, scope: str) -> None:
-    # This server is not managed, so the guard can read the timeline, and knows that the crash came
-    # before the server's start.
+    # This server does not imitate a managed service, so the guard may read PostgreSQL's timeline.
+    # From the timeline, the guard knows that the crash came before the server's start.
     server = servers.guarded("--set=skew=0", managed=False)
     grant = acquire(scope)
     server.crash().start()
     fresh = certify(grant)
-    # needs_bundles() is true for the old certificate, which makes a client written for step 6 fetch
-    # a fresh one.
+    # needs_bundles() is true for the old certificate. That makes a client written for version 6 of
+    # the guard's schema fetch a fresh certificate.
     needs = "SELECT epoch_guard.needs_bundles('{}')"
     assert server.sql(needs.format(grant["certificate"]), "app") == [(True,)]
     assert server.sql(needs.format(fresh), "app") == [(False,)]
@@ -290,7 +290,8 @@ def test_a_stored_guard_of_step_6_upgrades_whole(servers: Servers) -> None:
     at = config.index(10_000)
     stored[3] = [(*config[:at], 2**63 - 1, *config[at + 1 :])]
     assert [server.sql(table, "test") for table in tables] == stored
-    # A restored dump counts as a copy that may lack fences, whichever step it was made at.
+    # The guard treats a restored dump as a copy that may lack fences, whichever version of the
+    # guard's schema the dump has.
     assert "may lack fences" in str(server.sql("SELECT epoch_guard.problems()", "test"))
 
 
@@ -302,8 +303,9 @@ def test_a_guard_of_step_6_upgrades_under_load(
     def keep_writing(number: int) -> None:
         report = f"{report_id}-{number}"
         grant = acquire(f"reports/{report}")
-        # Half of the writers call admit() as the package of step 6 does, and half as plain SQL
-        # does, because the two take their locks in different orders.
+        # Half of the writers call admit() as the package for schema version 6 does, and the others
+        # call it as plain SQL does. Both forms are tested, because they take their locks in
+        # different orders.
         known = "WHERE epoch_guard.require_version(6) AND NOT epoch_guard.needs_bundles(%(c)s)"
         admit = f"SELECT * FROM epoch_guard.admit(%(c)s, %(s)s, %(i)s) {known * (number % 2)}"
         with psycopg.connect(server.url("app")) as db:

@@ -43,7 +43,10 @@ class Mailer:
         os.waitpid(self._worker.process.pid, os.WUNTRACED)
 
     def say(self, line: str) -> str:
-        """Sends the worker a line, and resumes it. Returns `turn`, or else how its run ended."""
+        """Sends the worker a line, and resumes it.
+
+        Returns `turn` if the worker asks for another line, and otherwise how its run ended.
+        """
         self._worker.send_line(line)
         self._worker.process.send_signal(signal.SIGCONT)
         return self._worker.read_line()
@@ -106,7 +109,10 @@ def test_the_barrier_stops_a_before_b_has_mailed(cast: Cast) -> None:
 
 
 def test_without_a_barrier_a_mails_first_and_b_gets_the_replay(cast: Cast) -> None:
-    """A's late mail passes here. So in the tests above, the gateway stops A, not A's own client."""
+    """Without a barrier, worker A's late mail is sent.
+
+    This proves that in the tests above it is the gateway that stops A, and not A's own client.
+    """
     cast.hand_over(barrier=False, expires=False)
     assert cast.a.say("ada") == "turn"
     assert cast.stage.take_mails() == ["ada"]

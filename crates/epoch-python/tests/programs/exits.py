@@ -1,4 +1,7 @@
-"""Exits with open grants and waits: in a daemon thread, a generator and a stopped loop's task."""
+"""Exits while grants and waits are still open.
+
+They are open in a daemon thread, in a generator, and in a task of a stopped event loop.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,7 @@
-"""Forks inside a grant. The child is refused that grant, takes its own, and exits normally."""
+"""Forks while holding a grant.
+
+The child cannot use the parent's grant. It acquires its own grant, and exits normally.
+"""
 
 import os
 import sys

@@ -1,4 +1,6 @@
-"""Interrupts grant blocks at many points. Each time, the scope must be freed and the client work.
+"""Interrupts grant blocks at many points.
+
+After each interrupt, the scope must be free and the client must still work.
 
 The style `signals` sends real signals at random times. The styles `blocking` and `asyncio` raise
 KeyboardInterrupt before each bytecode in turn.
@@ -93,8 +95,8 @@ if style == "signals":
     block()
     duration = time.monotonic() - started
     for _ in range(count):
-        # A block spends most of its time waiting, so half of the signals aim at its start, where
-        # the code runs.
+        # A grant's block spends most of its time waiting, and runs Python code mainly at its start.
+        # So half of the signals are timed to arrive at the start.
         run_with_signal(chance.uniform(1e-6, chance.choice([duration, 3e-4])))
         check()
 else:

@@ -136,7 +136,7 @@ async def with_pydantic() -> Mailer:
         to = turn(messages[-1].parts[-1].content)
         return ModelResponse([ToolCallPart("send", {"to": to}) if to else TextPart("done")])
 
-    # With a function for the headers, each run builds a client of its own.
+    # Passing the headers as a function makes each run of the agent build its own client.
     headers: Any = None if arguments else lambda _: {"X-Run": "1"}
     mail = MCPToolset(fastmcp_target(), init_timeout=60, headers=headers)
     if arguments:
