@@ -9,14 +9,21 @@ import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
 import type { GrantOptions } from './options.js';
 import { advance, type Database } from './postgres/index.js';
 
-/** How long `acquire` waits for a release: that of an earlier block of this process, or its own after a failure. */
+/**
+ * How long `acquire` waits for a scope to be released. It waits when an earlier block in this process is still
+ * releasing the scope, and when it releases the scope itself after a failure.
+ */
 const RELEASE_MS = 3000;
 /**
- * How long a failed `acquire` waits for the release of a scope that an unanswered open may have taken. A
- * healthy cluster needs less. Otherwise the release continues in the background.
+ * If a call to open a session got no answer, that call may still have acquired the scope. This is how long a
+ * failed `acquire` then waits for the scope's release. A healthy cluster needs less time. After this time, the
+ * release continues in the background.
  */
 const DOUBT_MS = 250;
-/** How long to wait for an earlier block's transaction, whose end may be reported just after its commit returns. */
+/**
+ * How long `acquire` waits for an earlier block's transaction on the same scope to end. The driver may report
+ * that end slightly after the commit has returned.
+ */
 const COMMIT_NOTICE_MS = 100;
 
 /** Acquires the hold's scope and raises its barriers. After a failure, neither a wait nor a grant remains. */

@@ -74,7 +74,10 @@ export function after(ms: number, action: () => void, isBackground = false): () 
   return () => clearTimeout(timer);
 }
 
-/** A timer that works under fake timers. Cancelling it builds an error with a stack, so it is too slow otherwise. */
+/**
+ * A timer that also works under fake timers. It is used only in that case, because cancelling it is slow: each
+ * cancellation builds an error with a stack trace.
+ */
 function afterByScheduler(ms: number, action: () => void, isBackground: boolean): () => void {
   const { scheduler } = promised;
   const real = ownerOf(scheduler, 'wait');

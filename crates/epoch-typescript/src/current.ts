@@ -37,7 +37,10 @@ export function currentGrant(scope?: string): Grant {
   );
 }
 
-/** Calls `findGrant`. If the result may be another job's grant, warns the user to replace `form` by `replacement`. */
+/**
+ * Calls `findGrant`. If the result may be another job's grant, warns the user. The warning names the API that the
+ * user called (`form`), and what to use instead (`replacement`).
+ */
 export function implicitGrant(scope: string | undefined, form: string, replacement: string): Grant | undefined {
   const grant = findGrant(scope);
   if (!grant) return undefined;

@@ -112,7 +112,8 @@ export class Grant {
    * The package wraps the connection's query method until the transaction ends.
    */
   admit(tx: Transaction, options?: postgres.WriteOptions): Promise<Admission> {
-    // Return the promise without `#watch`, because the promise must detect whether the caller itself awaits it.
+    // Do not wrap the promise in `#watch`. The promise detects whether the caller awaits it, and a wrapper would
+    // count as awaiting it.
     this.#hold.hasThrown ||= this.lost;
     return postgres.admit(this.#hold, tx, options);
   }

@@ -12,7 +12,10 @@ import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
 import { warn } from './warn.js';
 
-/** A transaction that stays open this long after its block was probably forgotten, and gets a warning. */
+/**
+ * If a transaction is still open this long after its block has ended, the package warns. The caller has probably
+ * forgotten to end it.
+ */
 const KEPT_WARNING_MS = 60_000;
 const DAY_MS = 86_400_000;
 const SETTLED = Promise.resolve();
@@ -28,7 +31,7 @@ export class Hold implements Lease {
    * Whether a method has already thrown the loss. If disposal threw it again, the user would get a `SuppressedError`.
    */
   hasThrown = false;
-  /** Settles when the scope is free, or is left to its TTL. */
+  /** Settles when the scope has been released, or when the package has left the session to expire. */
   closed: Promise<void>;
   state: 'open' | 'kept' | 'closing' = 'open';
   readonly #session: Session;
@@ -105,7 +108,8 @@ export class Hold implements Lease {
 
   lose(cause: GrantLost): void {
     if (cause !== this.#release) this.#refusal ??= cause;
-    // A gateway's refusal does not count as thrown, because an SDK may swallow it.
+    // Do not set `hasThrown` for a gateway's refusal, because an SDK may swallow that error before the user sees
+    // it.
     this.hasThrown ||= !('gateway' in cause.detail);
     this.#review();
   }
@@ -189,7 +193,10 @@ export class Hold implements Lease {
   }
 }
 
-/** Makes `signal` call `poll` on every read, so that it shows a loss even to code that has not yielded since. */
+/**
+ * Makes every read of `signal` call `poll` first. Code then sees a loss even if it has not yielded to the event
+ * loop since the loss.
+ */
 function polling(signal: AbortSignal, poll: () => unknown): AbortSignal {
   for (const name of ['aborted', 'reason', 'throwIfAborted']) {
     const get = (): unknown => {

@@ -32,7 +32,10 @@ export function acquireFields({ scope, lockDelayMs, metadata, audience, signatur
   return { scope, request_id: id, lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
 }
 
-/** One request to open a session. However often it is sent, it has one session at a time, and at most one grant. */
+/**
+ * One request to open a session. It may be sent many times, but it never has more than one session at a time, and
+ * it gets at most one grant.
+ */
 export class Opening {
   readonly #body: { acquire: object | undefined };
   #doubts = { count: 0 };
@@ -64,7 +67,8 @@ export class Opening {
     try {
       const request = { method: 'POST', path: '/v1/sessions', body: this.#body, doubts: this.#doubts } as const;
       const answer = await cluster.call<Opened>(request, { deadlineMs });
-      // Start a new count. Tries that are still in flight belong to the session that this answer names.
+      // Reset the count of unanswered tries. Any try that is still in flight refers to the session in this
+      // answer, so it is not in doubt.
       this.#doubts = { count: 0 };
       if (typeof answer.body.session_id === 'string') return answer;
     } catch (error) {
@@ -82,9 +86,9 @@ export class Opening {
   }
 
   /**
-   * Removes the acquire from later repeats, because the caller has given up. An acquire that is in doubt
-   * stays: the cluster runs it only once, so repeating it keeps a delayed copy from taking the scope after
-   * the close.
+   * Called when the caller has given up. Removes the acquire from later repeats of the request, unless an earlier
+   * try may have included it and got no answer. In that case the acquire is kept: the cluster runs it only once,
+   * so repeating it now stops a delayed copy from acquiring the scope after the session is closed.
    */
   giveUp(): void {
     if (!this.isInDoubt) this.#body.acquire = undefined;

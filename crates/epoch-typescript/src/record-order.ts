@@ -42,12 +42,13 @@ export class RecordOrder {
         return await send({ ...call, body: { ...call.body, request_id: this.#lastId }, doubts });
       } catch (error) {
         if (!(error instanceof EpochError)) throw error;
-        // A node that rejects `request_id` means that the cluster is below format 5, so send the write
-        // without an id. The next write has an id again, because the cluster may have been upgraded.
+        // If a node rejects the field `request_id`, the cluster's format is below 5, so resend the write without
+        // an id. The next write is sent with an id again, because the cluster may have been upgraded by then.
         if (error.message.includes('unknown field `request_id`')) return send(call);
         this.#follow(error, doubts.count > 0, endMs);
       }
-      // Put the next id further ahead of the clock. Otherwise a busy writer nearer to the leader would always win.
+      // Choose the next id further ahead of the clock. Otherwise a busy writer that is nearer to the leader would
+      // overtake every try.
       leadMs = triedMs;
     }
   }

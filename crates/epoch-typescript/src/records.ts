@@ -9,7 +9,10 @@ import { RecordOrder } from './record-order.js';
 import { checkIntent, checkOptions, type Duration, durationMs, text, whole } from './values.js';
 
 const TTL_DAYS_MAX = 365;
-/** Marks an intent that only deduplicates one call's retries. The cluster need not keep a deleted record for it. */
+/**
+ * The prefix of an intent that only deduplicates the retries of one call. For such an intent, the cluster need
+ * not remember a record after its deletion.
+ */
 const CALL_ID_PREFIX = 'epochd-call:';
 
 const orders = new WeakMap<Hold, RecordOrder>();

@@ -28,7 +28,10 @@ const CAUSES: Record<Loss, string> = {
 };
 /** How often an open is sent at most. If its answer is read late, the open is repeated to renew the session. */
 const OPENS_MAX = 3;
-/** A waiter that the cluster has dropped from the queue queues again only if this much of its wait is left. */
+/**
+ * If the cluster drops a waiting acquire from the queue, the acquire is sent again only if at least this much
+ * waiting time is left.
+ */
 const REQUEUE_MS_MIN = 1000;
 
 export class Session implements Certified {
@@ -183,7 +186,10 @@ export class Session implements Certified {
     return body;
   }
 
-  /** Waits for the scope. Queues again if the cluster ends the wait early, as it does after 10 s without a repeat. */
+  /**
+   * Waits for the scope. If the cluster ends the wait early, this method queues again. The cluster does that when
+   * the request has not been repeated for 10 s.
+   */
   async #queue(requestId: number, waitMs: number): Promise<Answer<Granted>> {
     const { signal } = this.#over;
     const body = { session_id: this.#id, ...acquireFields(this.request, requestId) };

@@ -122,7 +122,7 @@ function file(name: keyof typeof FILE_VARIABLES, options: ConnectOptions): Crede
   } catch (error) {
     cause = (error as { code?: string }).code ?? 'it is unreadable';
   }
-  // The value may be a secret that was given in place of its file's name.
+  // Hide a value that looks like a secret: the user may have passed the secret itself instead of its file's name.
   const shown = /-----BEGIN|^[^/\\]{32,}$/.test(given) ? 'that text' : JSON.stringify(path);
   throw new UsageError(
     `cannot read ${shown}: ${cause}; give a file's path as ${name} or in EPOCHCTL_${FILE_VARIABLES[name]}`,

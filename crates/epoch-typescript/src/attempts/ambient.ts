@@ -66,21 +66,28 @@ export async function runBlock<T>(work: () => Promise<T>): Promise<T> {
   return result;
 }
 
-/** Returns the attempt of the async context. A failed attempt is returned too, so its late grants are refused. */
+/**
+ * Returns the attempt of the current async context. An attempt that has failed is returned too, so that grants
+ * requested after its failure can be refused.
+ */
 export function ambientDelivery(): Delivery | undefined {
   const frame = frames.getStore();
   if (!frame || frame.delivery.state === 'failed') return frame?.delivery;
   return frame.delivery.state === 'returned' || frame.hasBlockReturned ? undefined : frame.delivery;
 }
 
-/** Returns the attempt as grant options. They still refer to `delivery` in another context, or after it ends. */
+/**
+ * Returns the attempt as options for `grant()`. The options keep a reference to `delivery`, so they still
+ * identify it in another async context, or after the attempt has ended.
+ */
 export function optionsFor(delivery: Delivery): TaskAttempt {
   return Object.freeze({ ...delivery.attempt, [ORIGIN]: () => delivery });
 }
 
 /**
- * Finds the `Delivery` of an attempt that `options` name explicitly. If that attempt's function is running in
- * this process, or started the calling work, the grant belongs to that function's `Delivery`.
+ * Finds the `Delivery` for an attempt that the caller has named explicitly in `options`. If the attempt's job
+ * function is running in this process, or started the calling code, this returns that function's `Delivery`.
+ * Otherwise it creates a new one.
  */
 export function deliveryOf(attempt: TaskAttempt, options: object): Delivery {
   const key = describeAttempt(attempt);
@@ -90,8 +97,9 @@ export function deliveryOf(attempt: TaskAttempt, options: object): Delivery {
 }
 
 /**
- * Throws if the caller has outlived its attempt. If the job abandoned that work, a grant would let it
- * overwrite a later result. If the work is another job, it must not share the attempt's intents.
+ * Throws if the calling code still runs after its attempt has ended. Such code must get no grant. If the job
+ * abandoned the code, it could overwrite a later attempt's result. If the code belongs to another job, it would
+ * wrongly share the ended attempt's intents.
  */
 export function refuseLeftoverWork(ended = frames.getStore()?.delivery): void {
   if (!ended) return;

@@ -52,7 +52,8 @@ export class Delivery {
       return error;
     }
     const isLoss = error.reason === 'SESSION_EXPIRED' || error instanceof GrantLost;
-    // A fork or a void incarnation needs an operator, so `AttemptReplaced` must not hide it.
+    // A forked epoch or a restored cluster needs an operator's attention, so do not replace those errors with
+    // `AttemptReplaced`.
     if (!isLoss || error.reason === 'EPOCH_FORKED' || error.reason === 'INCARNATION_VOID') return error;
     await this.#ask(cluster).catch(() => undefined);
     return this.knownReplacement(error) ?? error;

@@ -1,4 +1,5 @@
-// Finds out whether a higher attempt has begun. The holder of a replaced session sees only that it has expired.
+// Finds out whether a higher attempt has begun. This takes a separate call, because the holder of a replaced
+// session is told only that the session has expired.
 
 import type { Cluster } from '../cluster.js';
 import { AttemptReplaced, EpochError, Refused } from '../errors.js';

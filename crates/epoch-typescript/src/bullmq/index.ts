@@ -9,8 +9,8 @@ import { keepThreadReady } from '../keepalive/index.js';
 import { kindOf } from '../values.js';
 
 /**
- * Advice that is appended to `AttemptReplaced`. BullMQ stores only the newest delivery's error, and the
- * newest delivery is refused only if the job's attempt count was reset.
+ * Advice that is appended to the message of `AttemptReplaced`. BullMQ stores only the newest delivery's error.
+ * That delivery gets `AttemptReplaced` only if the job's attempt count was reset, so the advice covers that case.
  */
 const AFTER_A_RESET =
   '. If the job was retried with resetAttemptsStarted, run `epochctl task clear` for this task, and retry it again';
@@ -78,8 +78,8 @@ function attemptOf(job: DeliveredJob): TaskAttempt {
 }
 
 /**
- * Counts the job's failures and stalls. This count survives `resetAttemptsStarted`, which would otherwise get
- * the newest delivery refused.
+ * Counts the job's failures and stalls. `resetAttemptsStarted` does not clear this count. Without it, the
+ * delivery after a reset would have too low an attempt number, and the cluster would refuse it.
  */
 function failedDeliveries({ stacktrace, stalledCounter = 0 }: DeliveredJob): number {
   const failures: unknown = typeof stacktrace === 'string' ? JSON.parse(stacktrace) : stacktrace;

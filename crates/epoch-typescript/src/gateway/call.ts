@@ -36,14 +36,17 @@ export function credentials(lease: Lease | undefined, method: string, url: strin
   const values: [string, string | number][] = [['certificate', certificate]];
   const proof = lease.proof(method, url, certificate);
   if (proof) values.push(['proof', proof]);
-  // Even a lost grant's call is sent, because only the gateway knows whether it is a write, and whether its
-  // intent took effect. But the gateway would forward the write until it has seen the successor. An expected
-  // revision that no scope can reach makes the gateway refuse the write.
+  // A call is sent even if its grant is lost, because only the gateway knows whether the call is a write, and
+  // whether its intent has already taken effect. However, a gateway that has not yet seen the next holder would
+  // forward the write. To make the gateway refuse it, send an expected revision that no scope can reach.
   if (lease.loss() ?? lease.callInDoubt) values.push(['expected-revision', Number.MAX_SAFE_INTEGER]);
   return values;
 }
 
-/** Chooses the error to throw for a refusal. A lost grant replaces other refusals, but never a `CallInDoubt`. */
+/**
+ * Chooses the error to throw for a gateway's refusal. If the grant is lost, the loss is thrown instead of the
+ * refusal. A `CallInDoubt` is never replaced by the loss.
+ */
 export function refused(lease: Lease | undefined, refusal: EpochError): EpochError {
   if (!lease) {
     if (!(refusal instanceof CertificateInvalid)) return refusal;

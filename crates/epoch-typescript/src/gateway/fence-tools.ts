@@ -33,7 +33,8 @@ export function fenceTools<C extends McpClient>(client: C, options: FenceToolsOp
   checkOptions('fenceTools', options, ['grant', 'scopePrefix', 'barrierWait']);
   const settings = settingsOf(options);
   const sdk = sdkOf(client);
-  // Test for the key: a `grant` that is undefined by mistake must throw, and not fall back to the async context.
+  // Check whether the property exists, not its value. If `grant` is undefined by mistake, the call must throw
+  // instead of falling back to the async context.
   const fenced = 'grant' in options ? bound(sdk, leaseOf(options.grant), settings) : implicit(sdk, settings);
   return fenced as unknown as C & BarrierTarget;
 }

@@ -31,7 +31,8 @@ export async function fetchUnder(
   const headers = Object.fromEntries(request.headers);
   let hop: Hop = { ...init, method: request.method, headers, body: await bodyOf(request, signal), signal };
   for (let count = 0; count <= REDIRECTS_MAX; count++) {
-    // Once a redirect leaves the gateway, `send` follows the rest, so no other site can lead back under the grant.
+    // Once a redirect leaves the gateway, let `send` follow all further redirects without credentials. Otherwise
+    // another site could redirect back to the gateway, and its request would carry the grant.
     if (url.origin !== origin) return redirected(await send(url.href, without(ORIGIN_HEADER, hop)));
     const response = withLocation(await sendWithIntent(lease, url, hop, (keyed) => sendHop(lease, send, url, keyed)));
     warnIfReplayed(lease, `a ${hop.method} to ${origin}`, response);
@@ -78,7 +79,8 @@ async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, h
 
 function warnIfReplayed(lease: Lease | undefined, call: string, { headers }: Response): void {
   if (!headers.has('idempotent-replayed')) return;
-  // Test `epoch-detail`, because `epoch-outcome` is also set on an error that the upstream API itself replayed.
+  // Recognise a replayed failure by the header `epoch-detail`. The header `epoch-outcome` is not enough, because
+  // the gateway also sets it on an error that the upstream API itself replayed.
   if (headers.has('epoch-detail')) warnOfFailure(lease, call, headers.get('epoch-detail'));
   else if (headers.has('epoch-guessed')) warnOfGuess(lease, call);
 }

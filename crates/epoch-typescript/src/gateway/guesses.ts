@@ -23,8 +23,9 @@ export type Outcome =
   // call may have had an effect.
   | 'no_effect'
   | 'failed'
-  // These two are errors that the gateway has not marked. They have used up the id if the gateway stored the
-  // call as done. After `error` the upstream may have acted, and after `rejected` it has not.
+  // These two outcomes are errors for which the gateway has not marked the outcome. Such a call has used up its
+  // id only if the gateway stored it as done. With `error`, the upstream may have acted. With `rejected`, it has
+  // not.
   | 'error'
   | 'rejected'
   // The call has started an MCP task, and the caller fetches the task's result.
@@ -37,9 +38,12 @@ export interface Sending {
   readonly call: string | undefined;
   readonly intent: string;
   readonly begunAt: number;
-  /** If this sending is a retry: when the first sending ended without an answer. */
+  /** Set if this sending is a retry. It is the time at which the first sending ended without an answer. */
   readonly unansweredAt?: number | undefined;
-  /** Which replays belong to an earlier call whose id this sending has borrowed. */
+  /**
+   * This sending may have borrowed an earlier call's id. The field says which replayed answers would then be that
+   * earlier call's answers, and not answers to this call.
+   */
   readonly foreign: 'none' | 'errors' | 'all';
 }
 
@@ -97,7 +101,8 @@ export class Guesses {
     if (call === undefined || outcome === 'written' || outcome === 'replayed') return;
     let left: Sending;
     if (outcome === 'unanswered') {
-      // From here on, a replayed error may be this sending's own.
+      // This sending may have reached the gateway. So an error that is replayed later may be this sending's
+      // result, and not that of an earlier call with the same id.
       left = { ...sending, unansweredAt: unansweredAt ?? this.#ticks++, foreign: foreign === 'all' ? 'all' : 'none' };
     } else if (outcome === 'delegated') {
       left = { ...sending, unansweredAt: undefined, foreign: 'all' };
@@ -107,8 +112,8 @@ export class Guesses {
       // This outcome says nothing about the earlier sending with this id.
       left = sending;
     } else {
-      // Free the id, because another attempt of the task may not make this call, and would then number its
-      // calls differently.
+      // Free the id for the next equal call. Another attempt of the task might not make this call at all, and its
+      // later calls must still get the same ids as in this attempt.
       this.#taken.delete(intent);
       return;
     }

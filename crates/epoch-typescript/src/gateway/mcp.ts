@@ -22,7 +22,10 @@ export class ToolFence {
   readonly client: SdkClient;
   readonly #request: Send;
   readonly #makeTools: SdkClient['toolsFromDefinitions'];
-  /** The lease of each open request, keyed by the ticket that the request carries in place of its certificate. */
+  /**
+   * The lease of each open request, keyed by a ticket. The request carries that ticket as a placeholder until the
+   * transport replaces it with the certificate.
+   */
   readonly #open = new Map<unknown, Lease>();
   readonly #hooked = new WeakSet<object>();
   /** Distinguishes this client's server from other servers in `Guesses`. */
@@ -61,7 +64,8 @@ export class ToolFence {
     }
     const refusal = refusalOf(result);
     const error = refusal && refused(lease, refusal);
-    // A call without a grant is the program's bug, which the model cannot fix, so it is thrown.
+    // A call without a grant is a bug in the program, and the model cannot fix it. So throw that refusal instead
+    // of returning it to the model.
     const lacksGrant = !lease && error instanceof CertificateInvalid;
     if (lacksGrant || error instanceof GrantLost || error instanceof CallInDoubt) throw error;
     if (outcomeOf(result) !== 'replayed') return result;
@@ -198,7 +202,10 @@ function refusalOf(result: unknown): EpochError | undefined {
   return fromGateway('mcp', reason, message, { call, intent_recorded: meta['epochd/intent-recorded'] });
 }
 
-/** Makes a result schema accept refusals. When version 1 of the SDK expects a task, its schema would reject them. */
+/**
+ * Wraps a result schema so that it also accepts the gateway's refusals. When version 1 of the SDK expects an MCP
+ * task as the result, its own schema rejects a refusal.
+ */
 function orRefusal(schema: unknown): unknown {
   const own = schema as typeof ANY_RESULT;
   return { safeParse: (data: unknown) => (refusalOf(data) ? ANY_RESULT : own).safeParse(data) };

@@ -91,7 +91,8 @@ export function clientView(client: SdkClient, members: object): SdkClient {
   // Give the view its own methods, so that a wrapper which one job sets on its view does not affect other jobs.
   for (const name of ['callTool', 'tools']) if (name in ofClass) own[name] = ofClass[name];
   const view = viewOf(client, own);
-  // The client caches `experimental.tasks`, bound to the object that first reads it, so each view needs its own.
+  // Give each view its own `experimental.tasks`. The client caches that object, and binds it to whichever client
+  // or view reads it first.
   const Tasks = client.experimental?.tasks?.constructor as (new (client: SdkClient) => object) | undefined;
   if (Tasks) own.experimental = { tasks: new Tasks(view) };
   return view;

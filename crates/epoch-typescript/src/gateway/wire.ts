@@ -27,7 +27,10 @@ export function headersFor(lease: Lease | undefined, method: string, url: URL): 
   return Object.fromEntries(values.map(([name, value]) => [`epoch-${name}`, String(value)]));
 }
 
-/** Returns the error for a response that has `Epoch-Reason`. After a 5xx, the body can be the upstream's own. */
+/**
+ * Returns the error for a response that has the header `Epoch-Reason`. If the status is 5xx, the body may come
+ * from the upstream API instead of the gateway.
+ */
 export async function refusalOf(origin: string, response: Response): Promise<EpochError | undefined> {
   const { status, headers } = response;
   const reason = headers.get('epoch-reason');

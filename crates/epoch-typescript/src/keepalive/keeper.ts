@@ -14,7 +14,10 @@ import { type Held, Renewal, type Schedule, type Terms } from './renewal.js';
  * lapse is noticed after a resume.
  */
 const TICK_MS_MAX = 250;
-/** The shortest time between ticks, since a tick may scan all sessions of a link. It is below the lease's margin. */
+/**
+ * The shortest time between ticks. There is a minimum because a tick may scan all sessions of a link. It is
+ * shorter than the lease's safety margin.
+ */
 const TICK_MS_MIN = 15;
 /** How long the process's exit waits for its sessions to be closed. */
 export const EXIT_MS = 3000;
@@ -109,7 +112,7 @@ export class Keeper implements Schedule {
     const close = async (address: Address) => {
       const renewal = this.#renewals.get(address.id)?.renewal;
       renewal?.stop();
-      // A session whose release has begun is no longer tracked.
+      // If the session's release has already begun, it has no `renewal` any more, so use a pool for its client.
       const pool = renewal?.link.pool ?? pools.get(address.client) ?? poolFor(address);
       if (!renewal) pools.set(address.client, pool);
       const gate = gates.get(address.client) ?? new Gate(CLOSES_IN_FLIGHT_MAX);

@@ -56,7 +56,8 @@ export class Link {
 
   #sendDue(nowMs: number): void {
     const isShared = !this.#singles.isActive;
-    // When one keepalive is due, those due within half a period join its batch, so sessions soon share a schedule.
+    // When one keepalive is due, also send those that are due within half a period. The sessions then soon share
+    // one schedule, and one batch.
     const earlyMs = isShared ? this.periodMs / 2 : 0;
     const ready: Renewal[] = [];
     for (const renewal of this.renewals) {
@@ -110,7 +111,8 @@ export class Link {
         this.#singles.activate();
         return false;
       }
-      // Single keepalives would only add to the load of a cluster that cannot serve.
+      // Do not fall back to one keepalive for each session. That would only add load to a cluster that cannot
+      // serve.
       for (const renewal of renewals) renewal.failed(undefined);
       return true;
     } finally {
@@ -120,9 +122,9 @@ export class Link {
   }
 
   /**
-   * Aborts an overdue batched request if a proxy seems to drop only that route. To rule out a slow cluster or
-   * an election, this method first reads one session. If that read is answered and the batch still is not, it
-   * aborts.
+   * Aborts an overdue batch of keepalives if a proxy seems to drop only the batch route. To rule out a slow
+   * cluster or an election, this method first reads one session by another route. If that read is answered and
+   * the batch is still unanswered, the method aborts the batch.
    */
   async #endIfSwallowed(path: string, over: AbortController): Promise<void> {
     const { signal } = over;

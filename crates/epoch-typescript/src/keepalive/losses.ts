@@ -17,7 +17,10 @@ export const SESSIONS_MAX = 400;
 const OPENING_MAX = 16;
 /** A stream counts as broken after this much silence. A node sends a line every 5 s. */
 const SILENCE_MS = 15_000;
-/** A grant joins a stream when its age is between these two values, so a short block needs no stream. */
+/**
+ * A grant is added to a stream between `AGE_MS_MIN` and `AGE_MS_MAX` after it was acquired. A block that ends
+ * sooner needs no stream.
+ */
 const AGE_MS_MIN = 50;
 const AGE_MS_MAX = 75;
 const PAUSE_MS_MIN = 50;
@@ -53,7 +56,7 @@ interface Connection {
 
 export class LossStreams {
   readonly #listeners = new Map<string, Listener>();
-  /** When each session without a stream was added, oldest first. */
+  /** The sessions that have no stream yet, oldest first, each with the time at which it was added. */
   readonly #fresh = new Map<string, number>();
   readonly #streams = new Set<Stream>();
   readonly #streamOf = new Map<string, Stream>();
@@ -181,7 +184,10 @@ export class LossStreams {
     return ids;
   }
 
-  /** Moves sessions to a stream that has connected. They leave their old streams only here, so there is no gap. */
+  /**
+   * Moves sessions to a stream that has just connected. A session leaves its old stream only at this point, so it
+   * is covered by a stream throughout.
+   */
   #subscribed(stream: Stream, connection: Connection): void {
     connection.ending = 'served';
     for (const id of connection.ids) {
@@ -191,7 +197,10 @@ export class LossStreams {
     }
   }
 
-  /** Whether a single-session stream should reconnect to merge with another, as after the cluster was upgraded. */
+  /**
+   * Whether a stream with one session should reconnect in order to merge with another such stream. That becomes
+   * possible after a cluster upgrade, for example.
+   */
   #mayJoinAnother(stream: Stream): boolean {
     return !this.#singles.isActive && [...this.#streams].some((other) => other !== stream && other.ids.size === 1);
   }

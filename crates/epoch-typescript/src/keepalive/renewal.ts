@@ -7,7 +7,7 @@ import { LeaseCell, type Loss } from './cell.js';
 import type { Link } from './link.js';
 import type { Listener, Notice } from './losses.js';
 
-/** Keepalives are due at multiples of this, so that those of many sessions need few timers. */
+/** The due times of keepalives are rounded to multiples of this, so that many sessions need only a few timers. */
 const SLOT_MS = 100;
 
 export interface Terms {
@@ -94,7 +94,8 @@ export class Renewal implements Listener {
 
   /** Call this before a keepalive's first try. `onStop` runs when the session stops, or at once if it has stopped. */
   begin(onStop?: () => void): void {
-    // Clear the due time. A stream that connects after this point sets it again, since it needs a later keepalive.
+    // Clear the due time. If a loss stream connects after this point, `subscribed` sets the due time again,
+    // because only a later keepalive can find a loss from before the stream connected.
     this.#dueMs = Infinity;
     this.#onStop = onStop;
     if (this.isStopped) onStop?.();
@@ -114,7 +115,8 @@ export class Renewal implements Listener {
     }
     const { schedule } = this;
     const renewedMs = sentMs + schedule.offsetMs;
-    // A loss is final, even if the cluster has kept the session.
+    // Do not renew a lease that already counts as lost, even if the cluster has kept the session. A loss is
+    // final.
     if (!this.#cell.loss(schedule.nowMs())) this.#cell.renew(renewedMs, this.terms.ttlMs);
     try {
       if (grants_differ) await this.link.keepalives.pass(() => this.#compareGrants());

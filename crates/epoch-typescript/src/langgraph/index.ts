@@ -14,7 +14,10 @@ import { viewOf } from '../view.js';
 import { type GrantFor, ThreadScopes, withAdvice } from './scopes.js';
 
 const TABLES = ['checkpoints', 'checkpoint_blobs', 'checkpoint_writes'];
-/** How often `prune` is tried. At its isolation level, an admission fails if another write has just committed. */
+/**
+ * How many times `prune` is tried. It runs at REPEATABLE READ, where the guard's admission fails if another write
+ * has just committed.
+ */
 const PRUNE_TRIES = 10;
 
 type Config = Parameters<PostgresSaver['getTuple']>[0];
@@ -79,7 +82,8 @@ export class FencedSaver extends PostgresSaver {
     const sql = `SELECT ${pg.escapeIdentifier(guard)}.protect(format('%I.%I', $1::text, name)::regclass, $2)
       FROM unnest($3::text[]) name`;
     await this.database.query(sql, [this.schema, this.scopes.template, TABLES]).catch((error: unknown) => {
-      // Do not translate 42501: here the table's owner lacks a privilege, so the advice for writers would be wrong.
+      // Pass SQLSTATE 42501 (insufficient privilege) on unchanged. Here it is the tables' owner who lacks a
+      // privilege, and `translated` would give advice that is meant for writers.
       throw sqlState(error) === '42501' ? error : translated(error, guard);
     });
   }

@@ -56,7 +56,10 @@ export class ThreadScopes {
     return { scope, lease };
   }
 
-  /** Throws if the thread's grant has ended. That is the bound grant, or else the grant of the enclosing block. */
+  /**
+   * Throws if the thread's grant has ended. It checks the grant given to `bind` if there is one, and otherwise
+   * the grant of the enclosing block.
+   */
   checkCurrent(): void {
     const prefix = this.template.replace(/[{}].*/s, '');
     const lease = this.#grantFor === fromContext ? currentLease(prefix) : this.#bound;
@@ -71,7 +74,10 @@ export class ThreadScopes {
   }
 }
 
-/** Adds advice to a `GrantLost` without a reason. That grant was released, so the graph has outlived its block. */
+/**
+ * Adds advice to a `GrantLost` that has no `reason`. Such an error means that the grant was released, so the
+ * graph was still running after its block had ended.
+ */
 export function withAdvice(error: unknown): unknown {
   if (!(error instanceof GrantLost) || error.reason) return error;
   const advice = 'await the graph, or read its stream to the end, inside the block';

@@ -39,7 +39,10 @@ export function finish(lease: Lease, tx: Transaction, intent: string, outcome: s
   });
 }
 
-/** Runs `call` in the caller's transaction. From this function's call until `call` succeeds, a commit fails. */
+/**
+ * Runs `call` in the caller's transaction. Until `call` has succeeded, any attempt to commit that transaction
+ * fails.
+ */
 async function guarded<T>(
   lease: Lease,
   tx: Transaction,

@@ -127,8 +127,9 @@ export class Guard {
   }
 
   /**
-   * Rolls the whole transaction back, and records a refusal in one of its own. With AND CHAIN,
-   * neither the driver nor a pooler sees the connection idle, and no second connection is needed.
+   * Rolls back the whole transaction. If the guard refused the write, records the refusal in a new transaction.
+   * `AND CHAIN` begins that transaction at once, so neither the driver nor a pooler sees an idle connection, and
+   * no second connection is needed.
    */
   async undo(): Promise<void> {
     await this.#query('ROLLBACK AND CHAIN');
@@ -197,9 +198,10 @@ export class Guard {
   }
 
   /**
-   * Runs `call`, after applying the remedies that the guard needs. A refusal would abort the caller's
-   * transaction. So while a remedy is left, the SQL function runs only if the guard knows the certificate's
-   * key and has no challenge for the certificate.
+   * Runs `call`, and first applies any remedy that the guard needs, such as importing trust bundles (see
+   * `#remedy`). A refusal would abort the caller's transaction before a remedy could be applied. So as long as a
+   * remedy can still be tried, the statement has a condition: it calls the guard only if the guard knows the
+   * certificate's key and has no challenge for the certificate.
    */
   async #whenReady<T>(scope: string, installed: Installed, call: (condition: string) => Promise<T>): Promise<T> {
     const { hasChallenges, hasIsVerified } = installed;

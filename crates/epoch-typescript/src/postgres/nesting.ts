@@ -82,7 +82,10 @@ export class FenceWait {
     this.#identity = identity;
   }
 
-  /** Rejects if the wait stalls. The waiting statement cannot be cancelled, so `pass` throws the same error later. */
+  /**
+   * Returns a promise that rejects if the wait stalls. The waiting SQL statement cannot be cancelled, so if that
+   * statement gets the lock later, `pass` throws the same error.
+   */
   stalled(): Promise<never> {
     return new Promise((_, reject) => {
       const check = () => {
@@ -145,7 +148,10 @@ export class FenceWait {
     return this.#startedMs <= sinceMs && watch.isIdleSince(sinceMs);
   }
 
-  /** Returns the grant's transactions that hold the fence, or may hold the connection, that this call needs. */
+  /**
+   * Returns the grant's open transactions that may block this call, because they hold the fence's lock or a
+   * connection that the call needs.
+   */
   #holders(): Admitted[] {
     const own = this.#identity;
     const open = [...(admitted.get(this.#lease)?.values() ?? [])];

@@ -46,7 +46,8 @@ export async function transaction<D extends Database, T>(
     if (lease.abandonment) throw lease.abandonment;
     return result;
   });
-  // If the connection closes, postgres.js fails the transaction while the block still runs.
+  // End the loan when the transaction ends, even if the block is still running. That happens with postgres.js,
+  // which fails the transaction as soon as its connection closes.
   return loan.during(() => committed).finally(() => watch?.end());
 }
 
@@ -72,8 +73,8 @@ async function inNewTransaction<T>(
     return await Promise.race([committed, wait.stalled()]).finally(() => wait.stop());
   } catch (error) {
     if (!isDisconnect(error)) throw error;
-    // A successor ends a stalled holder's connection, perhaps before the holder knows of its loss. So check
-    // with the cluster.
+    // The disconnect may mean that the grant is lost: a successor terminates a stalled holder's connection,
+    // possibly before that holder knows of its loss. So check the grant with the cluster.
     if (!lease.loss()) await lease.certify().catch(() => undefined);
     const loss = lease.realLoss();
     throw loss ? new GrantLost(loss.message, loss.detail, { cause: error }) : error;

@@ -23,7 +23,10 @@ export class Watch implements Observer {
   #isOpen = true;
   #lastCall: Promise<unknown> = Promise.resolve();
   #failure: { error: Error; undone: Promise<unknown> } | undefined;
-  /** When the latest statement ended. A connection answers in order, so it has been idle since then. */
+  /**
+   * When the latest statement ended, or Infinity while it runs. A connection answers statements in order, so the
+   * connection has been idle since that time.
+   */
   #lastUse = { endedMs: nowMs() };
 
   static of(connection: Connection): Watch {
@@ -38,7 +41,8 @@ export class Watch implements Observer {
   }
 
   /**
-   * Wraps `query` for the guard's own statements. They are sent after a refusal, but not after the transaction ends.
+   * Wraps `query` for the guard's own statements. Unlike the caller's statements, these are still sent after a
+   * refusal. They are never sent after the transaction has ended.
    */
   own(query: Query): Query {
     return async (sql, values) => {
@@ -50,7 +54,10 @@ export class Watch implements Observer {
     };
   }
 
-  /** Runs calls to the guard one after another, because a transaction has only one setting for the certificate. */
+  /**
+   * Runs calls to the guard one after another. Each call stores its certificate in the same PostgreSQL setting,
+   * so concurrent calls would overwrite each other's certificate.
+   */
   inTurn<T>(call: () => Promise<T>): Promise<T> {
     const result = this.#lastCall.then(() => (this.#failure ? Promise.reject(this.#failure.error) : call()));
     this.#lastCall = result.catch(() => undefined);

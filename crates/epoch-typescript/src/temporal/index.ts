@@ -14,7 +14,10 @@ import { keepThreadReady } from '../keepalive/index.js';
 
 /** The last three digits of an attempt's number in epochd are Temporal's own attempt count. */
 const COUNTS = 1000;
-/** A scheduled time before this is invalid: Temporal has added the retry's back-off to the start of 1970. */
+/**
+ * An attempt's scheduled time is invalid if it is earlier than this. Temporal produces such a time when it counts
+ * a retry's back-off from the start of 1970.
+ */
 const SCHEDULED_MS_MIN = Date.UTC(2000, 0);
 
 // Start the keepalive thread on import. The worker calls the interceptor only once an activity has arrived,
@@ -90,8 +93,9 @@ function attemptOf(info: Info): TaskAttempt {
       "the activity's info lacks its namespace, its run id or its attempt's time; upgrade @temporalio/worker",
     );
   }
-  // For such an attempt, the Python package uses the server's start time. This SDK does not expose that time,
-  // and a number from the worker's clock could be higher than the next retry's.
+  // Refuse an attempt with an invalid scheduled time. The Python package falls back to the start time that the
+  // server reports, but this SDK does not expose that time. The worker's own clock is no substitute: it could
+  // give this attempt a higher number than the next retry.
   if (attemptMs < SCHEDULED_MS_MIN) {
     throw new Unavailable(
       'Temporal has dated this attempt to 1970, so it cannot be ordered and was not run; the next retry will run. ' +
@@ -107,7 +111,10 @@ function attemptOf(info: Info): TaskAttempt {
   });
 }
 
-/** Temporal starts the next attempt only after a report or a time-out. */
+/**
+ * Whether Temporal may have timed this attempt out. An attempt that has not reported its outcome can be replaced
+ * only after a time-out.
+ */
 function mayHaveTimedOut(info: Info, startMs: number): boolean {
   // The age by the wall clock also includes any pause of the worker before the activity began.
   const ageMs = Math.max(nowMs() - startMs, wallMs() - info.currentAttemptScheduledTimestampMs);

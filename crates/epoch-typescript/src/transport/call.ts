@@ -28,7 +28,7 @@ const BLOCKED_MS = 250;
 
 export interface Limits {
   deadlineMs: number;
-  /** How long a node may keep the call waiting for a scope. The deadline is added to this time. */
+  /** How long a node may keep the call waiting for a scope. The call's total time limit is this plus `deadlineMs`. */
   waitMs?: number;
   /** How long the first try may take before the next node is tried too. `retryMs` is that time for later tries. */
   tryMs?: number;
@@ -83,7 +83,8 @@ class RunningCall<T> {
       if (isOverdue && !isBusy) pool.failed(origin, false);
       const isBroken = latest.signal.aborted && !this.#failures.get(origin)?.reason;
       if (isBroken || (isOverdue && !isBusy)) pool.closeIdle(origin, startMs);
-      // If the busy address answers other calls quickly, it is a load balancer with a frozen node, so retry sooner.
+      // If the address answers other calls quickly, it is not slow: it is a load balancer that sent this try to a
+      // frozen node. In that case, use the shorter time-out for the next try.
       const isSlow = isBusy && pool.latencyMs > (limits.retryMs ?? 0) / 2;
       tryMs = (isSlow ? limits.tryMs : limits.retryMs) ?? TRY_MS;
       const pauseMs = Math.min(PAUSE_MS_MIN * 1.05 ** count, PAUSE_MS_MAX) * (1 + Math.random());

@@ -8,7 +8,10 @@ import { lookupOption } from './resolver.js';
 import type { Route } from './route.js';
 import { checkAltNames, TlsFiles } from './tls.js';
 
-/** How long an idle connection is kept. A node closes it after 10 s if the connection has shown no permission. */
+/**
+ * How long an idle connection is kept. This is below the 10 s after which a node closes an idle connection that
+ * has not made a permitted request.
+ */
 export const IDLE_MS = 8000;
 /** The longest response body that is read. No answer of a node is that long. */
 export const BODY_LENGTH_MAX = 4 << 20;

@@ -10,7 +10,7 @@ import { reserveStream } from './streams.js';
 
 const CLUSTER_HEADER = 'epochd-cluster';
 const LOSSES_PATH = /^[^?]*\/losses$/;
-/** How long the leader's advertised address may take to answer, and when it is tried again. */
+/** The time-out for probing the leader's advertised address, and the pause before that address is probed again. */
 const HINT_TIMEOUT_MS = 1000;
 const HINT_RETRY_MS = 5000;
 
@@ -87,9 +87,9 @@ export class Pool {
   }
 
   /**
-   * Records a failed try, so that the address is checked with `/livez` again. A sole endpoint that is only
-   * slow is exempt: it may be a load balancer, where the extra request is one more chance to reach a frozen
-   * node.
+   * Records a failed try, so that the address is checked with `/livez` before its next use. That check is skipped
+   * if the try only timed out and there is no other endpoint. The address may then be a load balancer, which
+   * could send the extra request to a frozen node too.
    */
   failed(origin: string, isBroken: boolean): void {
     if (isBroken || this.next(origin) !== origin) this.#answeredMs.delete(origin);

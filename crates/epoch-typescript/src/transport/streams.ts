@@ -3,7 +3,10 @@
 import { readFileSync } from 'node:fs';
 import { warn } from '../warn.js';
 
-/** Below this many streams, the limit on open files is not read, because Deno needs a permission for that. */
+/**
+ * The limit on open files is read only once there are this many streams, because Deno needs a permission to read
+ * it.
+ */
 const STREAMS_MIN = 32;
 const FILES_PER_STREAM = 4;
 

@@ -39,10 +39,12 @@ export class TlsFiles {
     try {
       this.#options = this.#parse({ ca, cert, key });
     } catch {
-      // Only one of the certificate and its key has been replaced so far.
+      // The certificate and its key do not match, because only one of the two files has been replaced so far.
+      // Keep using the previous pair.
       this.#options ??= this.#parse(this.#first);
     }
-    // Later pools and the keepalive thread start from the route, so it must keep a matching pair.
+    // Store the matching certificate and key in the route, because later pools and the keepalive thread take
+    // their first credentials from there.
     for (const name of ['cert', 'key'] as const) {
       const file = this.route[name];
       if (file) file.text = this.#options[name] ?? file.text;

@@ -12,7 +12,7 @@ export const NO_NAME_SERVER = 'no name server answered';
 
 export interface Answer<T> {
   body: T;
-  /** A time no later than when the answered try was sent. */
+  /** When the answered try was sent. The value may be too early, but is never too late. */
   sentMs: number;
 }
 
@@ -70,7 +70,10 @@ function rootCause(error: unknown): string {
   return (message === '' ? code : message?.trim()) ?? String(cause);
 }
 
-/** Builds the error for a call that no node served. Its advice follows a node's own refusal, if there was one. */
+/**
+ * Builds the error for a call that no node served. If a node refused the call, the error's advice depends on that
+ * refusal's reason.
+ */
 export function unavailable(failures: Map<string, Failure>): Unavailable {
   const reasons = [...failures.values()].flatMap(({ reason }) => reason ?? []);
   const reason = reasons.find((each) => each !== 'WRONG_CLUSTER') ?? reasons[0];

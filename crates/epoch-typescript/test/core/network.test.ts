@@ -94,7 +94,8 @@ describe('a client', { concurrency: true }, () => {
       const dead = new Set<unknown>(proxy.requests.splice(0).map(({ socket }) => socket));
       proxy.rule = () => (dead.has(proxy.requests.at(-1)?.socket) ? action : 'pass');
       await behind.getRecord('after');
-      // If the first calls were slow, a retry of theirs may have reached the proxy after they ended.
+      // Ignore late retries of the first calls. If those calls were slow, a retry may have reached the proxy
+      // after they had returned.
       const tries = proxy.requests.filter(({ url }) => !url?.endsWith('=before'));
       assert.ok(tries.filter(({ socket }) => dead.has(socket)).length <= 1);
     });

@@ -88,7 +88,8 @@ describe('an open', { concurrency: true }, () => {
       const failing: Fetch = async (url, init) => {
         const isOpen = url.endsWith('/v1/sessions');
         if (isOpen && isInDoubt && ending === 'refused') return new Response(null, { status: 401 });
-        // Fail the close six times, which is more than a call whose deadline has passed would retry.
+        // Fail the request that closes the session six times. A call whose deadline had already passed would give
+        // up sooner.
         if (init.method === 'DELETE' && ++closes <= 6) return new Response(null, { status: 502 });
         const isFirst = isOpen && ++opens === 1;
         const isRepeat = hasNamed;

@@ -15,8 +15,9 @@ import { LONG_RUN, Site, wholeSetting } from './site.js';
 const SCOPE = 'jobs/late';
 const NODES = [1, 2, 3];
 /**
- * A gateway checks with the cluster any certificate that was issued this soon after the gateway's start. The
- * test waits this long, because the cluster's refusal would hide whether the guard's floor refuses.
+ * If a certificate was issued within this time after a gateway's start, the gateway checks it with the cluster.
+ * The test waits out this time. Otherwise the cluster would refuse the late write, and the test could not see
+ * whether the guard's floor refuses it.
  */
 const CLUSTER_ASKED_MS = 31_000;
 const periodSeconds = wholeSetting('EPOCHD_PERIOD_SECONDS', 24);

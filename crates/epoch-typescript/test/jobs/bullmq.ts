@@ -31,7 +31,8 @@ export async function bullmq(REDELIVERY: 'stall' | 'time-out'): Promise<JobSyste
   const submit = async (id: string) => {
     const queue = openQueue(id);
     const job = await queue.add('report', id, REDELIVERY === 'stall' ? {} : { attempts: 2 });
-    // Only a time-out needs this order. In a stall, worker B finds by itself that A's lock has expired.
+    // Tell worker A to time out. Only the time-out scenario needs this: in a stall, worker B finds by itself that
+    // A's lock has expired.
     return { redeliver: () => Promise.resolve(workers.a.order('time out')), result: () => outcomeOf(queue, job) };
   };
   return { ...workers, secondCount: 2, submit };

@@ -48,8 +48,8 @@ for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : QUICK) {
   for (const [way, begin] of Object.entries(WAYS).slice(0, IS_LONG ? undefined : 1)) {
     if (way === 'transaction' && ORMS.includes(driver)) continue;
     for (const [moment, end] of Object.entries(MOMENTS).slice(0, IS_LONG ? undefined : 1)) {
-      // Skip this case. If the server's final error answers Knex's COMMIT, Knex reuses the connection before
-      // it closes.
+      // Skip this case for Knex. If Knex receives the server's termination error as the answer to COMMIT, it
+      // reuses the connection before that connection has closed.
       if (driver === 'Knex' && moment === 'while the event loop is blocked') continue;
       test(`${driver}, ${way}: a disconnect ${moment} is an error, and the pool goes on`, LIMIT, async (t) => {
         const db = await opened(t, driver);

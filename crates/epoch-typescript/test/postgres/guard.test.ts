@@ -191,7 +191,8 @@ test('after a failover holders write on, former ones do not, and without the clu
 test('a holder gets a fresh certificate when its key is retired', async (t) => {
   const db = await opened(t, 'pg');
   await using g = await client.grant(subject().scope);
-  // Answer the new server's challenge first. Its answer is a fresh certificate too, which would hide the renewal.
+  // Answer the new server's challenge first. Answering it later would also fetch a fresh certificate, and the
+  // test could not tell that from the renewal that it checks.
   await g.advance(db.root);
   const first = g.certificate;
   const { kid } = JSON.parse(Buffer.from(first.replace(/\..*/, ''), 'base64url').toString()) as { kid: string };

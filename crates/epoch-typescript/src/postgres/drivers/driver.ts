@@ -97,8 +97,8 @@ export function inTransactionAlready(): UsageError {
 const inUse = new WeakSet<object>();
 
 /**
- * Runs `work`, or throws if the connection is in a transaction. PostgreSQL only warns of a second BEGIN, and
- * the inner COMMIT would end the outer transaction.
+ * Runs `work`, or throws if the connection is already in a transaction. PostgreSQL answers a nested BEGIN with
+ * only a warning, and the COMMIT of `work` would then end the outer transaction.
  */
 export async function whileIdle<T>(connection: object, query: Query, work: () => Promise<T>): Promise<T> {
   if (inUse.has(connection)) throw inTransactionAlready();

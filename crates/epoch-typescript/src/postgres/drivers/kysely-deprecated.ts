@@ -23,8 +23,9 @@ export function throughExecutor(db: object): WithAccess {
 }
 
 /**
- * The first statement of `grant.admit` must be sent at once, so it cannot wait for the probes to load.
- * They are in place for the next statement, before the transaction locks a fence.
+ * Runs one of the guard's statements, and loads `kysely-probes.ts` afterwards if necessary. The first statement
+ * of `grant.admit` must be sent at once, so it cannot wait for that module. The module is loaded in time for the
+ * next statement, before the transaction locks a fence.
  */
 async function execute(connection: KyselyConnection, query: KyselyQuery): Promise<{ rows: object[] }> {
   probes?.surviveDisconnect(connection);

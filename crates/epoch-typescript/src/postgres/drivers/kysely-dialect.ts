@@ -113,7 +113,10 @@ function answerPlaceholders(driver: KyselyDriver, state: PoolState): KyselyDrive
   return driver;
 }
 
-/** Runs before Kysely wraps `executeQuery` for its log, so `unlogged` bypasses the log. */
+/**
+ * Makes the connection answer the package's placeholder query. This runs before Kysely wraps `executeQuery` for
+ * logging, so statements sent through `unlogged` do not appear in Kysely's log.
+ */
 function prepare(connection: KyselyConnection, state: PoolState): void {
   const unlogged = connection.executeQuery.bind(connection);
   const execute = async (query: KyselyQuery) => {
@@ -155,7 +158,10 @@ function wrapPool<P extends object>(pool: P, state: PoolState): P {
   throw new UsageError(`kyselyDialect takes a pool of pg or postgres.js first, not ${kindOf(pool)}; write ${EXAMPLE}`);
 }
 
-/** Only postgres.js 3 calls `onexecute`. Version 4 handles a lost connection by itself. */
+/**
+ * Wraps a reserved connection, so that its statements fail once the connection is lost. This affects only
+ * postgres.js 3: version 4 never calls `onexecute`, and handles a lost connection by itself.
+ */
 function shielded(reserved: ReservedSql, state: PoolState): ReservedSql {
   let loss: Error | undefined;
   return viewOf(reserved, {

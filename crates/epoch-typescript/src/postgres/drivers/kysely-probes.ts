@@ -57,9 +57,9 @@ function pgProbe(above: KyselyConnection) {
 }
 
 /**
- * Keeps a lost connection from ending the process. On the connection's `end` and error events, pg's client
- * fails its statements and emits `error`. If the client has no listener, that throws through the connection's
- * `emit`.
+ * Keeps a lost connection from ending the process. When the connection ends or fails, pg's client fails its
+ * statements and emits `error`. If the client has no listener for that event, the error is thrown out of the
+ * connection's `emit`, so this function wraps `emit`.
  */
 function catchUnheardErrors(connection: EventEmitter): void {
   if (seen.has(connection)) return;

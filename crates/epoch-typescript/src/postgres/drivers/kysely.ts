@@ -28,7 +28,8 @@ export function kysely(db: Kysely): Driver {
         used = access;
         return firstColumn((await access.execute(rawQuery(sql, parameters))).rows);
       };
-      // Later statements skip Kysely's queue, where a ROLLBACK may be waiting for them.
+      // After the first statement, use the connection directly and bypass Kysely's queue. A ROLLBACK in that
+      // queue may be waiting for these statements, so queueing them behind it would deadlock.
       return used ? run(used) : withAccess(run);
     },
     connection: () => used && { identity: used.connection, observe: observe.bind(undefined, used.connection) },

@@ -43,7 +43,8 @@ export function pgPool(pool: PgPool): Driver {
     isPool: true,
     query: queryOn(pool),
     connection: () => undefined,
-    // `lend` is called on a pool only if Drizzle did not recognise the pool's class, and used it as one connection.
+    // `lend` is called on a pool only if Drizzle failed to recognise the object as a pool, and treated it as a
+    // single connection.
     lend: () => Promise.reject(unsupported('the pool')),
     async transaction(work) {
       const client = await pool.connect();

@@ -99,7 +99,8 @@ class Shield {
 
   #lose(use: Use, error: Error): void {
     this.#error = error;
-    // Leave a null pid alone: a proxy that sent no pid will not send one for the next session either.
+    // Mark the session as ended, unless its pid is null. A null pid means that a proxy sends no pids, so the next
+    // session would not overwrite the mark.
     if (this.session.pid !== null) this.session.pid = NO_SESSION;
     for (const [handler, onLoss] of use.handlers) {
       this.#lostHandlers.add(handler);
@@ -141,14 +142,15 @@ function prepareReconnect(connection: Connection3, session: Statement3['state'])
     restoreConnect();
     if (!first) return connection.connect();
     const { reject, reserve } = first;
-    // The pool has already removed this `sql.reserve()` call from its queue, so hand it the connection from here.
+    // The pool has already removed this `sql.reserve()` call from its queue, and will not serve it. So give the
+    // connection to that call here.
     if (reserve && isClosing) connection.reserved = Object.assign(() => reserve(connection), { release: true });
     // Version 3.4.5 would mistake a waiting `sql.reserve()` call for a statement.
     if (!Object.hasOwn(first, 'reject')) return connection.connect();
     first.reject = (error) => {
       first.reject = reject;
-      // A server error belongs to the previous session if it arrives after the new login, for a statement
-      // that was never sent and so has no `state`.
+      // Detect a server error that is left over from the previous session. It arrives after the new login, and
+      // for a statement that was never sent. Such a statement has no `state`.
       const isOfLastSession = !(first as Partial<Statement3>).state && session.pid !== NO_SESSION && 'severity' in error;
       if (!isOfLastSession) reject(error);
       else if (!reserve) first.handler(first);

@@ -49,7 +49,8 @@ export function sequelizeTransaction(sequelize: unknown, transaction: unknown): 
 }
 
 function requireSupported(sequelize: Sequelize): void {
-  // Refuse version 7. By default it joins an enclosing transaction, so a barrier would return before its commit.
+  // Refuse Sequelize 7. By default it runs a new transaction inside the enclosing one, so a barrier would return
+  // before it was committed.
   if (hasMethods(sequelize, 'startUnmanagedTransaction')) throw unsupported('Sequelize');
   requireDialect(SEQUELIZE, sequelize.getDialect(), 'postgres');
 }

@@ -76,7 +76,7 @@ function gaps(journal: Entry[], { completions }: Evidence): string[] {
 /** Counts how often each fault and each defence occurred. If a count is 0, the run has not tested that case. */
 export function coverage({ reports, completions, pauses }: Evidence): Record<string, number> {
   const count = (matches: (report: Report) => boolean) => reports.filter(matches).length;
-  // A fault counts only if Valkey confirms a later delivery.
+  // Count a fault only if Valkey's record shows that the job was delivered again afterwards.
   const faults = reports.flatMap((report) =>
     report.step === 'fault' && report.attempt < (completions.get(report.job)?.of ?? 0) ? report.fault : [],
   );

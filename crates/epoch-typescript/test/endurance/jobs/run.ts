@@ -15,8 +15,8 @@ import { Workers } from './workers.js';
 
 const JOBS_PER_PAUSE = 400;
 
-// The triggers are deferred, so the journal has the order of the commits. With the order of the
-// statements, a transaction that hangs across a barrier and then commits would look punctual.
+// The triggers are deferred, so the journal is in commit order. In statement order, a transaction that hangs
+// until after a barrier and then commits would not look late.
 const TABLES = `
   CREATE TABLE output (job int, attempt int, kind text);
   GRANT INSERT ON output TO app;

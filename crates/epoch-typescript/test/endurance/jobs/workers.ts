@@ -87,7 +87,8 @@ export class Workers {
     }
     for (const running of this.#running.values()) {
       if (running.job !== job || !running.hang) continue;
-      // Under a planted bug, the higher attempt may end without a grant.
+      // Also end the hang if a higher attempt has ended. Under a planted bug, that attempt may end without a
+      // grant, and never reach the awaited step.
       if (!this.#hasHigher(running, running.hang.waking) && !this.#hasHigher(running, 'ended')) continue;
       running.hang = undefined;
       running.child.send({ job, attempt: running.attempt });
